@@ -18,6 +18,7 @@ from p2pfs.config.options import ALL_OPTIONS, Config
 from p2pfs.core.auth import invitation, share_links, tokens
 from p2pfs.core.auth.invitation import InvitationToken
 from p2pfs.core.gitignore import Patterns
+from p2pfs.core.json_records import decode
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.pattern_check import PatternCheck, UnmatchedPattern
 from p2pfs.core.swim import revocation
@@ -69,7 +70,7 @@ def parse_members(data: bytes) -> list[Member]:
 
 def check_members(rows: list[Member]) -> None:
     """Check that the rows round-trip."""
-    assert [Member.from_wire(row.to_wire()) for row in rows] == rows
+    assert [decode(Member, row.to_wire()) for row in rows] == rows
 
 
 def parse_config(data: bytes) -> Config:

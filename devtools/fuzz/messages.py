@@ -8,17 +8,20 @@ import json
 import random
 import zlib
 from collections.abc import Iterable
+from functools import partial
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.client import answers, json_parsing, reports
+from p2pfs.client import answers, reports
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.json_records import encode
 from p2pfs.core.meta import pins
 from p2pfs.core.meta.hlc import MAX_STAMP
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.meta.version_refs import DatedRef, ShortCid
 from p2pfs.core.protocol import arguments, block_batch, wire
+from p2pfs.core.protocol.wire import decode_body
 from p2pfs.core.status import dashboard_stats
 from p2pfs.core.swim.member import Member, gossip_from_wire, gossip_to_wire
 from p2pfs.core.swim.membership import Membership, SwimTiming
@@ -169,7 +172,7 @@ def _merged(rows: list[Member], source_id: str) -> Membership:
 
 def check_checkup(checkup: NodeHealth) -> None:
     """Check that the value round-trips."""
-    assert NodeHealth.from_wire(wire.dump_json(checkup.to_wire())) == checkup
+    assert decode_body(NodeHealth, wire.dump_json(encode(checkup))) == checkup
 
 
 def check_shards(shards: str) -> None:
@@ -191,7 +194,7 @@ def parse_options(body: bytes) -> None:
         requests.read_options,
         list_pins.PageRequest.parse,
         remove_and_restore.RemoveRequest.parse,
-        capacity.NodeCapacity.parse,
+        partial(decode_body, capacity.NodeCapacity),
     ):
         with contextlib.suppress(errors.UsageError, errors.ProtocolError):
             parse(body)
@@ -200,7 +203,7 @@ def parse_options(body: bytes) -> None:
 
 def parse_response(data: bytes) -> Any:
     """Parse a line of a node's response. The first byte selects the type."""
-    return json_parsing.parse_line(shape_of(data[:1]), data[1:])
+    return wire.decode_body(shape_of(data[:1]), data[1:])
 
 
 @functools.cache
@@ -211,8 +214,8 @@ def shape_of(byte: bytes) -> Any:
 
 def check_response(response: Any) -> None:
     """Check that the response round-trips through JSON and can be printed."""
-    row = json_parsing.to_plain(response)
-    assert json_parsing.parse_line(type(response), wire.dump_json(row)) == response
+    row = encode(response)
+    assert wire.decode_body(type(response), wire.dump_json(row)) == response
     assert json.dumps(row, ensure_ascii=False).encode("utf-8", "surrogateescape")
 
 

@@ -6,6 +6,7 @@ import re
 
 from p2pfs.core.ipld.cid import CID, DAG_JSON
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import stripe_messages, wire
 from p2pfs.core.redundancy import MAX_DATA, MAX_PARITY, Coding
 from p2pfs.core.stripes import counts, stripe_map
@@ -78,7 +79,7 @@ def check_locations(locations: list[list[str]]) -> None:
 
 def parse_counts(body: bytes) -> StripeCounts:
     """The field `stripes` of HEALTH."""
-    return StripeCounts.from_wire(wire.parse_json(body, dict))
+    return decode(StripeCounts, wire.parse_json(body, dict))
 
 
 def check_counts(value: StripeCounts) -> None:

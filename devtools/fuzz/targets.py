@@ -6,6 +6,8 @@ A row has the name, the parser, the allowed errors, the invariant check, the dic
 
 from __future__ import annotations
 
+from functools import partial
+
 from devtools.fuzz import backup, content, encrypted, files, gateway, lines, messages, s3, stripes
 from devtools.fuzz.harness import Target
 from p2pfs import errors
@@ -19,6 +21,7 @@ from p2pfs.core.master_keys import key_text
 from p2pfs.core.meta import pins
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import block_batch, stripe_messages, wire
+from p2pfs.core.protocol.wire import decode_body
 from p2pfs.core.status import dashboard_stats
 from p2pfs.core.stripes.counts import StripeCounts
 from p2pfs.core.swim.member import Member
@@ -84,7 +87,7 @@ TARGETS: dict[str, Target] = {
             "options", messages.parse_options, (UsageError, ProtocolError), words=(*OPTIONS, "wait", "undo", *_JSON)
         ),
         Target("hello", parse_hello, (ProtocolError,), words=_JSON),
-        Target("health", NodeHealth.from_wire, (ProtocolError,), messages.check_checkup, _JSON),
+        Target("health", partial(decode_body, NodeHealth), (ProtocolError,), messages.check_checkup, _JSON),
         Target("shards", dashboard_stats.parse_shards, (ProtocolError,), messages.check_shards, ("0" * 4096, "1" * 64)),
         Target("traffic", dashboard_stats.parse_traffic, (ProtocolError,), messages.check_traffic, ("steps", *_JSON)),
         Target("answer", messages.parse_response, (ProtocolError,), messages.check_response, _JSON),

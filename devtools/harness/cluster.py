@@ -29,7 +29,7 @@ from typing import Any
 from devtools.harness import forkserver
 from devtools.harness.lifecycle import Started
 from p2pfs import Client, errors
-from p2pfs.client.json_parsing import to_plain
+from p2pfs.core.json_records import encode
 
 ROOT = Path(__file__).resolve().parents[2]
 NODE = ROOT / "bin" / "p2pfs-node"
@@ -232,7 +232,7 @@ class Node:
     def status(self) -> dict[str, Any]:
         """What `p2pfs-cli --json status` prints. Raises P2pfsError."""
         with Client(str(self.control)) as client:
-            return dict(to_plain(client.status()))
+            return dict(encode(client.status()))
 
     def metric(self, name: str) -> float:
         """The sum of a metric over its labels."""

@@ -168,9 +168,9 @@ def _on_alarm(signum: int, frame: object) -> None:
 
 def jsonable(value: Any) -> Any:
     """Convert a typed response to JSON-compatible values."""
-    from p2pfs.client import json_parsing
+    from p2pfs.core.json_records import encode
 
-    return json_parsing.to_plain(value)
+    return encode(value)
 
 
 def number(count: int | None) -> str:

@@ -6,11 +6,11 @@ import os
 import shutil
 
 from p2pfs import errors
-from p2pfs.client.json_parsing import parse
 from p2pfs.client.part_files import local_errors
 from p2pfs.client.reports import Granted, Signed
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 
 
@@ -30,7 +30,7 @@ def grant(calls: Calls, deadline: Deadline, name: str, role: str, seconds: int, 
         request = certificates.make_csr(certificates.load_key(key)).decode("ascii")
         options = {"name": name, "role": role, "seconds": seconds, "request": request}
         response = calls.body(deadline, "GRANT", wire.dump_json(options))
-        signed = parse(Signed, wire.parse_json(response, dict))
+        signed = decode(Signed, wire.parse_json(response, dict))
         with local_errors(folder):
             _write(os.path.join(folder, "key.pem"), key)
             _write(os.path.join(folder, "cert.pem"), signed.certificate.encode("ascii", "replace"))

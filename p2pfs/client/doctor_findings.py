@@ -7,9 +7,9 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.client.json_parsing import parse, parse_line
 from p2pfs.client.reports import Facts
 from p2pfs.core.advice import KIT_ADVICE
+from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 from p2pfs.core.status.duplicate_members import RENAME_ADVICE
 from p2pfs.units import format_duration, format_size
@@ -44,11 +44,11 @@ def read_facts(line: bytes) -> Facts:
     Raises ProtocolError if the line does not even identify the member.
     """
     try:
-        return parse_line(Facts, line)
+        return wire.decode_body(Facts, line)
     except errors.ProtocolError as error:
         row = wire.parse_json(line, dict)
         identity: dict[str, object] = {name: row[name] for name in ("name", "id", "version", "state") if name in row}
-        return parse(Facts, identity | {"error": f"its response is invalid: {error}"})
+        return decode(Facts, identity | {"error": f"its response is invalid: {error}"})
 
 
 def findings(nodes: Sequence[Facts]) -> list[Finding]:

@@ -14,9 +14,9 @@ from p2pfs.client.download import decrypt, encrypted_metadata
 from p2pfs.client.download import get as download_get
 from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs, parse_attrs
 from p2pfs.client.encryption_secrets import Secrets
-from p2pfs.client.json_parsing import parse
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.core.json_records import decode
 from p2pfs.crypt import directory_index
 from p2pfs.crypt.directory_index import IndexRow
 from p2pfs.crypt.encrypted_content import EncryptedContent
@@ -179,7 +179,7 @@ class EncryptedRef:
     # --- link resolution -----------------------------------------------------------------------------
 
     def _stat(self, node_ref: str) -> Stat:
-        return parse(Stat, self._calls.object(self._deadline, "STAT", node_ref))
+        return decode(Stat, self._calls.object(self._deadline, "STAT", node_ref))
 
     def _resolve(self) -> LinkTarget:
         link, root = self.link, str(self.link.cid)

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from p2pfs.client.json_parsing import to_plain
+from p2pfs.core.json_records import encode
 
 
 def as_json(answer: Any) -> Any:
     """Convert a response, or a stream such as `client.pins()`, to data for `json.dumps` or `pandas.DataFrame`."""
-    return to_plain(list(answer) if isinstance(answer, Iterator) else answer)
+    return encode(list(answer) if isinstance(answer, Iterator) else answer)
 
 
 def add_notebook_repr(module: dict[str, Any]) -> None:
@@ -23,7 +23,7 @@ def add_notebook_repr(module: dict[str, Any]) -> None:
 
 def as_table(response: Any) -> str:
     """Render an HTML table with one row per field. A list of responses becomes a nested table."""
-    return _table([f"<th>{_escape(name)}</th><td>{_cell(value)}</td>" for name, value in to_plain(response).items()])
+    return _table([f"<th>{_escape(name)}</th><td>{_cell(value)}</td>" for name, value in encode(response).items()])
 
 
 def _cell(value: Any) -> str:
@@ -55,4 +55,4 @@ def _pretty_print(response: Any, printer: Any, cycle: bool) -> None:
                 printer.text(",")
                 printer.breakable()
             printer.text(f"{name}=")
-            printer.pretty(to_plain(value) if type(to_plain(value)) is str else value)
+            printer.pretty(encode(value) if type(encode(value)) is str else value)

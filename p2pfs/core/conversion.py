@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence, Set
-from typing import Any, NamedTuple
+from typing import Annotated, NamedTuple
 
-from p2pfs import errors
 from p2pfs.core.disk_report import printable_text
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.json_records import (
+    REQUIRED,
+    Count,
+    Key,
+)
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import copies_on_member
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.stripes.placement import Host, Topology
 from p2pfs.core.stripes.survival import Location, policy_survival, writable_survival
 from p2pfs.units import format_size
-
-MAX_REASON_CHARS = 600
 
 
 class Protection(NamedTuple):
@@ -72,9 +74,9 @@ class Protection(NamedTuple):
 class Backlog(NamedTuple):
     """The pins and objects that wait for a conversion."""
 
-    records: int = 0
-    bytes: int = 0
-    waits_for: str = ""
+    records: Annotated[Count, Key("pending")] = 0
+    bytes: Annotated[Count, Key("pending_bytes")] = 0
+    waits_for: Annotated[str, printable_text, REQUIRED] = ""
     """Why one of them cannot be converted now."""
 
     @classmethod
@@ -98,18 +100,6 @@ class Backlog(NamedTuple):
             f"converting {self.records:,} version{'s' * (self.records != 1)} ({format_size(self.bytes)}) to another "
             f"redundancy policy{f'; waiting: {self.waits_for}' * bool(self.waits_for)}"
         )
-
-    def to_wire(self) -> dict[str, Any]:
-        """Encode as a JSON object."""
-        return {"pending": self.records, "pending_bytes": self.bytes, "waits_for": self.waits_for[:MAX_REASON_CHARS]}
-
-    @classmethod
-    def from_wire(cls, value: object) -> Backlog:
-        """Validate and decode a parsed JSON value, ignoring unknown fields. Raises ProtocolError."""
-        match value:
-            case {"pending": int(records), "pending_bytes": int(size), "waits_for": str(reason)}:
-                return cls(records, size, printable_text(reason[:MAX_REASON_CHARS]))
-        raise errors.ProtocolError("the counts of conversions must have pending, pending_bytes and waits_for")
 
 
 def why_not_now(topology: Topology, policy: Redundancy, down: Sequence[str]) -> str:

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
-from p2pfs import errors
+from p2pfs.core.json_records import (
+    REQUIRED,
+    Count,
+    at_most,
+)
 
 MAX_DISKS = 256
 """Limit on the disks that one node reports."""
@@ -14,27 +18,35 @@ NO_WRITABLE_DISK = "no disk in [storage] disks accepts writes"
 """The fault of a member whose `data_dir` works. Members compare this text."""
 
 
+def printable_text(text: str) -> str:
+    """Shorten a path or reason to one line that JSON, a terminal and a metric label can all carry."""
+    return "".join(char if char.isprintable() else "?" for char in text[:MAX_TEXT_CHARS])
+
+
+_Text = Annotated[str, printable_text, REQUIRED]
+
+
 class DiskReport(NamedTuple):
     """One disk of a node, as of its last check."""
 
-    node: str
+    node: _Text
     """The node's name."""
-    node_id: str
-    id: str
+    node_id: _Text
+    id: _Text
     """Empty for a listed directory that is not a disk of the node, and if the state is `unknown`."""
-    path: str
-    state: str
+    path: _Text
+    state: _Text
     """`ok`, `full`, `draining`, `drained`, `read-only`, `stalled`, `failed`, `missing`, `starting` or `unused`
     (docs/DISKS.md). `unknown` stands for all disks of a member that is down or too old to report them.
     """
-    reason: str = ""
+    reason: _Text = ""
     """Why it is in that state, if that is a fault."""
-    size: int = 0
+    size: Count = 0
     """The size of its file system in bytes, or 0 if that is unknown."""
-    blocks: int = 0
-    used_bytes: int = 0
-    free_bytes: int = 0
-    quarantined: int = 0
+    blocks: Count = 0
+    used_bytes: Count = 0
+    free_bytes: Count = 0
+    quarantined: Count = 0
 
     @property
     def is_unreadable(self) -> bool:
@@ -52,25 +64,5 @@ class DiskReport(NamedTuple):
         return f"the disk {self.path} of {self.node}"
 
 
-def printable_text(text: str) -> str:
-    """Shorten a path or reason to one line that JSON, a terminal and a metric label can all carry."""
-    return "".join(char if char.isprintable() else "?" for char in text[:MAX_TEXT_CHARS])
-
-
-def disks_from_wire(value: object) -> list[DiskReport]:
-    """Validate and decode a parsed JSON list, ignoring unknown fields. Raises ProtocolError."""
-    if not isinstance(value, list) or len(value) > MAX_DISKS:
-        raise errors.ProtocolError(f"a node may report a list of at most {MAX_DISKS} disks")
-    return [_disk_from_wire(row) for row in value]
-
-
-def _disk_from_wire(row: object) -> DiskReport:
-    if not isinstance(row, dict):
-        raise errors.ProtocolError("the report of a disk is not a JSON object")
-    fields = {}
-    for name, example in DiskReport("", "", "", "", "")._asdict().items():
-        value = row.get(name)
-        if type(value) is not type(example) or (isinstance(value, int) and not 0 <= value < 1 << 63):
-            raise errors.ProtocolError(f"the {name} of a disk cannot be {ascii(value)[:60]}")
-        fields[name] = printable_text(value) if isinstance(value, str) else value
-    return DiskReport._make(fields.values())
+ReportedDisks = Annotated[tuple[DiskReport, ...], at_most(MAX_DISKS)]
+"""The disks that one node reports."""

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any, NamedTuple
+from typing import Annotated, NamedTuple
 
-from p2pfs import errors
-from p2pfs.core.advice import MAX_ADVICE, Advice, advice_from_wire
+from p2pfs.core.advice import MAX_ADVICE, Advice, known_advice
+from p2pfs.core.json_records import (
+    at_most,
+)
 
 VERDICTS = ("healthy", "degraded", "at-risk", "lost")
 """Ordered from best to worst."""
 MAX_PROBLEMS = 32
 """Limit on the problems that one node reports."""
 MAX_PROBLEM_CHARS = 1000
-_REQUIRED = ("verdict", "text")
 
 
 class Problem(NamedTuple):
@@ -23,12 +24,8 @@ class Problem(NamedTuple):
     """As in `Health`. With `healthy`, this is only a remark."""
     text: str
     """The problem and its remedy. It names the affected nodes, so that any node can show it."""
-    advice: tuple[Advice, ...] = ()
+    advice: Annotated[tuple[Advice, ...], at_most(MAX_ADVICE), known_advice] = ()
     """The remedies that the text names, the best first."""
-
-    def to_wire(self) -> dict[str, Any]:
-        """Encode as a JSON object."""
-        return {"verdict": self.verdict, "text": self.text, "advice": [it._asdict() for it in self.advice]}
 
 
 def worst_first(problems: Iterable[Problem]) -> list[Problem]:
@@ -50,20 +47,13 @@ def limit_problems(problems: Iterable[Problem]) -> list[Problem]:
     )[:MAX_PROBLEMS]
 
 
-def problems_from_wire(value: object) -> list[Problem]:
-    """Validate a parsed JSON value. An unknown verdict from a later version counts as `degraded`. Raises ProtocolError.
-    """
-    if not isinstance(value, list) or len(value) > MAX_PROBLEMS:
-        raise errors.ProtocolError(f"a HEALTH response may list at most {MAX_PROBLEMS} problems")
-    if not all(isinstance(row, dict) and all(type(row.get(key)) is str for key in _REQUIRED) for row in value):
-        raise errors.ProtocolError("each problem in a HEALTH response must have a verdict and a text")
-    return limit_problems(
-        Problem(
-            row["verdict"] if row["verdict"] in VERDICTS[1:] else "degraded", row["text"],
-            advice_from_wire(row.get("advice", [])),
-        )
-        for row in value
-    )
+def _with_known_verdicts(problems: Iterable[Problem]) -> tuple[Problem, ...]:
+    known = (it if it.verdict in VERDICTS[1:] else it._replace(verdict="degraded") for it in problems)
+    return tuple(limit_problems(known))
+
+
+ReportedProblems = Annotated[tuple[Problem, ...], at_most(MAX_PROBLEMS), _with_known_verdicts]
+"""The problems in a HEALTH response. A later version's unknown verdict counts as `degraded`."""
 
 
 class DownMember(NamedTuple):

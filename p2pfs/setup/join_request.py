@@ -7,11 +7,12 @@ import datetime
 import ssl
 import tempfile
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.config import ALL_OPTIONS, CLUSTER_WIDE, value_types
 from p2pfs.core.auth.invitation import CLUSTER_DIGITS, InvitationToken, format_token, server_name
+from p2pfs.core.json_records import NOT_EMPTY, at_most
 from p2pfs.core.protocol import wire
 from p2pfs.net import certificates, tls
 from p2pfs.net.certificates import Authority
@@ -25,9 +26,9 @@ GUEST = "guest"
 class JoinResponse(NamedTuple):
     """The response to JOIN: the settings that a new member needs."""
 
-    secrets: list[str]
+    secrets: Annotated[list[str], NOT_EMPTY, at_most(8)]
     """The cluster's secrets. The first is current, and the others are also accepted."""
-    seeds: list[str]
+    seeds: Annotated[list[str], NOT_EMPTY, at_most(16)]
     options: dict[str, Any]
     """The parsed cluster-wide options, by `section.key`."""
     is_name_taken: bool = False
@@ -76,29 +77,13 @@ def _context(authority: Authority) -> ssl.SSLContext:
 
 def parse_join_response(body: bytes) -> JoinResponse:
     """Parse and validate a JOIN response, ignoring options that this version does not know. Raises ProtocolError."""
-    document = wire.parse_json(body, dict)
-    secrets, seeds = _string_list(document, "secrets", 8), _string_list(document, "seeds", 16)
-    options = document.get("options")
-    if not isinstance(options, dict):
-        raise errors.ProtocolError("its answer to JOIN has no options")
+    sent = wire.decode_body(JoinResponse, body)
     try:
         return JoinResponse(
-            [value_types.SECRET.parse(secret).reveal() for secret in secrets], [
-                value_types.ADDRESS.parse(seed) for seed in seeds
-            ],
-            {name: ALL_OPTIONS[name].kind.parse(str(options[name])) for name in CLUSTER_WIDE if name in options},
-            document.get("is_name_taken") is True,
+            [value_types.SECRET.parse(secret).reveal() for secret in sent.secrets],
+            [value_types.ADDRESS.parse(seed) for seed in sent.seeds],
+            {it: ALL_OPTIONS[it].kind.parse(str(sent.options[it])) for it in CLUSTER_WIDE if it in sent.options},
+            sent.is_name_taken,
         )
     except errors.UsageError as error:
         raise errors.ProtocolError(f"invalid JOIN response: {error}") from None
-
-
-def _string_list(document: dict[str, Any], field: str, max_items: int) -> list[str]:
-    value = document.get(field)
-    if (
-        not isinstance(value, list)
-        or not 1 <= len(value) <= max_items
-        or not all(isinstance(item, str) for item in value)
-    ):
-        raise errors.ProtocolError(f"its answer to JOIN has no {field}")
-    return value

@@ -13,7 +13,7 @@ import pytest
 
 from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client
-from p2pfs.client.json_parsing import to_plain
+from p2pfs.core.json_records import encode
 from tests.released.checkout import checkout, is_in_history
 
 WAIT_S = 180
@@ -35,7 +35,7 @@ def wait_for(node: Node, verdict: str, *texts: str) -> dict[str, Any]:
         reasons = " ".join(status.reasons)
         is_early = verdict == "healthy" and ("has not caught up" in reasons or status.left_bytes)
         is_reached = status.verdict == verdict and all(text in reasons for text in texts)
-        return dict(to_plain(status)) if is_reached and not is_early else None
+        return dict(encode(status)) if is_reached and not is_early else None
 
     status: dict[str, Any] = wait_until(check, WAIT_S, f"{verdict}: {texts}")
     return status

@@ -19,7 +19,7 @@ import pytest
 from devtools.harness.cluster import ROOT, Cluster, Node, wait_until
 from p2pfs import Client
 from p2pfs.client import answers, reports
-from p2pfs.client.json_parsing import parse, to_plain
+from p2pfs.core.json_records import decode, encode
 from p2pfs.gateway.api.openapi import role_for
 from p2pfs.gateway.api.routes import ROUTES
 from tests.cluster.test_documents import code_blocks, shell
@@ -75,7 +75,7 @@ def test_curl_stores_files_and_streams_and_gets_them_back(api: Api, tmp_path: Pa
         (["-T", "-", "-H", "Expect: 100-continue", f"{api.url}files/asked"], "asked"),
     ):
         code, printed = api.curl(*args, input=data)
-        stored = parse(answers.Stored, json.loads(printed))
+        stored = decode(answers.Stored, json.loads(printed))
         assert (code, stored.size, stored.sha256) == (0, len(data), hashlib.sha256(data).hexdigest())
         assert api.curl(f"{api.url}files/{name}", role="read") == (0, data)
         assert api.curl("-r", "100-199", f"{api.url}files/{name}", role="read") == (0, data[100:200])
@@ -100,7 +100,7 @@ def test_responses_match_cli(api: Api) -> None:
     assert explained.pop("placements") == lines[:-1]
     assert explained == lines[-1]
     with Client(api.node.control) as client:
-        assert api.json("GET", "pins?name=shown")["pins"] == to_plain(list(client.pins()))[:1]
+        assert api.json("GET", "pins?name=shown")["pins"] == encode(list(client.pins()))[:1]
 
 
 def test_pins_come_page_by_page(api: Api) -> None:
@@ -141,8 +141,8 @@ def test_import_audit_and_scrub(api: Api, tmp_path: Path) -> None:
     imported = api.json("POST", "import?name=imported", (tmp_path / "car").read_bytes(), status=201)
     assert [(root["cid"], root["name"]) for root in imported["roots"]] == [(cid, "imported")]
     assert api.json("POST", "import", b"no CAR", status=422)["error"] == "MALFORMED"
-    parse(reports.Audited, api.json("POST", "audit", status=202))
-    parse(reports.Scrubbed, api.json("POST", "scrub", status=202))
+    decode(reports.Audited, api.json("POST", "audit", status=202))
+    decode(reports.Scrubbed, api.json("POST", "scrub", status=202))
 
 
 def test_invalid_upload_is_not_pinned(api: Api) -> None:

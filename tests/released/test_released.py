@@ -20,8 +20,9 @@ from devtools.harness.cluster import CLI, Node, free_port, run
 from devtools.harness.s3 import S3Client
 from p2pfs import Client
 from p2pfs.client import answers, reports
-from p2pfs.client.json_parsing import parse
+from p2pfs.core.json_records import decode
 from p2pfs.core.meta.pins import Pin
+from p2pfs.core.protocol.wire import decode_body
 from p2pfs.core.swim.member import gossip_from_wire
 from p2pfs.net import tls
 from p2pfs.node.members.handshake import parse_hello
@@ -40,12 +41,12 @@ def each(read: Callable[[Any], object]) -> Callable[[Any], object]:
 
 
 def parser_for(shape: type[Any]) -> Callable[[Any], object]:
-    return functools.partial(parse, shape)
+    return functools.partial(decode, shape)
 
 
 READERS: dict[str, tuple[Callable[[Any], object] | None, Callable[[Any], object] | None]] = {
     "HELLO": (None, lambda response: parse_hello(json.dumps(response).encode())),
-    "HEALTH": (None, lambda response: NodeHealth.from_wire(json.dumps(response).encode())),
+    "HEALTH": (None, lambda response: decode_body(NodeHealth, json.dumps(response).encode())),
     "PING": (None, gossip_from_wire), "MEMBERS": (None, gossip_from_wire), "BUCKET": (each(Pin.from_wire), None),
     "READ": (None, parser_for(answers.ReadEnd)), "LIST": (each(parser_for(answers.Entry)), None),
     "STAT": (None, parser_for(answers.Stat)),

@@ -11,7 +11,6 @@ from p2pfs import errors
 from p2pfs.client.answers import Peer, Transfer
 from p2pfs.client.api.base import ClientBase
 from p2pfs.client.argument_checks import checks_arguments, ref_text
-from p2pfs.client.json_parsing import parse, parse_line
 from p2pfs.client.part_files import local_path
 from p2pfs.client.reports import (
     AccessKey,
@@ -42,6 +41,7 @@ from p2pfs.client.rpc.calls import Tick
 from p2pfs.core.auth.rights import BACKUP
 from p2pfs.core.buckets.names import is_bucket_name
 from p2pfs.core.buckets.transactions import OBJECT, PART, VERSION
+from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.key_listing import list_keys
 from p2pfs.crypt import is_link, without_key
@@ -54,7 +54,7 @@ class AdminApi(ClientBase):
     def transfers(self) -> list[Transfer]:
         """Return the stores and gets in progress on this node, oldest first."""
         rows = self._calls.object(self._deadline(), "TRANSFERS")
-        return parse(_Transfers, rows).transfers
+        return decode(_Transfers, rows).transfers
 
     def peers(self) -> list[Peer]:
         """Return all members of the cluster, including this node."""
@@ -62,7 +62,7 @@ class AdminApi(ClientBase):
 
     def status(self) -> Status:
         """Return the health of the node and the cluster. See docs/MONITORING.md."""
-        return parse(Status, self._calls.object(self._deadline(), "STATUS"))
+        return decode(Status, self._calls.object(self._deadline(), "STATUS"))
 
     def metrics(self) -> str:
         """Return the node's metrics in the Prometheus text format. See docs/MONITORING.md."""
@@ -78,7 +78,7 @@ class AdminApi(ClientBase):
 
         parts = self._calls.stream(self._deadline(), "FACTS", body=wire.dump_json({"all": True}))
         others = [read_facts(line) for part in parts for line in part.splitlines()]
-        return [parse_line(Facts, parts.end), *others]
+        return [wire.decode_body(Facts, parts.end), *others]
 
     # Maintenance runs on the node, and continues if the client stops waiting.
 
@@ -147,14 +147,14 @@ class AdminApi(ClientBase):
 
     def forget(self, member: str) -> Forgotten:
         """Permanently remove a dead member, by name or ID. Raises NotFound, and Refused if the member is alive."""
-        return parse(Forgotten, self._calls.object(self._deadline(), "FORGET", _reject_link(member)))
+        return decode(Forgotten, self._calls.object(self._deadline(), "FORGET", _reject_link(member)))
 
     def revoke(self, who: str) -> Revoked:
         """Permanently ban a member (by name or ID, alive or not) or a client (by ID) on every node.
 
         Anyone who knows the cluster secret can rejoin under another ID, so rotate it. Raises NotFound, Refused.
         """
-        return parse(Revoked, self._calls.object(self._deadline(), "REVOKE", _reject_link(who)))
+        return decode(Revoked, self._calls.object(self._deadline(), "REVOKE", _reject_link(who)))
 
     def grant(self, name: str, path: str | os.PathLike[str], *, role: str, expires_s: float) -> Granted:
         """Create a directory for `tls_dir` with a client key and a certificate for a role (read, store or admin).
@@ -173,7 +173,7 @@ class AdminApi(ClientBase):
         Raises Refused if the node has no cluster secret.
         """
         options = wire.dump_json({"lasts_s": _check_finite(lasts_s), "once": bool(once)})
-        return parse_line(Invited, self._calls.body(self._deadline(), "INVITE", options))
+        return wire.decode_body(Invited, self._calls.body(self._deadline(), "INVITE", options))
 
     def token(self, *, role: str, expires_s: float) -> AccessToken:
         """Create an HTTP token for a role (read, store or admin) that every node of the cluster accepts.
@@ -182,7 +182,7 @@ class AdminApi(ClientBase):
         Forbidden if the role has more rights than the caller; also UsageError.
         """
         request = wire.dump_json({"role": role, "seconds": int(_check_finite(expires_s))})
-        return parse_line(AccessToken, self._calls.body(self._deadline(), "TOKEN", request))
+        return wire.decode_body(AccessToken, self._calls.body(self._deadline(), "TOKEN", request))
 
     def bucket_parity(self, bucket: str, setting: str | None = None) -> BucketParity:
         """Return how a bucket stores new objects, after changing the setting if given: `K+M`, `off` or `default`.
@@ -190,7 +190,7 @@ class AdminApi(ClientBase):
         Existing objects stay as they are. Raises NotFound, Forbidden, and Refused if the cluster cannot carry the code.
         """
         request = wire.dump_json({"bucket": bucket, "setting": setting})
-        return parse_line(BucketParity, self._calls.body(self._deadline(), "PARITY", request))
+        return wire.decode_body(BucketParity, self._calls.body(self._deadline(), "PARITY", request))
 
     def bucket_quota(self, bucket: str, quota: int | None = None) -> BucketQuota:
         """Return a bucket's usage and quota, after setting the quota if given (in bytes; 0 means no limit).
@@ -231,7 +231,7 @@ class AdminApi(ClientBase):
         if prefix is not None or role == BACKUP:
             request |= {"do": "create-restricted", "prefix": prefix}
         try:
-            return parse_line(NewAccessKey, self._calls.body(self._deadline(), "KEYS", wire.dump_json(request)))
+            return wire.decode_body(NewAccessKey, self._calls.body(self._deadline(), "KEYS", wire.dump_json(request)))
         except errors.ProtocolError as error:
             if "list or remove" not in str(error):  # the refusal of every older version
                 raise
@@ -241,12 +241,12 @@ class AdminApi(ClientBase):
     def access_keys(self) -> list[AccessKey]:
         """Return all access keys, without their secrets."""
         deadline = self._deadline()
-        return parse(_AccessKeys, list_keys(lambda body: self._calls.body(deadline, "KEYS", body))).keys
+        return decode(_AccessKeys, list_keys(lambda body: self._calls.body(deadline, "KEYS", body))).keys
 
     def remove_access_key(self, access_key: str) -> AccessKey:
         """Remove an access key from all nodes. Raises NotFound."""
         request = {"do": "remove", "access_key": access_key}
-        return parse_line(AccessKey, self._calls.body(self._deadline(), "KEYS", wire.dump_json(request)))
+        return wire.decode_body(AccessKey, self._calls.body(self._deadline(), "KEYS", wire.dump_json(request)))
 
 
 class _Transfers(NamedTuple):

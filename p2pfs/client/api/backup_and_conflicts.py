@@ -11,8 +11,8 @@ from p2pfs.client.answers import OnProgress
 from p2pfs.client.api.base import ClientBase
 from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.backup.results import Conflict, Exported, LeaderInfo, Merged, OnRow, RowResult
-from p2pfs.client.json_parsing import parse, parse_line
 from p2pfs.client.part_files import local_errors, local_path
+from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 
 
@@ -64,7 +64,7 @@ class RecoveryApi(ClientBase):
 
     def conflicts(self, scope: str | None = None, *, history: str | None = None) -> Iterator[Conflict]:
         """Stream acknowledged changes that only a discarded ledger history had, and rows displaced by a restore."""
-        return (parse(Conflict, row) for row in self._conflicts("list", scope, history))
+        return (decode(Conflict, row) for row in self._conflicts("list", scope, history))
 
     def restore_conflicts(
         self, scope: str | None = None, *, history: str | None = None, force: bool = False,
@@ -85,21 +85,21 @@ class RecoveryApi(ClientBase):
     def transfer_leader(self, member: str | None = None) -> LeaderInfo:
         """Transfer Raft leadership to a voter given by name or ID, or by default to any other voter."""
         request = wire.dump_json({"member": member or ""})
-        return parse_line(LeaderInfo, self._calls.body(self._deadline(), "LEADER", request))
+        return wire.decode_body(LeaderInfo, self._calls.body(self._deadline(), "LEADER", request))
 
     def accept_loss(self) -> bool:
         """Accept the loss of metadata: buckets become available again, and unreferenced blocks are collected.
 
         Returns False if nothing was lost.
         """
-        return parse(_Accepted, self._calls.object(self._deadline(), "ACCEPTLOSS")).accepted
+        return decode(_Accepted, self._calls.object(self._deadline(), "ACCEPTLOSS")).accepted
 
     def _settle(self, action: str, scope: str | None, history: str | None, force: bool, report: OnRow | None) -> Merged:
         from p2pfs.client.backup.importer import OutcomeCounter
 
         counter = OutcomeCounter(report)
         for row in self._conflicts(action, scope, history, force=force, displaced=counter.history):
-            counter.add(parse(RowResult, row))
+            counter.add(decode(RowResult, row))
         return counter.total()
 
     def _conflicts(

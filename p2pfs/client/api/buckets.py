@@ -13,7 +13,6 @@ from p2pfs.client.answers import Bucket, OnProgress
 from p2pfs.client.api.list_and_remove import NamesApi
 from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.bucket_answers import FetchedObjects, ObjectVersion, StoredObjects
-from p2pfs.client.json_parsing import parse_line
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.core.buckets.names import SCHEME, check_text, is_folder_name, split_name
 from p2pfs.core.protocol import wire
@@ -39,10 +38,7 @@ class BucketsApi(NamesApi):
         return self._change_bucket("DELETEBUCKET", {"bucket": name})
 
     def _change_bucket(self, verb: str, request: dict[str, Any]) -> Bucket:
-        try:
-            return parse_line(Bucket, self._calls.body(self._deadline(), verb, wire.dump_json(request)))
-        except errors.UnknownVerb:
-            raise errors.UnknownVerb(f"the node is of an older version without {verb}; upgrade it") from None
+        return wire.decode_body(Bucket, self._calls.body(self._deadline(), verb, wire.dump_json(request)))
 
     def objects(self, prefix: str, *, versions: bool = False) -> Iterator[ObjectVersion]:
         """Stream the objects whose names begin with `s3://BUCKET/PREFIX`, by key. Raises NotFound.

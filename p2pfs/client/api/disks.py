@@ -11,7 +11,8 @@ from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.reports import DiskChange, DiskRecovery, Impact
 from p2pfs.client.rpc.calls import Tick
 from p2pfs.client.rpc.connection_pool import is_socket_path
-from p2pfs.core.disk_report import DiskReport, disks_from_wire
+from p2pfs.core.disk_report import DiskReport
+from p2pfs.core.json_records import decode
 from p2pfs.crypt import is_link
 
 
@@ -24,14 +25,9 @@ class DisksApi(ClientBase):
 
         Without `cluster`, return only those of the connected node. Raises UnknownVerb if the node is too old.
         """
-        try:
-            if cluster:
-                return list(self._calls.rows(self._deadline(), DiskReport, "DISKS", "cluster"))
-            return disks_from_wire(self._calls.object(self._deadline(), "DISKS", "node").get("disks"))
-        except errors.UnknownVerb:
-            raise errors.UnknownVerb(
-                "the node is of an older version, which cannot list disks; upgrade it, or ask a newer one"
-            ) from None
+        if cluster:
+            return list(self._calls.rows(self._deadline(), DiskReport, "DISKS", "cluster"))
+        return decode(list[DiskReport], self._calls.object(self._deadline(), "DISKS", "node").get("disks"))
 
     def drain_disk(
         self, disk: str, *, wait: bool = False, cancel: bool = False,

@@ -25,10 +25,10 @@ from p2pfs.client.answers import (
 )
 from p2pfs.client.api.base import ClientBase
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
-from p2pfs.client.json_parsing import parse, parse_line
 from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.buckets.names import SCHEME
+from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 from p2pfs.crypt import is_link
 
@@ -99,7 +99,7 @@ class NamesApi(ClientBase):
         response = wire.parse_json(self._calls.body(self._deadline(), "PAGE", wire.dump_json(request)), dict)
         names, pins = response.get("names"), response.get("pins", [])
         if names is None and isinstance(pins, list):
-            return [parse(Listed, row).name for row in pins]
+            return [decode(Listed, row).name for row in pins]
         if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
             raise errors.ProtocolError("invalid PAGE response: it has no names")
         return names
@@ -144,7 +144,7 @@ class NamesApi(ClientBase):
             for row in rows:
                 if request.get("pattern") is not None and "versions" not in row:
                     raise errors.UnknownVerb("the node is of an older version, without pattern support; upgrade it")
-                yield parse(row_type, row)
+                yield decode(row_type, row)
             if after is None:
                 return
             limit = PAGE
@@ -162,16 +162,13 @@ class NamesApi(ClientBase):
         if is_link(ref):
             return self._encrypted(ref).stat()
         try:
-            return parse(Stat, self._calls.object(self._deadline(), "STAT", ref))
+            return decode(Stat, self._calls.object(self._deadline(), "STAT", ref))
         except errors.Encrypted:
-            return parse(Stat, self._calls.object(self._deadline(), "STATOBJECT", ref))
+            return decode(Stat, self._calls.object(self._deadline(), "STATOBJECT", ref))
 
     def room(self) -> Room:
         """Return the cluster's used and free space, and the space still taken by removed files."""
-        try:
-            return parse(Room, self._calls.object(self._deadline(), "ROOM", "cluster"))
-        except errors.UnknownVerb:
-            raise errors.UnknownVerb("the node is of an older version without ROOM; upgrade it") from None
+        return decode(Room, self._calls.object(self._deadline(), "ROOM", "cluster"))
 
     def explain(self, ref: Ref) -> ResponseStream[Placement, Explanation]:
         """Stream the intended and actual placement of each block. `.end` is the summary."""
@@ -188,7 +185,7 @@ class NamesApi(ClientBase):
         node_ref = self._node_ref(ref)
         if not (keep_last or older_than_s or dry_run):
             try:
-                return parse(Unpinned, self._calls.object(self._deadline(), "UNPIN", node_ref)).removed
+                return decode(Unpinned, self._calls.object(self._deadline(), "UNPIN", node_ref)).removed
             except errors.NotFound:
                 if not (patterns and is_pattern(node_ref)):
                     raise
@@ -200,11 +197,8 @@ class NamesApi(ClientBase):
 
     def _rows(self, row_type: type[Row], verb: str, request: dict[str, Any]) -> Iterator[Row]:
         """Send a request with JSON options and yield its JSON lines as `row_type`."""
-        try:
-            for part in self._calls.stream(self._deadline(), verb, body=wire.dump_json(request)):
-                yield from (parse_line(row_type, line) for line in part.splitlines())
-        except errors.UnknownVerb:
-            raise errors.UnknownVerb(f"the node is of an older version without {verb}; upgrade it") from None
+        for part in self._calls.stream(self._deadline(), verb, body=wire.dump_json(request)):
+            yield from (wire.decode_body(row_type, line) for line in part.splitlines())
 
     def snapshot(self, bucket: str) -> Snapshot:
         """Pin a bucket's current contents as a directory named `BUCKET@DATE`. No data is copied.

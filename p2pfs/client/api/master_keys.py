@@ -12,10 +12,10 @@ from p2pfs.client import part_files
 from p2pfs.client.api.base import ClientBase
 from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.extra_fields import ExtraFields
-from p2pfs.client.json_parsing import parse
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.reports import KeyWarning
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ class MasterKeysApi(ClientBase):
 
     def list_master_keys(self) -> MasterKeys:
         """Return all versions of all master keys."""
-        return parse(MasterKeys, self._ask_kms(self._deadline(), do="list"))
+        return decode(MasterKeys, self._ask_kms(self._deadline(), do="list"))
 
     def new_master_key(self, name: str, *, material: bytes | None = None) -> MasterKey:
         """Create a master key, at random or from 32 given bytes.
@@ -107,7 +107,7 @@ class MasterKeysApi(ClientBase):
         while wait:
             deadline.wait_s()
             time.sleep(POLL_S)
-            versions = parse(MasterKeys, self._ask_kms(deadline, do="list")).versions
+            versions = decode(MasterKeys, self._ask_kms(deadline, do="list")).versions
             wait = any((it.name, it.state) == (new.name, "rewrapping") for it in versions)
         return new
 
@@ -117,7 +117,7 @@ class MasterKeysApi(ClientBase):
         Raises NotFound, and Refused while an object uses it or a bucket names it.
         """
         number = None if version is None else int(version)
-        return parse(MasterKeys, self._ask_kms(self._deadline(), do="remove", name=name, version=number)).versions
+        return decode(MasterKeys, self._ask_kms(self._deadline(), do="remove", name=name, version=number)).versions
 
     def export_master_keys(
         self, path: str | os.PathLike[str], *, encrypt: bool = False, force: bool = False
@@ -139,7 +139,7 @@ class MasterKeysApi(ClientBase):
             part_files.check_target(target, "file", force)
         passphrase = self._secrets.passphrase() if encrypt else None
         deadline = self._deadline()
-        export = parse(_Export, self._ask_kms(deadline, do="export"))
+        export = decode(_Export, self._ask_kms(deadline, do="export"))
         keys = key_text.parse(export.keys.encode()).keys
         if not keys:
             raise errors.NotFound("no reachable member has a master key; nothing was written")
@@ -197,20 +197,17 @@ class MasterKeysApi(ClientBase):
         if not keys:
             raise errors.Corrupt(f"{source} has no intact master key; is it from `p2pfs-cli s3 kms export`?")
         response = self._ask_kms(self._deadline(), do="import", keys=key_text.encode(keys).decode())
-        added = parse(MasterKeys, response).versions
+        added = decode(MasterKeys, response).versions
         return ImportedKeys(added, len({key.fingerprint for key in keys}) - len(added), not is_intact)
 
     def _one_version(self, deadline: Deadline, **request: Any) -> MasterKey:
-        versions = parse(MasterKeys, self._ask_kms(deadline, **request)).versions
+        versions = decode(MasterKeys, self._ask_kms(deadline, **request)).versions
         if not versions:
             raise errors.ProtocolError("the response to KMS has no master key")
         return versions[0]
 
     def _ask_kms(self, deadline: Deadline, **request: Any) -> dict[str, Any]:
-        try:
-            return wire.parse_json(self._calls.stream(deadline, "KMS", body=wire.dump_json(request)).end, dict)
-        except errors.UnknownVerb:
-            raise errors.UnknownVerb("the node is of an older version, which has no master keys; upgrade it") from None
+        return wire.parse_json(self._calls.stream(deadline, "KMS", body=wire.dump_json(request)).end, dict)
 
 
 def _set_aside(path: str) -> str:

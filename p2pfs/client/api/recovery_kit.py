@@ -9,7 +9,6 @@ from p2pfs import errors
 from p2pfs.client import part_files
 from p2pfs.client.api.base import ClientBase
 from p2pfs.client.argument_checks import checks_arguments
-from p2pfs.client.json_parsing import parse_line
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.protocol import wire
@@ -61,7 +60,7 @@ class RecoveryKitApi(ClientBase):
             data = key_export.encrypt(data, passphrase, recovery_kit.ENCRYPTED_HEADER)
         part_files.write_private(target, data, force=exists)
         self._ask_kit(deadline, do="saved", contents=list(kit.contents()))
-        return RecoveryKit(target, kit.node, list(kit.contents().values()), parse_line(_Missing, end).missing)
+        return RecoveryKit(target, kit.node, list(kit.contents().values()), wire.decode_body(_Missing, end).missing)
 
     def _check_replaceable(self, target: str, new: Kit, encrypt: bool) -> None:
         from p2pfs.client.kit_file import read_kit
@@ -83,8 +82,5 @@ class RecoveryKitApi(ClientBase):
             )
 
     def _ask_kit(self, deadline: Deadline, **request: object) -> tuple[bytes, bytes]:
-        try:
-            parts = self._calls.stream(deadline, "KIT", body=wire.dump_json(request))
-            return b"".join(parts), parts.end
-        except errors.UnknownVerb:
-            raise errors.UnknownVerb("the node is of an older version, which has no recovery kit; upgrade it") from None
+        parts = self._calls.stream(deadline, "KIT", body=wire.dump_json(request))
+        return b"".join(parts), parts.end

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from p2pfs import errors
 from p2pfs.client.api.base import ClientBase
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
-from p2pfs.client.json_parsing import parse
+from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 from p2pfs.crypt import is_link
 
@@ -59,26 +59,21 @@ class SharesApi(ClientBase):
             raise errors.UsageError("nodes cannot read encrypted content, so they cannot share it; pass on its link")
         if not math.isfinite(expires_s):
             raise errors.UsageError(f"{expires_s} s is not a valid finite duration")
-        return parse(Share, self._ask_shares(do="new", ref=ref_text(ref), seconds=int(expires_s), token=token)[0])
+        return decode(Share, self._ask_shares(do="new", ref=ref_text(ref), seconds=int(expires_s), token=token)[0])
 
     def shares(self, *, token: str | None = None) -> list[Share]:
         """Return the links that work, newest first: all for an administrator, and otherwise the caller's own."""
-        shares = (parse(Share, row) for row in self._ask_shares(do="list", token=token))
+        shares = (decode(Share, row) for row in self._ask_shares(do="list", token=token))
         return sorted(shares, key=lambda share: -share.created)
 
     def revoke_share(self, id: str, *, dry_run: bool = False, token: str | None = None) -> RevokedShare:
         """End a link, given by its id or its URL, on every node. Raises NotFound."""
         row = self._ask_shares(do="revoke", id=id, dry_run=bool(dry_run), token=token)[0]
-        return parse(RevokedShare, {**row, "share": row})
+        return decode(RevokedShare, {**row, "share": row})
 
     def _ask_shares(self, **request: Any) -> list[dict[str, Any]]:
-        try:
-            parts = self._calls.stream(self._deadline(), "SHARES", body=wire.dump_json(request))
-            rows = [wire.parse_json(line, dict) for part in parts for line in part.splitlines()]
-        except errors.UnknownVerb:
-            raise errors.UnknownVerb(
-                "the node is of an older version, which has no share links; upgrade it, or ask a newer one"
-            ) from None
+        parts = self._calls.stream(self._deadline(), "SHARES", body=wire.dump_json(request))
+        rows = [wire.parse_json(line, dict) for part in parts for line in part.splitlines()]
         if not rows and request["do"] != "list":
             raise errors.ProtocolError("the response to SHARES has no link")
         return rows

@@ -13,7 +13,6 @@ from p2pfs.client.answers import OnProgress, Progress
 from p2pfs.client.backup.directory_layout import BackupFolder
 from p2pfs.client.backup.dump_reader import read_dump
 from p2pfs.client.backup.results import Merged, OnRow, RowResult
-from p2pfs.client.json_parsing import parse_line
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
@@ -105,7 +104,7 @@ class Importer:
             "displaced": self._counter.history,
         }
         response = self._calls.stream(self._deadline, "LOAD", body=wire.dump_json(request)).end
-        results = parse_line(_LoadResponse, response).rows
+        results = wire.decode_body(_LoadResponse, response).rows
         if len(results) != len(rows):
             raise errors.ProtocolError(f"the node reports {len(results)} outcomes for {len(rows)} rows")
         return results

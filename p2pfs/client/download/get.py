@@ -10,11 +10,11 @@ from p2pfs.client import part_files
 from p2pfs.client.answers import OnProgress, Stat
 from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs, parse_attrs
 from p2pfs.client.download.get_file import fetch_into, read_into, symlink_target
-from p2pfs.client.json_parsing import parse
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.buckets.names import split_version
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ def get(
     encrypted = None
     try:
         row = calls.object(deadline, "STAT", ref)
-        info, attrs = parse(Stat, row), parse_attrs(row)
+        info, attrs = decode(Stat, row), parse_attrs(row)
     except errors.Encrypted:
         from p2pfs.client.download import decrypt
 
@@ -80,7 +80,7 @@ def update(
     if path is not None and should_update(path, delete, dry_run):
         return DirUpdate(calls, deadline, progress, None).update(root.cid, path, delete, dry_run)
     row = calls.object(deadline, "STAT", str(root.cid))
-    info = parse(Stat, row)
+    info = decode(Stat, row)
     target = part_files.name_for(ref, info.cid, info.pins) if path is None else path.rstrip("/")
     if path is None and should_update(target, delete, dry_run):
         return DirUpdate(calls, deadline, progress, None).update(root.cid, target, delete, dry_run)

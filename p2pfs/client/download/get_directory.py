@@ -24,7 +24,6 @@ from p2pfs.client.download.get_file import fetch_into, read_into, symlink_target
 from p2pfs.client.download.hash_cache import ATTRS_UNKNOWN, HashCache, content_tag
 from p2pfs.client.download.staging_dir import TREE, staging_folder
 from p2pfs.client.download.tree_writer import TreeWriter
-from p2pfs.client.json_parsing import parse
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.connection_pool import AbortablePool
 from p2pfs.client.rpc.deadline import Deadline
@@ -32,6 +31,7 @@ from p2pfs.core.ipld import branch
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.dagpb import PBLink
 from p2pfs.core.ipld.unixfs import TYPE_DIRECTORY, UnixFs
+from p2pfs.core.json_records import decode
 from p2pfs.core.meta.pins import MAX_COUNT
 from p2pfs.core.protocol import block_batch, wire
 
@@ -193,7 +193,7 @@ class DirDownload:
                 self._walk_listing(writer, entry.cid)
                 writer.leave()
             elif entry.type == "symlink":
-                info = parse(Stat, self._calls.object(self._deadline, "STAT", str(entry.cid)))
+                info = decode(Stat, self._calls.object(self._deadline, "STAT", str(entry.cid)))
                 writer.symlink(name, os.fsencode(symlink_target(info)), attrs)
             else:
                 self.add_file(writer, name, FileJob(-1, entry.cid, entry.size, attrs=attrs))
@@ -212,7 +212,7 @@ class DirDownload:
             listing.seek(0)
             for line in listing:
                 row = wire.parse_json(line, dict)
-                yield parse(Entry, row), parse_attrs(row)
+                yield decode(Entry, row), parse_attrs(row)
 
     def queue_file(self, job: FileJob) -> None:
         """Queue a file. Small files are batched."""

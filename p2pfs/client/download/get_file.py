@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterator
 
 from p2pfs import errors
 from p2pfs.client.answers import FetchEnd, OnProgress, Progress, ReadEnd, Stat
-from p2pfs.client.json_parsing import parse
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 from p2pfs.sparse import is_hole, is_zero
 
@@ -28,7 +28,7 @@ def fetch_into(
         for part in parts:
             row = wire.parse_json(part, dict)
             if progress is not None:
-                progress(parse(Progress, row))
+                progress(decode(Progress, row))
     except errors.NoSpace as error:  # the node does not know the file's name
         raise errors.NoSpace(f"{target}: {error}") from None
     check_cid(parts.end.cid, cid)

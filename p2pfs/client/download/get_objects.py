@@ -19,7 +19,6 @@ from p2pfs.client.download.get_directory import SPOOL_BYTES, DirDownload
 from p2pfs.client.download.hash_cache import content_tag
 from p2pfs.client.download.matching_ranges import BlockRange
 from p2pfs.client.download.update_directory import DirUpdate, Updated, should_update
-from p2pfs.client.json_parsing import parse
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.buckets.names import split_name
@@ -27,6 +26,7 @@ from p2pfs.core.file_selection import SkippedEntry
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.directory import check_name
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.local_tree import MAX_TREE_DEPTH
@@ -64,13 +64,10 @@ def get_objects(
 
 def _list(calls: Calls, name: str, deadline: Deadline) -> Iterator[Listed]:
     request = wire.dump_json({"prefix": name, "versions": False, "keys": True})
-    try:
-        for part in calls.stream(deadline, "LISTOBJECTS", body=request):
-            for line in part.splitlines():
-                row = wire.parse_json(line, dict)
-                yield parse(ObjectVersion, row), row.get("content"), str(row.get("error", ""))
-    except errors.UnknownVerb:
-        raise errors.UnknownVerb("the node is of an older version without LISTOBJECTS; upgrade it") from None
+    for part in calls.stream(deadline, "LISTOBJECTS", body=request):
+        for line in part.splitlines():
+            row = wire.parse_json(line, dict)
+            yield decode(ObjectVersion, row), row.get("content"), str(row.get("error", ""))
 
 
 def _choose_target(name: str, path: str | None) -> str:

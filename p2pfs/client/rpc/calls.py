@@ -7,7 +7,6 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from p2pfs import errors
 from p2pfs.client.answers import Explanation, Placement
-from p2pfs.client.json_parsing import parse_line
 from p2pfs.client.rpc.connection_pool import Pool
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.protocol import wire
@@ -104,7 +103,7 @@ class Calls:
         def source() -> Generator[bytes, None, Shape]:
             parts = self.stream(deadline, verb, *args, fds=fds)
             yield from parts
-            return parse_line(result_type, parts.end)
+            return wire.decode_body(result_type, parts.end)
 
         return ResponseStream(source())
 
@@ -113,7 +112,7 @@ class Calls:
         def source() -> Generator[Shape, None, bytes]:
             parts = self.stream(deadline, verb, *args)
             for part in parts:
-                yield from (parse_line(result_type, line) for line in part.splitlines())
+                yield from (wire.decode_body(result_type, line) for line in part.splitlines())
             return parts.end
 
         return ResponseStream(source())
@@ -124,22 +123,17 @@ class Calls:
     ) -> Shape:
         """Send a long-running request with JSON options, pass each part to `progress`, and return the final result."""
         parts = self.stream(deadline, verb, body=wire.dump_json(options))
-        try:
-            for part in parts:
-                update = parse_line(step_type, part)
-                if progress is not None:
-                    progress(update)
-        except errors.UnknownVerb:
-            raise errors.UnknownVerb(
-                f"the node is of an older version, which does not know {verb} yet; upgrade it, or ask a newer one"
-            ) from None
-        return parse_line(result_type, parts.end)
+        for part in parts:
+            update = wire.decode_body(step_type, part)
+            if progress is not None:
+                progress(update)
+        return wire.decode_body(result_type, parts.end)
 
     def explain(self, deadline: Deadline, ref: str) -> ResponseStream[Placement, Explanation]:
         """Send EXPLAIN, and return one row per block followed by the summary."""
         def source() -> Generator[Placement, None, Explanation]:
             rows = self.rows(deadline, Placement, "EXPLAIN", ref)
             yield from rows
-            return parse_line(Explanation, rows.end)
+            return wire.decode_body(Explanation, rows.end)
 
         return ResponseStream(source())

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.core.features import explain_unknown_verb
 from p2pfs.core.protocol import wire
 from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.framed_socket import TimeLimits
@@ -162,6 +163,8 @@ class Pool:
                 self._release(pooled)
             if isinstance(error, errors.DeadlinePassed):
                 deadline.wait_s()  # Raises instead if the whole operation has timed out.
+            if isinstance(error, errors.UnknownVerb):
+                raise explain_unknown_verb(error) from None
             raise
         except BaseException:
             # After Ctrl-C, or if the caller stopped reading, the state of the connection is unknown.

@@ -7,9 +7,9 @@ from typing import Any
 
 from p2pfs.client import answers
 from p2pfs.client.extra_fields import ExtraFields
-from p2pfs.client.json_parsing import parse
 from p2pfs.client.parity_answers import Survives
 from p2pfs.core.file_selection import FileSelection, SkippedEntry
+from p2pfs.core.json_records import decode
 from p2pfs.core.pattern_check import UnmatchedPattern
 
 
@@ -44,7 +44,7 @@ class Stored(ExtraFields, answers.Stored):
 
 def parse_receipt(response: dict[str, Any], selection: FileSelection, top: bytes = b"") -> Stored:
     """Parse the node's response to a store of the path `top`. Raises ProtocolError."""
-    stored = parse(Stored, response)
+    stored = decode(Stored, response)
     # The node's paths start with the root's name, so replace that with the local path.
     prefix = os.fsdecode(top)
     node_skipped = [one._replace(path=prefix + "".join(one.path.partition("/")[1:])) for one in stored.left_out]

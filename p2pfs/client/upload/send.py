@@ -15,7 +15,6 @@ from typing import IO, Any
 
 from p2pfs import errors
 from p2pfs.client.answers import Imported, OnProgress
-from p2pfs.client.json_parsing import parse
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
@@ -26,6 +25,7 @@ from p2pfs.client.upload.send_tree import TreeSender
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.file_selection import FileSelection
 from p2pfs.core.ipld.directory import quote_name
+from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 from p2pfs.local_tree import Event, base_name, has_unsized_content, reading, scan, stat_attributes
 
@@ -126,7 +126,7 @@ def import_car(
                 source = stack.enter_context(open(path, "rb", buffering=0))
         out = stack.enter_context(open_request(calls, "IMPORT", options, deadline, progress))
         send_stream(out, source, label)
-        return parse(Imported, out.end())
+        return decode(Imported, out.end())
 
 
 def total_size(path: str, selection: FileSelection) -> int:

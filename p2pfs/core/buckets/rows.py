@@ -4,7 +4,7 @@ An object's current version is a row of kind `object`, so a listing reads one ro
 delete markers are `version` rows, sorted newest first. Uploads and their parts have the fields of an object too.
 
 A field that this version does not know is ignored, and written back with its row. A new field that older versions must
-not ignore, such as a restriction or another format of content, needs a row in `features.py`.
+not ignore, such as a restriction or another format of content, needs a row in `core/features.py`.
 """
 
 from __future__ import annotations

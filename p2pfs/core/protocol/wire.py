@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote, unquote_to_bytes
 
 from p2pfs import errors
+from p2pfs.core.json_records import decode
 from p2pfs.core.protocol.arguments import BAD_ESCAPE, INT, NAME, OPTIONAL_INT, TEXT, ArgType
 from p2pfs.core.protocol.verbs import LOCAL, STORE, table
 from p2pfs.core.protocol.verbs import MAX_BLOCK as MAX_BLOCK
@@ -175,6 +176,7 @@ def parse_reply(line: bytes, max_body: int = MAX_BLOCK) -> Reply:
 
 # --- messages ------------------------------------------------------------------------------------------
 
+R = TypeVar("R")
 J = TypeVar("J", dict[str, Any], list[Any])
 
 
@@ -187,6 +189,16 @@ def parse_json(body: bytes, shape: type[J]) -> J:
     if not isinstance(value, shape):
         raise errors.ProtocolError(f"a body is JSON, but not a {shape.__name__}")
     return value
+
+
+def decode_body(shape: type[R], body: bytes) -> R:
+    """Parse a body as a record, ignoring unknown fields (`core/json_records.py`). Raises ProtocolError."""
+    return decode(shape, parse_json(body, dict))
+
+
+def decode_options(shape: type[R], body: bytes) -> R:
+    """Like `decode_body`, for the options of a user's request: an unknown or invalid one raises UsageError."""
+    return decode(shape, parse_json(body, dict), strict=True, error=errors.UsageError)
 
 
 def _reject_constant(name: str) -> None:

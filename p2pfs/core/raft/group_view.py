@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
-from p2pfs import errors
+from p2pfs.core.json_records import (
+    Key,
+)
 from p2pfs.core.raft.status import RaftStatus
-
-MAX_VOTERS = 64
-MAX_ID_CHARS = 128
 
 
 class LedgerReport(NamedTuple):
@@ -17,7 +16,7 @@ class LedgerReport(NamedTuple):
 
     raft: RaftStatus | None = None
     """None if the node's version does not report it."""
-    is_failing: bool = False
+    is_failing: Annotated[bool, Key("is_ledger_failing")] = False
     """One of the ledger's workers keeps failing."""
 
 
@@ -47,21 +46,6 @@ class LedgerView(NamedTuple):
     """The voters' names."""
     term: int
     nodes: list[LedgerNode]
-
-
-def raft_from_wire(value: object) -> RaftStatus | None:
-    """Validate the parsed `raft` field of a HEALTH response. Raises ProtocolError."""
-    if value is None:
-        return None
-    if isinstance(value, dict):
-        leader, voters, term, applied, can_vote = map(value.get, ("leader", "voters", "term", "applied", "can_vote"))
-        if (
-            isinstance(voters, list) and len(voters) <= MAX_VOTERS and isinstance(can_vote, bool)
-            and all(isinstance(id, str) and len(id) <= MAX_ID_CHARS and id.isprintable() for id in (leader, *voters))
-            and type(term) is int and type(applied) is int and 0 <= term < 2**63 and 0 <= applied < 2**63
-        ):
-            return RaftStatus(str(leader), tuple(voters), term, applied, can_vote)
-    raise errors.ProtocolError("`raft` in a HEALTH response must have leader, voters, term, applied and can_vote")
 
 
 def ledger_view(names: Mapping[str, str], reports: Mapping[str, LedgerReport]) -> LedgerView | None:

@@ -8,10 +8,15 @@ from __future__ import annotations
 import itertools
 import re
 from collections.abc import Iterable
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.audit_counts import AuditCounts
+from p2pfs.core.json_records import (
+    MAX_EXACT_INTEGER,
+    at_most,
+    between,
+)
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
 from p2pfs.core.stripes.counts import StripeCounts
@@ -24,7 +29,7 @@ _SHARDS = re.compile(rb"[0-6]{%d}" % SHARDS)
 
 STEP_S = 10
 STEPS = 360
-MAX_EXACT_INTEGER = 1 << 53
+_Sum = Annotated[int, between(0, MAX_EXACT_INTEGER - 1)]
 """The limit of exact integers in JavaScript."""
 
 
@@ -75,21 +80,13 @@ class TrafficSample(NamedTuple):
     """Total time spent waiting for those blocks."""
 
 
+class _Traffic(NamedTuple):
+    steps: Annotated[list[tuple[_Sum, _Sum, _Sum, _Sum, _Sum]], at_most(STEPS)]
+
+
 def parse_traffic(body: bytes) -> list[TrafficSample]:
     """Validate and decode a TRAFFIC response. Raises ProtocolError."""
-    rows = wire.parse_json(body, dict).get("steps")
-    if not isinstance(rows, list) or len(rows) > STEPS:
-        raise errors.ProtocolError(f"a TRAFFIC response may have at most {STEPS} steps")
-    return [_parse_sample(row) for row in rows]
-
-
-def _parse_sample(row: object) -> TrafficSample:
-    if not isinstance(row, list) or len(row) != len(TrafficSample._fields) \
-            or not all(type(value) is int and 0 <= value < MAX_EXACT_INTEGER for value in row):
-        raise errors.ProtocolError(
-            f"each sample in a TRAFFIC response must have the counts {', '.join(TrafficSample._fields)}"
-        )
-    return TrafficSample(*row)
+    return list(map(TrafficSample._make, wire.decode_body(_Traffic, body).steps))
 
 
 def traffic_to_wire(steps: Iterable[TrafficSample]) -> bytes:

@@ -3,61 +3,39 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from p2pfs import errors
 from p2pfs.core.advice import Advice
+from p2pfs.core.json_records import (
+    Count,
+)
 from p2pfs.core.problems import DownMember, Problem, lost_problem
 from p2pfs.core.stripes.decisions import Assessment
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Survival, weakest
 from p2pfs.units import format_size
 
-_MAX_COUNT = 2**63 - 1
-
 
 class StripeCounts(NamedTuple):
     """The state of some live stripes. A stripe is in at most one of `degraded`, `at_risk`, `unreachable` and `lost`."""
 
-    stripes: int = 0
-    content_bytes: int = 0
-    stored_bytes: int = 0
+    stripes: Count = 0
+    content_bytes: Count = 0
+    stored_bytes: Count = 0
     """The content and its parity."""
-    degraded: int = 0
+    degraded: Count = 0
     """Stripes that survive a further loss, but fewer than they should."""
-    at_risk: int = 0
+    at_risk: Count = 0
     """Stripes that can be read, but would not survive the loss of one more disk."""
-    unreachable: int = 0
+    unreachable: Count = 0
     """Stripes with too few blocks, while some member is down or did not respond."""
-    lost: int = 0
-    left_bytes: int = 0
+    lost: Count = 0
+    left_bytes: Count = 0
     """The size of the blocks that are still to be rebuilt or moved."""
-    read_bytes: int = 0
+    read_bytes: Count = 0
     """About how much repair has to read for that."""
     survival: Survival | None = None
     """What all of the stripes survive; None if there are none."""
-
-    def to_wire(self) -> dict[str, Any]:
-        """Encode as a JSON object."""
-        return self._asdict() | {"survival": self.survival and self.survival._asdict()}
-
-    @classmethod
-    def from_wire(cls, value: object) -> StripeCounts:
-        """Validate and decode a parsed JSON value, ignoring unknown fields. Raises ProtocolError."""
-        counts = _numbers(value, cls._fields[:-1], 0)
-        survival = value.get("survival") if isinstance(value, dict) else None
-        return _with_survival(counts, None if survival is None else Survival(*_numbers(survival, Survival._fields, -1)))
-
-
-def _numbers(value: object, fields: Sequence[str], minimum: int) -> list[int]:
-    numbers: list[Any] = [value.get(field) if isinstance(value, dict) else None for field in fields]
-    if not all(type(it) is int and minimum <= it <= _MAX_COUNT for it in numbers):
-        raise errors.ProtocolError(f"the counts of stripes must have the numbers {', '.join(fields)}")
-    return numbers
-
-
-def _with_survival(counts: Iterable[int], survival: Survival | None) -> StripeCounts:
-    return StripeCounts._make([*counts, survival])
 
 
 def count_stripe(stripe: Stripe, assessment: Assessment, is_certain: bool) -> StripeCounts:
@@ -78,7 +56,7 @@ def total_counts(counts: Iterable[StripeCounts]) -> StripeCounts:
     rows = [StripeCounts(), *counts]
     survivals = [it.survival for it in rows if it.survival]
     sums = [sum(column) for column in zip(*(it[:-1] for it in rows), strict=True)]
-    return _with_survival(sums, weakest(survivals) if survivals else None)
+    return StripeCounts._make([*sums, weakest(survivals) if survivals else None])
 
 
 def stripe_problems(totals: StripeCounts, absent: Sequence[str], unreadable_disks: Sequence[str]) -> Iterator[Problem]:

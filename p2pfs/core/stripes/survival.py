@@ -5,8 +5,11 @@ from __future__ import annotations
 import collections
 import itertools
 from collections.abc import Callable, Hashable, Iterable, Sequence, Set
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
+from p2pfs.core.json_records import (
+    between,
+)
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes.placement import Host, Topology, place_shards
 
@@ -20,14 +23,15 @@ class Location(NamedTuple):
 
 Locations = Sequence[Set[Location]]
 """The locations of each block of a stripe, by position."""
+_Losses = Annotated[int, between(-1, 2**63 - 1)]
 
 
 class Survival(NamedTuple):
     """How many disks, or nodes, or zones can be lost, whichever they are. All are -1 if too few blocks are left."""
 
-    disks: int
-    nodes: int
-    zones: int
+    disks: _Losses
+    nodes: _Losses
+    zones: _Losses
 
     def covers(self, other: Survival) -> bool:
         """Return whether this survives everything that `other` does."""

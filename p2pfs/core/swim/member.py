@@ -8,12 +8,21 @@ Protocol", 2002, section 4.2), with ties broken by the row's content.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
-from typing import Any, NamedTuple
+from collections.abc import Iterable
+from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.disk_report import MAX_DISKS
 from p2pfs.core.fill_level import Fill
+from p2pfs.core.json_records import (
+    PRINTABLE,
+    REQUIRED,
+    at_most,
+    between,
+    decode,
+    matches,
+    satisfies,
+)
 
 STATES = ("alive", "suspect", "dead", "left")
 """In order of increasing precedence within one incarnation."""
@@ -31,48 +40,60 @@ MAX_DEAD_S = 10 * 365 * 24 * 3600
 MAX_CAPACITY = 10_000.0
 """The limit of `[node] capacity`. A member that claimed more could own every shard."""
 ID = re.compile(r"[0-9A-Za-z._-]{1,128}")
-_DISK_ID = re.compile(r"[0-9A-Za-z_]{1,16}")
 ADDRESS = re.compile(
     r"(?:\[[0-9A-Fa-f:.]{2,45}(?:%[0-9A-Za-z._-]{1,16})?\]|[0-9A-Za-z._-]{1,253}):([0-9]{1,5})"
 )
 """HOST:PORT. The port's range must be checked separately."""
 
 
+def _is_address(text: str) -> bool:
+    return (match := ADDRESS.fullmatch(text)) is not None and 1 <= int(match[1]) <= 65535
+
+
+MemberId = Annotated[str, matches(ID, "an id")]
+_IdOrEmpty = Annotated[str, matches(re.compile(f"({ID.pattern})?"), "an id")]
+ShortText = Annotated[str, at_most(MAX_TEXT), PRINTABLE]
+_Address = Annotated[str, satisfies(_is_address, "HOST:PORT")]
+_DiskId = Annotated[str, matches(re.compile(r"[0-9A-Za-z_]{1,16}"), "a disk's id")]
+_Number = Annotated[int, between(0, MAX_INCARNATION)]
+_Age = Annotated[_Number, lambda seconds: min(seconds, MAX_DEAD_S)]
+
+
 class Member(NamedTuple):
     """A membership row. Only the member itself raises `incarnation` or changes the fields from there to `free_bytes`.
     """
 
-    id: str
+    id: MemberId
     """The node id, a hash of its public key."""
-    name: str
-    addresses: tuple[str, ...]
+    name: ShortText
+    addresses: Annotated[tuple[_Address, ...], at_most(MAX_ADDRESSES)]
     """`host:port` addresses, the preferred one first."""
-    state: str = "alive"
+    state: Annotated[str, satisfies(STATES.__contains__, "a state"), REQUIRED] = "alive"
     """One of STATES."""
-    incarnation: int = 0
+    incarnation: Annotated[_Number, REQUIRED] = 0
     """Starts at the wall clock's milliseconds at startup, so that a restarted node supersedes its earlier rows."""
-    zone: str = ""
-    capacity: float = 1.0
+    zone: ShortText = ""
+    capacity: Annotated[float, between(0, MAX_CAPACITY), float] = 1.0
     """Weight in placement."""
-    version: str = ""
+    version: ShortText = ""
     drains: bool = False
     """The member is giving up its shards. This is independent of `state`, so it persists while suspect or dead."""
-    used_bytes: int = 0
+    used_bytes: _Number = 0
     """Disk usage does not affect precedence. The member's own report is taken as the newest."""
-    free_bytes: int = 0
-    fault: str = ""
+    free_bytes: _Number = 0
+    fault: ShortText = ""
     """Why its disk rejects writes; empty if it is healthy. It is propagated like disk usage."""
-    fault_s: int = 0
+    fault_s: _Age = 0
     """How long the fault has lasted."""
-    accuser: str = ""
+    accuser: _IdOrEmpty = ""
     """In a suspect row, the member that suspects it, so that Lifeguard can count independent suspicions."""
-    dead_s: int = 0
+    dead_s: _Age = 0
     """How long the member has been dead or gone, as far as the sender knows."""
-    disks: int = 0
+    disks: _Number = 0
     """How many of its `[storage] disks` accept blocks; 0 without that option. It is propagated like disk usage."""
-    full_disks: tuple[str, ...] = ()
+    full_disks: Annotated[tuple[_DiskId, ...], at_most(MAX_DISKS)] = ()
     """The ids of those of them that have no space for a block. They are propagated like disk usage."""
-    absent_disks: int = 0
+    absent_disks: _Number = 0
     """How many more should accept blocks, and are missing, failed or read-only. It is propagated like disk usage."""
 
     @property
@@ -115,17 +136,6 @@ class Member(NamedTuple):
         always = {"addresses": list(self.addresses), "state": self.state, "incarnation": self.incarnation}
         return non_default | always | ({"full_disks": list(self.full_disks)} if self.full_disks else {})
 
-    @classmethod
-    def from_wire(cls, value: object) -> Member:
-        """Validate and decode a parsed JSON value, ignoring unknown fields. Raises ProtocolError."""
-        if not isinstance(value, dict):
-            raise errors.ProtocolError("a membership row is not a JSON object")
-        missing = [field for field in _REQUIRED if field not in value]
-        if missing:
-            raise errors.ProtocolError(f"a membership row lacks {', '.join(missing)}")
-        fields = {field: check(field, value[field]) for field, check in _CHECKS.items() if field in value}
-        return cls(**fields)
-
 
 def default_zone(address: str) -> str:
     """Return the host of HOST:PORT, the default zone: nodes with the same host address share a machine.
@@ -145,81 +155,4 @@ def gossip_from_wire(value: object, max_rows: int = MAX_ROWS) -> tuple[Member, l
     rows = value.get("rows") if isinstance(value, dict) else None
     if not isinstance(value, dict) or not isinstance(rows, list) or len(rows) > max_rows:
         raise errors.ProtocolError(f"membership gossip must be a sender and a list of at most {max_rows} rows")
-    return Member.from_wire(value.get("from")), [Member.from_wire(row) for row in rows]
-
-
-# --- field validation for received rows ----------------------------------------------------------------
-
-def _invalid(field: str, value: object) -> errors.ProtocolError:
-    return errors.ProtocolError(f"a membership row's {field} cannot be {ascii(value)[:60]}")
-
-
-def _id(field: str, value: object) -> str:
-    if not isinstance(value, str) or not ID.fullmatch(value):
-        raise _invalid(field, value)
-    return value
-
-
-def _id_or_none(field: str, value: object) -> str:
-    return "" if value == "" else _id(field, value)
-
-
-def _text(field: str, value: object) -> str:
-    if not isinstance(value, str) or len(value) > MAX_TEXT or not value.isprintable():
-        raise _invalid(field, value)
-    return value
-
-
-def _addresses(field: str, value: object) -> tuple[str, ...]:
-    if not isinstance(value, list) or len(value) > MAX_ADDRESSES:
-        raise _invalid(field, value)
-    for address in value:
-        match = ADDRESS.fullmatch(address) if isinstance(address, str) else None
-        if not match or not 1 <= int(match[1]) <= 65535:
-            raise _invalid(field, address)
-    return tuple(value)
-
-
-def _disk_ids(field: str, value: object) -> tuple[str, ...]:
-    if not isinstance(value, list) or len(value) > MAX_DISKS:
-        raise _invalid(field, value)
-    if not all(isinstance(it, str) and _DISK_ID.fullmatch(it) for it in value):
-        raise _invalid(field, value)
-    return tuple(value)
-
-
-def _state(field: str, value: object) -> str:
-    if not isinstance(value, str) or value not in STATES:
-        raise _invalid(field, value)
-    return value
-
-
-def _number(field: str, value: object) -> int:
-    if type(value) is not int or not 0 <= value <= MAX_INCARNATION:
-        raise _invalid(field, value)
-    return value
-
-
-def _age(field: str, value: object) -> int:
-    return min(_number(field, value), MAX_DEAD_S)
-
-
-def _weight(field: str, value: object) -> float:
-    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= MAX_CAPACITY:
-        raise _invalid(field, value)
-    return float(value)
-
-
-def _bool(field: str, value: object) -> bool:
-    if not isinstance(value, bool):
-        raise _invalid(field, value)
-    return value
-
-
-_REQUIRED = ("id", "name", "addresses", "state", "incarnation")
-_CHECKS: dict[str, Callable[[str, object], Any]] = {
-    "id": _id, "name": _text, "addresses": _addresses, "state": _state, "incarnation": _number, "zone": _text,
-    "capacity": _weight, "version": _text, "drains": _bool, "used_bytes": _number, "free_bytes": _number,
-    "fault": _text, "fault_s": _age,
-    "accuser": _id_or_none, "dead_s": _age, "disks": _number, "full_disks": _disk_ids, "absent_disks": _number,
-}
+    return decode(Member, value.get("from")), decode(list[Member], rows)

@@ -10,9 +10,9 @@ from __future__ import annotations
 import heapq
 import re
 from collections.abc import Iterable
-from typing import Any
+from typing import Annotated, Any, NamedTuple
 
-from p2pfs import errors
+from p2pfs.core.json_records import at_most, decode, matches
 
 MAX_IDS = 4096
 MAX_BROADCASTS = 32
@@ -67,6 +67,10 @@ class Revocations:
         return chosen
 
 
+class _Message(NamedTuple):
+    revoked: Annotated[tuple[Annotated[str, matches(ID, "an id")], ...], at_most(MAX_IDS)] = ()
+
+
 def to_wire(ids: list[str]) -> dict[str, Any]:
     """Return the field to add to a membership message."""
     return {"revoked": ids} if ids else {}
@@ -74,10 +78,4 @@ def to_wire(ids: list[str]) -> dict[str, Any]:
 
 def from_wire(message: dict[str, Any]) -> list[str]:
     """Return the revoked ids in a membership message, if any. Raises ProtocolError."""
-    ids = message.get("revoked", [])
-    if not isinstance(ids, list) or len(ids) > MAX_IDS:
-        raise errors.ProtocolError(f"revoked is a list of at most {MAX_IDS} ids")
-    for id in ids:
-        if not isinstance(id, str) or not ID.fullmatch(id):
-            raise errors.ProtocolError(f"{ascii(id)[:60]} cannot be a revoked id")
-    return ids
+    return list(decode(_Message, message).revoked)

@@ -7,10 +7,10 @@ from typing import Any, Literal, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right
-from p2pfs.core.buckets.features import require_feature
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.buckets.transactions import write_bucket
+from p2pfs.core.features import Feature, require
 from p2pfs.gateway.api import lifecycle_rules
 from p2pfs.gateway.api.bucket_details import (
     BucketDetails,
@@ -237,7 +237,7 @@ def _put_rule(call: ApiCall) -> BucketChange:
     bucket = _read(call)
     rules = lifecycle_rules.with_rule(bucket.lifecycle, call.body)
     if call.body.is_filtered:
-        require_feature(call.ctx.node.peers(), "lifecycle filters")
+        require(Feature.LIFECYCLE_FILTERS, call.ctx.node.peers())
     lost = lifecycle_rules.losses(call.body, bucket.versioning == "Enabled")
     if len(rules) == len(bucket.lifecycle):
         lost.append(f"This replaces the rule {call.body.id}.")

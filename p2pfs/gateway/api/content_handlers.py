@@ -9,8 +9,8 @@ from werkzeug.wrappers import Response
 
 from p2pfs import errors
 from p2pfs.client.answers import Imported, Removed, Restored
-from p2pfs.client.json_parsing import to_plain
 from p2pfs.core.auth.rights import ROLES
+from p2pfs.core.json_records import encode
 from p2pfs.core.protocol.wire import dump_json
 from p2pfs.crypt import is_link
 from p2pfs.gateway.api.route_types import ApiCall
@@ -82,7 +82,7 @@ def put(call: ApiCall) -> Response:
     with conditional_write(request, node, name) as check:
         upload = Upload(request.environ["wsgi.input"], sha256, check)
         stored = node.store_chunks(upload.chunks, {**_store_options(call), "name": name})
-    return Response(dump_json(to_plain(stored)), 201, {"ETag": f'"{stored.cid}"'}, content_type="application/json")
+    return Response(dump_json(encode(stored)), 201, {"ETag": f'"{stored.cid}"'}, content_type="application/json")
 
 
 def import_car(call: ApiCall) -> Imported:

@@ -9,8 +9,8 @@ from typing import Any
 from werkzeug.wrappers import Response
 
 from p2pfs import errors
-from p2pfs.client.json_parsing import to_plain
 from p2pfs.client.rpc.calls import ResponseStream
+from p2pfs.core.json_records import encode
 from p2pfs.gateway.api import openapi
 from p2pfs.gateway.api.json_body import read_body
 from p2pfs.gateway.api.route_types import ApiCall, Route, StreamedRows
@@ -80,7 +80,7 @@ def _respond(route: Route, result: Any) -> Response:
         return result
     if isinstance(route.returns, StreamedRows):
         return Response(_prefetch_first(_json_chunks(route.returns, result)), content_type=JSON)
-    return Response(json.dumps(to_plain(result)), route.status, {"Cache-Control": "no-store"}, content_type=JSON)
+    return Response(json.dumps(encode(result)), route.status, {"Cache-Control": "no-store"}, content_type=JSON)
 
 
 def _prefetch_first(chunks: Iterator[bytes]) -> Iterator[bytes]:
@@ -98,7 +98,7 @@ def _json_chunks(spec: StreamedRows, rows: ResponseStream[Any, Any]) -> Iterator
     text = [f'{{"{spec.rows_key}":[' if spec.rows_key else "["]
     size, comma = 0, ""
     for row in rows:
-        text.append(comma + json.dumps(to_plain(row)))
+        text.append(comma + json.dumps(encode(row)))
         comma = ","
         size += len(text[-1])
         if size >= CHUNK_BYTES:
@@ -106,5 +106,5 @@ def _json_chunks(spec: StreamedRows, rows: ResponseStream[Any, Any]) -> Iterator
             text, size = [], 0
     text.append("]")
     if spec.summary_type is not None:
-        text.append("," + json.dumps(to_plain(rows.end))[1:])
+        text.append("," + json.dumps(encode(rows.end))[1:])
     yield "".join(text).encode()

@@ -9,8 +9,8 @@ from typing import Any
 from werkzeug.wrappers import Response
 
 from p2pfs import errors
-from p2pfs.client.json_parsing import to_plain
 from p2pfs.core.auth.rights import Right
+from p2pfs.core.json_records import encode
 from p2pfs.core.protocol.wire import dump_json
 from p2pfs.gateway.api.content_handlers import caller_role
 from p2pfs.gateway.api.json_body import MAX_BYTES, parse_body
@@ -30,7 +30,7 @@ TAR = "application/x-tar"
 def _folder(call: ApiCall) -> Response:
     query = dict(call.query)
     folder = listing.list_folder(call.ctx.node, query.pop("path", ""), listing.Query(**query))
-    body, request = dump_json(to_plain(folder)), call.ctx.request
+    body, request = dump_json(encode(folder)), call.ctx.request
     etag = hashlib.blake2s(body, digest_size=16).hexdigest()
     headers = {"ETag": f'W/"{etag}"', "Cache-Control": "private, no-cache", "Vary": "Accept-Encoding"}
     if matches(request.headers.get("If-None-Match", ""), Validators(etag), is_strong=False):

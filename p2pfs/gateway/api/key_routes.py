@@ -6,12 +6,12 @@ import shlex
 from typing import Literal, NamedTuple
 
 from p2pfs import errors
-from p2pfs.client.json_parsing import parse
 from p2pfs.client.reports import AccessKey, NewAccessKey
 from p2pfs.config import is_loopback
 from p2pfs.core.auth.key_format import REGION
 from p2pfs.core.auth.rights import BACKUP, Right
 from p2pfs.core.buckets.names import is_bucket_name
+from p2pfs.core.json_records import decode
 from p2pfs.core.protocol.key_listing import list_keys
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Route
 
@@ -99,7 +99,7 @@ def _describe(call: ApiCall, key: AccessKey | NewAccessKey) -> Key:
 
 def _list(call: ApiCall) -> KeyList:
     response = list_keys(lambda body: call.ctx.node.call("KEYS", body))
-    keys = [_describe(call, parse(AccessKey, it)) for it in response["keys"]]
+    keys = [_describe(call, decode(AccessKey, it)) for it in response["keys"]]
     return KeyList(keys, response.get("endpoint", ""), REGION)
 
 

@@ -14,10 +14,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from p2pfs import errors, green
-from p2pfs.core.buckets import features, rows, transactions
+from p2pfs.core.buckets import rows, transactions
 from p2pfs.core.buckets.retry import commit_with_retries
 from p2pfs.core.buckets.rows import BucketInfo, Object, bucket_row_key, to_bucket, to_object, to_objects, version_number
 from p2pfs.core.buckets.transactions import ALL_VERSIONS, Change, KeyState
+from p2pfs.core.features import Feature, require
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_SEQ, MIN_VERSION, Origin, RowKey, Txn
 from p2pfs.gateway.buckets import checks, write_once
 from p2pfs.gateway.buckets.batch_transaction import BatchTransaction
@@ -114,8 +115,8 @@ class Backend:
         `depends_on` names the settings that the update depends on. If one of them has changed, the update is aborted.
         """
         for name, value in settings.items():
-            if value and name in features.FEATURES:
-                self.require_feature(name)
+            if value and (feature := Feature.that_adds(name)):
+                self.require(feature)
         aborted = functools.partial(S3Error, "OperationAborted", BucketName=bucket.name)
         reads = itertools.chain([bucket], map(self.bucket, itertools.repeat(bucket.name)))
 
@@ -135,10 +136,10 @@ class Backend:
         """Wait until no gateway has bucket settings cached that were replaced before this call."""
         green.sleep(BUCKET_TTL_S * 1.01)  # clocks run at slightly different rates
 
-    def require_feature(self, name: str) -> None:
-        """Raise S3Error NotImplemented while a member is too old for one of `features.FEATURES`."""
+    def require(self, feature: Feature) -> None:
+        """Raise S3Error NotImplemented while a member is too old for the feature."""
         try:
-            features.require_feature(self._client.peers(), name)
+            require(feature, self._client.peers())
         except errors.Refused as error:
             raise S3Error("NotImplemented", str(error)) from None
 

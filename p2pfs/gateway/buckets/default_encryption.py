@@ -6,6 +6,7 @@ from typing import Any
 
 from p2pfs.core.buckets.encryption import SSE_KMS
 from p2pfs.core.buckets.rows import BucketInfo
+from p2pfs.core.features import Feature
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.backend import Backend
@@ -29,7 +30,7 @@ def apply(node: NodeClient, backend: Backend, bucket: BucketInfo, setting: dict[
     if not (setting or bucket.encryption):
         return
     if setting:
-        backend.require_feature("encryption")  # before a master key is created
+        backend.require(Feature.ENCRYPTED_BUCKETS)  # before a master key is created
     if "sse" in setting:
         sse.check_master_key(node, setting.get("key", DEFAULT_KEY))
     backend.update_bucket(bucket, encryption=setting)

@@ -5,9 +5,10 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterator
 
-from p2pfs import errors, green
+from p2pfs import green
 from p2pfs.batcher import Batcher
 from p2pfs.core.buckets.rows import WireRow
+from p2pfs.core.features import Feature
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.protocol import object_batch, wire
 from p2pfs.gateway.common.node_client import LeafRange, NodeClient
@@ -33,10 +34,9 @@ class ObjectReads:
             group, "read", self._read_batch, MAX_READ_BATCH, MAX_BATCHES_IN_FLIGHT, min_batch=READ_BATCH_THRESHOLD
         )
         self._leaves: Batcher[tuple[LeafRange, socket.socket], int] = Batcher(
-            group, "leaves", self._send_batch, wire.MAX_BLOCK, MAX_BATCHES_IN_FLIGHT,
+            group, "leaves", node.send_leaves, wire.MAX_BLOCK, MAX_BATCHES_IN_FLIGHT,
             lambda item: max(MIN_LEAF_WEIGHT, item[0][1]),
         )
-        self._supports_leaves = True
 
     def read(self, bucket: str, key: str, with_content: bool) -> tuple[WireRow | None, bytes | None]:
         """Return the current version's row or None, with the content if `with_content` and it is small and readily
@@ -51,7 +51,7 @@ class ObjectReads:
     def content(self, ref: str, size: int, offset: int, length: int) -> Iterator[bytes]:
         """Like `NodeClient.read` for the CID of a file of `size` bytes. Files of one leaf are sent in batches."""
         cid = CID.parse(ref)
-        if cid.codec != RAW or cid.is_identity or not self._supports_leaves:
+        if cid.codec != RAW or cid.is_identity or not self._node.supports(Feature.OBJECT_BATCHES):
             return self._node.read(cid, offset, length)
 
         def pieces() -> Iterator[bytes]:
@@ -64,10 +64,3 @@ class ObjectReads:
             return sent or self._node.send_direct(ref, offset, length, client)
 
         return DirectRange(pieces(), send_to)
-
-    def _send_batch(self, ranges: list[tuple[LeafRange, socket.socket]]) -> list[int]:
-        try:
-            return self._node.send_leaves(ranges)
-        except errors.UnknownVerb:  # the node is older than this process
-            self._supports_leaves = False
-            return [0] * len(ranges)

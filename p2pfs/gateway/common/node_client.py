@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import socket
 import time
 from collections.abc import Callable, Generator, Iterator, Sequence
@@ -13,13 +14,14 @@ from p2pfs import errors
 from p2pfs.client import Client
 from p2pfs.client.answers import Imported, PinRow, Restored
 from p2pfs.client.argument_checks import Ref
-from p2pfs.client.json_parsing import parse, parse_line
 from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
 from p2pfs.client.upload.receipts import Stored
 from p2pfs.core.buckets.names import is_bucket_name
 from p2pfs.core.buckets.rows import BucketInfo, WireRow, bucket_row_key, to_bucket
+from p2pfs.core.features import Feature
 from p2pfs.core.ipld.cid import CID, begins_with_cid
+from p2pfs.core.json_records import decode
 from p2pfs.core.meta.cluster_time import prefer_own
 from p2pfs.core.meta.folder_scan import Scan
 from p2pfs.core.meta.ledger import RowKey, Txn
@@ -107,14 +109,12 @@ class NodeClient(Client):
         self._file_cache: TtlCache[bytes] = TtlCache(FILE_CACHE_BYTES)
         self._clock_cache: TtlCache[float] = TtlCache(1)
         self._leaf_cache: TtlCache[int] = TtlCache(1)
-        self._supports_parity: bool | None = None
-        self._records: list[str] | None = None
-        self._verbs: set[str] = set()
+        self._features: set[Feature] | None = None
         self.master_keys = MasterKeyCache(lambda **request: self._ask_kms(self._deadline(), **request))
 
     def admit(self, token: str) -> TokenInfo:
         """Validate a token with the node. Raises IdentityRefused or Forbidden."""
-        return parse_line(TokenInfo, self._calls.body(self._deadline(), "ADMIT", wire.dump_json({"token": token})))
+        return decode(TokenInfo, self._call_json("ADMIT", {"token": token}))
 
     def resolve(self, ref: str) -> Resolved:
         """Resolve a REF, reading only the blocks on its path. A REF that starts with a CID is cached briefly."""
@@ -156,17 +156,27 @@ class NodeClient(Client):
             return self._calls.stream(self._deadline(), verb, offset, length, body=body, fds=fds)
 
         def send_to(client: socket.socket) -> int:
-            return _sent(parse_line(DirectSendResult, request("POURPLAIN", client.fileno()).end))
+            return _sent(wire.decode_body(DirectSendResult, request("POURPLAIN", client.fileno()).end))
 
-        if not self._knows("READPLAIN"):
+        if not self.supports(Feature.DECRYPTION):
             return map(bytes, content.decrypt(partial(self.read, content.cid), offset, offset + length))
         return DirectRange(request("READPLAIN"), send_to)
 
-    def _knows(self, verb: str) -> bool:
-        """Return whether the node knows a verb that version 0.1 lacks. See `supports_parity`."""
-        if not self._verbs:
-            self._verbs.update(self.rows(verbs=True, allow_stale=True).get("verbs", ["ROWS"]))
-        return verb in self._verbs
+    def supports(self, feature: Feature) -> bool:
+        """Return False if the node lacks a feature of this process, as between an upgrade and the node's restart."""
+        if self._features is None:
+            version = next(it.version for it in self.peers() if it.self)
+            self._features = {it for it in Feature if it.is_in(version)}.union(self._try_features(version))
+        return feature in self._features
+
+    def _try_features(self, version: str) -> Iterator[Feature]:
+        """Yield the features that a node shows although its version does not promise them."""
+        if not Feature.DECRYPTION.is_in(version):
+            shown = self.rows(verbs=True, records=True, policy="", allow_stale=True)
+            yield from itertools.compress(
+                (Feature.DECRYPTION, Feature.SOCKET_UPLOADS, Feature.PARITY),
+                ("READPLAIN" in shown.get("verbs", ()), "SOCKET" in shown.get("records", ()), "policy" in shown),
+            )
 
     def send_direct(self, ref: str, offset: int, length: int, client: socket.socket) -> int:
         """Let the node write to the client's socket for as long as the client keeps up. Return the bytes sent."""
@@ -226,7 +236,7 @@ class NodeClient(Client):
     def pin_page(self, limit: int, after: str | None = None, name: str | None = None) -> Page:
         """Return a page of pins, optionally only those with the given name."""
         body = wire.dump_json({"limit": limit, "after": after, "name": name})
-        return parse_line(Page, self._calls.body(self._deadline(), "PAGE", body))
+        return wire.decode_body(Page, self._calls.body(self._deadline(), "PAGE", body))
 
     def versions_page(
         self, name: str, limit: int, after: str | None, is_removed: bool
@@ -257,7 +267,7 @@ class NodeClient(Client):
 
     def repin(self, name: str, role: str, **fields: Any) -> Restored:
         """Give a name a new current version. The keyword argument is `version` or `changes` of a REPIN request."""
-        return parse_line(Restored, self._result_of("REPIN", {"name": name, "role": role, **fields}))
+        return wire.decode_body(Restored, self._result_of("REPIN", {"name": name, "role": role, **fields}))
 
     def unpin_exactly(self, pins: list[tuple[str, str | None]], is_dry_run: bool) -> float:
         """Remove pins by name and CID, or all of a name. Return the time until which they can be restored."""
@@ -268,7 +278,7 @@ class NodeClient(Client):
         with self.open_store(options) as out:
             out.record("FILE", b"-")
             _send(out, source)
-            return parse(Stored, out.end())
+            return decode(Stored, out.end())
 
     def open_store(self, options: dict[str, Any]) -> AbstractContextManager[RequestStream]:
         """Open a STORE request whose records the caller sends. If the `with` block raises, nothing is pinned."""
@@ -355,7 +365,7 @@ class NodeClient(Client):
     ) -> tuple[ObjectContent, dict[str, bytes]]:
         """Like `store_object`, but the node reads the client's connection itself. Also returns the content's digests.
 
-        This requires `takes_connections`.
+        This requires SOCKET_UPLOADS.
         """
         with self._open_object(bucket, {}) as out:
             out.record("SOCKET", body.size, ",".join(algorithms), body=body.head, fds=(body.fd,))
@@ -363,25 +373,13 @@ class NodeClient(Client):
         return _content(receipt), {name: bytes.fromhex(receipt["checksums"][name]) for name in algorithms}
 
     def _open_object(self, bucket: str, options: dict[str, Any]) -> AbstractContextManager[RequestStream]:
-        options |= {"bucket": bucket} if self.supports_parity() else {}
+        options |= {"bucket": bucket} if self.supports(Feature.PARITY) else {}
         return self.open_store({"pinned": False, "sha256": False, **options})
-
-    def takes_connections(self) -> bool:
-        """Return whether the node knows the record SOCKET. See `supports_parity`."""
-        if self._records is None:
-            self._records = self.rows(records=True, allow_stale=True).get("records", [])
-        return "SOCKET" in self._records
 
     def bucket_policy(self, bucket: str) -> Redundancy | None:
         """Return the redundancy policy for new objects of a bucket, or None if the node is too old to have one."""
         policy = self.rows(policy=bucket, allow_stale=True).get("policy")
         return None if policy is None else Redundancy(*policy)
-
-    def supports_parity(self) -> bool:
-        """Return False if the node is older than this process, as between an upgrade and the node's restart."""
-        if self._supports_parity is None:
-            self._supports_parity = self.bucket_policy("") is not None
-        return self._supports_parity
 
     def leaf_bytes(self) -> int:
         """Return the size up to which content may be sent with WRITE. It follows the node's chunker within a second."""
@@ -392,7 +390,7 @@ class NodeClient(Client):
     def compose(self, parts: list[tuple[str, int]], codings: list[str], bucket: str) -> ObjectContent:
         """Concatenate files, each given by its CID and size and by its coding, into one file for a bucket."""
         request = {"parts": parts, "codings": [it or None for it in codings], "bucket": bucket}
-        return parse_line(ObjectContent, self._result_of("COMPOSE", request))
+        return wire.decode_body(ObjectContent, self._result_of("COMPOSE", request))
 
     def signer(self, access_key: str) -> dict[str, Any]:
         """Return the permissions and the secret of an access key. Raises NotFound."""
@@ -420,7 +418,7 @@ class NodeClient(Client):
         """Import a CAR that arrives in pieces. If `source` raises, nothing is pinned."""
         with open_request(self._calls, "IMPORT", options, self._deadline(), None) as out:
             _send(out, source)
-            return parse(Imported, out.end())
+            return decode(Imported, out.end())
 
 
 def _sent(end: DirectSendResult) -> int:
@@ -430,7 +428,7 @@ def _sent(end: DirectSendResult) -> int:
 
 
 def _content(receipt: dict[str, Any]) -> ObjectContent:
-    content = parse(ObjectContent, receipt)
+    content = decode(ObjectContent, receipt)
     return content._replace(replicas=Coding.parse(content.coding).policy.replicas) if content.coding else content
 
 

@@ -13,10 +13,10 @@ from typing import Any, cast
 from werkzeug.wrappers import Request
 
 from p2pfs import errors
-from p2pfs.client.json_parsing import parse
 from p2pfs.client.rpc.request_stream import RequestStream
 from p2pfs.client.upload.receipts import Stored
 from p2pfs.client.upload.send import SMALL_BYTES
+from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.upload_body import Upload
@@ -40,7 +40,7 @@ def store_tar(upload: Upload, node: NodeClient, options: dict[str, Any]) -> Stor
         read_tar(upload, converter.add)
         converter.close_dirs(0)
         out.record("END")
-        return parse(Stored, out.end())
+        return decode(Stored, out.end())
 
 
 def read_tar(upload: Upload, add: Callable[[tarfile.TarFile, tarfile.TarInfo], None]) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.client.json_parsing import parse_line
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
 from p2pfs.gateway.common.node_client import NodeClient
@@ -32,6 +31,6 @@ class Opened(NamedTuple):
 def open_link(node: NodeClient, secret: str, path: str) -> Opened:
     """Return what is at a path below a link. Raises NotFound, and Unready without a Raft majority."""
     try:
-        return parse_line(Opened, node.call("SHARED", wire.dump_json({"secret": secret, "path": path})))
+        return wire.decode_body(Opened, node.call("SHARED", wire.dump_json({"secret": secret, "path": path})))
     except errors.UnknownVerb:
         raise errors.Unready("the node is older than its gateway, and has no share links; restart it") from None

@@ -15,11 +15,11 @@ from werkzeug.wrappers import Response
 
 from p2pfs import errors
 from p2pfs.client.answers import PinRow
-from p2pfs.client.json_parsing import to_plain
 from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.rows import OBJECT, to_objects
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.json_records import encode
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.core.protocol.wire import dump_json
 from p2pfs.gateway.common.node_client import NodeClient
@@ -104,13 +104,13 @@ def pins(ctx: RequestContext) -> Response:
         matching = sorted(matching, key=order)
     page = matching[int(skip) : int(skip) + PAGE_SIZE]
     return _json(ctx, {
-        "total": len(matching), "pins": [{**to_plain(pin), "versions": versions.get(pin.name, 1)} for pin in page],
+        "total": len(matching), "pins": [{**encode(pin), "versions": versions.get(pin.name, 1)} for pin in page],
     })
 
 
 def explain(ctx: RequestContext) -> Response:
     """Handle GET explain?ref= with the placement summary and the number of blocks that each node holds."""
-    summary = to_plain(summarize(ctx.node, _ref(ctx)))
+    summary = encode(summarize(ctx.node, _ref(ctx)))
     return _json(ctx, summary.pop("totals") | summary)
 
 
@@ -128,7 +128,7 @@ def folder(ctx: RequestContext) -> Response:
     ctx.require(Right.STORE)
     role = next(role for role in reversed(ROLES) if ROLES[role] in ctx.rights)
     stored = store_folder(ctx.request, ctx.node, ctx.request.args.get("name", ""), role)
-    return _json(ctx, to_plain(stored), 201)
+    return _json(ctx, encode(stored), 201)
 
 
 ROUTES: dict[tuple[str, str], Callable[[RequestContext], Response]] = {

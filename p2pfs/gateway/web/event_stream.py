@@ -11,8 +11,8 @@ from typing import Any
 from werkzeug.wrappers import Response
 
 from p2pfs import errors, green
-from p2pfs.client.json_parsing import to_plain
 from p2pfs.client.parity_text import parity_text, stripes_text
+from p2pfs.core.json_records import encode
 from p2pfs.core.status.dashboard_stats import STEP_S
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
@@ -35,14 +35,14 @@ OMITTED_FIELDS = {"uptime_s", "buffers_in_use", "memory_bytes"}
 
 def _status(node: NodeClient) -> Any:
     status = node.status()
-    return {key: value for key, value in to_plain(status).items() if key not in OMITTED_FIELDS} | {
+    return {key: value for key, value in encode(status).items() if key not in OMITTED_FIELDS} | {
         "stripes_text": stripes_text(status.stripes), "parity_text": status.parity and parity_text(status.parity),
     }
 
 
 def _peers(node: NodeClient) -> Any:
     fields = ("name", "id", "state", "self", "zone", "used", "free", "version", "error")
-    return [{key: row.get(key) for key in fields} for row in map(to_plain, node.peers())]
+    return [{key: row.get(key) for key in fields} for row in map(encode, node.peers())]
 
 
 def _traffic(node: NodeClient) -> Any:

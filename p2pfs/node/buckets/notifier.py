@@ -16,9 +16,9 @@ from p2pfs import errors, green, metrics
 from p2pfs.config import Config
 from p2pfs.core.advice import Advice
 from p2pfs.core.buckets.transactions import BUCKET
+from p2pfs.core.features import Feature, require
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.core.problems import Problem
-from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
 from p2pfs.node.buckets.webhook_sender import WebhookSender
 from p2pfs.node.meta.proposer import Proposer, check_quota
 from p2pfs.node.meta.raft_node import RaftNode, now_s
@@ -160,7 +160,7 @@ class Notifier(Worker):
 
     def _upgrade_reason(self) -> str:
         try:
-            require_version(self._raft_node.cluster.members(), BUCKET_SERVICES, "event notification")
+            require(Feature.NOTIFICATIONS, self._raft_node.cluster.members())
         except errors.Refused as error:
             return str(error)
         return ""

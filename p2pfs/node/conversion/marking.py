@@ -53,7 +53,8 @@ def require_space(services: Services, selection: Selection, policy: Redundancy) 
     layout = replica_layout(max(policy.replicas, on_disks), nodes)
     copies = layout.policy.replicas
     free = copies * services.local.run(usable_bytes, nodes, layout)
-    striped = sum(it.stripes.content_bytes for it in reports)  # versions share leaves, so their sizes may exceed it
+    # Versions share leaves, so their sizes may exceed this.
+    striped = sum(it.stripes.content_bytes for it in reports if it.stripes)
     if (copies - 1) * striped <= free:
         return
     records = (it for it in selected(services, selection) if it.protection.map and it.protection.policy != policy)

@@ -13,6 +13,7 @@ import time
 
 from p2pfs import errors, green
 from p2pfs.core.conversion import Backlog
+from p2pfs.core.disk_report import printable_text
 from p2pfs.node.conversion.budget import ConversionBudget
 from p2pfs.node.conversion.convert_record import convert_content
 from p2pfs.node.conversion.map_renewal import renew_maps
@@ -91,7 +92,7 @@ class ConversionWorker(Worker):
         backlog = self._records.backlog
         if reason and not backlog.waits_for:
             log.info("a conversion has to wait: %s", reason)
-        self._records.backlog = backlog._replace(waits_for=reason)
+        self._records.backlog = backlog._replace(waits_for=printable_text(reason))
 
     def _convert(self, listed: Record) -> None:
         record = self._records.current(listed)

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container
+from typing import NamedTuple
 
 from p2pfs.config import Config
-from p2pfs.core.disk_report import MAX_DISKS, DiskReport, disks_from_wire, printable_text
+from p2pfs.core.disk_report import MAX_DISKS, DiskReport, ReportedDisks, printable_text
 from p2pfs.core.placement import copies_on_member
 from p2pfs.core.problems import Problem
 from p2pfs.core.protocol import wire
@@ -18,6 +19,10 @@ from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.disks.disk import DATA_DIR_ID
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.registry import DRAINED
+
+
+class _Response(NamedTuple):
+    disks: ReportedDisks
 
 
 class DiskReports:
@@ -57,12 +62,10 @@ class DiskReports:
 
     def of_cluster(self) -> list[DiskReport]:
         """Return the disks of all members by node name. One that reports none gets a row in the state `unknown`."""
-        responses = self._cluster.query_peers(
-            lambda body: disks_from_wire(wire.parse_json(body, dict).get("disks")), "DISKS", "node"
-        )
+        responses = self._cluster.query_peers(lambda body: wire.decode_body(_Response, body).disks, "DISKS", "node")
         reported = {disks[0].node_id: disks for disks in [*responses.results.values(), self.of_node()] if disks}
         older = responses.older.union(responses.results)
-        rows = []
+        rows: list[DiskReport] = []
         for member in self._cluster.members():
             reason = "runs an older version" if member.id in older else "did not answer"
             unknown = DiskReport(

@@ -7,10 +7,10 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from p2pfs import errors
 from p2pfs.core.advice import Advice
+from p2pfs.core.features import Feature, require
 from p2pfs.core.master_keys.key_text import Key
 from p2pfs.core.master_keys.registry import Registry, Version
 from p2pfs.core.problems import Problem
-from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
 from p2pfs.node.keys.keyring import KeyringState
 from p2pfs.node.keys.master_keys import RESTORE_ADVICE, MasterKeys
 
@@ -42,7 +42,7 @@ def master_key_problems(keys: MasterKeys) -> list[Problem]:
         problems.append(Problem("degraded", f"{node} cannot {action} its master keys: {keys.keyring.error}", inspect))
     try:  # one that joined or was downgraded later returns ciphertext, and ignores a bucket's default
         if keys.keyring.keys:
-            require_version([it for it in keys.cluster.members() if it.version], BUCKET_SERVICES, "encryption")
+            require(Feature.ENCRYPTED_BUCKETS, [it for it in keys.cluster.members() if it.version])
     except errors.Refused as error:
         problems.append(Problem("degraded", f"the cluster has master keys, and {error}", (Advice("inspect"),)))
     return problems

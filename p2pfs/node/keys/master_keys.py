@@ -14,12 +14,12 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 from p2pfs import errors, green
+from p2pfs.core.features import Feature, require
 from p2pfs.core.master_keys import wrapping
 from p2pfs.core.master_keys.key_text import Key
 from p2pfs.core.master_keys.registry import BATCH, NAME_KIND, VERSION_KIND, NamedKey, Registry, Version, no_such_key
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY, KEY_BYTES
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
-from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
 from p2pfs.node.keys.keyring import Keyring
 from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
 from p2pfs.store.meta.ledger_reader import LedgerReader
@@ -194,7 +194,7 @@ class MasterKeys:
         return version
 
     def _prepare(self) -> Registry:
-        require_version(self.cluster.members(), BUCKET_SERVICES, "server-side encryption")
+        require(Feature.ENCRYPTED_BUCKETS, self.cluster.members())
         self.ledger.raft_cluster.ensure_ledger()
         return self.fresh_registry()
 

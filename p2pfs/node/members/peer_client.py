@@ -14,6 +14,7 @@ from typing import TypeVar
 from p2pfs import errors, green, metrics
 from p2pfs.batcher import Batcher
 from p2pfs.core import peer_window
+from p2pfs.core.features import Feature
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.peer_window import PeerWindow
 from p2pfs.core.protocol import block_batch, stripe_messages
@@ -80,7 +81,8 @@ class PeerClient:
         )
         self.mean_transfer_s = 0.01
         """Moving average of the time to transfer one block or one batch of small blocks."""
-        self._supports_take = True
+        self._shown: dict[Feature, tuple[bool, int]] = {}
+        """Whether it has the features that its version leaves open, and in which incarnation that showed."""
         self.in_flight = 0
         self.avoid_until = 0.0
         self._avoid_s = AVOID_S
@@ -89,8 +91,19 @@ class PeerClient:
         self._error_at = -math.inf
         self.clock_ahead_s = 0.0
         """Its wall clock minus ours, as of the last HELLO."""
-        self.batches_any_size = False
-        """Whether `put_blocks` may send blocks that are not small, as of the last HELLO."""
+
+    def supports(self, feature: Feature) -> bool | None:
+        """Return whether it has a feature, or None if neither its version nor a response has told."""
+        return feature.is_in(self.member.version) or self._shown.get(feature, (None,))[0]
+
+    def needs_trial(self, feature: Feature) -> bool:
+        """Return whether `supports` may be outdated or None."""
+        is_current = feature in self._shown and self._shown[feature][1] == self.member.incarnation
+        return not is_current and not feature.is_in(self.member.version)
+
+    def note_support(self, feature: Feature, is_supported: bool) -> None:
+        """Record what a response has shown."""
+        self._shown[feature] = is_supported, self.member.incarnation
 
     def _open(self, handshake_s: float = CONNECT_S) -> Connection:
         if not self.reverse.should_dial():
@@ -125,7 +138,7 @@ class PeerClient:
     def _handshake(self, connection: Connection) -> None:
         response = hello(connection, self._caller)
         self.clock_ahead_s = response.time_ms / 1000 - time.time()
-        self.batches_any_size = response.batches_any_size
+        self.note_support(Feature.BATCHES_OF_ANY_SIZE, response.batches_any_size)
 
     def is_connected(self, pool: str) -> bool:
         """Report whether the named pool has an open connection."""
@@ -186,11 +199,11 @@ class PeerClient:
         Set `verify` after receiving bad data: the peer then verifies its replica, and the call may raise Corrupt.
         """
         def get(connection: Connection) -> int:
-            if self._supports_take and not verify:
+            if self.supports(Feature.DIRECT_TRANSFERS) is not False and not verify:
                 try:
                     return connection.request_into(into, "TAKE", cid, first_byte_s=BULK_TIMEOUT_S)
                 except errors.UnknownVerb:
-                    self._supports_take = False
+                    self.note_support(Feature.DIRECT_TRANSFERS, False)
             return connection.request_into(into, "GET", cid, first_byte_s=BULK_TIMEOUT_S)
 
         return self._transfer(metrics.BLOCKS_FETCHED, 1, get)

@@ -7,6 +7,8 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right, denial_reason
+from p2pfs.core.features import Feature
+from p2pfs.node.members.features import find_support
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.services import Services
 
@@ -36,8 +38,7 @@ def check(services: Services, rights: Right, options: dict[str, Any]) -> None:
     if expires_s is not None:
         if not 0 < expires_s <= MAX_EXPIRES_S:
             raise errors.UsageError(f"expires_s = {expires_s}: must be a number of seconds, at most 100 years")
-        # ROOM was introduced together with pin expiry.
-        if older := services.cluster.names(services.cluster.query_peers(bytes, "ROOM", "node").older):
+        if older := ", ".join(sorted(find_support(services.cluster, Feature.PIN_EXPIRY).older)):
             raise errors.Refused(f"{older} runs an older version and would never expire it; update it first")
 
 

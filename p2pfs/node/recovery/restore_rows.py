@@ -10,12 +10,12 @@ from p2pfs.core import ledger_merge
 from p2pfs.core.buckets import events
 from p2pfs.core.buckets.transactions import BUCKET, PARITY
 from p2pfs.core.content_coding import coding_of
+from p2pfs.core.features import Feature, require
 from p2pfs.core.ledger_merge import MISSING, NOT_APPLIED, SKIPPED, MergePolicy, RestorePlan, RestoreTarget
 from p2pfs.core.master_keys import registry, wrapping
 from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import ABSENT, FULL, Row, RowKey, Txn, value_of
 from p2pfs.core.redundancy import Redundancy
-from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
 from p2pfs.net.handler_session import Session
 from p2pfs.node.content.bucket_parity import bucket_policies, check_setting
 from p2pfs.node.meta.ledger_bulk import submit
@@ -27,8 +27,6 @@ log = logging.getLogger(__name__)
 
 MAX_ATTEMPTS = 8
 """Maximum number of attempts for one row while clients write the same key."""
-NEWER_SETTINGS = {"encryption", "website", "notifications"}
-"""Version 0.1 cannot read a bucket that has one of these."""
 
 
 @dataclass
@@ -100,8 +98,9 @@ class Restorer:
                     item.row = self._services.access_keys.reencrypted(item.row)
                 elif item.row.row_key.kind == PARITY:
                     check_setting(self._services, value_of(item.row)["parity"])
-                elif item.row.row_key.kind == BUCKET and NEWER_SETTINGS & value_of(item.row).keys():
-                    require_version(self._services.cluster.members(), BUCKET_SERVICES, "a setting of this bucket")
+                elif item.row.row_key.kind == BUCKET:
+                    for feature in filter(None, map(Feature.that_adds, value_of(item.row))):
+                        require(feature, self._services.cluster.members())
         except (errors.Malformed, errors.Refused, errors.UsageError) as error:
             item.outcome, item.reason = SKIPPED, str(error)
 

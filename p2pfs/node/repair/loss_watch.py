@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection
 
 from p2pfs import errors
 from p2pfs.core.audit_counts import AuditCounts
+from p2pfs.core.json_records import decode
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
 from p2pfs.core.repair.affected_shards import parse_shards
@@ -72,4 +73,4 @@ def _missing_shards(peer: PeerClient) -> set[int]:
     if "missing_shards" in response:
         return parse_shards(response["missing_shards"])
     # An older node does not say where.
-    return set(range(SHARDS)) if AuditCounts.from_wire(response).missing_blocks else set()
+    return set(range(SHARDS)) if decode(AuditCounts, response).missing_blocks else set()

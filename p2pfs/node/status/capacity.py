@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
-from p2pfs import errors, green
-from p2pfs.core.disk_report import DiskReport, disks_from_wire
+from p2pfs import green
+from p2pfs.core.disk_report import ReportedDisks
+from p2pfs.core.json_records import between, encode
 from p2pfs.core.protocol import wire
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.status.capacity import Layout, NodeSpace, fill_level, usable_bytes, write_replicas
@@ -19,43 +20,24 @@ RECOUNT = "recount"
 """Like the scope `node`, but first counts recent removals if that is quick."""
 RECOUNT_S = 1.5
 """Less than the time that a node waits for its peers."""
+_Bytes = Annotated[int, between(-(2**63) + 1, 2**63 - 1)]
 
 
 class NodeCapacity(NamedTuple):
     """The disk usage of one node, in bytes."""
 
     id: str
-    used: int
-    free: int
-    held: int
+    used: _Bytes
+    free: _Bytes
+    held: _Bytes
     """The part of `used` that no pin references any more, as of the last walk of all pins."""
-    disks: list[DiskReport]
-    stripes: StripeCounts | None
+    disks: ReportedDisks = ()
+    stripes: StripeCounts | None = None
     """None from a version without erasure coding."""
     is_counting: bool = False
     """Whether `held` lacks recent removals."""
-    temporary: int = 0
+    temporary: _Bytes = 0
     """The part of `used` that is surplus copies of the blocks of stripes."""
-
-    @classmethod
-    def parse(cls, body: bytes) -> NodeCapacity:
-        """Parse a peer's ROOM response. Raises ProtocolError."""
-        row = wire.parse_json(body, dict)
-        sizes: list[Any] = [row.get(field) for field in ("used", "free", "held")] + [row.get("temporary", 0)]
-        if not isinstance(row.get("id"), str) or any(type(size) is not int or abs(size) >= 1 << 63 for size in sizes):
-            raise errors.ProtocolError("a ROOM response must have id, used, free and held")
-        stripes = StripeCounts.from_wire(row["stripes"]) if "stripes" in row else None
-        return cls(
-            row["id"], row["used"], row["free"], row["held"], disks_from_wire(row.get("disks", [])), stripes,
-            row.get("is_counting") is True, sizes[-1],
-        )
-
-
-def node_capacity(services: Services) -> dict[str, Any]:
-    """Return the disk usage of this node, as `NodeCapacity.parse` reads it."""
-    own = _own_capacity(services)
-    disks, stripes = [it._asdict() for it in own.disks], services.audit.stripes.counts.to_wire()
-    return own._asdict() | {"disks": disks, "stripes": stripes}
 
 
 def cluster_capacity(services: Services) -> dict[str, Any]:
@@ -87,33 +69,37 @@ def cluster_capacity(services: Services) -> dict[str, Any]:
         "used": sum(row["used"] or 0 for row in members), "free": sum(row["free"] for _, row in takers),
         "copies": replicas, "temporary": sum(it.temporary for it in reported.values()),
         "fill_level": round(fill_level(nodes), 4), "repair_level": level and round(level, 4),
-        "conversions": services.conversions.backlog.to_wire(),
+        "conversions": encode(services.conversions.backlog),
         "fits": fits, "held": held, "until": _reclaim_time(services) if held else None,
         "is_counting": any(it.is_counting for it in reported.values()),
         "members": members, "shortage": shortage.text if shortage else "",
         "disks": [disk._asdict() for it in cluster.members() if it.id in reported for disk in reported[it.id].disks],
-        "stripes": total_counts(it.stripes for it in reported.values() if it.stripes).to_wire(),
+        "stripes": encode(total_counts(it.stripes for it in reported.values() if it.stripes)),
     } | coded
 
 
-def _own_capacity(services: Services) -> NodeCapacity:
+def node_capacity(services: Services) -> NodeCapacity:
+    """Return the disk usage of this node."""
     local, audit = services.local, services.audit
     return NodeCapacity(
         services.cluster.id, local.usage().bytes, local.run(local.store.free_bytes), audit.report.waiting.bytes,
-        services.disk_reports.own(), audit.stripes.counts, not audit.covers_removals, audit.stripes.temporary_bytes,
+        tuple(services.disk_reports.own()), audit.stripes.counts, not audit.covers_removals,
+        audit.stripes.temporary_bytes,
     )
 
 
 def _all_capacities(services: Services) -> tuple[dict[str, NodeCapacity], set[str]]:
     """Return the members' reports by ID, and the IDs of the live members that did not respond."""
-    responses = services.cluster.query_peers(NodeCapacity.parse, "ROOM", "node")
+    responses = services.cluster.query_peers(lambda body: wire.decode_body(NodeCapacity, body), "ROOM", "node")
     others = list(responses.results.values())
     with contextlib.closing(green.Group("recount")) as group:
         group.spawn("own", services.audit.count_removals, RECOUNT_S)
         if any(it.is_counting for it in others):  # an older peer refuses this scope, and its first report stands
-            others += services.cluster.query_peers(NodeCapacity.parse, "ROOM", RECOUNT).results.values()
+            others += services.cluster.query_peers(
+        lambda body: wire.decode_body(NodeCapacity, body), "ROOM", RECOUNT).results.values(
+    )
         group.join(RECOUNT_S)
-    return {report.id: report for report in [_own_capacity(services), *others]}, responses.unresponsive
+    return {report.id: report for report in [node_capacity(services), *others]}, responses.unresponsive
 
 
 def _fit_with_parity(

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.dag import WalkedBlock
+from p2pfs.core.json_records import encode
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.problems import worst_first
 from p2pfs.core.redundancy import Coding, Redundancy
@@ -145,7 +146,7 @@ class ExplainReport:
             "fewest": self._min_replicas or 0, "below_wanted": self._under_replicated, "lost": self._lost,
             "asked": cluster.size - len(unreachable), "unreachable": unreachable, "advice": self._advice(unreachable),
             **({"coding": str(coding)} if coding else {}),
-            **({"stripes": stripes.to_wire()} if stripes.stripes else {}),
+            **({"stripes": encode(stripes)} if stripes.stripes else {}),
         } | self._measurements()
 
     def _advice(self, unreachable: list[str]) -> str:

@@ -5,17 +5,18 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Iterable, Mapping
 from types import MappingProxyType
-from typing import Any, NamedTuple
+from typing import Annotated, NamedTuple
 
-from p2pfs import errors, green
+from p2pfs import green
 from p2pfs.core.audit_counts import AuditCounts, total
 from p2pfs.core.conversion import Backlog
-from p2pfs.core.disk_report import DiskReport, disks_from_wire
+from p2pfs.core.disk_report import DiskReport, ReportedDisks
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.json_records import INLINE, at_most, between
 from p2pfs.core.placement import SHARDS
-from p2pfs.core.problems import DownMember, Problem, problems_from_wire, worst_first
+from p2pfs.core.problems import DownMember, Problem, ReportedProblems, worst_first
 from p2pfs.core.protocol import wire
-from p2pfs.core.raft.group_view import LedgerReport, LedgerView, ledger_view, raft_from_wire
+from p2pfs.core.raft.group_view import LedgerReport, LedgerView, ledger_view
 from p2pfs.core.status.duplicate_members import shared_names
 from p2pfs.core.status.health import Health, OneWayLink, block_problems, evaluate
 from p2pfs.core.status.node_shortage import Shortage, find_shortage
@@ -33,7 +34,7 @@ MAX_LOST_PINS = 100
 class PinLoss(NamedTuple):
     """A pin that has lost blocks."""
 
-    cid: str
+    cid: CID
     name: str
     blocks: int
     bytes: int
@@ -41,79 +42,29 @@ class PinLoss(NamedTuple):
     @classmethod
     def of(cls, damaged: DamagedPin) -> PinLoss:
         """Describe what the audit found."""
-        return cls(str(damaged.pin.cid), damaged.pin.name, damaged.blocks, damaged.bytes)
+        return cls(damaged.pin.cid, damaged.pin.name, damaged.blocks, damaged.bytes)
 
 
 class NodeHealth(NamedTuple):
     """The health report that a node gives to its peers."""
 
-    counts: AuditCounts
+    counts: Annotated[AuditCounts, INLINE]
     is_current: bool
     is_done_once: bool
     """Whether an audit has completed since the node started."""
     oldest_scrub_s: float | None
-    lost: list[PinLoss]
-    problems: tuple[Problem, ...] = ()
-    ledger: LedgerReport = LedgerReport()
-    disks: tuple[DiskReport, ...] = ()
-    pending_shards: int = 0
+    lost: Annotated[list[PinLoss], at_most(MAX_LOST_PINS)]
+    problems: ReportedProblems = ()
+    ledger: Annotated[LedgerReport, INLINE] = LedgerReport()
+    disks: ReportedDisks = ()
+    pending_shards: Annotated[int, between(0, SHARDS)] = 0
     """The shards whose blocks may still have to move between its disks."""
-    stripes: StripeCounts = StripeCounts()
+    stripes: StripeCounts | None = None
+    """None from a version without erasure coding."""
     conversions: Backlog = Backlog()
     lacks_isal: bool = False
-    supports_parity: bool = True
-    temporary_bytes: int = 0
+    temporary_bytes: Annotated[int, between(0, 2**63 - 1)] = 0
     """The size of its copies of blocks that are also where they belong, and will be dropped."""
-
-    def to_wire(self) -> dict[str, Any]:
-        """Return the body of a HEALTH response."""
-        return self.counts.to_wire() | {
-            "is_current": self.is_current, "is_done_once": self.is_done_once, "oldest_scrub_s": self.oldest_scrub_s,
-            "lost": [lost._asdict() for lost in self.lost], "problems": [it.to_wire() for it in self.problems],
-            "raft": self.ledger.raft and self.ledger.raft._asdict(), "is_ledger_failing": self.ledger.is_failing,
-            "disks": [it._asdict() for it in self.disks], "pending_shards": self.pending_shards,
-            "conversions": self.conversions.to_wire(), "lacks_isal": self.lacks_isal,
-            "temporary_bytes": self.temporary_bytes,
-        } | ({"stripes": self.stripes.to_wire()} if self.supports_parity else {})
-
-    @classmethod
-    def from_wire(cls, body: bytes) -> NodeHealth:
-        """Parse and validate a HEALTH response. Raises ProtocolError."""
-        value = wire.parse_json(body, dict)
-        oldest, lost = value.get("oldest_scrub_s"), value.get("lost")
-        is_current, is_done_once = value.get("is_current"), value.get("is_done_once")
-        if not isinstance(is_current, bool) or not isinstance(is_done_once, bool):
-            raise errors.ProtocolError("a HEALTH response does not say how current it is")
-        if not isinstance(oldest, int | float | None):
-            raise errors.ProtocolError("a HEALTH response has no oldest_scrub_s")
-        if not isinstance(lost, list) or len(lost) > MAX_LOST_PINS:
-            raise errors.ProtocolError(f"a HEALTH response may list at most {MAX_LOST_PINS} lost pins")
-        pending_shards = value.get("pending_shards", 0)
-        if type(pending_shards) is not int or not 0 <= pending_shards <= SHARDS:
-            raise errors.ProtocolError("a HEALTH response has an invalid pending_shards")
-        temporary_bytes = value.get("temporary_bytes", 0)
-        if type(temporary_bytes) is not int or not 0 <= temporary_bytes < 1 << 63:
-            raise errors.ProtocolError("a HEALTH response has an invalid temporary_bytes")
-        return cls(
-            AuditCounts.from_wire(value), is_current, is_done_once, oldest, [_parse_loss(row) for row in lost],
-            tuple(problems_from_wire(value.get("problems", []))),
-            LedgerReport(raft_from_wire(value.get("raft")), value.get("is_ledger_failing") is True),
-            tuple(disks_from_wire(value.get("disks", []))), pending_shards,
-            StripeCounts.from_wire(value["stripes"]) if "stripes" in value else StripeCounts(),
-            Backlog.from_wire(value["conversions"]) if "conversions" in value else Backlog(),
-            lacks_isal=value.get("lacks_isal") is True, supports_parity="stripes" in value,
-            temporary_bytes=temporary_bytes,
-        )
-
-
-def _parse_loss(row: object) -> PinLoss:
-    if not isinstance(row, dict) or {type(row.get(key)) for key in ("cid", "name")} != {str} \
-            or {type(row.get(key)) for key in ("blocks", "bytes")} != {int}:
-        raise errors.ProtocolError("a lost pin in a HEALTH response must have cid, name, blocks and bytes")
-    try:
-        return PinLoss(str(CID.parse(row["cid"])), row["name"], row["blocks"], row["bytes"])
-    except errors.BadCid as error:
-        raise errors.ProtocolError(f"invalid lost pin in a HEALTH response: {error}") from None
 
 
 def node_health(services: Services) -> NodeHealth:
@@ -150,7 +101,7 @@ class ClusterHealth(NamedTuple):
 
 def query_health(cluster: Cluster, ids: Iterable[str] | None = None) -> dict[str, NodeHealth]:
     """Return the health reports of these members, or of all live peers, by ID. Those that are late are left out."""
-    return cluster.query_peers(NodeHealth.from_wire, "HEALTH", ids=ids).results
+    return cluster.query_peers(lambda body: wire.decode_body(NodeHealth, body), "HEALTH", ids=ids).results
 
 
 def all_reports(services: Services) -> list[NodeHealth]:
@@ -175,7 +126,8 @@ def cluster_health(services: Services) -> ClusterHealth:
         # Some blocks have several replicas and still too few, so they may belong to content without parity.
         shortage = find_shortage(cluster.members(), unresponsive, config.cluster.replicas)
     disks = [disk for _, report in sorted(reports.items()) for disk in report.disks]
-    stripes = total_counts(report.stripes for report in reports.values())
+    by_node = [report.stripes for report in reports.values() if report.stripes]
+    stripes = total_counts(by_node)
     absent = sorted([*(it.name for it in cluster.dead_members()), *unresponsive.values()])
     unreadable_disks = [it.title for it in disks if it.is_unreadable]
     problems = worst_first([*stripe_problems(stripes, absent, unreadable_disks), *problems])
@@ -202,7 +154,7 @@ def cluster_health(services: Services) -> ClusterHealth:
     rebalancing += filter(None, [conversions.text])
     health = health._replace(reasons=(*health.reasons, *rebalancing, *shared_names(cluster.members())))
     if stripes.left_bytes:
-        eta_s = repair_time_s([it.stripes for it in reports.values()], _absent_members(services), config.repair.rate)
+        eta_s = repair_time_s(by_node, _absent_members(services), config.repair.rate)
         health = _add_work(health, stripes.left_bytes, None if unresponsive else eta_s)
     lost = _merge_losses([lost for report in reports.values() for lost in report.lost])
     ledger = ledger_view({it.id: it.name for it in cluster.members()}, {id: it.ledger for id, it in by_id.items()})
@@ -258,7 +210,7 @@ def _absent_members(services: Services) -> list[DownMember]:
 
 def _merge_losses(losses: list[PinLoss]) -> list[PinLoss]:
     """Sum the losses by pin, since each member reports only the blocks it is responsible for."""
-    sums: dict[tuple[str, str], PinLoss] = {}
+    sums: dict[tuple[CID, str], PinLoss] = {}
     for lost in losses:
         before = sums.get((lost.cid, lost.name))
         sums[lost.cid, lost.name] = lost if before is None else lost._replace(

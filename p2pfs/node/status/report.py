@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from p2pfs.core.advice import Advice
+from p2pfs.core.json_records import encode
 from p2pfs.core.problems import Problem
 from p2pfs.core.status.node_shortage import Shortage, find_shortage
 from p2pfs.node.services import Services
@@ -65,7 +66,7 @@ def status_report(services: Services) -> dict[str, Any]:
         "temporary_bytes": sum(it.temporary_bytes for it in summary.reports.values()),
         "shortage": summary.shortage.text if summary.shortage else "",
         "left_bytes": summary.health.left_bytes, "time_to_go_s": summary.health.time_to_go_s,
-        "health": summary.counts.to_wire(), "lost_pins": [lost._asdict() for lost in summary.lost],
+        "health": encode(summary.counts), "lost_pins": encode(summary.lost),
         "node": services.caller.name, "id": cluster.id, "version": VERSION,
         "address": ",".join(cluster.membership.me.addresses),
         "uptime_s": round(time.time() - services.started, 1), "is_draining": cluster.membership.me.drains,
@@ -80,7 +81,7 @@ def status_report(services: Services) -> dict[str, Any]:
             pool.in_use for pool in (services.own_buffers, services.serve_buffers, services.paced_buffers)
         ),
         "memory_bytes": _resident_bytes(), "disks": [it._asdict() for it in summary.disks],
-        "stripes": summary.stripes.to_wire(), "conversions": summary.conversions.to_wire(),
+        "stripes": encode(summary.stripes), "conversions": encode(summary.conversions),
         "workers": [worker.describe() for worker in services.workers],
         "parity": _parity(services, notes), "parity_notes": [it._asdict() for it in notes],
     }
@@ -88,7 +89,7 @@ def status_report(services: Services) -> dict[str, Any]:
 
 def _parity_notes(services: Services, summary: ClusterHealth) -> list[ParityNote]:
     reports = sorted(summary.reports.items())
-    older = [name for name, it in reports if not it.supports_parity]
+    older = [name for name, it in reports if it.stripes is None]
     return list(parity_notes(services, older, [name for name, it in reports if it.lacks_isal]))
 
 

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple, TypeVar
 
 from p2pfs import errors, green, metrics
+from p2pfs.core.features import Feature
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import Multihash, matches
 from p2pfs.core.protocol import stripe_messages
@@ -18,6 +19,7 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Location, Locations
 from p2pfs.core.swim.member import Member
 from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.features import Support, find_support
 from p2pfs.node.members.own_disks import current_members
 from p2pfs.node.stripes.local_stripes import LocalStripes
 from p2pfs.node.transfer.local_store import Block
@@ -26,7 +28,6 @@ from p2pfs.store.disks.stripe_disks import Placed
 
 T = TypeVar("T")
 LOCATE_TIMEOUT_S = 60.0
-SUPPORT_TIMEOUT_S = 5.0
 PATIENCE_S = 3.0
 PATIENCE_FACTOR = 8
 """While there is an alternative, a member gets PATIENCE_S for a block, or this many times its usual time if longer."""
@@ -43,21 +44,12 @@ class Located(NamedTuple):
         return [self.copies[block] for block in stripe.blocks]
 
 
-class Support(NamedTuple):
-    """The members that are not known to support erasure coding, by name."""
-
-    older: list[str]
-    unknown: list[str]
-
-
 class StripeExchange:
     """Sends PLACE, PLACES, LOCATE and GET. Only `get_unverified` returns unverified blocks."""
 
     def __init__(self, here: LocalStripes, cluster: Cluster) -> None:
         self.here = here
         self.cluster = cluster
-        self._supports: dict[str, tuple[int, bool]] = {}
-        """Whether each member supports erasure coding, and in which incarnation it said so."""
 
     def topology(self) -> Topology:
         """Return the current view of the members."""
@@ -76,27 +68,13 @@ class StripeExchange:
         )
 
     def support(self) -> Support:
-        """Ask the members that have not said since their start whether they support erasure coding.
+        """Return the members that are not known to support erasure coding.
 
-        One that does not answer is assumed to, if a stripe was written before: all members supported it then.
+        An old one that does not answer is assumed to, if a stripe was written before: all members supported it then.
         """
         has_stripes = self.here.has_stripes()
-        others = [it for it in self.cluster.members() if it.id != self.cluster.id]
-
-        def ask(member: Member) -> None:
-            try:
-                self.cluster.peer(member.id).locate("check", [])
-                self._supports[member.id] = member.incarnation, True
-            except errors.UnknownVerb:
-                self._supports[member.id] = member.incarnation, False
-
-        is_due = [it for it in others if self._supports.get(it.id, (-1,))[0] != it.incarnation]
-        asked = [it for it in is_due if it.is_reachable and not (has_stripes and self.cluster.is_avoided(it.id))]
-        _in_parallel(ask, asked, SUPPORT_TIMEOUT_S)
-        return Support(
-            [it.name for it in others if it.id in self._supports and not self._supports[it.id][1]],
-            [it.name for it in others if it.id not in self._supports and not has_stripes],
-        )
+        support = find_support(self.cluster, Feature.PARITY, skips_avoided=has_stripes)
+        return support._replace(unknown=[]) if has_stripes else support
 
     # --- finding blocks ------------------------------------------------------------------------------
 
@@ -183,7 +161,8 @@ class StripeExchange:
         if id == self.cluster.id:
             return not self.here.disks.is_used
         peer = self.cluster.peer(id)
-        return peer.batches_any_size and not peer.member.disks and not self.cluster.is_avoided(id)
+        is_usable = not peer.member.disks and not self.cluster.is_avoided(id)
+        return is_usable and bool(peer.supports(Feature.BATCHES_OF_ANY_SIZE))
 
     def put_many(self, id: str, blocks: Sequence[Block]) -> list[Placed | errors.P2pfsError | None]:
         """Like `put`, for blocks of up to MAX_BLOCK bytes in all. None means that a block was not tried."""

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2pfs import errors, green
+from p2pfs.core.features import Feature
 from p2pfs.core.ipld import multihash
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash
@@ -325,7 +326,7 @@ class Replicator:
         is_small = all(len(data) <= SMALL for _, data in blocks) and (
             sum(block_batch.weight(len(data)) for _, data in blocks) <= wire.MAX_MESSAGE
         )
-        return is_small or id == self._cluster.id or self._cluster.peer(id).batches_any_size
+        return is_small or id == self._cluster.id or bool(self._cluster.peer(id).supports(Feature.BATCHES_OF_ANY_SIZE))
 
     @staticmethod
     def _send_batch(

@@ -14,6 +14,9 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from p2pfs import errors
+from p2pfs.core.json_records import (
+    decode,
+)
 from p2pfs.core.swim.member import MAX_ROWS, Member
 from p2pfs.store.datadir import write_atomically
 from p2pfs.store.json_checksum import add_checksum, parse_checked
@@ -78,7 +81,7 @@ def _parse(lines: list[bytes], path: Path | str) -> list[Member]:
     rows = []
     for number, line in enumerate(lines, 1):
         try:
-            rows.append(Member.from_wire(parse_checked(line)))
+            rows.append(decode(Member, parse_checked(line)))
         except (ValueError, RecursionError, errors.ProtocolError) as error:
             log.warning("%s, line %d is skipped: %s", path, number, error)
     return rows

@@ -15,6 +15,7 @@ from devtools.harness.cluster import Cluster, wait_until
 from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.json_records import encode
 from p2pfs.core.meta.pins import PARTITIONS
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.protocol.wire import Line
@@ -164,7 +165,7 @@ _HONEST: dict[str, Behaviour] = {
     "GET": _get, "TAKE": _get,
     "PUTS": _puts, "GETS": _gets,
     "DISCARD": _text(b"0"), "PIN": _json({"changed": 0}), "DIGESTS": _text(b"\n".join([b"0" * 32] * PARTITIONS)),
-    "BUCKET": _bucket, "HEALTH": _json({**AuditCounts().to_wire(), "is_current": True, "is_running": False,
+    "BUCKET": _bucket, "HEALTH": _json({**encode(AuditCounts()), "is_current": True, "is_running": False,
                                           "oldest_scrub_s": None}),
 }
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -12,6 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
+from p2pfs.core.protocol.wire import decode_body
 from p2pfs.node.handlers import requests
 from p2pfs.node.handlers.pins import list_pins, remove_and_restore
 from p2pfs.node.pins import retention
@@ -25,7 +27,7 @@ FIELDS = [
 ]
 VALUES = st.none() | st.booleans() | st.integers() | st.floats(-1e9, 1e9) | st.text(max_size=9)
 PARSERS: list[Callable[[bytes], Any]] = [
-    list_pins.PageRequest.parse, remove_and_restore.RemoveRequest.parse, capacity.NodeCapacity.parse,
+    list_pins.PageRequest.parse, remove_and_restore.RemoveRequest.parse, partial(decode_body, capacity.NodeCapacity),
     lambda body: requests.read_options(body, retention.OPTIONS),
 ]
 

@@ -12,7 +12,9 @@ import pytest
 from p2pfs import errors, green
 from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.conversion import Backlog
+from p2pfs.core.json_records import encode
 from p2pfs.core.problems import Problem
+from p2pfs.core.protocol.wire import decode_body
 from p2pfs.node.disks.reports import DiskReports
 from p2pfs.node.members import cluster_view
 from p2pfs.node.status import health
@@ -33,7 +35,7 @@ class HealthHarness:
         self.world = ScriptedCluster(3)
         self.monkeypatch = monkeypatch
         for id in self.world.peers:
-            self.script(id, lambda: json.dumps(HEALTHY.to_wire()).encode())
+            self.script(id, lambda: json.dumps(encode(HEALTHY)).encode())
 
     def script(self, id: str, respond: Callable[[], bytes]) -> None:
         """Script the result of calls to this member."""
@@ -96,12 +98,12 @@ def test_member_problems_lower_verdict_and_are_deduplicated(site: HealthHarness)
 
 
 def with_problems(problems: object) -> NodeHealth:
-    return NodeHealth.from_wire(json.dumps(HEALTHY.to_wire() | {"problems": problems}).encode())
+    return decode_body(NodeHealth, json.dumps(encode(HEALTHY) | {"problems": problems}).encode())
 
 
 def test_problems_of_other_versions_are_understood() -> None:
-    older = {key: value for key, value in HEALTHY.to_wire().items() if key != "problems"}
-    assert NodeHealth.from_wire(json.dumps(older).encode()) == HEALTHY
+    older = {key: value for key, value in encode(HEALTHY).items() if key != "problems"}
+    assert decode_body(NodeHealth, json.dumps(older).encode()) == HEALTHY
     result = with_problems([{"verdict": "new", "text": "a\nb\ud800" + "c" * 5000}])
     assert result.problems == (Problem("degraded", "a b " + "c" * 996),)
 
@@ -113,9 +115,9 @@ def test_malformed_problems_are_refused(problems: object) -> None:
 
 
 def test_members_without_parity_or_isal_are_recognized(site: HealthHarness) -> None:
-    older = {key: value for key, value in HEALTHY.to_wire().items() if key not in ("stripes", "lacks_isal")}
+    older = {key: value for key, value in encode(HEALTHY).items() if key not in ("stripes", "lacks_isal")}
     site.script("n0", lambda: json.dumps(older).encode())
     site.script("n1", lambda: json.dumps(HEALTHY._replace(lacks_isal=True).to_wire()).encode())
     reports = site.collect().reports
-    assert [name for name, it in reports.items() if not it.supports_parity] == [site.world.cluster.name_of("n0")]
+    assert [name for name, it in reports.items() if it.stripes is None] == [site.world.cluster.name_of("n0")]
     assert [name for name, it in reports.items() if it.lacks_isal] == [site.world.cluster.name_of("n1")]

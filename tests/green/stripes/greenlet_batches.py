@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from p2pfs import errors, green
+from p2pfs.core.features import Feature
 from p2pfs.core.ipld.chunker import Chunker
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.import_profile import profile
@@ -38,7 +39,7 @@ class BatchSite(Site):
         self.policy, self.profile = policy, FIXED
         self.buffers, self.paced = BufferPool("own", 32 * MIB), BufferPool("paced", 16 * MIB)
         for peer in self.peers.values():
-            peer.batches_any_size = True
+            peer.note_support(Feature.BATCHES_OF_ANY_SIZE, True)
 
     def ingest(self) -> CodedIngest:
         return CodedIngest(
@@ -187,7 +188,7 @@ def test_a_member_gets_one_request_for_a_batch_unless_it_has_disks_or_is_older(t
     here, (one, other) = three.stripes.exchange, three.peers.values()
     sizes, place = [], one.place_blocks
     monkeypatch.setattr(one, "place_blocks", lambda blocks: sizes.append(len(blocks)) or place(blocks))
-    other.batches_any_size = False
+    other.note_support(Feature.BATCHES_OF_ANY_SIZE, False)
     three.upload(b"".join(new_leaves(8)))
     assert (sizes, here.takes_batches("n1")) == ([4], False)
     one.member = one.member._replace(disks=2)

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from p2pfs import CID, Client, errors
-from p2pfs.client import json_parsing, reports
+from p2pfs.client import reports
+from p2pfs.core.json_records import decode, encode
 from p2pfs.core.protocol import wire
 from tests.unit.client import fake_maintenance
 from tests.unit.client.fake_node import FakeConnection, FakeNode, fake_cid
@@ -103,7 +104,7 @@ def test_the_status_of_nodes_with_and_without_an_audit(node: FakeNode, client: C
     assert status.audit is not None
     assert status.audit.last_end == 1700000000
     assert status.members == {"alive": 3}
-    assert json_parsing.to_plain(status) == node.status
+    assert encode(status) == node.status
     node.status = dict(fake_maintenance.STATUS)
     assert (client.status().health, client.status().left_bytes) == (None, None)
 
@@ -139,11 +140,11 @@ ROWS: list[tuple[Any, dict[str, Any]]] = [
 
 @pytest.mark.parametrize(("shape", "row"), ROWS)
 def test_report_fields_are_required_and_type_checked(shape: Any, row: dict[str, Any]) -> None:
-    parsed = json_parsing.parse(shape, row | {"later": 1})
-    assert json_parsing.to_plain(parsed).items() >= {key: row[key] for key in row if key in shape._fields}.items()
+    parsed = decode(shape, row | {"later": 1})
+    assert encode(parsed).items() >= {key: row[key] for key in row if key in shape._fields}.items()
     for key in set(shape._fields) - set(shape._field_defaults):
         with pytest.raises(errors.ProtocolError, match=key):
-            json_parsing.parse(shape, {name: value for name, value in row.items() if name != key})
+            decode(shape, {name: value for name, value in row.items() if name != key})
         for wrong in (None, {"x": None}, ["x", None]):
             with pytest.raises(errors.ProtocolError):
-                json_parsing.parse(shape, row | {key: wrong})
+                decode(shape, row | {key: wrong})

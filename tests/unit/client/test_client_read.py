@@ -13,8 +13,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import CID, Client, errors
-from p2pfs.client import answers, json_parsing
+from p2pfs.client import answers
 from p2pfs.client.download.remote_file import MAX_WINDOW_BYTES, RemoteFile
+from p2pfs.core.json_records import decode, encode
 from p2pfs.core.protocol import wire
 from tests.unit.client.fake_node import FakeConnection, FakeNode, fake_cid, random_bytes
 
@@ -138,10 +139,10 @@ def test_export_does_not_replace_file_created_meanwhile(node: FakeNode, client: 
 def test_any_json_is_an_answer_or_a_protocol_error(value: Any) -> None:
     for shape in (answers.Imported, answers.Entry, answers.Removed, answers.Peer):
         try:
-            parsed = json_parsing.parse(shape, value)
+            parsed = decode(shape, value)
         except errors.ProtocolError:
             continue
-        assert json_parsing.parse(shape, json_parsing.to_plain(parsed)) == parsed
+        assert decode(shape, encode(parsed)) == parsed
 
 
 @pytest.mark.parametrize(("offset", "length"), [(-5, 10), (0, -1), (5, -5), (-(2**21), None)])

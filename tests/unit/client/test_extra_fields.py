@@ -10,7 +10,7 @@ import pytest
 
 from p2pfs.client import answers, reports
 from p2pfs.client.extra_fields import ExtraFields
-from p2pfs.client.json_parsing import parse, to_plain
+from p2pfs.core.json_records import decode, encode
 
 
 class _Row(NamedTuple):
@@ -35,15 +35,15 @@ def test_tuple_behavior_is_unchanged() -> None:
 
 def test_extra_fields_round_trip_through_json() -> None:
     row = GrownRow("a", 1, copies=2)
-    assert to_plain(row) == {"name": "a", "size": 1, "zone": "none", "copies": 2}
-    assert to_plain(parse(GrownRow, to_plain(row))) == to_plain(row)
-    assert parse(GrownRow, {"name": "a"}).zone == "none", "an older node does not say it"
+    assert encode(row) == {"name": "a", "size": 1, "zone": "none", "copies": 2}
+    assert encode(decode(GrownRow, encode(row))) == encode(row)
+    assert decode(GrownRow, {"name": "a"}).zone == "none", "an older node does not say it"
 
 
 @pytest.mark.parametrize("again", [copy.copy, lambda row: pickle.loads(pickle.dumps(row)), GrownRow._replace])
 def test_copies_keep_extra_fields(again: object) -> None:
     row = GrownRow("a", 1, zone="here")
-    assert to_plain(again(row)) == to_plain(row)  # type: ignore[operator]
+    assert encode(again(row)) == encode(row)  # type: ignore[operator]
     assert "zone='here'" in repr(again(row))  # type: ignore[operator]
     assert row._replace(name="b", copies=3)._asdict() == {"name": "b", "size": 1, "zone": "here", "copies": 3}
 

@@ -9,15 +9,20 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.advice import ACTIONS, CONDITIONS, MAX_ADVICE, MAX_ARGUMENTS, Advice, advice_from_wire, run
-from p2pfs.core.problems import Problem, limit_problems, problems_from_wire
+from p2pfs.core.advice import ACTIONS, CONDITIONS, MAX_ADVICE, MAX_ARGUMENTS, Advice, run
+from p2pfs.core.json_records import decode, encode
+from p2pfs.core.problems import Problem, ReportedProblems, limit_problems
 
 FORGET = run("disk", "forget", "/mnt/my disk", node="a", subject="/mnt/my disk", only_if="gone")
 ROW = FORGET._asdict() | {"command": list(FORGET.command)}
 
 
 def received(problem: Problem) -> list[Problem]:
-    return problems_from_wire(json.loads(json.dumps([it.to_wire() for it in limit_problems([problem])])))
+    return list(decode(ReportedProblems, json.loads(json.dumps([encode(it) for it in limit_problems([problem])]))))
+
+
+def parse_advice(value):
+    return decode(Problem, {"verdict": "lost", "text": "", "advice": value}).advice
 
 
 def test_advice_arrives_as_it_was_given() -> None:
@@ -32,11 +37,11 @@ def test_a_sender_keeps_to_the_limit_of_the_receiver() -> None:
 
 
 def test_an_older_node_gives_no_advice() -> None:
-    assert problems_from_wire([{"verdict": "lost", "text": "text"}]) == [Problem("lost", "text")]
+    assert list(decode(ReportedProblems, [{"verdict": "lost", "text": "text"}])) == [Problem("lost", "text")]
 
 
 def test_an_unknown_action_or_condition_is_dropped_and_not_taken_for_safe() -> None:
-    assert advice_from_wire([ROW | {"action": "later"}, ROW | {"only_if": "later"}, ROW | {"later": 1}]) == (FORGET,)
+    assert parse_advice([ROW | {"action": "later"}, ROW | {"only_if": "later"}, ROW | {"later": 1}]) == (FORGET,)
 
 
 @pytest.mark.parametrize("value", [
@@ -46,7 +51,7 @@ def test_an_unknown_action_or_condition_is_dropped_and_not_taken_for_safe() -> N
 ])
 def test_invalid_advice_is_refused(value: object) -> None:
     with pytest.raises(errors.ProtocolError):
-        advice_from_wire(value)
+        parse_advice(value)
 
 
 def test_the_manual_lists_every_action_and_condition() -> None:

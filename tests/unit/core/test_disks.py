@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.disk_report import MAX_DISKS, NO_WRITABLE_DISK, DiskReport, disks_from_wire
+from p2pfs.core.disk_report import MAX_DISKS, NO_WRITABLE_DISK, DiskReport, ReportedDisks
+from p2pfs.core.json_records import decode
 from p2pfs.core.problems import DownMember
 from p2pfs.core.status.disk_health import DiskCopies, copy_problems, disk_problems, shared_devices, space_problems
 from p2pfs.core.status.disk_replicas import replicas_on_disks
@@ -60,7 +61,7 @@ def test_unknown_devices_are_not_shared() -> None:
 
 
 def test_a_report_ignores_new_fields_and_is_printable() -> None:
-    assert disks_from_wire([DISK._asdict() | {"new": 1, "path": "/a\n\udc80"}]) == [DISK._replace(path="/a??")]
+    assert decode(ReportedDisks, [DISK._asdict() | {"new": 1, "path": "/a\n\udc80"}]) == (DISK._replace(path="/a??"),)
 
 
 @pytest.mark.parametrize("value", [
@@ -69,7 +70,7 @@ def test_a_report_ignores_new_fields_and_is_printable() -> None:
 ])
 def test_a_bad_report_is_refused(value: object) -> None:
     with pytest.raises(errors.ProtocolError):
-        disks_from_wire(value)
+        decode(ReportedDisks, value)
 
 
 def test_only_members_with_one_name_and_one_address_are_duplicates() -> None:

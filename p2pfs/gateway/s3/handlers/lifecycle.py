@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 
 from p2pfs.core.buckets.lifecycle import is_filtered, pack, unpack
+from p2pfs.core.features import Feature
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.lifecycle_xml import read_rules, rule_elements
 from p2pfs.gateway.s3.request import S3Request
@@ -21,7 +22,7 @@ def configuration(request: S3Request) -> S3Response:
         return xml_response("LifecycleConfiguration", elements)
     rules = read_rules(request.document()) if request.method == "PUT" else []
     if any(map(is_filtered, rules)):
-        request.backend.require_feature("lifecycle filters")
+        request.backend.require(Feature.LIFECYCLE_FILTERS)
     request.backend.update_bucket(
         bucket, lifecycle=[pack({**rule, "id": rule["id"] or os.urandom(16).hex()}) for rule in rules]
     )

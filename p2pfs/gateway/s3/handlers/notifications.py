@@ -9,6 +9,7 @@ from typing import Any
 from xml.etree.ElementTree import Element
 
 from p2pfs.core.buckets.event_rules import KINDS, MAX_ID_CHARS, MAX_RULES, MAX_TARGETS, Rule, is_arn
+from p2pfs.core.features import Feature
 from p2pfs.core.meta.ledger import MAX_KEY_BYTES
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.request import S3Request
@@ -36,7 +37,7 @@ def configuration(request: S3Request) -> S3Response:
         raise _invalid(f"{SKIP_VALIDATION} must be true or false", SKIP_VALIDATION, request.headers[SKIP_VALIDATION])
     rules = read_rules(request.document())
     if rules:
-        request.backend.require_feature("notifications")  # older members have no webhooks either
+        request.backend.require(Feature.NOTIFICATIONS)  # older members have no webhooks either
         _check_targets(rules, request.node.rows(webhooks=True, allow_stale=True).get("webhooks", ()))
     request.backend.update_bucket(bucket, notifications=[rule._asdict() for rule in rules])
     return S3Response(status=200)

@@ -7,6 +7,7 @@ from urllib.parse import parse_qsl
 
 from p2pfs.core.buckets import rows
 from p2pfs.core.buckets.rows import Object
+from p2pfs.core.features import Feature
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.crypt.segments import ciphertext_size
 from p2pfs.gateway.buckets import sse
@@ -86,7 +87,7 @@ def _batched_size(payload: Payload, key: sse.Key | None) -> int:
 def store_body(request: S3Request, payload: Payload, template: Object, key: sse.Key | None) -> Object:
     """Store the body durably, without a pin or a row yet. Return `template` with the content's fields filled in."""
     body, node = request.body, request.node
-    if key is None and payload.is_whole(body) and body.can_hand_over and node.takes_connections():
+    if key is None and payload.is_whole(body) and body.can_hand_over and node.supports(Feature.SOCKET_UPLOADS):
         with body.handed_over() as raw:
             content, digests = node.store_connection(raw, request.bucket, payload.algorithms)
         payload.verify(digests)

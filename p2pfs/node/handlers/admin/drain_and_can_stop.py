@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from p2pfs import errors, green
+from p2pfs.core.json_records import encode
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.raft.group_view import check_voter_stop
@@ -89,7 +90,7 @@ def can_stop(services: Services, session: Session, line: Line) -> None:
         if disk.store is not None and (disk.queue.stalled_s or not disk.is_readable)
     ]
     remarks += ledger_remarks
-    pins = [PinLoss.of(it)._asdict() for it in report.affected_pins[:MAX_LISTED_PINS]]
+    pins = [encode(PinLoss.of(it)) for it in report.affected_pins[:MAX_LISTED_PINS]]
     session.reply(wire.dump_json({
         "can_stop": not reasons, "reasons": reasons, "remarks": remarks, "only_here_blocks": blocks,
         "only_here_bytes": size, "pins": pins,

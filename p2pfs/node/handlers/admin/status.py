@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 
 from p2pfs import errors, green, metrics
+from p2pfs.core.json_records import encode
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
@@ -74,7 +75,7 @@ def health(services: Services, session: Session, line: Line) -> None:
         "lacks_records": lacks_records, "missing_shards": services.audit.missing_shards,
         "oldest_store_s": services.replicator.oldest_store_s(),
     }
-    session.reply(wire.dump_json(node_health(services).to_wire() | extra))
+    session.reply(wire.dump_json(encode(node_health(services)) | extra))
 
 
 def peers(services: Services, session: Session, line: Line) -> None:
@@ -100,4 +101,4 @@ def capacity(services: Services, session: Session, line: Line) -> None:
     if is_recount := line.args[0] == RECOUNT:
         services.audit.count_removals(RECOUNT_S)
     report = node_capacity if is_recount or not is_cluster_scope(line) else cluster_capacity
-    session.reply(wire.dump_json(report(services)))
+    session.reply(wire.dump_json(encode(report(services))))

@@ -9,6 +9,7 @@ from typing import Any
 
 from p2pfs import errors, green
 from p2pfs.core.conversion import Backlog, Protection
+from p2pfs.core.json_records import encode
 from p2pfs.core.meta import pins as pin_records
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
@@ -47,7 +48,7 @@ def convert(services: Services, session: Session, line: Line) -> None:
     else:
         require_space(services, selection, policy)
     client, changed, left = Work(), 0, Backlog()
-    with report_progress(session, lambda: left.to_wire(), client.fail):
+    with report_progress(session, lambda: encode(left), client.fail):
         records = selected(services, selection)
         while page := list(itertools.islice(records, PAGE)):
             client.check()
@@ -59,7 +60,7 @@ def convert(services: Services, session: Session, line: Line) -> None:
             client.check()
             begin = time.monotonic()
             left = still_pending(services, selection)
-    session.reply(wire.dump_json({"policy": policy.title, "changed": changed, **left.to_wire()}))
+    session.reply(wire.dump_json({"policy": policy.title, "changed": changed, **encode(left)}))
 
 
 def _read_convert(body: bytes) -> tuple[Redundancy, list[str], bool]:

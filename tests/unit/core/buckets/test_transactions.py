@@ -14,10 +14,10 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.core.buckets.features import FEATURES
 from p2pfs.core.buckets.names import is_bucket_name, split_name
-from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION, BucketInfo, Object, bucket_of
+from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION, Object, bucket_of
 from p2pfs.core.buckets.transactions import KeyState, delete, put
+from p2pfs.core.features import Feature
 from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, prefix_end
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.error_codes import S3Error
@@ -237,7 +237,7 @@ def test_concurrent_bucket_updates() -> None:
         backend.update_bucket(backend.bucket(NAME), "versioning", lock={"is_on": True})
 
 
-@pytest.mark.parametrize("name", [it for it in FEATURES if hasattr(BucketInfo, it)])
+@pytest.mark.parametrize("name", [name for it in Feature for name in it.adds if name.islower()])
 def test_a_setting_in_the_feature_table_waits_for_old_members(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     table = FakeLedger()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1}))])

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.raft.group_view import LedgerReport, LedgerView, check_voter_stop, ledger_view, raft_from_wire
+from p2pfs.core.json_records import decode
+from p2pfs.core.raft.group_view import LedgerReport, LedgerView, check_voter_stop, ledger_view
 from p2pfs.core.raft.status import RaftStatus
 
 
@@ -67,6 +68,6 @@ def test_check_voter_stop(found: LedgerView, me: str, reason: str, is_remark: bo
 ])
 def test_a_malformed_report_is_refused(wrong: dict[str, object]) -> None:
     right = {"leader": "a", "voters": ["a"], "term": 1, "applied": 2, "can_vote": True}
-    assert raft_from_wire(right) == RaftStatus("a", ("a",), 1, 2, True)
+    assert decode(RaftStatus, right) == RaftStatus("a", ("a",), 1, 2, True)
     with pytest.raises(errors.ProtocolError):
-        raft_from_wire(right | wrong)
+        decode(RaftStatus, right | wrong)

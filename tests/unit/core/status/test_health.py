@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from p2pfs import errors
 from p2pfs.core.audit_counts import AuditCounts, total
+from p2pfs.core.json_records import decode, encode
 from p2pfs.core.problems import DownMember
 from p2pfs.core.status.health import Health, OneWayLink, check_stop, evaluate
 
@@ -31,21 +32,21 @@ def health_of(
 
 @given(COUNTS)
 def test_counts_round_trip(counts: AuditCounts) -> None:
-    sent = json.loads(json.dumps(counts.to_wire() | {"is_current": True, "of a later version": [1]}))
-    assert AuditCounts.from_wire(sent) == counts
+    sent = json.loads(json.dumps(encode(counts) | {"is_current": True, "of a later version": [1]}))
+    assert decode(AuditCounts, sent) == counts
 
 
 @pytest.mark.parametrize("value", [None, [], "x", {}, {"live_blocks": 1}])
 def test_invalid_counts_are_rejected(value: object) -> None:
     with pytest.raises(errors.ProtocolError):
-        AuditCounts.from_wire(value)
+        decode(AuditCounts, value)
 
 
 @pytest.mark.parametrize("field", AuditCounts._fields)
 @pytest.mark.parametrize("value", [-1, 1.0, True, "1", None, 2**63])
 def test_invalid_field_is_rejected(field: str, value: object) -> None:
     with pytest.raises(errors.ProtocolError, match=field):
-        AuditCounts.from_wire(AuditCounts().to_wire() | {field: value})
+        decode(AuditCounts, encode(AuditCounts()) | {field: value})
 
 
 @given(st.lists(COUNTS))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from typing import Any
 
 import pytest
@@ -10,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
+from p2pfs.core.json_records import decode
 from p2pfs.core.swim.member import MAX_INCARNATION, MAX_ROWS, Member, gossip_from_wire, gossip_to_wire
 from tests.strategies import MEMBERS
 
@@ -18,7 +20,7 @@ GOOD = Member("abc", "node", ("10.0.0.1:4001", "[fe80::1%eth0]:4001"), "alive", 
 
 @given(MEMBERS)
 def test_row_round_trip(row: Member) -> None:
-    assert Member.from_wire(json.loads(json.dumps(row.to_wire()))) == row
+    assert decode(Member, json.loads(json.dumps(row.to_wire()))) == row
 
 
 @given(MEMBERS, st.lists(MEMBERS, max_size=3))
@@ -72,7 +74,7 @@ BAD: dict[str, list[Any]] = {
 @pytest.mark.parametrize(("field", "value"), [(field, value) for field in BAD for value in BAD[field]])
 def test_a_bad_field_is_refused(field: str, value: object) -> None:
     with pytest.raises(errors.ProtocolError, match=field):
-        Member.from_wire(GOOD.to_wire() | {field: value})
+        decode(Member, GOOD.to_wire() | {field: value})
 
 
 @pytest.mark.parametrize("field", ["id", "name", "addresses", "state", "incarnation"])
@@ -80,7 +82,7 @@ def test_a_missing_field_is_refused(field: str) -> None:
     row = GOOD.to_wire()
     del row[field]
     with pytest.raises(errors.ProtocolError, match=field):
-        Member.from_wire(row)
+        decode(Member, row)
 
 
 FIELDS = st.sampled_from([*Member._fields, "from", "rows"])
@@ -94,7 +96,7 @@ JSON = st.recursive(
 @given(JSON, st.dictionaries(st.sampled_from(Member._fields), JSON, max_size=3))
 def test_anything_parses_or_is_refused(value: object, fields: dict[str, object]) -> None:
     for parse, candidate in (
-        (Member.from_wire, value), (Member.from_wire, GOOD.to_wire() | fields), (gossip_from_wire, value),
+        (partial(decode, Member), value), (partial(decode, Member), GOOD.to_wire() | fields), (gossip_from_wire, value),
         (gossip_from_wire, {"from": GOOD.to_wire(), "rows": [value]}),
     ):
         try:

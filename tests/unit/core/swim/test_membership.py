@@ -11,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from p2pfs import errors
+from p2pfs.core.json_records import decode
 from p2pfs.core.swim.member import MAX_INCARNATION
 from p2pfs.core.swim.membership import TICK_S, Member, Membership, SwimTiming
 from tests.strategies import MEMBERS
@@ -392,7 +393,7 @@ def test_update_self_raises_incarnation() -> None:
 def test_disk_fault_is_taken_only_from_its_member() -> None:
     membership = table(row("a"))
     report = row("a")._replace(fault="read-only", fault_s=7)
-    assert Member.from_wire(report.to_wire()) == report
+    assert decode(Member, report.to_wire()) == report
     membership.merge(1.0, [report], "b")
     assert membership.get("a") == row("a"), "others may have it from long ago"
     membership.merge(1.0, [report], "a")
@@ -536,12 +537,12 @@ def test_unproven_dead_rows_are_capped_and_own_nothing() -> None:
 def test_accepted_rows_can_be_resent(rows: list[Member], later_s: int, dead_s: int) -> None:
     """One invalid row would make others reject the whole message, and so cut this node off from the cluster."""
     membership = table(row("a"))
-    received = [Member.from_wire(one._replace(dead_s=dead_s).to_wire()) for one in rows]
+    received = [decode(Member, one._replace(dead_s=dead_s).to_wire()) for one in rows]
     for source in ("", "a", *(one.id for one in received)):
         membership.merge(0.0, received, source)
     membership.tick(float(later_s))
     for one in [*membership.snapshot(), *membership.updates(100, "a")]:
-        assert Member.from_wire(one.to_wire()) == one
+        assert decode(Member, one.to_wire()) == one
 
 
 def test_dead_time_is_capped_by_last_contact() -> None:
