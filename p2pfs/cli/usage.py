@@ -34,7 +34,7 @@ Usage:
   p2pfs-cli [options] share revoke [--] LINK...
   p2pfs-cli [options] share [--expires=TIME] [--] REF
   p2pfs-cli [options] peers
-  p2pfs-cli [options] status
+  p2pfs-cli [options] status [--workers]
   p2pfs-cli [options] top
   p2pfs-cli [options] doctor
   p2pfs-cli [options] audit [--wait]
@@ -237,6 +237,7 @@ Options of some verbs:
   --keep-last=N      keep the N newest versions
   --older-than=TIME  only versions older than TIME, such as 30d
   --wait             wait for completion, showing progress and the result; Ctrl-C only stops waiting
+  --workers          also list the node's background work, with its progress and errors
   --cancel           stop draining, and use the node or disk again
   --once             let only one machine join with the token
   -o PATH --output=PATH  the destination: a path, an existing directory, a pipe, or `-` for standard output

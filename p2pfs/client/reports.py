@@ -427,6 +427,18 @@ class Advice(NamedTuple):
     only_if: str
 
 
+class WorkerState(NamedTuple):
+    """One kind of background work of a node."""
+
+    name: str
+    state: str
+    """`running`, `failing`, or `off` if the node has no use for it."""
+    progress: str
+    errors: int
+    """Its failures since the node started."""
+    last_error: str
+
+
 class _Status(NamedTuple):
     verdict: str
     """`healthy`, `degraded`, `at-risk` or `lost`."""
@@ -485,6 +497,8 @@ class Status(ExtraFields, _Status):
     """The size of the cluster's surplus copies of the blocks of stripes. They are dropped without an operator."""
     advice: list[Advice] | None = None
     """The remedies that `reasons` name, for programs. Those of one reason are alternatives, the best first."""
+    workers: list[WorkerState] | None = None
+    """The background work of this node."""
 
 
 class KeyWarning(NamedTuple):

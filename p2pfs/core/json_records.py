@@ -170,7 +170,7 @@ def _chain(*checks: Check) -> Check:
 
 def _exactly(kind: type) -> Check:
     allowed = (float, int) if kind is float else (kind,)  # not isinstance: a bool is an int in Python but not in JSON
-    return satisfies(lambda it: type(it) in allowed, _KINDS[kind])
+    return satisfies(lambda it: type(it) in allowed, _KINDS.get(kind, "absent"))
 
 
 def _text(value: Any) -> Any:

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from p2pfs.core.meta.ledger import Txn
 from p2pfs.core.protocol import wire
+from p2pfs.core.raft.bootstrap import BootstrapReply
 from p2pfs.core.raft.messages import from_wire, to_wire
 from p2pfs.node.meta import proposer, raft_membership
 
@@ -39,7 +40,7 @@ CODECS = {
         lambda changes: wire.dump_json([change.to_wire() for change in changes]),
     ),
     "ENTER answer": Codec(proposer.parse_outcomes, wire.dump_json),
-    "FOUND answer": Codec(raft_membership._parse_reply, lambda reply: wire.dump_json(reply._asdict())),
+    "FOUND answer": Codec(lambda body: wire.decode_body(BootstrapReply, body), lambda it: wire.dump_json(it._asdict())),
 }
 
 

@@ -37,7 +37,8 @@ def peers(call: Invocation) -> int:
 def status(call: Invocation) -> int:
     """Print the cluster's health. Exits with 0 only if it is healthy."""
     report = call.client.status()
-    call.output.result(jsonable(report), "\n".join(status_lines(report, time.time())))
+    lines = [*status_lines(report, time.time()), *(_worker_lines(report) if call.options["--workers"] else ())]
+    call.output.result(jsonable(report), "\n".join(lines))
     return 0 if report.verdict == "healthy" else 1
 
 
@@ -47,6 +48,14 @@ def status_lines(report: Status, now: float) -> Iterator[str]:
     yield from (f"  {reason}" for reason in report.reasons)
     for title, text in _topics(report, now):
         yield f"{title:<12}{text}"
+
+
+def _worker_lines(report: Status) -> Iterator[str]:
+    if report.workers is None:
+        yield "workers     the node is of an older version, which does not list them"
+    for it in report.workers or ():
+        failures = f"errors: {it.errors}, the last: {it.last_error}" if it.errors else ""
+        yield f"worker      {it.name}: {'; '.join(filter(None, (it.state, it.progress, failures)))}"
 
 
 def _topics(report: Status, now: float) -> Iterator[tuple[str, str]]:

@@ -5,11 +5,12 @@ from __future__ import annotations
 import re
 import secrets
 import time
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.json_records import between, decode, matches
 from p2pfs.core.protocol import wire
-from p2pfs.core.swim.member import ID, MAX_TEXT
+from p2pfs.core.swim.member import MemberId, ShortText
 from p2pfs.net.client_connection import Connection
 
 MAX_TIME_MS = 2**53 - 1
@@ -33,10 +34,10 @@ def new_instance(now: float) -> str:
 class Hello(NamedTuple):
     """A parsed HELLO response."""
 
-    id: str
-    instance: str
-    time_ms: int
-    name: str
+    id: MemberId
+    instance: Annotated[str, matches(_INSTANCE, "16 hex digits")]
+    time_ms: Annotated[int, between(0, MAX_TIME_MS)]
+    name: ShortText
     batches_any_size: bool = False
     """Whether its PUTS accepts blocks of any size, and it knows PLACES. Older versions take only small blocks."""
 
@@ -56,13 +57,4 @@ def parse_hello(body: bytes) -> Hello:
     response = wire.parse_json(body, dict)
     if response.get("version") != wire.VERSION:
         raise errors.ProtocolError(f"it speaks {str(response.get('version'))[:40]!r}, this node {wire.VERSION}")
-    id, instance, time_ms, name = (response.get(field) for field in ("id", "instance", "time_ms", "name"))
-    if not isinstance(id, str) or not ID.fullmatch(id):
-        raise errors.ProtocolError("its HELLO answer has no id")
-    if not isinstance(instance, str) or not _INSTANCE.fullmatch(instance):
-        raise errors.ProtocolError("its HELLO answer has no instance of 16 hex digits")
-    if type(time_ms) is not int or not 0 <= time_ms <= MAX_TIME_MS:
-        raise errors.ProtocolError("its HELLO answer has no time_ms")
-    if not isinstance(name, str) or len(name) > MAX_TEXT or not name.isprintable():
-        raise errors.ProtocolError("its HELLO answer has no name")
-    return Hello(id, instance, time_ms, name, response.get("batches_any_size") is True)
+    return decode(Hello, response)

@@ -67,14 +67,24 @@ class ConflictReporter:
         with contextlib.closing(self._checks.run(lambda: SupersededLedger(path, applied, is_partial))) as discarded:
             rows = discarded.candidates()
             while batch := self._checks.run(lambda: list(islice(rows, BATCH_ROWS))):
-                conflict_rows = raft_node.read(lambda reader, batch=batch: list(_conflicts(reader, discarded, batch)))  # type: ignore[misc]
-                self._submit(conflict_rows)
-                recorded += len(conflict_rows)
+                recorded += self._record_batch(discarded, batch)
             if generation != raft_node.generation:
                 raise errors.Unready("the ledger was replaced again during the report")
             self._checks.run(discarded.remove)
         if recorded:
             log.warning("%d changes of this node's discarded history are kept: p2pfs-cli ledger conflicts", recorded)
+
+    def _record_batch(self, discarded: SupersededLedger, batch: list[Row]) -> int:
+        def changes() -> list[tuple[RowKey, str | None]]:
+            return self._raft_node.read(lambda reader: list(_conflicts(reader, discarded, batch)))
+
+        if not (new := changes()):
+            return 0
+        self._submit(new)
+        # Another node with the same change in its history may have recorded it meanwhile. The later record gives way.
+        self._proposer.sync()
+        self._submit([(row_key, None) for row_key, value in changes() if value is None])
+        return len(new)
 
     def _submit(self, rows: list[tuple[RowKey, str | None]]) -> None:
         if Txn(tuple(rows)).weight > MAX_TXN_BYTES and len(rows) > 1:
@@ -87,7 +97,10 @@ class ConflictReporter:
 def _conflicts(
     reader: LedgerReader, discarded: SupersededLedger, rows: list[Row]
 ) -> Iterator[tuple[RowKey, str | None]]:
-    """Yield the rows of a discarded history that the current one has neither as a row nor as a conflict."""
+    """Yield the rows of a discarded history that the current one has neither as a row nor as a conflict.
+
+    A conflict of this history that repeats an earlier one of another history is yielded with None, which removes it.
+    """
     histories = {kind.split(":")[1] for kind, _ in reader.usage_by_bucket() if kind.startswith(ledger_conflicts.PREFIX)}
     ignored = (KEY_USE, *events.KINDS)  # nothing that an operator should have to resolve
     for row in (row for row in rows if row.row_key.kind not in ignored and discarded.is_conflict(row, reader)):
@@ -98,6 +111,10 @@ def _conflicts(
             continue
         if value is None and current is not None and current.seq <= min(discarded.fork or row.seq, row.seq):
             value = ledger_conflicts.removal_value(current.seq)
-        known = [current, *(reader.row(ledger_conflicts.conflict_key(history, row.row_key)) for history in histories)]
-        if value is not None and all(it is None or it.value != value for it in known):
-            yield ledger_conflicts.conflict_key(discarded.history, row.row_key), value
+        own = ledger_conflicts.conflict_key(discarded.history, row.row_key)
+        recorded = (reader.row(ledger_conflicts.conflict_key(history, row.row_key)) for history in histories)
+        same = sorted((it.seq, it.row_key) for it in recorded if it is not None and it.value == value)
+        if own in (row_key for _, row_key in same[1:]):
+            yield own, None
+        elif value is not None and not same and (current is None or current.value != value):
+            yield own, value

@@ -330,7 +330,7 @@ class RaftCluster:
                 f"creating the first bucket, access key or share link needs every member, and {name} does not answer "
                 f"({error}): bring it back, upgrade it, or `p2pfs-cli forget` it"
             ) from None
-        reply = _parse_reply(response)
+        reply = wire.decode_body(BootstrapReply, response)
         if reply.voters:
             self.learn_from(peer)
             return True
@@ -345,16 +345,6 @@ class RaftCluster:
         reply = self._bootstrap.handle_request(now_s(), founder, self._raft_node.raft.voters, members)
         self._wake.set()
         return wire.dump_json(reply._asdict())
-
-
-def _parse_reply(body: bytes) -> BootstrapReply:
-    fields = wire.parse_json(body, dict)
-    lists = [fields.get(field) for field in ("voters", "members")]
-    if type(fields.get("is_promised")) is not bool or not all(
-        isinstance(ids, list) and all(isinstance(it, str) for it in ids) for ids in lists
-    ):
-        raise errors.ProtocolError("a FOUND response must have a promise, voters and members")
-    return BootstrapReply(fields["is_promised"], tuple(fields["voters"]), tuple(fields["members"]))
 
 
 # --- wire format of LEARN responses ------------------------------------------------------------------

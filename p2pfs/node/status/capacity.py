@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from functools import partial
 from typing import Annotated, Any, NamedTuple
 
 from p2pfs import green
@@ -38,6 +39,9 @@ class NodeCapacity(NamedTuple):
     """Whether `held` lacks recent removals."""
     temporary: _Bytes = 0
     """The part of `used` that is surplus copies of the blocks of stripes."""
+
+
+_parse_capacity = partial(wire.decode_body, NodeCapacity)
 
 
 def cluster_capacity(services: Services) -> dict[str, Any]:
@@ -90,14 +94,12 @@ def node_capacity(services: Services) -> NodeCapacity:
 
 def _all_capacities(services: Services) -> tuple[dict[str, NodeCapacity], set[str]]:
     """Return the members' reports by ID, and the IDs of the live members that did not respond."""
-    responses = services.cluster.query_peers(lambda body: wire.decode_body(NodeCapacity, body), "ROOM", "node")
+    responses = services.cluster.query_peers(_parse_capacity, "ROOM", "node")
     others = list(responses.results.values())
     with contextlib.closing(green.Group("recount")) as group:
         group.spawn("own", services.audit.count_removals, RECOUNT_S)
         if any(it.is_counting for it in others):  # an older peer refuses this scope, and its first report stands
-            others += services.cluster.query_peers(
-        lambda body: wire.decode_body(NodeCapacity, body), "ROOM", RECOUNT).results.values(
-    )
+            others += services.cluster.query_peers(_parse_capacity, "ROOM", RECOUNT).results.values()
         group.join(RECOUNT_S)
     return {report.id: report for report in [node_capacity(services), *others]}, responses.unresponsive
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import re
 import shutil
 import signal
 import sqlite3
@@ -175,8 +174,7 @@ def test_rows_that_any_of_three_damaged_copies_had_intact_are_kept(tmp_path: Pat
             path.write_bytes(path.read_bytes().replace(b"key1%d" % number, b"key1#"))
         cluster.start()
         assert s3(cluster[0])("GET", "/bkt/key11").status == 503
-        # Two nodes that stopped at different changes have different histories, and may both report the row at once.
-        wait_until(lambda: re.search("[12] acknowledged change", reasons(cluster[0])), 60, "the missing row is kept")
+        wait_until(lambda: "1 acknowledged change" in reasons(cluster[0]), 60, "what the leader lacks is kept")
         cluster[1].cli("ledger", "accept-loss")
         cluster[1].cli("ledger", "restore")
         assert_readable(cluster[2])

@@ -15,6 +15,7 @@ from p2pfs.core.conversion import Backlog
 from p2pfs.core.json_records import encode
 from p2pfs.core.problems import Problem
 from p2pfs.core.protocol.wire import decode_body
+from p2pfs.core.stripes.counts import StripeCounts
 from p2pfs.node.disks.reports import DiskReports
 from p2pfs.node.members import cluster_view
 from p2pfs.node.status import health
@@ -22,7 +23,8 @@ from p2pfs.node.status.health import ClusterHealth, NodeHealth, cluster_health
 from tests.green.world import ScriptedCluster
 
 HEALTHY = NodeHealth(
-    AuditCounts(live_blocks=1, live_bytes=1), is_current=True, is_done_once=True, oldest_scrub_s=None, lost=[]
+    AuditCounts(live_blocks=1, live_bytes=1), is_current=True, is_done_once=True, oldest_scrub_s=None, lost=[],
+    stripes=StripeCounts(),
 )
 
 
@@ -92,7 +94,7 @@ def test_member_problems_lower_verdict_and_are_deduplicated(site: HealthHarness)
     reports = [("degraded", "slow"), ("degraded", "broken")], [("at-risk", "broken")]
     for id, problems in zip(site.world.peers, reports, strict=True):
         report = HEALTHY._replace(problems=tuple(Problem(*it) for it in problems))
-        site.script(id, lambda report=report: json.dumps(report.to_wire()).encode())
+        site.script(id, lambda report=report: json.dumps(encode(report)).encode())
     result = site.collect()
     assert (result.health.verdict, result.health.reasons) == ("at-risk", ("broken", "slow"))
 
@@ -104,7 +106,7 @@ def with_problems(problems: object) -> NodeHealth:
 def test_problems_of_other_versions_are_understood() -> None:
     older = {key: value for key, value in encode(HEALTHY).items() if key != "problems"}
     assert decode_body(NodeHealth, json.dumps(older).encode()) == HEALTHY
-    result = with_problems([{"verdict": "new", "text": "a\nb\ud800" + "c" * 5000}])
+    result = with_problems([{"verdict": "new", "text": "a\nb\udc80" + "c" * 5000}])
     assert result.problems == (Problem("degraded", "a b " + "c" * 996),)
 
 
@@ -117,7 +119,7 @@ def test_malformed_problems_are_refused(problems: object) -> None:
 def test_members_without_parity_or_isal_are_recognized(site: HealthHarness) -> None:
     older = {key: value for key, value in encode(HEALTHY).items() if key not in ("stripes", "lacks_isal")}
     site.script("n0", lambda: json.dumps(older).encode())
-    site.script("n1", lambda: json.dumps(HEALTHY._replace(lacks_isal=True).to_wire()).encode())
+    site.script("n1", lambda: json.dumps(encode(HEALTHY._replace(lacks_isal=True))).encode())
     reports = site.collect().reports
     assert [name for name, it in reports.items() if it.stripes is None] == [site.world.cluster.name_of("n0")]
     assert [name for name, it in reports.items() if it.lacks_isal] == [site.world.cluster.name_of("n1")]

@@ -196,6 +196,19 @@ def test_status_of_healthy_cluster(node: FakeNode, cli: Any) -> None:
     assert lines[1] == "blocks      100 blocks (100 MiB) live, all fully replicated"
 
 
+def test_status_lists_workers_on_request(node: FakeNode, cli: Any) -> None:
+    del node.status["workers"]
+    assert "older version" in cli("status", "--workers")[1].splitlines()[-1]
+    node.status["workers"] = [
+        {"name": "audit", "state": "running", "progress": "walk 1 of 2", "errors": 0, "last_error": ""},
+        {"name": "scrub", "state": "failing", "progress": "", "errors": 3, "last_error": "OSError"},
+    ]
+    assert "worker" not in cli("status")[1]
+    assert cli("status", "--workers")[1].splitlines()[-2:] == [
+        "worker      audit: running; walk 1 of 2", "worker      scrub: failing; errors: 3, the last: OSError",
+    ]
+
+
 def status_lines(node: FakeNode, now: float = 1700000060.0) -> list[str]:
     with Client(node.address) as client:
         return list(status_command.status_lines(client.status(), now))
