@@ -15,14 +15,14 @@ from p2pfs.core.auth import share_links
 from p2pfs.core.auth.rights import BACKUP
 from p2pfs.core.buckets import event_rules, events, object_lock
 from p2pfs.core.buckets.names import SCHEME, is_bucket_name, split_name
-from p2pfs.core.buckets.transactions import BUCKET, OBJECT, PARITY, PART, VERSION
+from p2pfs.core.buckets.rows import BUCKET, OBJECT, PARITY, PART, UPLOAD, VERSION
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.master_keys import registry, wrapping
 from p2pfs.core.meta import ledger_conflicts
-from p2pfs.core.meta.ledger import ABSENT, GAP, INCIDENT, MAX_SEQ, Row, RowKey, Txn, value_of
+from p2pfs.core.meta.ledger import ABSENT, GAP, INCIDENT, MAX_SEQ, MIN_VERSION, Row, RowKey, Txn, value_of
 from p2pfs.core.protocol import wire
 
-KEY, UPLOAD = "key", "upload"
+KEY = "key"
 LIMITED_KEY = "limited-key"
 """An access key with an expiry or several buckets. Older versions would ignore those limits, so they must not find it.
 """
@@ -34,7 +34,6 @@ KEY_KINDS = (RESTRICTED_KEY, LIMITED_KEY, KEY)
 """The kinds of access keys. If an older version gave one name to several, the first one counts."""
 EXPORTED_KINDS = (BUCKET, *KEY_KINDS, PARITY, OBJECT, VERSION)
 """The kinds of rows in a backup."""
-MIN_VERSION = -(2**63)
 """Sorts before every version."""
 PAGE_ROWS = 500
 
@@ -248,8 +247,8 @@ def _unchanged(current: Row) -> RestorePlan:
 def _is_same(existing: Row, row: Row) -> bool:
     """Return whether two rows differ at most in how their content is stored and their key wrapped, or in `used`."""
     def compared(value: dict[str, Any]) -> dict[str, Any]:
-        if isinstance(seal := value.get("seal"), dict):
-            value["seal"] = seal | dict.fromkeys(wrapping.FIELDS)
+        if isinstance(metadata := value.get("seal"), dict):
+            value["seal"] = metadata | dict.fromkeys(wrapping.FIELDS)
         return value | {"coding": None, "replicas": None, "used": None}
 
     return compared(value_of(existing)) == compared(value_of(row))

@@ -7,7 +7,7 @@ from p2pfs.cli.commands.access_keys import key
 from p2pfs.cli.commands.backup import export_buckets, import_buckets
 from p2pfs.cli.commands.kms import kms
 from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, number, plural
-from p2pfs.core.buckets.transactions import DEFAULT_PARITY
+from p2pfs.core.buckets.rows import DEFAULT_PARITY
 
 
 def s3(call: Invocation) -> int:

@@ -40,7 +40,7 @@ from p2pfs.client.reports import (
 from p2pfs.client.rpc.calls import Tick
 from p2pfs.core.auth.rights import BACKUP
 from p2pfs.core.buckets.names import is_bucket_name
-from p2pfs.core.buckets.transactions import OBJECT, PART, VERSION
+from p2pfs.core.buckets.rows import OBJECT, PART, VERSION
 from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.key_listing import list_keys

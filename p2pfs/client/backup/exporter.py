@@ -17,7 +17,7 @@ from p2pfs.client.part_files import sync_folder
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core import ledger_merge
-from p2pfs.core.buckets.transactions import BUCKET, OBJECT, VERSION
+from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.branch import BlockLoader
 from p2pfs.core.ipld.cid import CID

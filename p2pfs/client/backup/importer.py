@@ -18,7 +18,7 @@ from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
 from p2pfs.core import ledger_merge
 from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.buckets.transactions import BUCKET, PARITY, parity_row_key
+from p2pfs.core.buckets.rows import BUCKET, PARITY, parity_row_key
 from p2pfs.core.ipld import car, dag
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ledger_merge import KEPT, MISSING, Scope

@@ -7,10 +7,10 @@ has no action.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any
 
-from p2pfs.core.buckets.rows import Object, dump_value, parse_object
+from p2pfs.core.buckets.rows import Object
 
 DAY_MS = 24 * 3600 * 1000
 FILTERS = frozenset(("tags", "size_above", "size_below"))
@@ -74,15 +74,3 @@ def expiration_ms(rule: Rule, obj: Object) -> int | None:
         return due_ms(obj.at, rule["expire_days"])
     at_ms: int = rule.get("expire_at", 0)
     return at_ms if at_ms > 0 else None
-
-
-# --- for the callers that still hold rows as dictionaries --------------------------------------------
-
-def selects(rule: Rule, value: Mapping[str, Any]) -> bool:
-    """Like `passes_filters`."""
-    return passes_filters(rule, parse_object("", dump_value(value)))
-
-
-def expiry_ms(rule: Rule, key: str, value: Mapping[str, Any]) -> int | None:
-    """Like `expiration_ms`."""
-    return expiration_ms(rule, parse_object(key, dump_value(value)))

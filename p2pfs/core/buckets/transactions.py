@@ -5,18 +5,13 @@ Each is conditional on those rows. After a conflict the caller reads them again 
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.buckets import object_lock
 from p2pfs.core.buckets.rows import (
-    BUCKET,
-    DEFAULT_PARITY,
     OBJECT,
-    PARITY,
-    PART,
     VERSION,
     BucketInfo,
     Object,
@@ -24,7 +19,6 @@ from p2pfs.core.buckets.rows import (
     bucket_row_key,
     dump_value,
     object_of,
-    parity_row_key,
     parse_object,
 )
 from p2pfs.core.meta.ledger import ABSENT, MIN_VERSION, Row, RowKey, Txn
@@ -203,32 +197,13 @@ def _drop_null_version(state: KeyState) -> Rows:
     return [] if null is None else [(null.version_row_key(state.bucket.name), None)]
 
 
-# --- for the callers that still hold rows as dictionaries --------------------------------------------
-
-__all__ = ["BUCKET", "DEFAULT_PARITY", "OBJECT", "PARITY", "PART", "VERSION", "parity_row_key"]
-LOCKED_SETTINGS = BucketInfo("", 0, 0).with_object_lock().json_fields()
-OlderVersions = Callable[[], Iterable[Row]]
-
+# --- for the callers that still hold rows as text ----------------------------------------------------
 
 def creation(name: str, settings: str) -> Txn:
     """Like `write_bucket` for a new bucket."""
     return write_bucket(bucket_of(Row(bucket_row_key(name), ABSENT, settings)))
 
 
-def admin_settings(settings: dict[str, Any]) -> list[str]:
-    """Like `BucketInfo.admin_settings`."""
-    return bucket_of(Row(bucket_row_key(""), ABSENT, json.dumps(settings))).admin_settings()
-
-
-def put_rows(bucket: Row, key: str, current: Row | None, older: OlderVersions, value: dict[str, Any]) -> Rows:
-    """Return the rows of `put`."""
-    return list(put(_state(bucket, key, current, older), parse_object(key, json.dumps(value))).txn.rows)
-
-
-def delete_rows(bucket: Row, key: str, current: Row | None, older: OlderVersions, at_ms: int) -> Rows:
+def delete_rows(bucket: Row, key: str, current: Row | None, older: Callable[[], Iterable[Row]], at_ms: int) -> Rows:
     """Return the rows of `delete`."""
-    return list(delete(_state(bucket, key, current, older), at_ms).txn.rows)
-
-
-def _state(bucket: Row, key: str, current: Row | None, older: OlderVersions) -> KeyState:
-    return KeyState.of_rows(bucket_of(bucket), key, current, lambda *_: older())
+    return list(delete(KeyState.of_rows(bucket_of(bucket), key, current, lambda *_: older()), at_ms).txn.rows)

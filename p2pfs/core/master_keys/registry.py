@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.buckets.rows import bucket_of
 from p2pfs.core.master_keys.key_text import Key
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, value_of
@@ -140,18 +141,21 @@ def no_such_key(name: str) -> errors.NotFound:
     return errors.NotFound(f"there is no master key {name}; create it with: p2pfs-cli s3 kms new {name}")
 
 
-def seals(rows: Iterable[Row]) -> Iterator[tuple[Row, dict[str, Any]]]:
+def with_wrapped_keys(rows: Iterable[Row]) -> Iterator[tuple[Row, dict[str, Any]]]:
     """Yield each of these rows that has a wrapped key, with its parsed value."""
     for row in rows:
         if '"master"' in (row.value or ""):
             value = value_of(row)
-            if isinstance(seal := value.get("seal"), dict) and isinstance(seal.get("master"), str):
+            if isinstance(metadata := value.get("seal"), dict) and isinstance(metadata.get("master"), str):
                 yield row, value
+
+
+seals = with_wrapped_keys
 
 
 def bucket_key_name(bucket: Row) -> str | None:
     """Return the name of the key with which a bucket encrypts by default, if it does."""
-    encryption = value_of(bucket).get("encryption", {})
+    encryption = bucket_of(bucket).encryption
     return encryption.get("key") or (DEFAULT_KEY if encryption.get("sse") else None)
 
 

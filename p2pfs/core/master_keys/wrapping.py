@@ -1,6 +1,6 @@
 """Wraps an object's key with a master key (RFC 3394), and names master keys and their versions.
 
-The result is two fields of the `seal` in the object's row: `master`, the version's fingerprint, and `wrapped`.
+The result is two fields of the object's encryption metadata: `master`, the version's fingerprint, and `wrapped`.
 """
 
 from __future__ import annotations
@@ -38,16 +38,16 @@ def fingerprint_of(material: bytes) -> str:
     return hmac.digest(material, b"p2pfs 1 master key fingerprint", "sha256")[:16].hex()
 
 
-def master_of(seal: Mapping[str, Any]) -> str:
-    """Return the fingerprint of the master key that a `seal` needs. Raises Corrupt."""
-    fingerprint = seal.get("master")
+def master_of(metadata: Mapping[str, Any]) -> str:
+    """Return the fingerprint of the master key that encryption metadata names. Raises Corrupt."""
+    fingerprint = metadata.get("master")
     if not isinstance(fingerprint, str) or not FINGERPRINT.fullmatch(fingerprint):
         raise errors.Corrupt("the object's row does not name a valid master key")
     return fingerprint
 
 
 def wrap(material: bytes, object_key: bytes) -> dict[str, str]:
-    """Return the fields of a `seal` that hold `object_key`."""
+    """Return the fields of encryption metadata that hold `object_key`."""
     from cryptography.hazmat.primitives import keywrap  # imported late: most commands do not need `cryptography`
 
     return {
@@ -56,11 +56,11 @@ def wrap(material: bytes, object_key: bytes) -> dict[str, str]:
     }
 
 
-def unwrap(material: bytes, seal: Mapping[str, Any]) -> bytes:
+def unwrap(material: bytes, metadata: Mapping[str, Any]) -> bytes:
     """Return the object's key. Raises Corrupt."""
     from cryptography.hazmat.primitives import keywrap
 
     try:
-        return keywrap.aes_key_unwrap(material, base64.b64decode(seal["wrapped"], validate=True))
+        return keywrap.aes_key_unwrap(material, base64.b64decode(metadata["wrapped"], validate=True))
     except (keywrap.InvalidUnwrap, KeyError, TypeError, ValueError):
         raise errors.Corrupt("the object's wrapped key is damaged") from None

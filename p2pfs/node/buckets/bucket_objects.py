@@ -2,26 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from itertools import chain
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from operator import methodcaller
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.buckets import seals
+from p2pfs.core.buckets import transactions
 from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.buckets.transactions import BUCKET, OBJECT, VERSION, OlderVersions, Rows, delete_rows, put_rows
-from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, prefix_end, value_of
-from p2pfs.node.meta.ledger_bulk import row_pages
+from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION, BucketInfo, Object, bucket_of, bucket_row_key, object_of
+from p2pfs.core.buckets.transactions import Change, KeyState
+from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey, Txn, prefix_end
+from p2pfs.node.meta.ledger_bulk import batches, retry, scan_rows
 from p2pfs.node.meta.proposer import Proposer, check_quota
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
-ATTEMPTS = 8
-"""Attempts for one change while other writers modify the same key."""
 PAGE = 1000
-MAX_BATCH_WEIGHT = 200 * 1024
-_MIN_VERSION = -(2**63)
 
 
 class Objects:
@@ -32,23 +29,24 @@ class Objects:
         self._raft_node = raft_node
         self._proposer = proposer
         self._stamp_ms = stamp_ms
+        self._scan = partial(scan_rows, raft_node, PAGE)
 
     def has_bucket(self, name: str) -> bool:
         """Return whether the bucket exists in the local ledger. Always true after a loss of metadata, since it may."""
-        return bool(self._proposer.loss_reason) or self._row(RowKey(BUCKET, "", name)) is not None
+        return bool(self._proposer.loss_reason) or self._row(bucket_row_key(name)) is not None
 
     def encrypts(self, name: str) -> bool:
         """Return whether the local ledger has this bucket, with default encryption."""
-        row = self._row(RowKey(BUCKET, "", name))
-        return row is not None and seals.requires_encryption(value_of(row))
+        row = self._row(bucket_row_key(name))
+        return row is not None and bucket_of(row).requires_encryption
 
-    def bucket(self, name: str) -> Row:
-        """Return the bucket's row. Raises NotFound."""
+    def bucket(self, name: str) -> BucketInfo:
+        """Return the bucket's settings. Raises NotFound."""
         self._proposer.refresh()
-        row = self._row(RowKey(BUCKET, "", name))
+        row = self._row(bucket_row_key(name))
         if row is None:
             raise errors.NotFound(f"there is no bucket {name[:63]!r}")
-        return row
+        return bucket_of(row)
 
     def find(self, name: str, key: str) -> Row | None:
         """Return an object's current version, or None. Raises NotFound if the bucket does not exist."""
@@ -58,9 +56,9 @@ class Objects:
     def find_version(self, name: str, key: str, id: int) -> Row | None:
         """Like `find` for the version with this ID, which may be the current one. A delete marker gives None."""
         row = self.find(name, key)
-        if row is None or value_of(row).get("id") != id:
+        if row is None or object_of(row).id != id:
             row = self._row(RowKey(VERSION, name, key, -id))
-        return row if row is not None and "cid" in value_of(row) else None
+        return row if row is not None and object_of(row).cid else None
 
     def buckets(self) -> Iterator[dict[str, Any]]:
         """Yield all buckets in name order, with their usage. The byte count includes older versions."""
@@ -70,25 +68,22 @@ class Objects:
             usages = [self._raft_node.read(lambda it, kind=kind: it.usage(kind, name)) for kind in (OBJECT, VERSION)]  # type: ignore[misc]  # noqa: B023 - called at once
             yield {
                 "name": name, "objects": usages[0].rows, "bytes": sum(it.bytes for it in usages),
-                "created": value_of(row)["at"] / 1000,
+                "created": bucket_of(row).at / 1000,
             }
 
     def list_objects(self, name: str, prefix: str = "") -> Iterator[Row]:
         """Yield the objects with a key prefix, in byte order of their keys. Raises NotFound."""
         self.bucket(name)
-        first = self._row(RowKey(OBJECT, name, prefix))
-        if first is not None:
-            yield first
-        yield from self._scan(RowKey(OBJECT, name, prefix), prefix_end(prefix))
+        yield from self._scan(RowKey(OBJECT, name, prefix, MIN_VERSION), prefix_end(prefix))
 
     def list_versions(self, name: str, prefix: str = "") -> Iterator[Row]:
         """Like `list_objects`, with each key's older versions and delete markers, newest first."""
         self.bucket(name)
-        cursor, until = (prefix, _MIN_VERSION), prefix_end(prefix)
+        cursor, until = (prefix, MIN_VERSION), prefix_end(prefix)
 
         def read_pages(reader: LedgerReader) -> list[list[Row]]:
             # In this order, a version that a write replaces meanwhile is read twice rather than missed.
-            starts = RowKey(OBJECT, name, cursor[0], _MIN_VERSION), RowKey(VERSION, name, *cursor)
+            starts = RowKey(OBJECT, name, cursor[0], MIN_VERSION), RowKey(VERSION, name, *cursor)
             return [reader.after(start, PAGE, until) for start in starts]
 
         while True:
@@ -101,78 +96,43 @@ class Objects:
             if end is None:
                 return
 
-    def _scan(self, row_key: RowKey, until: str | None = None) -> Iterator[Row]:
-        return chain.from_iterable(row_pages(self._raft_node, row_key, PAGE, until))
-
     def _row(self, row_key: RowKey) -> Row | None:
         return self._raft_node.read(lambda it: it.row(row_key))
 
     # --- changes -------------------------------------------------------------------------------------
 
-    def put(self, name: str, key: str, value: dict[str, Any]) -> None:
-        """Write `value` as the current version of a key. Raises NotFound, Refused."""
-        self.put_all(name, {key: value})
-
-    def put_all(self, name: str, values: dict[str, dict[str, Any]]) -> None:
-        """Like `put` for several keys, each in a transaction of its own."""
-        def build_rows(key: str, bucket: Row, current: Row | None, older: OlderVersions) -> Rows:
-            if "seal" not in values[key] and seals.requires_encryption(value_of(bucket)):
-                raise errors.Refused(
-                    f"the bucket {name} takes only encrypted objects; store {key[:200]!r} again with p2pfs-cli 0.2 "
-                    "or later, or with an S3 client"
-                )
-            return put_rows(bucket, key, current, older, {"at": self._stamp_ms(), **values[key]})
-
-        self._change(name, list(values), build_rows)
+    def put(self, name: str, objects: Iterable[Object]) -> None:
+        """Make each the current version of its key, in a transaction of its own. Raises NotFound, Refused."""
+        new = {it.key: it for it in objects}
+        self._change(name, list(new), lambda it: transactions.put(it, new[it.key].replace(at=self._stamp_ms())))
 
     def remove(self, name: str, key: str) -> None:
         """Remove a key, or add a delete marker if the bucket is versioned. Raises NotFound, Refused."""
-        def build_rows(key: str, bucket: Row, current: Row | None, older: OlderVersions) -> Rows:
-            if current is None:
+        def decide(state: KeyState) -> Change:
+            if state.current is None:
                 raise errors.NotFound(f"there is no {key[:200]!r} in the bucket {name}")
-            return delete_rows(bucket, key, current, older, self._stamp_ms())
+            return transactions.delete(state, self._stamp_ms())
 
-        self._change(name, [key], build_rows)
+        self._change(name, [key], decide)
 
-    def _change(
-        self, name: str, keys: list[str], build_rows: Callable[[str, Row, Row | None, OlderVersions], Rows]
-    ) -> None:
-        def transaction(bucket: Row, key: str, current: Row | None) -> Txn:
-            def older() -> Iterator[Row]:
-                return self._scan(RowKey(VERSION, name, key, _MIN_VERSION), key + "\0")
-
-            preconditions = (
-                (bucket.row_key, bucket.seq), (RowKey(OBJECT, name, key), ABSENT if current is None else current.seq)
-            )
-            return Txn(tuple(build_rows(key, bucket, current, older)), preconditions)
-
-        for _ in range(ATTEMPTS):
-            bucket = self.bucket(name)
-            row_keys = [RowKey(OBJECT, name, key) for key in keys]
+    def _change(self, name: str, keys: list[str], decide: Callable[[KeyState], Change]) -> None:
+        def read() -> list[Txn]:
+            bucket, row_keys = self.bucket(name), [RowKey(OBJECT, name, key) for key in keys]
             current = self._raft_node.read(methodcaller("rows_at", row_keys))
-            changes = [transaction(bucket, it.key, current.get(it)) for it in row_keys]
-            outcomes = [outcome for batch in _batches(changes) for outcome in self._proposer.commit_all(batch)]
+            return [decide(KeyState.of_rows(bucket, it.key, current.get(it), self._scan)).txn for it in row_keys]
+
+        def commit(changes: list[Txn]) -> bool:
+            outcomes = [outcome for batch in batches(changes) for outcome in self._proposer.commit_all(batch)]
             for outcome in outcomes:
                 check_quota(outcome)
-            keys = [key for key, outcome in zip(keys, outcomes, strict=True) if isinstance(outcome, RowKey)]
-            if not keys:
-                return
-        raise errors.Refused(f"too many concurrent writes to {SCHEME}{name}/{keys[0][:200]}; try again")
+            keys[:] = [key for key, outcome in zip(keys, outcomes, strict=True) if isinstance(outcome, RowKey)]
+            return not keys
 
-
-def _batches(changes: list[Txn]) -> Iterator[list[Txn]]:
-    """Split transactions so that each batch fits in a message to the leader. A replaced version may be large."""
-    batch: list[Txn] = []
-    weight = 0
-    for change in changes:
-        if batch and weight + change.weight > MAX_BATCH_WEIGHT:
-            yield batch
-            batch, weight = [], 0
-        batch.append(change)
-        weight += change.weight
-    yield batch
+        retry(read, commit, lambda: errors.Refused(
+            f"too many concurrent writes to {SCHEME}{name}/{keys[0][:200]}; try again"
+        ))
 
 
 def _position(row: Row) -> tuple[str, int]:
     """Return where a version belongs in a listing: by key, and newest first."""
-    return row.row_key.key, row.row_key.version if row.row_key.kind == VERSION else -value_of(row).get("id", 0)
+    return row.row_key.key, row.row_key.version if row.row_key.kind == VERSION else -object_of(row).id

@@ -12,16 +12,16 @@ import logging
 import math
 import time
 from collections.abc import Callable, Iterator
-from itertools import chain
-from typing import Any
+from operator import methodcaller
 
 from p2pfs import errors, green
 from p2pfs.core.buckets import events, object_lock
-from p2pfs.core.buckets.lifecycle import DAY_MS, active_rules, due_ms, expiry_ms, selects
-from p2pfs.core.buckets.transactions import BUCKET, OBJECT, PART, VERSION, Rows, delete_rows
-from p2pfs.core.meta.ledger import Row, RowKey, Txn, value_of
+from p2pfs.core.buckets.lifecycle import DAY_MS, Rule, active_rules, due_ms, expiration_ms, passes_filters
+from p2pfs.core.buckets.rows import BUCKET, OBJECT, PART, UPLOAD, VERSION, BucketInfo, bucket_of, object_of, upload_id
+from p2pfs.core.buckets.transactions import KeyState, delete
+from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey, Txn, prefix_end
 from p2pfs.node.buckets import orphaned_uploads
-from p2pfs.node.meta.ledger_bulk import row_pages
+from p2pfs.node.meta.ledger_bulk import scan_rows
 from p2pfs.node.meta.proposer import Proposer
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.worker import Worker
@@ -76,33 +76,33 @@ class LifecycleWorker(Worker):
         """Remove what has expired in all buckets, and the uploads of deleted buckets. Returns the number of rows."""
         self._proposer.refresh()
         count = orphaned_uploads.remove_all_orphans(self._raft_node, self._proposer)
-        for bucket in self._rows(BUCKET, ""):
+        for bucket in map(bucket_of, self._rows(BUCKET, "")):
             if (now_ms := self._confirmed_ms()) is None:
                 break
-            rules = active_rules(value_of(bucket).get("lifecycle", []))
+            rules = active_rules(bucket.lifecycle)
             for rule in rules:
                 count += self._expire_objects(bucket, rule, now_ms)
                 count += self._expire_versions(bucket, rule, now_ms)
                 count += self._expire_markers(bucket, rule)
-            count += self._abort_uploads(bucket.row_key.key, rules, now_ms)
+            count += self._abort_uploads(bucket.name, rules, now_ms)
         if count:
             log.info("removed expired items from buckets", extra={"rows": count})
         return count
 
-    def _expire_objects(self, bucket: Row, rule: dict[str, Any], now_ms: int) -> int:
+    def _expire_objects(self, bucket: BucketInfo, rule: Rule, now_ms: int) -> int:
         """Expire the objects older than the rule's days, or all matching objects once its date has passed."""
         count = 0
         if "expire_days" not in rule and not 0 < rule.get("expire_at", 0) <= now_ms:
             return 0
-        for row in self._with_prefix(OBJECT, bucket.row_key.key, rule["prefix"]):
-            if (at_ms := expiry_ms(rule, row.row_key.key, value_of(row))) is not None and at_ms <= now_ms:
-                older = functools.partial(self._rows, VERSION, bucket.row_key.key, row.row_key.key)
-                changed = delete_rows(bucket, row.row_key.key, row, older, now_ms)
-                self._commit(bucket, row, changed)
+        scan = functools.partial(scan_rows, self._raft_node, PAGE)
+        for row in self._rows(OBJECT, bucket.name, rule["prefix"]):
+            if (at_ms := expiration_ms(rule, object_of(row))) is not None and at_ms <= now_ms:
+                change = delete(KeyState.of_rows(bucket, row.row_key.key, row, scan), now_ms)
+                self._proposer.commit(change.txn._replace(origin=events.EXPIRY))
                 count += 1
         return count
 
-    def _expire_versions(self, bucket: Row, rule: dict[str, Any], now_ms: int) -> int:
+    def _expire_versions(self, bucket: BucketInfo, rule: Rule, now_ms: int) -> int:
         """Remove versions that have been noncurrent for too long, except the newest `old_kept` and locked ones."""
         if (days := rule.get("old_days")) is None:
             return 0
@@ -110,64 +110,53 @@ class LifecycleWorker(Worker):
         for newest, older in self._versions(bucket, rule):
             pairs = itertools.pairwise(itertools.chain([newest] if newest else [], older))
             for successor, row in itertools.islice(pairs, rule.get("old_kept", 0), None):
-                value = value_of(row)
+                obj = object_of(row)
                 # The successor may have been stamped by an older version whose clock was behind.
-                is_due = due_ms(max(value_of(successor)["at"], value["at"]), days) <= now_ms
-                if is_due and selects(rule, value) and not object_lock.is_locked(value.get("lock", {}), now_ms):
+                is_due = due_ms(max(object_of(successor).at, obj.at), days) <= now_ms
+                if is_due and passes_filters(rule, obj) and not object_lock.is_locked(obj.lock, now_ms):
                     count += self._drop(bucket, row)
         return count
 
-    def _expire_markers(self, bucket: Row, rule: dict[str, Any]) -> int:
+    def _expire_markers(self, bucket: BucketInfo, rule: Rule) -> int:
         """Remove delete markers that no longer hide any version."""
         count = 0
         for newest, older in self._versions(bucket, rule) if rule.get("expire_marks") else ():
             first, *others = itertools.islice(older, 2)
-            if newest is None and not others and "cid" not in value_of(first):
+            if newest is None and not others and not object_of(first).cid:
                 count += self._drop(bucket, first)
         return count
 
-    def _versions(self, bucket: Row, rule: dict[str, Any]) -> Iterator[tuple[Row | None, Iterator[Row]]]:
+    def _versions(self, bucket: BucketInfo, rule: Rule) -> Iterator[tuple[Row | None, Iterator[Row]]]:
         """Yield each matching key's current version or None, and its older versions and markers, newest first."""
-        name = bucket.row_key.key
-        rows = self._with_prefix(VERSION, name, rule["prefix"])
+        rows = self._rows(VERSION, bucket.name, rule["prefix"])
         for key, older in itertools.groupby(rows, lambda row: row.row_key.key):
-            yield self._raft_node.read(lambda it, key=key: it.row(RowKey(OBJECT, name, key))), older  # type: ignore[misc]
+            yield self._raft_node.read(methodcaller("row", RowKey(OBJECT, bucket.name, key))), older
 
-    def _drop(self, bucket: Row, row: Row) -> int:
-        self._commit(bucket, row, [(row.row_key, None)])
+    def _drop(self, bucket: BucketInfo, row: Row) -> int:
+        seen = (row.row_key, row.seq), (bucket.row_key, bucket.seq)
+        self._proposer.commit(Txn(((row.row_key, None),), seen, origin=events.EXPIRY))
         return 1
 
-    def _commit(self, bucket: Row, expired: Row, changed: Rows) -> None:
-        seen = (expired.row_key, expired.seq), (bucket.row_key, bucket.seq)
-        self._proposer.commit(Txn(tuple(changed), seen, origin=events.EXPIRY))
-
-    def _abort_uploads(self, bucket: str, rules: list[dict[str, Any]], now_ms: int) -> int:
+    def _abort_uploads(self, bucket: str, rules: list[Rule], now_ms: int) -> int:
         """Abort uploads that are too old, then remove parts that belong to no upload."""
         count, active = 0, set()
-        for row in self._rows(orphaned_uploads.UPLOAD, bucket):
+        for row in self._rows(UPLOAD, bucket):
             days = min((
                 rule["abort_days"] for rule in rules
                 if rule.get("abort_days") and row.row_key.key.startswith(rule["prefix"])
             ), default=ABORT_DAYS)
-            if due_ms(value_of(row)["at"], days) <= now_ms:
+            if due_ms(object_of(row).at, days) <= now_ms:
                 self._proposer.commit(Txn(((row.row_key, None),), ((row.row_key, row.seq),)))
                 count += 1
             else:
-                active.add(f"{row.row_key.version:014x}")
+                active.add(upload_id(row.row_key.version))
         cutoff_ms = now_ms - DAY_MS  # spares the parts of uploads that began after the scan above
         for row in self._rows(PART, bucket):
-            if row.row_key.key not in active and value_of(row)["at"] < cutoff_ms:
+            if row.row_key.key not in active and object_of(row).at < cutoff_ms:
                 self._proposer.commit(Txn(((row.row_key, None),), ((row.row_key, row.seq),)))
                 count += 1
         return count
 
-    def _rows(self, kind: str, bucket: str, key: str = "") -> Iterator[Row]:
-        """Yield the rows of one key, or of all keys if `key` is empty."""
-        return self._scan(kind, bucket, key, f"{key}\0" if key else None)
-
-    def _with_prefix(self, kind: str, bucket: str, prefix: str) -> Iterator[Row]:
+    def _rows(self, kind: str, bucket: str, prefix: str = "") -> Iterator[Row]:
         """Yield the rows with a key prefix, so that a rule for `tmp/` does not read millions of other rows."""
-        return itertools.takewhile(lambda row: row.row_key.key.startswith(prefix), self._scan(kind, bucket, prefix))
-
-    def _scan(self, kind: str, bucket: str, first: str, end: str | None = None) -> Iterator[Row]:
-        return chain.from_iterable(row_pages(self._raft_node, RowKey(kind, bucket, first, -(2**63)), PAGE, end))
+        return scan_rows(self._raft_node, PAGE, RowKey(kind, bucket, prefix, MIN_VERSION), prefix_end(prefix))

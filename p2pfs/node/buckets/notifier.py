@@ -15,7 +15,7 @@ from typing import NamedTuple
 from p2pfs import errors, green, metrics
 from p2pfs.config import Config
 from p2pfs.core.advice import Advice
-from p2pfs.core.buckets.transactions import BUCKET
+from p2pfs.core.buckets.rows import BUCKET
 from p2pfs.core.features import Feature, require
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.core.problems import Problem

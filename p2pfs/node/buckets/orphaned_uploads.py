@@ -6,15 +6,14 @@ import logging
 from operator import methodcaller
 
 from p2pfs import errors
-from p2pfs.core.buckets.transactions import BUCKET, OBJECT, PARITY, PART, VERSION
-from p2pfs.core.meta.ledger import ABSENT, RowKey, Txn
+from p2pfs.core.buckets.rows import BUCKET, OBJECT, PARITY, PART, UPLOAD, VERSION, bucket_row_key
+from p2pfs.core.meta.ledger import ABSENT, MIN_VERSION, RowKey, Txn
 from p2pfs.node.meta.ledger_bulk import row_pages
 from p2pfs.node.meta.proposer import Outcome, Proposer
 from p2pfs.node.meta.raft_node import RaftNode
 
 log = logging.getLogger(__name__)
 
-UPLOAD = "upload"
 KINDS = (UPLOAD, PART, PARITY)
 PAGE = 500
 
@@ -48,7 +47,7 @@ def _create(raft_node: RaftNode, proposer: Proposer, change: Txn, bucket: str) -
 def remove_all_orphans(raft_node: RaftNode, proposer: Proposer) -> int:
     """Remove the uploads of all deleted buckets, left by a crash or an older version. Returns the number of rows."""
     names = {bucket for kind, bucket in raft_node.read(lambda it: it.usage_by_bucket()) if kind in KINDS}
-    deleted = [name for name in sorted(names) if raft_node.read(methodcaller("row", RowKey(BUCKET, "", name))) is None]
+    deleted = [name for name in sorted(names) if raft_node.read(methodcaller("row", bucket_row_key(name))) is None]
     return sum(remove_orphans(raft_node, proposer, name) for name in deleted)
 
 
@@ -57,11 +56,11 @@ def remove_orphans(raft_node: RaftNode, proposer: Proposer, bucket: str) -> int:
 
     A bucket that still has objects was never deleted: its row was lost, and nothing is removed.
     """
-    absent, empty = ((RowKey(BUCKET, "", bucket), ABSENT),), ((OBJECT, bucket), (VERSION, bucket))
+    absent, empty = ((bucket_row_key(bucket), ABSENT),), ((OBJECT, bucket), (VERSION, bucket))
     proposer.refresh()
     count = 0
     for kind in KINDS:
-        for page in row_pages(raft_node, RowKey(kind, bucket, "", -(2**63)), PAGE):
+        for page in row_pages(raft_node, RowKey(kind, bucket, "", MIN_VERSION), PAGE):
             if isinstance(proposer.commit(Txn(tuple((row.row_key, None) for row in page), absent, empty)), RowKey):
                 return count
             count += len(page)

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from p2pfs import errors
-from p2pfs.core.buckets.transactions import BUCKET, DEFAULT_PARITY, parity_row_key
-from p2pfs.core.meta.ledger import EXISTS, RowKey, Txn, value_of
+from p2pfs.core.buckets.rows import DEFAULT_PARITY, bucket_row_key, parity_row_key
+from p2pfs.core.meta.ledger import EXISTS, Txn, value_of
 from p2pfs.core.protocol import wire
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.node.content.redundancy_policy import NO_PARITY, may_code_now, requested_policy, require_capacity
@@ -54,15 +54,8 @@ def check_setting(services: Services, setting: str) -> str:
 def set_bucket_parity(services: Services, bucket: str, setting: str) -> None:
     """Set `K+M`, `off` or `default` for a bucket's new objects. Raises NotFound, and as `check_setting` does."""
     setting = check_setting(services, setting)
-    require_bucket(services, bucket)
+    services.objects.bucket(bucket)
     value = None if setting == DEFAULT_PARITY else wire.dump_json({"parity": setting}).decode()
-    change = Txn(((parity_row_key(bucket), value),), ((RowKey(BUCKET, "", bucket), EXISTS),))
+    change = Txn(((parity_row_key(bucket), value),), ((bucket_row_key(bucket), EXISTS),))
     services.proposer.commit(change)
-    require_bucket(services, bucket)  # also brings this node's replica up to date
-
-
-def require_bucket(services: Services, bucket: str) -> None:
-    """Update this node's ledger replica, and raise NotFound unless it has the bucket."""
-    services.proposer.refresh()
-    if services.raft_node.read(lambda reader: reader.row(RowKey(BUCKET, "", bucket))) is None:
-        raise errors.NotFound(f"there is no bucket {bucket[:63]!r}")
+    services.objects.bucket(bucket)  # also brings this node's replica up to date

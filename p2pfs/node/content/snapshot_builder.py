@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.buckets import seals
-from p2pfs.core.buckets.transactions import OBJECT
-from p2pfs.core.content_coding import coding_of
+from p2pfs.core.buckets.rows import OBJECT, Object, object_of
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.balanced import DagLink
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.directory import check_name
-from p2pfs.core.meta.ledger import Row, RowKey, value_of
+from p2pfs.core.meta.ledger import Row, RowKey
+from p2pfs.core.redundancy import Coding
 from p2pfs.node.services import Services
 from p2pfs.node.stripes.joined_map import JoinedMap
 from p2pfs.node.transfer.ingest import Ingest, PendingDirectory
@@ -49,23 +47,23 @@ class SnapshotBuilder:
 
     def add(self, row: Row) -> None:
         """Add the next object. Raises Refused if it is encrypted, or its key is not a valid path."""
-        key, value = row.row_key.key, value_of(row)
+        key, obj = row.row_key.key, object_of(row)
         *folders, name = key.split("/")
         self._enter(key, folders)
         if name:
             self._check(key, name)
-            if value.get("seal"):
+            if obj.encryption:
                 raise errors.Refused(
                     f"the object {key!r} is encrypted, and a snapshot has no keys, so it would hold only ciphertext; "
                     "use p2pfs-cli s3 export, or versioning"
                 )
-            link = self._link(value)
+            link = self._link(obj)
             self._open_dirs[-1].expect(name.encode())(link)
-            self._joined.add(link.cid, coding_of(value))
-            self.blocks += value.get("blocks", 1)
-        elif seals.plain_size(value):
+            self._joined.add(link.cid, Coding.parse(obj.coding) if obj.coding else None)
+            self.blocks += obj.blocks or 1
+        elif obj.length:
             raise errors.Refused(f"the key {key!r} ends with a slash, like a folder, but has content")
-        self.size += seals.plain_size(value)
+        self.size += obj.length
         self.objects += 1
 
     def finish(self) -> DagLink:
@@ -101,8 +99,8 @@ class SnapshotBuilder:
         except errors.UsageError as error:
             raise errors.Refused(f"the key {key!r} cannot be a path: {error}") from None
 
-    def _link(self, value: dict[str, Any]) -> DagLink:
-        cid, size = CID.parse(value["cid"]), value.get("size", 0)
+    def _link(self, obj: Object) -> DagLink:
+        cid, size = CID.parse(obj.cid), obj.size
         if cid.is_leaf:
             return DagLink(cid, size, size)
         block = self._services.fetcher.branch(cid)

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from operator import methodcaller
 
 from p2pfs import errors, green
-from p2pfs.core.buckets.transactions import OBJECT, VERSION
+from p2pfs.core.buckets.rows import OBJECT, VERSION
 from p2pfs.core.conversion import Protection, why_not_now
 from p2pfs.core.meta.ledger import MAX_SEQ
 from p2pfs.core.meta.pins import Pin

@@ -7,15 +7,14 @@ from dataclasses import dataclass, field
 
 from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME, split_name
-from p2pfs.core.buckets.transactions import OBJECT, VERSION
+from p2pfs.core.buckets.rows import OBJECT, VERSION
 from p2pfs.core.conversion import Backlog, Protection
 from p2pfs.core.meta.ledger import MIN_VERSION, RowKey, prefix_end
 from p2pfs.core.meta.pins import Key
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.status.capacity import usable_bytes
-from p2pfs.node.buckets.bucket_objects import ATTEMPTS
 from p2pfs.node.meta import pin_versions
-from p2pfs.node.meta.ledger_bulk import row_pages
+from p2pfs.node.meta.ledger_bulk import retry, row_pages
 from p2pfs.node.meta.pending_records import PAGE, Record
 from p2pfs.node.pins.resolve_ref import Resolver
 from p2pfs.node.services import Services
@@ -108,14 +107,20 @@ def selected(services: Services, selection: Selection) -> Iterator[Record]:
 
 def mark(services: Services, records: Iterable[Record], policy: Redundancy) -> int:
     """Mark the records that have another policy, and return their number."""
-    conversions, count = services.conversions, 0
-    for _ in range(ATTEMPTS):
-        changes = [(it, new) for it in records if (new := _marked(services, it, policy)) != it.protection]
+    conversions, pending, count = services.conversions, list(records), 0
+
+    def read() -> list[tuple[Record, Protection]]:
+        return [(it, new) for it in pending if (new := _marked(services, it, policy)) != it.protection]
+
+    def commit(changes: list[tuple[Record, Protection]]) -> bool:
+        nonlocal count
         conflicts = conversions.change(changes)
         count += len(changes) - len(conflicts)
-        if not (records := list(filter(None, map(conversions.current, conflicts)))):
-            return count
-    raise errors.Refused(f"too many concurrent writes to {next(iter(records)).title}; try again")
+        pending[:] = filter(None, map(conversions.current, conflicts))
+        return not pending
+
+    retry(read, commit, lambda: errors.Refused(f"too many concurrent writes to {pending[0].title}; try again"))
+    return count
 
 
 def _marked(services: Services, record: Record, policy: Redundancy) -> Protection:

@@ -12,7 +12,7 @@ from p2pfs import errors
 from p2pfs.core import ledger_merge
 from p2pfs.core.auth import tokens
 from p2pfs.core.auth.rights import ROLES, Right
-from p2pfs.core.buckets import seals
+from p2pfs.core.buckets.encryption import is_managed
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.meta.pins import check_name
 from p2pfs.core.protocol import wire
@@ -103,7 +103,7 @@ def find_plain(services: Services, line: Line) -> ResolvedRef:
     resolved = find(services, line)
     if resolved.encrypted is None:
         return resolved
-    way = "p2pfs-cli get 0.2 or later, or an S3 client" if seals.is_managed(resolved.encrypted["seal"]) else (
+    way = "p2pfs-cli get 0.2 or later, or an S3 client" if is_managed(resolved.encrypted.encryption) else (
         "an S3 client and its key (SSE-C)"
     )
     raise errors.Encrypted(f"{line.args[0][:200]!r} is encrypted, and its blocks are ciphertext; read it with {way}")

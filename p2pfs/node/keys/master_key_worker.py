@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
 from p2pfs import errors, green
-from p2pfs.core.buckets.transactions import BUCKET
+from p2pfs.core.buckets.rows import BUCKET
 from p2pfs.core.master_keys import wrapping
-from p2pfs.core.master_keys.registry import NamedKey, Registry, Version, bucket_key_name, seals
+from p2pfs.core.master_keys.registry import NamedKey, Registry, Version, bucket_key_name, with_wrapped_keys
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, MIN_VERSION, Row, RowKey, Txn
 from p2pfs.core.problems import Problem
 from p2pfs.core.protocol import wire
@@ -51,7 +51,7 @@ def find_uses(keys: MasterKeys) -> Uses:
 
     def count(reader: LedgerReader, cursor: RowKey) -> list[Row]:
         page = reader.after(cursor, PAGE_ROWS)
-        uses.rows.update(value["seal"]["master"] for _, value in seals(page))
+        uses.rows.update(value["seal"]["master"] for _, value in with_wrapped_keys(page))
         for row in page if cursor.kind == BUCKET else ():
             if name := bucket_key_name(row):
                 uses.buckets[name].append(row.row_key.key)
@@ -174,7 +174,7 @@ class MasterKeyWorker(Worker):
 def _rewrapped(rows: list[Row], old: Mapping[str, bytes], new: bytes) -> tuple[list[Txn], list[RowKey]]:
     """Return a transaction for each row that uses one of the keys `old`, and the rows for which there can be none."""
     changes, failed = [], []
-    for row, value in seals(rows):
+    for row, value in with_wrapped_keys(rows):
         if (material := old.get(value["seal"]["master"])) is not None:
             with contextlib.suppress(errors.Corrupt):
                 value["seal"] |= wrapping.wrap(new, wrapping.unwrap(material, value["seal"]))

@@ -22,11 +22,11 @@ from p2pfs.core.master_keys.wrapping import DEFAULT_KEY, KEY_BYTES
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.node.keys.keyring import Keyring
 from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
+from p2pfs.node.meta.ledger_bulk import retry
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
 log = logging.getLogger(__name__)
 
-MAX_ATTEMPTS = 8
 PAGE_ROWS = 500
 RESTORE_ADVICE = "bring back the members that are down, or run `p2pfs-cli s3 kms import FILE` with an export"
 
@@ -48,12 +48,12 @@ class MasterKeys:
     # --- for objects ---------------------------------------------------------------------------------
 
     def wrap(self, object_key: bytes, name: str = DEFAULT_KEY) -> dict[str, str]:
-        """Return the fields of a `seal` that hold `object_key`. Raises like `current`."""
+        """Return the fields of encryption metadata that hold `object_key`. Raises like `current`."""
         return wrapping.wrap(self.current(name).material, object_key)
 
-    def unwrap(self, seal: Mapping[str, Any]) -> bytes:
+    def unwrap(self, metadata: Mapping[str, Any]) -> bytes:
         """Return an object's key. Raises Corrupt, and Unready if no reachable member has the master key."""
-        return wrapping.unwrap(self.key(wrapping.master_of(seal)).material, seal)
+        return wrapping.unwrap(self.key(wrapping.master_of(metadata)).material, metadata)
 
     def key(self, fingerprint: str) -> Key:
         """Return a version, from another member if necessary. Raises Unready."""
@@ -145,13 +145,14 @@ class MasterKeys:
 
         Like an import, this also works while buckets are closed after a loss of metadata.
         """
-        for _ in range(MAX_ATTEMPTS):
-            if (change := plan(self.fresh_registry())) is None:
-                return False
-            if not isinstance(self.ledger.proposer.submit([change])[0], RowKey):
-                self.ledger.proposer.sync()
-                return True
-        raise errors.Unready("the change of the master key was not accepted; check `p2pfs-cli status`, and try again")
+        def commit(change: Txn | None) -> bool:
+            return change is None or not isinstance(self.ledger.proposer.submit([change])[0], RowKey)
+
+        refusal = "the change of the master key was not accepted; check `p2pfs-cli status`, and try again"
+        if retry(lambda: plan(self.fresh_registry()), commit, lambda: errors.Unready(refusal)) is None:
+            return False
+        self.ledger.proposer.sync()
+        return True
 
     def update(self, changed: Callable[[Registry], Iterable[Version]]) -> None:
         """Write the versions that `changed` returns, until it returns none."""

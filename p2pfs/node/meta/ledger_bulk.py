@@ -1,11 +1,15 @@
-"""Supports work on many rows of the ledger: reading in pages or from one snapshot, and submitting changes."""
+"""Supports work on the ledger: reading in pages or from one snapshot, submitting changes, and retrying."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+import itertools
+import random
+from collections.abc import Callable, Iterator
 from operator import methodcaller
 
+from p2pfs import green
+from p2pfs.core.buckets.retry import Plan, commit_with_retries
 from p2pfs.core.meta.ledger import FULL, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.node.meta.proposer import Proposer, check_quota
@@ -21,6 +25,11 @@ def row_pages(raft_node: RaftNode, after: RowKey, size: int, until: str | None =
     while page := raft_node.read(methodcaller("after", after, size, until)):
         yield page
         after = page[-1].row_key
+
+
+def scan_rows(raft_node: RaftNode, size: int, after: RowKey, until: str | None = None) -> Iterator[Row]:
+    """Like `row_pages`, row by row."""
+    return itertools.chain.from_iterable(row_pages(raft_node, after, size, until))
 
 
 @contextlib.contextmanager
@@ -39,14 +48,20 @@ def frozen_ledger(raft_node: RaftNode, local: LocalStore, allow_incomplete: bool
 
 def submit(proposer: Proposer, changes: list[Txn]) -> Iterator[int | RowKey]:
     """Submit any number of transactions and yield their outcomes. Raises NoSpace if the leader's disk is full."""
-    for batch in _batches(changes):
+    for batch in batches(changes):
         for outcome in proposer.submit(batch):
             if outcome == RowKey(FULL):  # with a bucket it would be a quota, which affects only that transaction
                 check_quota(outcome)
             yield outcome
 
 
-def _batches(changes: list[Txn]) -> Iterator[list[Txn]]:
+def retry(read: Callable[[], Plan], commit: Callable[[Plan], bool], gave_up: Callable[[], Exception]) -> Plan:
+    """Run `commit_with_retries` in a greenlet."""
+    return commit_with_retries(read, commit, lambda max_s: green.sleep(random.uniform(0, max_s)), gave_up)
+
+
+def batches(changes: list[Txn]) -> Iterator[list[Txn]]:
+    """Split transactions so that each batch fits in a message to the leader."""
     batch: list[Txn] = []
     size = 0
     for change in changes:

@@ -8,7 +8,7 @@ from operator import methodcaller
 from typing import NamedTuple
 
 from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.buckets.transactions import OBJECT, VERSION
+from p2pfs.core.buckets.rows import OBJECT, VERSION
 from p2pfs.core.conversion import Backlog, Protection
 from p2pfs.core.meta.ledger import MAX_SEQ, Row, RowKey, Txn, value_of
 from p2pfs.core.meta.pins import PARTITIONS, Pin

@@ -5,13 +5,14 @@ from __future__ import annotations
 import contextlib
 import shlex
 import time
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME, is_bucket_name, split_name, split_version
+from p2pfs.core.buckets.rows import Object, object_of
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID, begins_with_cid
-from p2pfs.core.meta.ledger import Row, RowKey, value_of
+from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.meta.version_refs import ShortCid
 from p2pfs.core.redundancy import Coding
@@ -38,8 +39,8 @@ class ResolvedRef(NamedTuple):
     """How that object is erasure-coded."""
     is_dated: bool = False
     """Whether a date selected `pin`, so that other pins of the same content are not meant."""
-    encrypted: dict[str, Any] | None = None
-    """The value of the object's row, if `cid` is ciphertext."""
+    encrypted: Object | None = None
+    """The object, if `cid` is ciphertext."""
 
 
 class Resolver:
@@ -139,12 +140,12 @@ def _from_object(ref: str, row: Row | None) -> ResolvedRef:
             f"{ref!r}: there is no such object; p2pfs-cli ls {bucket} lists those of the bucket, and get takes a "
             f"folder as {bucket}/PREFIX/"
         )
-    value, coding = value_of(row), None
-    cid = CID.parse(value["cid"])
-    if "coding" in value:
+    obj, coding = object_of(row), None
+    cid = CID.parse(obj.cid)
+    if obj.coding:
         with contextlib.suppress(errors.ProtocolError):  # reading the object does not depend on it
-            coding = Coding.parse(value["coding"])
-    return ResolvedRef(cid, None, (), (cid,), row.row_key, coding, encrypted=value if value.get("seal") else None)
+            coding = Coding.parse(obj.coding)
+    return ResolvedRef(cid, None, (), (cid,), row.row_key, coding, encrypted=obj if obj.encryption else None)
 
 
 def resolve(ref: str, replicated_catalog: ReplicatedCatalog, fetcher: Fetcher, grace_s: float) -> ResolvedRef:

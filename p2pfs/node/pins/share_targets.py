@@ -11,12 +11,12 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.auth.share_links import BUCKET, CONTENT, NAMES, PIN, Target, no_such_file
-from p2pfs.core.buckets import seals
+from p2pfs.core.buckets.encryption import is_customer
 from p2pfs.core.buckets.names import SCHEME, split_name
-from p2pfs.core.buckets.transactions import OBJECT
+from p2pfs.core.buckets.rows import OBJECT, object_of
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID, begins_with_cid
-from p2pfs.core.meta.ledger import RowKey, prefix_end, value_of
+from p2pfs.core.meta.ledger import RowKey, prefix_end
 from p2pfs.core.meta.pins import Pin
 from p2pfs.node.pins.resolve_ref import ResolvedRef, Resolver
 from p2pfs.node.services import Services
@@ -63,7 +63,7 @@ def _object_target(services: Services, ref: str, row_key: RowKey) -> Target:
     bucket, key = split_name(ref)
     if row_key != RowKey(OBJECT, bucket, key):
         raise errors.UsageError("a link shows the newest version of an object; copy this version to a name of its own")
-    target = Target(BUCKET, bucket, key, key.endswith("/"), value_of(services.objects.bucket(bucket))["at"])
+    target = Target(BUCKET, bucket, key, key.endswith("/"), services.objects.bucket(bucket).at)
     try:
         _in_bucket(services, target, key)
     except errors.NotFound:
@@ -79,7 +79,7 @@ def _folder_target(services: Services, ref: str) -> Target | None:
     bucket, key = split_name(prefix)
     if not services.objects.has_bucket(bucket) or (key and not _has_objects(services, bucket, key)):
         return None
-    return Target(BUCKET, bucket, key, True, value_of(services.objects.bucket(bucket))["at"])
+    return Target(BUCKET, bucket, key, True, services.objects.bucket(bucket).at)
 
 
 def find(services: Services, target: Target, path: str) -> Found:
@@ -141,12 +141,12 @@ def _among_names(services: Services, prefix: str, path: str) -> Found:
 
 def _in_bucket(services: Services, target: Target, key: str) -> Found:
     bucket = target.root
-    if not _is_text(key) or value_of(services.objects.bucket(bucket))["at"] != target.bucket_created_ms:
+    if not _is_text(key) or services.objects.bucket(bucket).at != target.bucket_created_ms:
         raise no_such_file()
     if key and not key.endswith("/"):
         row = services.raft_node.read(lambda reader: reader.row(RowKey(OBJECT, bucket, key)))
-        if row is not None and not seals.is_customer((value := value_of(row)).get("seal", {})):
-            return {"cid": value["cid"], "size": seals.plain_size(value), "object": row.value}
+        if row is not None and not is_customer((obj := object_of(row)).encryption):
+            return {"cid": obj.cid, "size": obj.length, "object": row.value}
         key += "/"
     if not target.is_folder or (key != target.path and not _has_objects(services, bucket, key)):
         raise no_such_file()

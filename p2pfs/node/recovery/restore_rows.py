@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from p2pfs import errors
 from p2pfs.core import ledger_merge
 from p2pfs.core.buckets import events
-from p2pfs.core.buckets.transactions import BUCKET, PARITY
+from p2pfs.core.buckets.rows import BUCKET, PARITY
 from p2pfs.core.content_coding import coding_of
 from p2pfs.core.features import Feature, require
 from p2pfs.core.ledger_merge import MISSING, NOT_APPLIED, SKIPPED, MergePolicy, RestorePlan, RestoreTarget
@@ -18,15 +18,16 @@ from p2pfs.core.meta.ledger import ABSENT, FULL, Row, RowKey, Txn, value_of
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.net.handler_session import Session
 from p2pfs.node.content.bucket_parity import bucket_policies, check_setting
-from p2pfs.node.meta.ledger_bulk import submit
+from p2pfs.node.meta.ledger_bulk import retry, submit
 from p2pfs.node.recovery.restore_content import RestoredContent, needs_map, restore_content, with_coding
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.progress import Work, report_progress
 
 log = logging.getLogger(__name__)
 
-MAX_ATTEMPTS = 8
-"""Maximum number of attempts for one row while clients write the same key."""
+
+class _Contended(Exception):
+    """Clients have written the same key during every attempt."""
 
 
 @dataclass
@@ -41,7 +42,6 @@ class RestoreItem:
     reason: str = ""
     displaced: int = 0
     """Number of existing rows that it displaced and that were kept as conflicts."""
-    attempts: int = 0
 
     @property
     def removed_seq(self) -> int | None:
@@ -126,7 +126,7 @@ class Restorer:
 
     def _master_key_error(self, row: Row) -> str:
         """Register the master key that a row needs, if any. Return why it cannot be used, or ""."""
-        for _, value in registry.seals([row]):
+        for _, value in registry.with_wrapped_keys([row]):
             if (fingerprint := value["seal"]["master"]) not in self._key_errors:
                 try:
                     self._services.master_keys.adopt(wrapping.master_of(value["seal"]))
@@ -152,7 +152,14 @@ class Restorer:
         return self._services.raft_node.read(lambda reader: [plan(reader, item) for item in items])
 
     def _write(self, items: list[RestoreItem]) -> None:
-        """Make one attempt to write each item. The items must have distinct keys."""
+        """Settle items that have distinct keys."""
+        try:
+            retry(lambda: _first_of_each_key(items), self._attempt, _Contended)
+        except _Contended:
+            for item in _first_of_each_key(items):
+                item.outcome, item.reason = SKIPPED, "concurrent writes conflict with it; run the command again"
+
+    def _attempt(self, items: list[RestoreItem]) -> bool:
         planned: list[tuple[RestoreItem, RestorePlan, Txn]] = []
         for item, plan in zip(items, self._plans(items), strict=True):
             change = self._change(item, plan)
@@ -162,17 +169,15 @@ class Restorer:
                 planned.append((item, plan, change))
         outcomes = submit(self._services.proposer, [change for _, _, change in planned])
         for (item, plan, _), outcome in zip(planned, outcomes, strict=True):
-            item.attempts += 1
             if not isinstance(outcome, RowKey):
                 item.outcome, item.reason, item.displaced = plan.outcome, plan.reason, len(self._preserved(item, plan))
                 if plan.displaced:
                     log.info("%s %s", plan.outcome, ledger_merge.describe(item.row)["name"])
             elif outcome.kind == FULL:
                 item.outcome, item.reason = SKIPPED, "the bucket's quota is reached; see p2pfs-cli s3 quota"
-            elif item.attempts == MAX_ATTEMPTS:
-                item.outcome, item.reason = SKIPPED, "concurrent writes conflict with it; run the command again"
         if planned:
             self._services.proposer.sync()
+        return all(item.outcome for item in items)
 
     def _change(self, item: RestoreItem, plan: RestorePlan) -> Txn:
         rows, preconditions = list(plan.change.rows), list(plan.change.seen)

@@ -6,7 +6,7 @@ import collections
 import json
 from collections.abc import Callable
 
-from p2pfs.core.buckets.transactions import BUCKET, OBJECT, PART, VERSION
+from p2pfs.core.buckets.rows import BUCKET, OBJECT, PART, VERSION
 from p2pfs.core.meta.ledger import FULL, Row, RowKey, Txn
 
 

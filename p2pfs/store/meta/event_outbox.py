@@ -17,7 +17,7 @@ from p2pfs.core.buckets import event_messages, event_rules
 from p2pfs.core.buckets.event_messages import QueuedEvent
 from p2pfs.core.buckets.event_rules import Rule
 from p2pfs.core.buckets.events import EVENT, OUTBOX, events_of
-from p2pfs.core.buckets.transactions import BUCKET, OBJECT, VERSION
+from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION
 from p2pfs.core.meta.ledger import Row, RowKey, Txn, value_of, weight
 from p2pfs.core.raft.messages import MAX_BODY_BYTES
 from p2pfs.store.meta.ledger_reader import LedgerReader

@@ -13,7 +13,7 @@ from typing import NamedTuple, TypeVar
 
 from p2pfs import errors
 from p2pfs.core.buckets import events
-from p2pfs.core.buckets.transactions import BUCKET
+from p2pfs.core.buckets.rows import BUCKET
 from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import FULL, GAP, INCIDENT, MAX_ROWS, Row, RowKey, Txn
 from p2pfs.core.raft.effects import LogWrite

@@ -13,7 +13,8 @@ from hypothesis import strategies as st
 from devtools.fuzz.backup import MemoryTable
 from p2pfs import errors
 from p2pfs.core import ledger_merge
-from p2pfs.core.buckets.transactions import delete_rows, put_rows
+from p2pfs.core.buckets.rows import Object, bucket_of
+from p2pfs.core.buckets.transactions import KeyState, delete, put
 from p2pfs.core.ledger_merge import MergePolicy, Scope
 from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
@@ -46,17 +47,15 @@ def values(table: MemoryTable) -> dict[RowKey, str | None]:
 
 def request(table: MemoryTable, action: str, at: int) -> None:
     """PUT, DELETE, or another state of versioning."""
-    def older() -> list[Row]:
-        return table.after(OBJECT._replace(kind="version", version=ledger_merge.MIN_VERSION), 1000)
-
-    bucket, newest = table.rows[BUCKET], table.row(OBJECT)
+    state = KeyState.of_rows(
+        bucket_of(table.rows[BUCKET]), "k", table.row(OBJECT), lambda after, _: table.after(after, 1000)
+    )
     if action == "put":
-        rows = put_rows(bucket, "k", newest, older, {"at": at, "cid": CID})
+        table.apply(put(state, Object("k", 0, at, 0, CID)).txn)
     elif action == "delete":
-        rows = delete_rows(bucket, "k", newest, older, at)
+        table.apply(delete(state, at).txn)
     else:
-        rows = [(BUCKET, json.dumps({"at": 1, "versioning": action}))]
-    table.apply(Txn(tuple(rows)))
+        table.apply(Txn(((BUCKET, json.dumps({"at": 1, "versioning": action})),)))
 
 
 @given(st.lists(st.sampled_from(["put", "put", "delete", "Enabled", "Suspended"]), max_size=12), st.data())

@@ -10,7 +10,7 @@ from p2pfs import errors
 from p2pfs.core import ledger_merge
 from p2pfs.core.ledger_merge import MAX_LOAD_ROWS
 from p2pfs.core.meta import ledger_dump
-from p2pfs.core.meta.ledger import Row, RowKey
+from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.verbs import MAX_PART
 from p2pfs.core.protocol.wire import Line
@@ -57,7 +57,7 @@ def _pages(services: Services, reader: LedgerReader) -> Iterator[list[Row]]:
     for (kind, bucket), usage in services.local.run(reader.usage_by_bucket).items():
         if kind not in ledger_merge.EXPORTED_KINDS:
             continue
-        cursor, count = RowKey(kind, bucket, "", ledger_merge.MIN_VERSION), 0
+        cursor, count = RowKey(kind, bucket, "", MIN_VERSION), 0
         while page := services.local.run(reader.after, cursor, ledger_merge.PAGE_ROWS):
             yield services.local.run(with_last_use, reader, page) if kind in ledger_merge.KEY_KINDS else page
             cursor, count = page[-1].row_key, count + len(page)

@@ -9,11 +9,10 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core import ledger_merge
-from p2pfs.core.buckets.seals import plain_size
-from p2pfs.core.buckets.transactions import BUCKET, OBJECT, PARITY, PART, VERSION
-from p2pfs.core.ledger_merge import KEY_KINDS, UPLOAD, MergePolicy, Scope
+from p2pfs.core.buckets.rows import BUCKET, OBJECT, PARITY, PART, UPLOAD, VERSION, object_of
+from p2pfs.core.ledger_merge import KEY_KINDS, MergePolicy, Scope
 from p2pfs.core.meta import ledger_conflicts
-from p2pfs.core.meta.ledger import Row, RowKey, Txn, value_of
+from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
@@ -62,7 +61,7 @@ def handle_conflicts(services: Services, session: Session, line: Line) -> None:
     request = ConflictsRequest.parse(session.body())
     services.proposer.sync()
     groups = [
-        RowKey(kind, bucket, "", ledger_merge.MIN_VERSION)
+        RowKey(kind, bucket, "", MIN_VERSION)
         for kind, bucket in services.raft_node.read(methodcaller("usage_by_bucket"))
         if kind.startswith(ledger_conflicts.PREFIX) and request.history in ("", ledger_merge.history_name(RowKey(kind)))
     ]
@@ -87,12 +86,12 @@ def _item(conflict: Row) -> RestoreItem:
 
 def _describe(conflict: Row) -> dict[str, Any]:
     """Describe a conflict for a listing. The raw value is omitted, because that of an access key has its secret."""
-    item, value = _item(conflict), value_of(conflict)
-    is_marker = item.row.row_key.kind == VERSION and "cid" not in value
+    item, obj = _item(conflict), object_of(conflict)
+    is_marker = item.row.row_key.kind == VERSION and not obj.cid
     return {
         **ledger_merge.describe(item.row), "history": ledger_merge.history_name(conflict.row_key),
         "change": "remove" if item.removed_seq is not None else "delete-marker" if is_marker else "write",
-        "cid": value.get("cid"), "size": plain_size(value), "written": value["at"] / 1000 if "at" in value else None,
+        "cid": obj.cid or None, "size": obj.length, "written": obj.at / 1000 or None,
     }
 
 

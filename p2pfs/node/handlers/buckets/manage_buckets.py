@@ -7,17 +7,17 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right
-from p2pfs.core.buckets import seals
 from p2pfs.core.buckets.names import NAME_RULE, SCHEME, is_bucket_name
-from p2pfs.core.buckets.transactions import LOCKED_SETTINGS, OBJECT, VERSION, admin_settings, creation, deletion
-from p2pfs.core.meta.ledger import RowKey, value_of
+from p2pfs.core.buckets.rows import OBJECT, VERSION, BucketInfo
+from p2pfs.core.buckets.transactions import deletion, write_bucket
+from p2pfs.core.meta.ledger import ABSENT, RowKey
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.crypt import segments
 from p2pfs.net.handler_session import Session
 from p2pfs.node.buckets import orphaned_uploads
-from p2pfs.node.buckets.encryption import new_seal
-from p2pfs.node.content.bucket_parity import policy_of, read_settings, require_bucket, set_bucket_parity
+from p2pfs.node.buckets.encryption import new_metadata
+from p2pfs.node.content.bucket_parity import policy_of, read_settings, set_bucket_parity
 from p2pfs.node.services import Services
 
 
@@ -27,20 +27,18 @@ def create(services: Services, session: Session, line: Line) -> None:
     if not is_bucket_name(name):
         raise errors.UsageError(f"{name[:80]!r} is not a valid bucket name: {NAME_RULE}")
     services.raft_cluster.ensure_ledger()
-    at_ms = services.clock.object_stamp_ms()
-    settings = {"at": at_ms, **(LOCKED_SETTINGS if request.get("object_lock") else {})}
-    change = creation(name, wire.dump_json(settings).decode())
+    bucket = BucketInfo(name, ABSENT, services.clock.object_stamp_ms())
+    change = write_bucket(bucket.with_object_lock() if request.get("object_lock") else bucket)
     if isinstance(orphaned_uploads.apply(services.raft_node, services.proposer, change), RowKey):
         raise errors.Refused(f"there is a bucket {name} already")
-    _reply(session, name, at_ms)
+    _reply(session, bucket)
 
 
 def delete(services: Services, session: Session, line: Line) -> None:
     """DELETEBUCKET: delete an empty bucket."""
     name, _ = _read_request(session)
-    row = services.objects.bucket(name)
-    settings = value_of(row)
-    if Right.ADMINISTER not in session.peer.rights and (names := admin_settings(settings)):
+    bucket = services.objects.bucket(name)
+    if Right.ADMINISTER not in session.peer.rights and (names := bucket.admin_settings()):
         raise errors.Forbidden(f"deleting a bucket with settings ({', '.join(names)}) needs the role admin")
     current, older = services.raft_node.read(lambda it: [it.usage(kind, name).rows for kind in (OBJECT, VERSION)])
     if current or older:
@@ -48,10 +46,10 @@ def delete(services: Services, session: Session, line: Line) -> None:
             f"the bucket {name} is not empty (objects: {current}; older versions and delete markers: {older}); "
             f"p2pfs-cli ls --versions {SCHEME}{name} lists them"
         )
-    change = deletion(name, row.seq)
+    change = deletion(name, bucket.seq)
     if isinstance(orphaned_uploads.apply(services.raft_node, services.proposer, change), RowKey):
         raise errors.Refused(f"the bucket {name} was changed meanwhile, and is not deleted; try again")
-    _reply(session, name, settings.get("at", 0))
+    _reply(session, bucket)
 
 
 def _read_request(session: Session, **options: type) -> tuple[str, dict[str, Any]]:
@@ -63,8 +61,8 @@ def _read_request(session: Session, **options: type) -> tuple[str, dict[str, Any
     return name.removeprefix(SCHEME).removesuffix("/"), request
 
 
-def _reply(session: Session, name: str, at_ms: int) -> None:
-    session.reply(wire.dump_json({"name": name, "objects": 0, "bytes": 0, "created": at_ms / 1000}))
+def _reply(session: Session, bucket: BucketInfo) -> None:
+    session.reply(wire.dump_json({"name": bucket.name, "objects": 0, "bytes": 0, "created": bucket.at / 1000}))
 
 
 def parity(services: Services, session: Session, line: Line) -> None:
@@ -77,7 +75,7 @@ def parity(services: Services, session: Session, line: Line) -> None:
     if not is_bucket_name(bucket):
         raise errors.NotFound(f"there is no bucket {bucket[:63]!r}")
     if setting is None:
-        require_bucket(services, bucket)
+        services.objects.bucket(bucket)
     else:
         set_bucket_parity(services, bucket, setting)
     setting = read_settings(services, [bucket])[bucket]
@@ -91,6 +89,6 @@ def parity(services: Services, session: Session, line: Line) -> None:
 def bucket_encrypts(services: Services, session: Session, line: Line) -> None:
     """ENCRYPTS: return whether a bucket takes only encrypted objects. Raises NotFound, also for its master key."""
     bucket = services.objects.bucket(line.args[0])
-    if encrypts := seals.requires_encryption(value_of(bucket)):
-        new_seal(services.master_keys, bucket, os.urandom(segments.KEY_BYTES), 0)  # fail before the upload, not after
-    session.reply(wire.dump_json({"encrypts": encrypts}))
+    if bucket.requires_encryption:  # fail before the upload, not after
+        new_metadata(services.master_keys, bucket, os.urandom(segments.KEY_BYTES), 0)
+    session.reply(wire.dump_json({"encrypts": bucket.requires_encryption}))

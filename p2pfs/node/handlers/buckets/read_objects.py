@@ -9,11 +9,11 @@ from stat import S_ISSOCK
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.buckets import seals
+from p2pfs.core.buckets import encryption
 from p2pfs.core.buckets.names import check_text, split_name, version_name
-from p2pfs.core.buckets.transactions import OBJECT
+from p2pfs.core.buckets.rows import OBJECT, Object, object_of
 from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.meta.ledger import Row, RowKey, value_of
+from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.protocol import object_batch, wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
@@ -40,11 +40,7 @@ def objects(services: Services, session: Session, line: Line) -> None:
     services.proposer.refresh()
     by_key = services.raft_node.read(lambda reader: reader.rows_at(row_key for row_key, _ in lookups))
     rows = [by_key.get(row_key) for row_key, _ in lookups]
-    cids: list[CID | None] = []
-    for row, (_, with_content) in zip(rows, lookups, strict=True):
-        value = value_of(row) if row is not None and with_content else {}
-        is_small = value.get("cid") and value.get("size", 0) <= wire.MAX_SMALL
-        cids.append(CID.parse(value["cid"]) if is_small else None)
+    cids = [_small_cid(row) if row and is_wanted else None for row, (_, is_wanted) in zip(rows, lookups, strict=True)]
     contents: dict[CID, bytes] = {}
     if any(cids):
         with services.paced_buffers.share_for(session.quota_key).buffer() as scratch:
@@ -53,6 +49,11 @@ def objects(services: Services, session: Session, line: Line) -> None:
         (None if row is None else row.to_wire(), None if cid is None else contents.get(cid))
         for row, cid in zip(rows, cids, strict=True)
     ]))
+
+
+def _small_cid(row: Row) -> CID | None:
+    obj = object_of(row)
+    return CID.parse(obj.cid) if obj.cid and obj.size <= wire.MAX_SMALL else None
 
 
 def leaves(services: Services, session: Session, line: Line) -> None:
@@ -104,27 +105,26 @@ def _listed(services: Services, rows: Iterable[Row], with_keys: bool) -> Iterato
     last_key = None
     unavailable: dict[str, str] = {}
     for row in rows:
-        key, value = row.row_key.key, value_of(row)
+        obj = object_of(row)
         fields = {
-            "name": key, "cid": value.get("cid"), "size": seals.plain_size(value), "created": value.get("at", 0) / 1000,
-            "version": "null" if value.get("is_null") else f"{value.get('id', 0):016x}", "is_latest": key != last_key,
-            "is_encrypted": "seal" in value,
+            "name": obj.key, "cid": obj.cid or None, "size": obj.length, "created": obj.at / 1000,
+            "version": obj.version_id, "is_latest": obj.key != last_key, "is_encrypted": bool(obj.encryption),
         }
-        if seal := value.get("seal"):
-            ref = version_name(row.row_key.bucket, key, value.get("id", 0))
-            fields |= {"encryption": seals.mode(seal), "ref": ref}
-            if with_keys and seals.is_managed(seal):
-                fields |= _content_or_error(services, value, unavailable)
+        if obj.encryption:
+            ref = version_name(row.row_key.bucket, obj.key, obj.id)
+            fields |= {"encryption": encryption.mode(obj.encryption), "ref": ref}
+            if with_keys and encryption.is_managed(obj.encryption):
+                fields |= _content_or_error(services, obj, unavailable)
         yield fields
-        last_key = key
+        last_key = obj.key
 
 
-def _content_or_error(services: Services, value: dict[str, Any], unavailable: dict[str, str]) -> dict[str, Any]:
+def _content_or_error(services: Services, obj: Object, unavailable: dict[str, str]) -> dict[str, Any]:
     """`unavailable` collects the errors by master key, so that the members are asked only once for each."""
-    master = str(value["seal"].get("master"))
+    master = str(obj.encryption.get("master"))
     if master not in unavailable:
         try:
-            return {"content": content_of(services.master_keys, value).to_wire()}
+            return {"content": content_of(services.master_keys, obj).to_wire()}
         except errors.Corrupt as error:
             return {"error": str(error)}
         except errors.Unready as error:

@@ -10,13 +10,13 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.buckets import seals
 from p2pfs.core.buckets.names import SCHEME, check_text, is_bucket_name, split_name
+from p2pfs.core.buckets.rows import Object
 from p2pfs.core.content_coding import redundancy_fields
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.ipld.multihash import multihash
-from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, RowKey, Txn, value_of
+from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, RowKey, Txn
 from p2pfs.core.protocol import object_batch, wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Coding, Redundancy
@@ -24,7 +24,7 @@ from p2pfs.crypt import segments
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.crypt.segments import KEY_BYTES
 from p2pfs.net.handler_session import Session
-from p2pfs.node.buckets.encryption import encrypt_small, new_seal
+from p2pfs.node.buckets.encryption import encrypt_small, new_metadata
 from p2pfs.node.content.bucket_parity import bucket_policies, bucket_policy
 from p2pfs.node.content.ingest_setup import new_ingest, run_ingest
 from p2pfs.node.content.replicate_and_pin import ensure_replicated, renew_leases
@@ -171,20 +171,19 @@ def _put(services: Services, session: Session, name: str, find: Callable[[], CID
         blocks = ensure_replicated(services, ingest, cid)
         renew_leases(services, ingest)
         ingest.commit()
-        backend.put(bucket, key, {
-            "cid": str(cid), "size": entry["size"], "blocks": blocks, **redundancy_fields(policy, ingest.coding),
-            # Use the form of a multipart ETag, so that clients know it is not the MD5 of the content.
-            "etag": f"{cid.multihash[-16:].hex()}-1", "headers": guess_headers(key),
-        } | ({} if object_key is None else {
-            "seal": new_seal(services.master_keys, backend.bucket(bucket), object_key, size),
-        }))
+        # Use the form of a multipart ETag, so that clients know it is not the MD5 of the content.
+        new = _new_object(key, cid, entry["size"], blocks, f"{cid.multihash[-16:].hex()}-1")
+        if object_key is not None:
+            new = new.replace(encryption=new_metadata(services.master_keys, backend.bucket(bucket), object_key, size))
+        backend.put(bucket, [new.replace(**redundancy_fields(policy, ingest.coding))])
     session.reply(wire.dump_json({"cid": str(cid), "name": f"{SCHEME}{bucket}/{key}", "size": size}))
 
 
-def guess_headers(key: str) -> dict[str, str]:
-    """Return the Content-Type that a key's extension suggests, if any."""
+def _new_object(key: str, cid: CID, size: int, blocks: int, etag: str) -> Object:
+    """Return an object with the Content-Type that its key's extension suggests, if any."""
     content_type = mimetypes.guess_type(key)[0]
-    return {"Content-Type": content_type} if content_type else {}
+    headers = {"Content-Type": content_type} if content_type else {}
+    return Object(key, 0, 0, 0, str(cid), size, blocks, etag=etag, headers=headers)
 
 
 def put_objects(services: Services, session: Session, line: Line) -> None:
@@ -201,8 +200,8 @@ def put_objects(services: Services, session: Session, line: Line) -> None:
         services.replicated_catalog.check_space()
         policy = bucket_policy(services, bucket)
         redundancy = redundancy_fields(policy, Coding(policy) if policy.is_coded else None)
-        values, object_keys, blocks = {}, {}, contents
-        if seals.requires_encryption(value_of(settings)):
+        objects, object_keys, blocks = [], {}, contents
+        if settings.requires_encryption:
             object_keys = {key: os.urandom(KEY_BYTES) for key in keys}
             blocks = services.local.run(lambda: list(map(encrypt_small, object_keys.values(), contents)))
         for key, data, block, (cid, stored) in zip(
@@ -210,13 +209,10 @@ def put_objects(services: Services, session: Session, line: Line) -> None:
         ):
             if isinstance(stored, errors.P2pfsError):
                 raise stored
-            values[key] = {
-                "cid": str(cid), "size": len(block), "blocks": 1, **redundancy, "headers": guess_headers(key),
-                "etag": hashlib.md5(data, usedforsecurity=False).hexdigest(),
-            }
-            if object_keys:
-                values[key]["seal"] = new_seal(services.master_keys, settings, object_keys[key], len(data))
-    backend.put_all(bucket, values)
+            new = _new_object(key, cid, len(block), 1, hashlib.md5(data, usedforsecurity=False).hexdigest())
+            metadata = new_metadata(services.master_keys, settings, object_keys[key], len(data)) if object_keys else {}
+            objects.append(new.replace(encryption=metadata, **redundancy))
+    backend.put(bucket, objects)
     session.reply()
 
 

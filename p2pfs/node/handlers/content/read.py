@@ -10,7 +10,7 @@ import sys
 from contextlib import closing
 
 from p2pfs import errors
-from p2pfs.core.buckets import seals
+from p2pfs.core.buckets.encryption import is_managed
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.crypt.encrypted_content import EncryptedContent, Headers
@@ -105,12 +105,12 @@ def export(services: Services, session: Session, line: Line) -> None:
 
 def object_key(services: Services, session: Session, line: Line) -> None:
     """OBJECTKEY: return an encrypted object's CID, key and part sizes, with which the caller reads its plaintext."""
-    value = find(services, line).encrypted
-    if value is None:
+    obj = find(services, line).encrypted
+    if obj is None:
         raise errors.Refused(f"{line.args[0][:200]!r} is not an encrypted object; if it was just replaced, try again")
-    if not seals.is_managed(value["seal"]):
+    if not is_managed(obj.encryption):
         raise errors.Encrypted(f"{line.args[0][:200]!r} is encrypted with SSE-C; get it with an S3 client and its key")
-    session.reply(wire.dump_json(content_of(services.master_keys, value).to_wire()))
+    session.reply(wire.dump_json(content_of(services.master_keys, obj).to_wire()))
 
 
 def read_plain(services: Services, session: Session, line: Line) -> None:

@@ -7,11 +7,11 @@ from collections.abc import Iterable
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.buckets import seals
+from p2pfs.core.buckets import encryption
 from p2pfs.core.buckets.names import SCHEME, split_name
+from p2pfs.core.buckets.rows import object_of
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import RAW
-from p2pfs.core.meta.ledger import Row, value_of
 from p2pfs.core.meta.tree_size import content_size
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
@@ -27,9 +27,8 @@ def stat_object(services: Services, session: Session, line: Line) -> None:
     """STATOBJECT: like STAT, for a caller who knows that the CID of an encrypted object gives ciphertext."""
     resolved = find(services, line)
     row = describe(services, resolved)
-    if (value := resolved.encrypted) is not None:
-        size = seals.plain_size(value)
-        row |= {"size": size, "total_size": size, "encryption": seals.mode(value["seal"])}
+    if (obj := resolved.encrypted) is not None:
+        row |= {"size": obj.length, "total_size": obj.length, "encryption": encryption.mode(obj.encryption)}
     session.reply(wire.dump_json(row))
 
 
@@ -71,12 +70,8 @@ def _entries(services: Services, line: Line) -> Iterable[dict[str, Any]]:
         except errors.NotFound:
             if not backend.has_bucket(split_name(ref)[0]):
                 raise
-    return map(_object_row, backend.list_objects(*split_name(ref)))
-
-
-def _object_row(row: Row) -> dict[str, Any]:
-    value = value_of(row)
-    return {"name": row.row_key.key, "cid": value["cid"], "type": "file", "size": seals.plain_size(value)}
+    objects = map(object_of, backend.list_objects(*split_name(ref)))
+    return ({"name": it.key, "cid": it.cid, "type": "file", "size": it.length} for it in objects)
 
 
 def stat(services: Services, session: Session, line: Line) -> None:

@@ -8,10 +8,10 @@ from typing import Any
 import xxhash
 
 from p2pfs import errors
-from p2pfs.core.buckets.transactions import OBJECT, VERSION
+from p2pfs.core.buckets.rows import OBJECT, VERSION, object_of
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.folder_scan import MAX_VERSIONS, Entry, Scan, scan_folder
-from p2pfs.core.meta.ledger import MIN_VERSION, RowKey, value_of
+from p2pfs.core.meta.ledger import MIN_VERSION, RowKey
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
@@ -113,7 +113,7 @@ def _objects(reader: LedgerReader, bucket: str, state: str, scan: Scan) -> Page:
         if current is not None and state == "removed":
             return None
         older = reader.after(RowKey(VERSION, bucket, key, MIN_VERSION), MAX_VERSIONS, key + "\0") if has_older else []
-        versions = [*([current] if current else []), *(row for row in older if "cid" in value_of(row))]
+        versions = [*([current] if current else []), *(row for row in older if object_of(row).cid)]
         shown = versions or (older if state == "any" else [])
         return {"value": shown[0].value, "versions": min(len(versions), MAX_VERSIONS)} if shown else None
 

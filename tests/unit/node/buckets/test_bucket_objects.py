@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.buckets.transactions import BUCKET
+from p2pfs.core.buckets.rows import BUCKET, Object
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn
 from p2pfs.node.buckets.bucket_objects import Objects
 
@@ -24,4 +24,4 @@ def test_a_default_that_is_set_just_before_the_commit_keeps_plaintext_out() -> N
 
     objects = Objects(Mock(read=lambda function: function(reader)), Mock(commit_all=commit_all), lambda: 1)
     with pytest.raises(errors.Refused, match="only encrypted objects"):
-        objects.put("vault", "key", {"cid": "bafkqaaa"})
+        objects.put("vault", [Object("key", 0, 0, 0, "bafkqaaa")])
