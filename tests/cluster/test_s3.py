@@ -414,3 +414,15 @@ def test_version_and_upload_listings_span_queries(client: S3Client) -> None:
         assert client("GET", "/crowded", query={kind: ""}).texts("}Key") == keys
         folded = client("GET", "/crowded", query={kind: "", "delimiter": "/"})
         assert (folded.texts("}Key"), folded.texts("}Prefix")[1:]) == (["b"] * 18, ["a/", "c/"])
+
+
+def test_a_copy_into_an_unversioned_bucket_has_no_version_id(client: S3Client) -> None:
+    enabled = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+    assert client("PUT", "/with-versions").status == client("PUT", "/without-versions").status == 200
+    assert client("PUT", "/with-versions", enabled, {"versioning": ""}).status == 200
+    assert client("PUT", "/with-versions/k", b"content").status == 200
+    assert client("GET", "/with-versions", query={"versions": ""}).texts("}VersionId") != ["null"]
+    copied = client("PUT", "/without-versions/k", b"", {}, {"x-amz-copy-source": "with-versions/k"})
+    assert (copied.status, copied.headers.get("x-amz-version-id")) == (200, None)
+    assert client("GET", "/without-versions", query={"versions": ""}).texts("}VersionId") == ["null"]
+    assert client("GET", "/without-versions/k", query={"versionId": "null"}).body == b"content"

@@ -198,11 +198,11 @@ class Object(_Record):
     """The storage class that the client named, or empty for STANDARD. It is a label and does not affect placement."""
 
     def as_copy(self, lock: dict[str, Any], acl: str) -> Object:
-        """Return a new version with this content and metadata, which has its own lock and ACL.
+        """Return a new version with this content and metadata, which has its own lock and ACL, and no version ID yet.
 
-        It has no unknown fields either: like those two, they may grant or record something for this version alone.
+        It has no unknown fields either: like lock and ACL, they may grant or record something for this version alone.
         """
-        return self.replace(lock=lock, acl=acl, unknown={})
+        return self.replace(lock=lock, acl=acl, is_null=True, unknown={})
 
     @property
     def version_id(self) -> str:

@@ -128,7 +128,7 @@ def put_unread(bucket: BucketInfo, new: Object) -> Change | None:
     """Like `put` without reading the key, or None if the write depends on its versions or may be refused."""
     if bucket.versioning or new.lock or (bucket.requires_encryption and not new.encryption):
         return None
-    written = new.replace(id=new.at * 1000)
+    written = new.replace(id=new.at * 1000, is_null=True)
     return Change(Txn(((written.row_key(bucket.name), written.value()),), ((bucket.row_key, bucket.seq),)), written)
 
 
