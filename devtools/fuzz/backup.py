@@ -11,7 +11,9 @@ from p2pfs.core import ledger_merge
 from p2pfs.core.meta import ledger_dump
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.core.meta.ledger_dump import DumpCheckpoint
+from p2pfs.core.protocol import wire
 from p2pfs.node.handlers.admin import backup
+from p2pfs.node.handlers.admin.ledger import ConflictsRequest
 
 
 class MemoryTable:
@@ -64,6 +66,11 @@ def parse_dump(data: bytes) -> list[Row]:
     """Return all rows that an import would accept."""
     with temporary_database() as db:
         return list(Dump(db, io.BytesIO(data)).rows())
+
+
+def parse_conflicts(data: bytes) -> ledger_merge.Scope:
+    """Parse the body of CONFLICTS, and its scope."""
+    return ledger_merge.Scope.parse(wire.decode_body(ConflictsRequest, data).scope)
 
 
 def parse_load(data: bytes) -> list[Row]:

@@ -363,7 +363,7 @@ TARGETS: dict[str, Target] = {
         Target("api-body", gateway.parse_api_body, (UsageError, S3Error), words=('"abort_days"', '"prefix"', *_JSON)),
         Target(
             "conflicts",
-            ConflictsRequest.parse,
+            backup.parse_conflicts,
             (ProtocolError, UsageError),
             words=(*ConflictsRequest._fields, "s3://", *_JSON),
         ),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from p2pfs import errors
@@ -64,7 +64,7 @@ def require_space(services: Services, selection: Selection, policy: Redundancy) 
         )
 
 
-def select(services: Services, refs: list[str]) -> Selection:
+def select(services: Services, refs: Sequence[str]) -> Selection:
     """Resolve all REFs before anything changes. Raises NotFound, UsageError, Unready."""
     selection, catalog = Selection(not refs), services.replicated_catalog
     if not refs:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from types import MappingProxyType
-from typing import Any
+from typing import Annotated, Any
 
 from p2pfs import errors
 from p2pfs.core import ledger_merge
@@ -14,6 +14,7 @@ from p2pfs.core.auth import tokens
 from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.core.buckets.encryption import is_managed
 from p2pfs.core.buckets.names import SCHEME
+from p2pfs.core.json_records import matches
 from p2pfs.core.meta.pins import check_name
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
@@ -33,14 +34,17 @@ OPTIONS: dict[str, type] = {
 """`role`: the end user's role, when a gateway acts for a user with fewer rights than its own.
 `pinned`: false for content that a bucket will reference. `sha256`: false if the whole file's digest is not needed.
 """
+DisplacedHistory = Annotated[
+    str, matches(re.compile(f"{ledger_merge.DISPLACED}[0-9a-f]{{8}}"), f"{ledger_merge.DISPLACED} and 8 hex digits")
+]
+"""The name of the history under which a request's displaced rows are kept."""
 
 
-def displaced_history(request: dict[str, Any]) -> str:
-    """Return the name of the history under which the request's displaced rows are kept. Raises ProtocolError."""
-    name = request.get("displaced")
-    if not isinstance(name, str) or not re.fullmatch(f"{ledger_merge.DISPLACED}[0-9a-f]{{8}}", name):
-        raise errors.ProtocolError(f"displaced must be {ledger_merge.DISPLACED} and 8 hex digits")
-    return name
+def check_role(role: object, roles: Collection[str] = ROLES) -> str:
+    """Return one of these roles. Raises UsageError."""
+    if not isinstance(role, str) or role not in roles:
+        raise errors.UsageError(f"{str(role)[:40]!r} is not a role; choose from: {', '.join(roles)}")
+    return role
 
 
 def is_cluster_scope(line: Line) -> bool:
@@ -76,15 +80,15 @@ def find_member(services: Services, text: str, prefers_dead: bool = False) -> Me
     `prefers_dead` is for requests that apply only to dead members, so that a live one cannot be meant.
     """
     members = services.cluster.members()
-    matches = [it for it in members if it.id == text] or [it for it in members if it.name == text]
-    if not matches:
+    found = [it for it in members if it.id == text] or [it for it in members if it.name == text]
+    if not found:
         raise errors.NotFound(f"no member is called {text[:80]!r}; there are: {', '.join(it.name for it in members)}")
-    if prefers_dead and len(dead := [it for it in matches if it.state == "dead"]) == 1:
+    if prefers_dead and len(dead := [it for it in found if it.state == "dead"]) == 1:
         return dead[0]
-    if len(matches) > 1:
-        ids = ", ".join(map(describe, matches))
+    if len(found) > 1:
+        ids = ", ".join(map(describe, found))
         raise errors.UsageError(f"several members are called {text[:80]!r}; name one by its id: {ids}")
-    return matches[0]
+    return found[0]
 
 
 def member_id(session: Session) -> str:
@@ -127,8 +131,7 @@ def read_options(body: bytes, extra: Mapping[str, type] = MappingProxyType({})) 
         raise errors.UsageError(str(error)) from None
     if not 1 <= options.get("replicas", 1) <= MAX_REPLICAS:
         raise errors.UsageError(f"replicas = {options['replicas']}: give a number from 1 to {MAX_REPLICAS}")
-    if options.get("role", "admin") not in ROLES:
-        raise errors.UsageError(f"{options['role'][:40]!r} is not a role; choose from: {', '.join(ROLES)}")
+    check_role(options.get("role", "admin"))
     return options
 
 

@@ -97,7 +97,7 @@ class AccessKeys:
 
     def decrypt(self, row: Row) -> str:
         """Return a key's secret. Raises Refused if no accepted cluster secret fits."""
-        text: str = json.loads(row.value or "{}")["secret"]
+        text: str = value_of(row)["secret"]
         if text.startswith(PLAINTEXT_PREFIX):
             return text.removeprefix(PLAINTEXT_PREFIX)
         data = base64.b64decode(text)
@@ -124,7 +124,7 @@ class AccessKeys:
 
     def reencrypted(self, row: Row) -> Row:
         """Re-encrypt an access key from a backup for this cluster. Raises Refused if it is invalid or undecryptable."""
-        value, name = json.loads(row.value or "{}"), row.row_key.key
+        value, name = value_of(row), row.row_key.key
         if value["role"] not in KEY_ROLES or not ACCESS_KEY.fullmatch(name):
             raise errors.Refused("its name or role is invalid")
         try:

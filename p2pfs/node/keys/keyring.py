@@ -7,9 +7,9 @@ runs is written again.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.config import Config
@@ -26,30 +26,34 @@ log = logging.getLogger(__name__)
 PEER_TIMEOUT_S = 5.0
 
 
+def _parse_keys(text: object) -> list[Key]:
+    parsed = key_text.parse(str(text).encode("ascii", "replace"))
+    if not parsed.is_intact:
+        raise errors.ProtocolError("keys is not a valid text of master keys")
+    return parsed.keys
+
+
+Keys = Annotated[Any, _parse_keys]
+"""A field with a list of keys, which is sent as their text."""
+
+
 class KeyringState(NamedTuple):
     """A member's response to KEYRING."""
 
     saved: list[str]
     """The fingerprints of the keys in its file."""
-    keys: list[Key]
+    keys: Keys
     """The keys that were asked for, as far as it has them."""
     path: str = ""
     error: str = ""
     """Why it cannot write its file, if so."""
     file_system: str = ""
-    shared_with: Sequence[str] = ()
+    shared_with: tuple[str, ...] = ()
     """Its folders of blocks that are on the same file system as the file."""
 
     def to_wire(self) -> bytes:
         """Encode as a JSON object."""
         return wire.dump_json(self._asdict() | {"keys": key_text.encode(self.keys).decode()})
-
-    @classmethod
-    def from_wire(cls, body: bytes) -> KeyringState:
-        """Decode a response. Raises ProtocolError."""
-        fields = wire.parse_json(body, dict)
-        path, error, file_system = (str(fields.get(name, "")) for name in ("path", "error", "file_system"))
-        return cls(texts(fields, "saved"), keys_in(fields), path, error, file_system, texts(fields, "shared_with"))
 
 
 class Keyring:
@@ -114,8 +118,8 @@ class Keyring:
         if wanted and not added:  # without the disk, which may hang
             return KeyringState([], [self.keys[it] for it in wanted if it in self.keys])
         self.save(added)
-        placement = self._placement()
-        return KeyringState(self._saved, [], str(self.path), self.error, *placement)
+        file_system, shared = self._placement()
+        return KeyringState(self._saved, [], str(self.path), self.error, file_system, tuple(shared))
 
     def _placement(self) -> tuple[str, list[str]]:
         config = self.config()
@@ -127,24 +131,6 @@ class Keyring:
 
         def ask(peer: PeerClient) -> KeyringState:
             response = peer.call("bulk", lambda it: it.request("KEYRING", body=body), PEER_TIMEOUT_S)
-            return KeyringState.from_wire(response)
+            return wire.decode_body(KeyringState, response)
 
         return self._cluster.ask_peers(ask, PEER_TIMEOUT_S).results  # the callers report the members that are missing
-
-
-def texts(fields: dict[str, Any], name: str) -> list[str]:
-    """Return an optional field that is a list of strings. Raises ProtocolError."""
-    value = fields.get(name, [])
-    if not isinstance(value, list) or not all(isinstance(it, str) for it in value):
-        raise errors.ProtocolError(f"{name} must be a list of strings")
-    return value
-
-
-def keys_in(fields: dict[str, Any]) -> list[Key]:
-    """Return the keys in the optional field `keys`. Raises ProtocolError."""
-    if "keys" not in fields:
-        return []
-    parsed = key_text.parse(str(fields["keys"]).encode("ascii", "replace"))
-    if not parsed.is_intact:
-        raise errors.ProtocolError("keys is not a valid text of master keys")
-    return parsed.keys

@@ -15,16 +15,12 @@ from p2pfs.core.auth.key_format import ACCESS_KEY, ACCESS_KEY_RULE, REGION, SECR
 from p2pfs.core.auth.rights import KEY_ROLES
 from p2pfs.core.buckets.names import SCHEME, is_bucket_name
 from p2pfs.core.ledger_merge import KEY, LIMITED_KEY, RESTRICTED_KEY, is_restricted
-from p2pfs.core.meta.ledger import ABSENT, MAX_KEY_BYTES, Row, RowKey, Txn
+from p2pfs.core.meta.ledger import ABSENT, MAX_KEY_BYTES, Row, RowKey, Txn, value_of
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
-from p2pfs.node.keys.access_keys import (
-    PAGE_ROWS,
-    last_use_ms,
-    row_keys,
-    use_row_key,
-)
+from p2pfs.node.handlers.requests import check_role
+from p2pfs.node.keys.access_keys import PAGE_ROWS, last_use_ms, row_keys, use_row_key
 from p2pfs.node.services import Services, gateway_url
 
 _MAX_BUCKETS = 50
@@ -61,13 +57,11 @@ def signer(services: Services, session: Session, line: Line) -> None:
 
 
 def _create(services: Services, request: dict[str, Any]) -> dict[str, Any]:
-    role, label = request.get("role") or "store", request.get("name") or ""
+    role, label = check_role(request.get("role") or "store", KEY_ROLES), request.get("name") or ""
     name = request.get("access_key") or "".join(
         secrets.choice(string.ascii_uppercase + string.digits) for _ in range(20)
     )
     secret = request.get("secret_key") or base64.b64encode(os.urandom(30)).decode()
-    if not isinstance(role, str) or role not in KEY_ROLES:
-        raise errors.UsageError(f"{str(role)[:40]!r} is not a role; choose from: {', '.join(KEY_ROLES)}")
     if not isinstance(name, str) or not ACCESS_KEY.fullmatch(name):
         raise errors.UsageError(ACCESS_KEY_RULE)
     if not isinstance(secret, str) or not SECRET_KEY.fullmatch(secret):
@@ -155,7 +149,7 @@ def _endpoint(services: Services) -> str:
 
 
 def _describe(row: Row, used_ms: int | None) -> dict[str, Any]:
-    value = json.loads(row.value or "{}")
+    value = value_of(row)
     # Older versions stored any text as the one bucket. With a comma it granted nothing, and that must not change.
     buckets = [value["bucket"]] if row.row_key.kind == KEY else value["bucket"].split(",")
     return {

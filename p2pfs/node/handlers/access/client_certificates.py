@@ -5,13 +5,14 @@ from __future__ import annotations
 import datetime
 import logging
 import re
+from typing import Annotated, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.auth.rights import ROLES
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net import certificates
 from p2pfs.net.server import Session
+from p2pfs.node.handlers.requests import check_role
 from p2pfs.node.services import Services
 
 log = logging.getLogger(__name__)
@@ -20,11 +21,22 @@ NAME_RE = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,62}")
 MAX_VALIDITY_S = certificates.LIFETIME_DAYS * 24 * 3600
 
 
+class _Grant(NamedTuple):
+    name: str
+    role: Annotated[str, check_role]
+    seconds: int
+    request: str
+
+
 def grant(services: Services, session: Session, line: Line) -> None:
     """GRANT: sign a client's certificate request, and return the certificate together with the CA."""
-    name, role, seconds, request = _parse_request(session.body())
+    name, role, seconds, request = wire.decode_body(_Grant, session.body())
+    if not NAME_RE.fullmatch(name):
+        raise errors.UsageError(f"{name[:80]!r} cannot be a client's name: up to 63 letters, digits and . _ @ -")
+    if not 60 <= seconds <= MAX_VALIDITY_S:
+        raise errors.UsageError(f"a certificate is valid for a minute to {certificates.LIFETIME_DAYS} days")
     try:
-        key = certificates.verify_csr(request)
+        key = certificates.verify_csr(request.encode("ascii", "replace"))
     except ValueError as error:
         raise errors.UsageError(f"invalid certificate request: {error}") from None
     now = datetime.datetime.now(datetime.UTC)
@@ -37,18 +49,3 @@ def grant(services: Services, session: Session, line: Line) -> None:
         "id": id, "name": name, "role": role, "expires": int(end.timestamp()),
         "certificate": certificate.decode("ascii"), "ca": ca.decode("ascii"),
     }))
-
-
-def _parse_request(body: bytes) -> tuple[str, str, int, bytes]:
-    """Return the name, role, validity in seconds and certificate request. Raises ProtocolError, UsageError."""
-    fields = wire.parse_json(body, dict)
-    name, role, seconds, request = (fields.get(field) for field in ("name", "role", "seconds", "request"))
-    if not (isinstance(name, str) and isinstance(role, str) and isinstance(request, str) and type(seconds) is int):
-        raise errors.ProtocolError("GRANT requires name, role and request (strings) and seconds (an integer)")
-    if not NAME_RE.fullmatch(name):
-        raise errors.UsageError(f"{name[:80]!r} cannot be a client's name: up to 63 letters, digits and . _ @ -")
-    if role not in ROLES:
-        raise errors.UsageError(f"{role[:40]!r} is not a role; choose from: {', '.join(ROLES)}")
-    if not 60 <= seconds <= MAX_VALIDITY_S:
-        raise errors.UsageError(f"a certificate is valid for a minute to {certificates.LIFETIME_DAYS} days")
-    return name, role, seconds, request.encode("ascii", "replace")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import time
+from typing import Annotated, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.auth import tokens
@@ -12,7 +13,7 @@ from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
-from p2pfs.node.handlers.requests import valid_claims
+from p2pfs.node.handlers.requests import check_role, valid_claims
 from p2pfs.node.services import Services, gateway_url
 
 log = logging.getLogger(__name__)
@@ -20,14 +21,18 @@ log = logging.getLogger(__name__)
 MAX_VALIDITY_S = 3650 * 24 * 3600
 
 
+class _Issue(NamedTuple):
+    role: Annotated[str, check_role]
+    seconds: int
+
+
+class _Admit(NamedTuple):
+    token: str
+
+
 def issue_token(services: Services, session: Session, line: Line) -> None:
     """TOKEN: issue a token, and return it with the URL of this node's HTTP gateway."""
-    request = wire.parse_json(session.body(), dict)
-    role, seconds = request.get("role"), request.get("seconds")
-    if not isinstance(role, str) or type(seconds) is not int:
-        raise errors.ProtocolError("TOKEN requires role (a string) and seconds (an integer)")
-    if role not in ROLES:
-        raise errors.UsageError(f"{role[:40]!r} is not a role; choose from: {', '.join(ROLES)}")
+    role, seconds = wire.decode_body(_Issue, session.body())
     if ROLES[role] & ~session.peer.rights:
         raise errors.Forbidden(f"you have fewer rights than the role {role}, and cannot grant it")
     if not 60 <= seconds <= MAX_VALIDITY_S:
@@ -53,7 +58,5 @@ def _new_id(session: Session) -> bytes:
 
 def verify_token(services: Services, session: Session, line: Line) -> None:
     """ADMIT: return `{id, role, expires}` for a valid token of this cluster; otherwise fail with IDENTITY."""
-    text = wire.parse_json(session.body(), dict).get("token")
-    if not isinstance(text, str):
-        raise errors.ProtocolError("ADMIT requires token (a string)")
+    text = wire.decode_body(_Admit, session.body()).token
     session.reply(wire.dump_json(valid_claims(services, text)._asdict()))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.config import ALL_OPTIONS, CLUSTER_WIDE, Config
@@ -19,29 +20,24 @@ MAX_SEEDS = 3
 MAX_NAME = 63
 
 
+class _Invite(NamedTuple):
+    lasts_s: float = DEFAULT_TTL_S
+    once: bool = False
+
+
 def invite(services: Services, session: Session, line: Line) -> None:
     """INVITE: create an invitation that can be redeemed at this node."""
-    ttl_s, is_once = _read_options(session.body())
+    ttl_s, is_once = wire.decode_options(_Invite, session.body())
     require_secret(services.config)
     token, invitation = services.local.run(
         services.invitations.invite, services.cluster.membership.me.addresses[0], services.identity.clusters[0],
-        ttl_s, is_once,
+        float(ttl_s), is_once,
     )
     log.info("invitation %s is open", invitation.id, extra={"once": is_once, "lasts_s": ttl_s})
     session.reply(wire.dump_json({
         "token": token, "id": invitation.id, "expires": invitation.expires, "once": is_once,
         "cluster": invitation.cluster, "address": services.cluster.membership.me.addresses[0],
     }))
-
-
-def _read_options(body: bytes) -> tuple[float, bool]:
-    options = wire.parse_json(body, dict)
-    if unknown := sorted(set(options) - {"lasts_s", "once"}):
-        raise errors.UsageError(f"unknown option {unknown[0][:40]!r}: the options are lasts_s and once")
-    ttl_s, is_once = options.get("lasts_s", DEFAULT_TTL_S), options.get("once", False)
-    if type(ttl_s) not in (int, float) or not isinstance(is_once, bool):
-        raise errors.UsageError("lasts_s must be a number of seconds, and once true or false")
-    return float(ttl_s), is_once
 
 
 def require_secret(config: Config) -> None:

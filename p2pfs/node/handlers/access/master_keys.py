@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.master_keys import key_text, wrapping
@@ -14,7 +14,7 @@ from p2pfs.core.meta.ledger import Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
-from p2pfs.node.keys.keyring import KeyringState, keys_in, texts
+from p2pfs.node.keys.keyring import KeyringState, Keys
 from p2pfs.node.keys.master_key_status import exportable_keys, holders, mark_exported, warnings
 from p2pfs.node.keys.master_key_worker import erase_time_s, find_uses
 from p2pfs.node.services import Services
@@ -25,70 +25,75 @@ log = logging.getLogger(__name__)
 Fields = dict[str, Any]
 
 
+class _Request(NamedTuple):
+    do: str = ""
+    name: str = ""
+    version: int | None = None
+    keys: Keys = ()
+    want: tuple[str, ...] = ()
+    fingerprints: tuple[str, ...] = ()
+
+
 def keyring(services: Services, session: Session, line: Line) -> None:
     """KEYRING: save the master keys that a member sends, or return those that it wants."""
-    request = wire.parse_json(session.body(), dict)
-    session.reply(services.master_keys.keyring.handle(keys_in(request), texts(request, "want")).to_wire())
+    request = wire.decode_body(_Request, session.body())
+    session.reply(services.master_keys.keyring.handle(request.keys, request.want).to_wire())
 
 
 def kms(services: Services, session: Session, line: Line) -> None:
     """KMS: run one action on master keys. Those that may take long send empty progress records."""
-    request = wire.parse_json(session.body(), dict)
-    do = str(request.get("do"))
-    if do not in _ACTIONS:
+    request = wire.decode_body(_Request, session.body())
+    if (do := request.do) not in _ACTIONS:
         raise errors.ProtocolError(f"the KMS action must be one of {', '.join(_ACTIONS)}")
     with report_progress(session, dict, Work().fail) if do in ("import", "remove") else contextlib.nullcontext():
         response = _ACTIONS[do](services, request)
     session.reply(wire.dump_json(response))
 
 
-def _current(services: Services, request: Fields) -> Fields:
+def _current(services: Services, request: _Request) -> Fields:
     services.proposer.refresh()
-    return {"material": services.master_keys.current(_name(request)).material.hex()}
+    return {"material": services.master_keys.current(wrapping.key_name(request.name)).material.hex()}
 
 
-def _material(services: Services, request: Fields) -> Fields:
-    fingerprint = wrapping.master_of({"master": request.get("name")})
+def _material(services: Services, request: _Request) -> Fields:
+    fingerprint = wrapping.master_of({"master": request.name})
     return {"material": services.master_keys.key(fingerprint).material.hex()}
 
 
-def _new(services: Services, request: Fields) -> Fields:
-    material = next((key.material for key in keys_in(request)), None)
-    return _listing(services, [services.master_keys.create(_name(request), material)])
+def _new(services: Services, request: _Request) -> Fields:
+    material = next((key.material for key in request.keys), None)
+    return _listing(services, [services.master_keys.create(wrapping.key_name(request.name), material)])
 
 
-def _rotate(services: Services, request: Fields) -> Fields:
-    return _listing(services, [services.master_keys.rotate(_name(request))])
+def _rotate(services: Services, request: _Request) -> Fields:
+    return _listing(services, [services.master_keys.rotate(wrapping.key_name(request.name))])
 
 
-def _list(services: Services, request: Fields) -> Fields:
+def _list(services: Services, request: _Request) -> Fields:
     return _listing(services, services.master_keys.fresh_registry().kept())
 
 
-def _export(services: Services, request: Fields) -> Fields:
+def _export(services: Services, request: _Request) -> Fields:
     keys, missing = exportable_keys(services.master_keys)
     log.info("exporting the master keys", extra={"versions": len(keys)})
     return {"keys": key_text.encode(keys).decode(), "missing": missing}
 
 
-def _mark_exported(services: Services, request: Fields) -> Fields:
-    mark_exported(services.master_keys, set(texts(request, "fingerprints")))
+def _mark_exported(services: Services, request: _Request) -> Fields:
+    mark_exported(services.master_keys, set(request.fingerprints))
     return {}
 
 
-def _import(services: Services, request: Fields) -> Fields:
-    keys = keys_in(request)
+def _import(services: Services, request: _Request) -> Fields:
     services.ledger.prepare_import()  # after the loss of the ledger, the keys come before the backup
-    added = services.master_keys.add(keys, is_exported=True)
-    mark_exported(services.master_keys, {key.fingerprint for key in keys})
+    added = services.master_keys.add(request.keys, is_exported=True)
+    mark_exported(services.master_keys, {key.fingerprint for key in request.keys})
     return _listing(services, added)
 
 
-def _remove(services: Services, request: Fields) -> Fields:
+def _remove(services: Services, request: _Request) -> Fields:
     """Mark a key, or one earlier version, as removed. A row that is written meanwhile prevents the erasure later."""
-    keys, name, number = services.master_keys, _name(request), request.get("version")
-    if number is not None and type(number) is not int:
-        raise errors.ProtocolError("version must be a number")
+    keys, name, number = services.master_keys, wrapping.key_name(request.name), request.version
     before = keys.fresh_registry()
     named = before.existing(name)
     versions = [it for it in before.in_use(name) if number in (None, it.number)]
@@ -115,10 +120,6 @@ def _remove(services: Services, request: Fields) -> Fields:
     return _listing(services, removed)
 
 
-def _name(request: Fields) -> str:
-    return wrapping.key_name(str(request.get("name", "")))
-
-
 def _listing(services: Services, versions: list[Version]) -> Fields:
     registry, states = services.master_keys.registry(), {}
     if registry.versions:
@@ -141,7 +142,7 @@ def _describe(services: Services, registry: Registry, version: Version, states: 
     }
 
 
-_ACTIONS: dict[str, Callable[[Services, Fields], Fields]] = {
+_ACTIONS: dict[str, Callable[[Services, _Request], Fields]] = {
     "current": _current, "material": _material, "new": _new, "list": _list, "rotate": _rotate, "export": _export,
     "exported": _mark_exported, "import": _import, "remove": _remove,
 }

@@ -6,12 +6,13 @@ import hmac
 import logging
 import os
 from collections.abc import Iterator
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.auth import share_links
 from p2pfs.core.auth.rights import ROLES, Right, denial_reason
 from p2pfs.core.auth.share_links import CONTENT, ID_BYTES, KIND, Link
+from p2pfs.core.json_records import at_most, decode
 from p2pfs.core.meta.ledger import ABSENT, MAX_VALUE_BYTES, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
@@ -32,6 +33,21 @@ MAX_REVOKED_IDS = MAX_IDS // 2
 PAGE_ROWS = 200
 LOCAL_USER = "local"
 """The issuer for users of the control socket who are not administrators."""
+_Text = Annotated[str, at_most(MAX_VALUE_BYTES)]
+
+
+class _Request(NamedTuple):
+    do: str = ""
+    token: str | None = None
+    ref: _Text = ""
+    seconds: int = 0
+    id: _Text = ""
+    dry_run: bool = False
+
+
+class _Visit(NamedTuple):
+    secret: _Text
+    path: _Text
 
 
 class Caller(NamedTuple):
@@ -48,20 +64,19 @@ class Caller(NamedTuple):
 
 def shares(services: Services, session: Session, line: Line) -> None:
     """SHARES: make, list or revoke links, and send one line for each; `do` is `new`, `list` or `revoke`."""
-    request = wire.parse_json(session.body(), dict)
-    action = {"new": _create, "list": _list, "revoke": _revoke}.get(str(request.get("do")))
+    request = decode(_Request, wire.parse_json(session.body(), dict), error=errors.UsageError)
+    action = {"new": _create, "list": _list, "revoke": _revoke}.get(request.do)
     if action is None:
         raise errors.ProtocolError("the SHARES action must be new, list or revoke")
     url = gateway_url(services, services.http_gateway, False).rstrip("/")  # a link is for other machines
-    rows = action(services, _caller(services, session, request.get("token")), request)
+    rows = action(services, _caller(services, session, request.token), request)
     send_rows(session, ({**row, "url": url and url + row["path"]} for row in rows))
     session.reply()
 
 
 def shared(services: Services, session: Session, line: Line) -> None:
     """SHARED: return what a link opens at a path. It reads the newest ledger, so that a revocation acts at once."""
-    request = wire.parse_json(session.body(), dict)
-    secret, path = _text(request, "secret"), _text(request, "path")
+    secret, path = decode(_Visit, wire.parse_json(session.body(), dict), error=errors.UsageError)
     share_links.parse_request([secret, *path.split("/")])
     services.proposer.refresh()
     row = _row(services, share_links.id_in(secret))
@@ -72,25 +87,24 @@ def shared(services: Services, session: Session, line: Line) -> None:
     session.reply(wire.dump_json({"name": link.target.name, "expires": link.expires, **found}))
 
 
-def _caller(services: Services, session: Session, token: object) -> Caller:
+def _caller(services: Services, session: Session, token: str | None) -> Caller:
     peer = session.peer
     if token is None:
         is_admin = Right.ADMINISTER in peer.rights
         return Caller(peer.id or ("" if is_admin else LOCAL_USER), is_admin, peer.expires)
-    claims = valid_claims(services, str(token))
+    claims = valid_claims(services, token)
     rights = ROLES[claims.role] & peer.rights
     if reason := denial_reason(Right.STORE, rights):
         raise errors.Forbidden(f"sharing {reason}")
     return Caller(claims.id, Right.ADMINISTER in rights, claims.expires)
 
 
-def _create(services: Services, caller: Caller, request: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    seconds = request.get("seconds")
-    if type(seconds) is not int or not MIN_VALIDITY_S <= seconds <= MAX_VALIDITY_S:
+def _create(services: Services, caller: Caller, request: _Request) -> Iterator[dict[str, Any]]:
+    if not MIN_VALIDITY_S <= request.seconds <= MAX_VALIDITY_S:
         raise errors.UsageError(f"a share link must be valid for a minute to {MAX_VALIDITY_S // 86400} days")
-    target = share_targets.target_of(services, _text(request, "ref"))
+    target = share_targets.target_of(services, request.ref)
     now_ms = services.clock.require_ms()
-    expires = now_ms // 1000 + seconds
+    expires = now_ms // 1000 + request.seconds
     if not caller.is_admin:  # an administrator could issue itself a longer credential anyway
         expires = int(min(expires, caller.expires))
     link = Link(target, now_ms, expires, caller.id, next(iter(_keys(services))), os.urandom(ID_BYTES).hex())
@@ -125,7 +139,7 @@ def _make_room(services: Services, now_s: int) -> None:
         raise errors.Refused(f"there are {MAX_LINKS} share links already; revoke some, or share folders instead")
 
 
-def _list(services: Services, caller: Caller, request: dict[str, Any]) -> Iterator[dict[str, Any]]:
+def _list(services: Services, caller: Caller, request: _Request) -> Iterator[dict[str, Any]]:
     services.proposer.refresh()
     for page in row_pages(services.raft_node, RowKey(KIND), PAGE_ROWS):
         for row in page:
@@ -133,9 +147,9 @@ def _list(services: Services, caller: Caller, request: dict[str, Any]) -> Iterat
                 yield _describe(services, row, link)
 
 
-def _revoke(services: Services, caller: Caller, request: dict[str, Any]) -> Iterator[dict[str, Any]]:
+def _revoke(services: Services, caller: Caller, request: _Request) -> Iterator[dict[str, Any]]:
     """Put the id on the revocation list, which needs no majority and outlasts an old ledger, and delete the row."""
-    id = share_links.id_in(_text(request, "id"))
+    id = share_links.id_in(request.id)
     if (row := _row(services, id)) is None:
         services.proposer.refresh()
         row = _row(services, id)
@@ -144,7 +158,7 @@ def _revoke(services: Services, caller: Caller, request: dict[str, Any]) -> Iter
         raise errors.NotFound("there is no such share link; p2pfs-cli share ls lists yours with their ids")
     revoked = services.cluster.membership.revoked
     is_permanent = id in revoked or len(revoked) < MAX_REVOKED_IDS
-    if not request.get("dry_run"):
+    if not request.dry_run:
         has_reached_all = is_permanent and not services.gossip.revoke(id)
         try:
             services.proposer.commit(Txn(((row.row_key, None),)))
@@ -192,13 +206,3 @@ def _secret(services: Services, row: Row, link: Link) -> str:
 
 def _row(services: Services, id: str) -> Row | None:
     return services.raft_node.read(lambda reader: reader.row(RowKey(KIND, "", id))) if ID.fullmatch(id) else None
-
-
-def _text(request: dict[str, Any], name: str) -> str:
-    text = request.get(name)
-    try:
-        if isinstance(text, str) and len(text.encode("utf-8", "surrogateescape")) <= MAX_VALUE_BYTES:
-            return text
-    except UnicodeEncodeError:
-        pass
-    raise errors.UsageError(f"{name} must be text of at most {MAX_VALUE_BYTES} bytes")

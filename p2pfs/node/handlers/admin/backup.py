@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Iterator
+from typing import Any, Literal, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core import ledger_merge
@@ -15,9 +16,8 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.verbs import MAX_PART
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
-from p2pfs.node.handlers.requests import displaced_history
+from p2pfs.node.handlers.requests import DisplacedHistory
 from p2pfs.node.keys.access_keys import with_last_use
-from p2pfs.node.keys.keyring import texts
 from p2pfs.node.keys.master_key_status import exportable_keys
 from p2pfs.node.meta.ledger_bulk import frozen_ledger
 from p2pfs.node.recovery.recovery_kit import make_kit, note_saved
@@ -26,6 +26,18 @@ from p2pfs.node.services import Services
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
 log = logging.getLogger(__name__)
+
+
+class _Load(NamedTuple):
+    rows: list[Any]
+    displaced: DisplacedHistory
+    force: bool = False
+    partial: bool = True
+
+
+class _Kit(NamedTuple):
+    do: Literal["make", "saved"]
+    contents: tuple[str, ...] = ()
 
 
 def dump(services: Services, session: Session, line: Line) -> None:
@@ -78,10 +90,7 @@ def load(services: Services, session: Session, line: Line) -> None:
 
 def parse_load(body: bytes) -> tuple[list[Row], str, bool, bool]:
     """Return `rows`, `displaced`, `force` and `partial` from a LOAD body. Raises ProtocolError, Malformed."""
-    request = wire.parse_json(body, dict)
-    raw_rows, force, is_partial = request.get("rows"), request.get("force", False), request.get("partial", True)
-    if not isinstance(raw_rows, list) or not isinstance(force, bool) or not isinstance(is_partial, bool):
-        raise errors.ProtocolError("LOAD requires a list of rows; force and partial must be true or false")
+    raw_rows, history, force, is_partial = wire.decode_body(_Load, body)
     if len(raw_rows) > MAX_LOAD_ROWS:
         raise errors.TooBig(f"LOAD has {len(raw_rows)} rows, at most {MAX_LOAD_ROWS}")
     rows = list(map(Row.from_wire, raw_rows))
@@ -89,21 +98,19 @@ def parse_load(body: bytes) -> tuple[list[Row], str, bool, bool]:
         ledger_merge.parse_value(row)
         if ledger_merge.is_transient(row.row_key.kind):
             raise errors.ProtocolError(f"rows of the kind {row.row_key.kind[:40]!r} are not imported")
-    return rows, displaced_history(request), force, is_partial
+    return rows, history, force, is_partial
 
 
 def handle_kit(services: Services, session: Session, line: Line) -> None:
     """KIT: send the kit in parts, or note that the client has saved it."""
-    request = wire.parse_json(session.body(), dict)
-    if request.get("do") == "make":
+    request = wire.decode_body(_Kit, session.body())
+    if request.do == "make":
         keys, missing = exportable_keys(services.master_keys)
         data = make_kit(services, keys).encode()
         log.info("giving out the recovery kit")
         for start in range(0, len(data), MAX_PART):
             session.part(data[start : start + MAX_PART])
         session.reply(wire.dump_json({"missing": missing}))
-    elif request.get("do") == "saved":
-        note_saved(services, set(texts(request, "contents")))
-        session.reply(b"{}")
     else:
-        raise errors.ProtocolError("the KIT action must be make or saved")
+        note_saved(services, set(request.contents))
+        session.reply(b"{}")

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
-from typing import Any
+from typing import Annotated, Any, Literal, NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.core.disk_report import DiskReport, printable_text
+from p2pfs.core.json_records import NOT_EMPTY, at_most, satisfies
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
@@ -20,11 +20,21 @@ from p2pfs.store.disks.disk import DATA_DIR_ID
 from p2pfs.store.disks.registry import DRAINED, DRAINING, DiskRecord
 
 POLL_S = 0.2
-ACTIONS = ("drain", "cancel", "forget")
 STUCK_STATES = ("missing", "failed", "read-only")
 """States in which a drain cannot end."""
 MAX_PATHS = 256
 _running = green.Semaphore(1)
+_Path = Annotated[str, satisfies(lambda it: os.path.isabs(it) and "\0" not in it, "absolute, on the node's machine")]
+
+
+class _Change(NamedTuple):
+    do: Literal["drain", "cancel", "forget"]
+    disk: str
+    wait: bool = False
+
+
+class _Recover(NamedTuple):
+    paths: Annotated[list[_Path], NOT_EMPTY, at_most(MAX_PATHS)]
 
 
 def list_disks(services: Services, session: Session, line: Line) -> None:
@@ -39,7 +49,9 @@ def list_disks(services: Services, session: Session, line: Line) -> None:
 
 def change_disk(services: Services, session: Session, line: Line) -> None:
     """DISK: drain a disk of this node, cancel that, or forget the disk. With `wait`, respond when the drain ends."""
-    action, name, should_wait = _read_request(session.body())
+    action, name, should_wait = wire.decode_options(_Change, session.body())
+    if should_wait and action != "drain":
+        raise errors.UsageError("`wait` applies only to a drain")
     disks = services.disk_manager.disks
     try:
         if action == "forget":
@@ -60,15 +72,6 @@ def change_disk(services: Services, session: Session, line: Line) -> None:
                 client.check()
                 response = _progress(services, record)
     session.reply(wire.dump_json(response))
-
-
-def _read_request(body: bytes) -> tuple[str, str, bool]:
-    request = wire.parse_json(body, dict)
-    action, name, should_wait = request.pop("do", None), request.pop("disk", None), request.pop("wait", False)
-    is_valid = action in ACTIONS and isinstance(name, str) and isinstance(should_wait, bool)
-    if request or not is_valid or (should_wait and action != "drain"):
-        raise errors.UsageError(f"DISK takes `do` ({', '.join(ACTIONS)}), `disk` (an id or path) and, to drain, `wait`")
-    return action, name, should_wait
 
 
 def _is_named(disk: DiskReport, name: str) -> bool:
@@ -115,7 +118,7 @@ def _progress(services: Services, record: DiskRecord) -> dict[str, Any]:
 
 def recover_disks(services: Services, session: Session, line: Line) -> None:
     """RECOVER: walk all pins and objects, and store the blocks that are on these disks and on no member."""
-    paths = _read_paths(session.body())
+    paths = wire.decode_options(_Recover, session.body()).paths
     if not _running.acquire(timeout=0):
         raise errors.Refused("this node is reading other disks already; try again when that has ended")
     try:
@@ -123,17 +126,3 @@ def recover_disks(services: Services, session: Session, line: Line) -> None:
     finally:
         _running.release()
     session.reply(wire.dump_json(result))
-
-
-def _read_paths(body: bytes) -> list[str]:
-    request = wire.parse_json(body, dict)
-    paths = request.pop("paths", None)
-    if request or not isinstance(paths, list) or not 0 < len(paths) <= MAX_PATHS or not all(map(_is_path, paths)):
-        raise errors.UsageError(f"RECOVER takes `paths`, up to {MAX_PATHS} absolute paths on the node's machine")
-    return paths
-
-
-def _is_path(value: object) -> bool:
-    with contextlib.suppress(UnicodeEncodeError):
-        return isinstance(value, str) and os.path.isabs(value) and b"\0" not in os.fsencode(value)
-    return False

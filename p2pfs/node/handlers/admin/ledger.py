@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from operator import methodcaller
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core import ledger_merge
@@ -16,7 +16,7 @@ from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
-from p2pfs.node.handlers.requests import displaced_history, find_member
+from p2pfs.node.handlers.requests import DisplacedHistory, find_member
 from p2pfs.node.handlers.responses import send_rows
 from p2pfs.node.meta.ledger_bulk import row_pages, submit
 from p2pfs.node.recovery.restore_rows import RestoreItem, Restorer
@@ -37,28 +37,19 @@ _RESTORE_ORDER = (
 class ConflictsRequest(NamedTuple):
     """The body of CONFLICTS."""
 
-    do: str
-    scope: Scope
-    history: str
-    force: bool
-    displaced: str
-
-    @classmethod
-    def parse(cls, body: bytes) -> ConflictsRequest:
-        """Parse and validate the body. Raises ProtocolError, UsageError."""
-        fields = wire.parse_json(body, dict)
-        do, scope, history = fields.get("do"), fields.get("scope", ""), fields.get("history", "")
-        force = fields.get("force", False)
-        if do not in ("list", "restore", "discard"):
-            raise errors.ProtocolError("the CONFLICTS action must be list, restore or discard")
-        if not (isinstance(scope, str) and isinstance(history, str) and isinstance(force, bool)):
-            raise errors.ProtocolError("scope and history must be strings, and force true or false")
-        return cls(do, Scope.parse(scope), history, force, displaced_history(fields) if do == "restore" else "")
+    do: Literal["list", "restore", "discard"]
+    scope: str = ""
+    history: str = ""
+    force: bool = False
+    displaced: DisplacedHistory = ""
 
 
 def handle_conflicts(services: Services, session: Session, line: Line) -> None:
     """CONFLICTS: list, restore or discard conflicts, and send one line for each."""
-    request = ConflictsRequest.parse(session.body())
+    request = wire.decode_body(ConflictsRequest, session.body())
+    scope = Scope.parse(request.scope)
+    if request.do == "restore" and not request.displaced:
+        raise errors.ProtocolError("a restore requires displaced")
     services.proposer.sync()
     groups = [
         RowKey(kind, bucket, "", MIN_VERSION)
@@ -66,9 +57,10 @@ def handle_conflicts(services: Services, session: Session, line: Line) -> None:
         if kind.startswith(ledger_conflicts.PREFIX) and request.history in ("", ledger_merge.history_name(RowKey(kind)))
     ]
     if request.do == "list":
-        send_rows(session, (_describe(row) for page in _pages(services, groups, request.scope) for row in page))
+        send_rows(session, (_describe(row) for page in _pages(services, groups, scope) for row in page))
     else:
-        for items in (_restore if request.do == "restore" else _discard)(services, session, groups, request):
+        is_restore = request.do == "restore"
+        for items in _restore(services, session, groups, request) if is_restore else _discard(services, groups, scope):
             send_rows(session, (item.result() for item in items))
     session.reply()
 
@@ -103,18 +95,15 @@ def _restore(
     restorer = Restorer(services, session, MergePolicy(True, request.force), request.displaced)
     unknown = sorted({ledger_conflicts.original_key(it).kind for it in groups} - {kind for kind, _ in _RESTORE_ORDER})
     for kind, is_removal in (*_RESTORE_ORDER, *((kind, it) for kind in unknown for it in (False, True))):
-        for page in _pages(
-            services, [it for it in groups if ledger_conflicts.original_key(it).kind == kind], request.scope
-        ):
+        of_kind = [it for it in groups if ledger_conflicts.original_key(it).kind == kind]
+        for page in _pages(services, of_kind, Scope.parse(request.scope)):
             if items := [item for item in map(_item, page) if (item.removed_seq is not None) is is_removal]:
                 restorer.apply(items)
                 yield items
 
 
-def _discard(
-    services: Services, session: Session, groups: list[RowKey], request: ConflictsRequest
-) -> Iterator[list[RestoreItem]]:
-    for page in _pages(services, groups, request.scope):
+def _discard(services: Services, groups: list[RowKey], scope: Scope) -> Iterator[list[RestoreItem]]:
+    for page in _pages(services, groups, scope):
         items = list(map(_item, page))
         changes = [Txn(((row.row_key, None),), ((row.row_key, row.seq),)) for row in page]
         for item, outcome in zip(items, submit(services.proposer, changes), strict=True):

@@ -5,11 +5,11 @@ from __future__ import annotations
 import itertools
 import time
 from collections.abc import Iterator
-from typing import Any
+from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.core.conversion import Backlog, Protection
-from p2pfs.core.json_records import encode
+from p2pfs.core.json_records import between, encode
 from p2pfs.core.meta import pins as pin_records
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
@@ -31,9 +31,24 @@ PAUSE_FACTOR = 5
 """A waiting request pauses for this multiple of the time that it took to count."""
 
 
+class _Convert(NamedTuple):
+    parity: str | None = None
+    replicas: Annotated[int, between(1, MAX_REPLICAS)] = 0
+    refs: tuple[str, ...] = ()
+    wait: bool = False
+
+
+class _Raise(NamedTuple):
+    ref: str | None = None
+    replicas: Annotated[int, between(1, pin_records.MAX_REPLICAS)] = 0
+
+
 def convert(services: Services, session: Session, line: Line) -> None:
     """CONVERT: mark the records. With `wait`, respond once none of them is pending."""
-    policy, refs, should_wait = _read_convert(session.body())
+    parity, replicas, refs, should_wait = wire.decode_options(_Convert, session.body())
+    if (parity is None) == (not replicas):
+        raise errors.UsageError(f"give either parity (K+M) or replicas (1 to {MAX_REPLICAS}); optional: refs, wait")
+    policy = Redundancy.of_replicas(replicas) if parity is None else Redundancy.parse(parity)
     services.anti_entropy.catch_up()
     selection = select(services, refs)
     if policy.is_coded:
@@ -63,24 +78,13 @@ def convert(services: Services, session: Session, line: Line) -> None:
     session.reply(wire.dump_json({"policy": policy.title, "changed": changed, **encode(left)}))
 
 
-def _read_convert(body: bytes) -> tuple[Redundancy, list[str], bool]:
-    request = wire.parse_json(body, dict)
-    refs, should_wait = request.pop("refs", []), request.pop("wait", False)
-    if isinstance(refs, list) and all(isinstance(it, str) for it in refs) and isinstance(should_wait, bool):
-        match list(request.items()):
-            case [("parity", str(code))]:
-                return Redundancy.parse(code), refs, should_wait
-            case [("replicas", count)] if type(count) is int and 1 <= count <= MAX_REPLICAS:
-                return Redundancy.of_replicas(count), refs, should_wait
-    raise errors.UsageError(f"give either parity (K+M) or replicas (1 to {MAX_REPLICAS}); optional: refs, wait")
-
-
 def raise_replicas(services: Services, session: Session, line: Line) -> None:
     """RAISE: publish updated pin records. The audits on all nodes then create the replicas.
 
     Pins with parity are left as they are.
     """
-    ref, replicas = _read_raise(services, session.body())
+    ref, replicas = wire.decode_options(_Raise, session.body())
+    replicas = replicas or services.config.cluster.replicas
     work, scanned, raised = Work(), 0, 0
     total = 1 if ref else services.replicated_catalog.run(services.replicated_catalog.catalog.counts).live
 
@@ -104,15 +108,6 @@ def raise_replicas(services: Services, session: Session, line: Line) -> None:
             raised += len(records)
             scanned += len(page)
     session.reply(wire.dump_json({"pins": raised, "replicas": replicas}))
-
-
-def _read_raise(services: Services, body: bytes) -> tuple[str | None, int]:
-    options = wire.parse_json(body, dict)
-    ref, replicas = options.pop("ref", None), options.pop("replicas", services.config.cluster.replicas)
-    most = pin_records.MAX_REPLICAS
-    if options or not isinstance(ref, str | None) or type(replicas) is not int or not 1 <= replicas <= most:
-        raise errors.UsageError(f"the options are ref (a string) and replicas, a number from 1 to {most}")
-    return ref, replicas
 
 
 def pin_pages(services: Services, ref: str | None) -> Iterator[list[Pin]]:

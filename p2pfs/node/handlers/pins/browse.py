@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import functools
-from typing import Any
+from typing import Annotated, Any, Literal, NamedTuple
 
 import xxhash
 
-from p2pfs import errors
 from p2pfs.core.buckets.rows import OBJECT, VERSION, object_of
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.json_records import INLINE, decode, satisfies
 from p2pfs.core.meta.folder_scan import MAX_VERSIONS, Entry, Scan, scan_folder
 from p2pfs.core.meta.ledger import MIN_VERSION, RowKey
 from p2pfs.core.meta.pins import Pin
@@ -20,13 +20,16 @@ from p2pfs.node.pins.listing import MAX_PINS, grace_start_ms, local_type, restor
 from p2pfs.node.services import Services
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
-FIELDS: dict[str, type] = {
-    "folder": str, "limit": int, "start": str, "begins": str, "search": str, "is_recursive": bool, "bucket": str,
-    "state": str,
-}
 ROW_KINDS = {"live": (OBJECT,), "removed": (VERSION,), "any": (OBJECT, VERSION)}
 """For each `state`, the ledger rows in which its keys are found."""
 Page = tuple[list[Entry], str | None]
+_Scan = Annotated[Scan, INLINE, satisfies(lambda it: 1 <= it.limit <= MAX_PINS, f"limited to 1 to {MAX_PINS} entries")]
+
+
+class _Request(NamedTuple):
+    scan: _Scan
+    bucket: str
+    state: Literal["live", "removed", "any"]
 
 
 def browse(services: Services, session: Session, line: Line) -> None:
@@ -39,17 +42,12 @@ def browse(services: Services, session: Session, line: Line) -> None:
         case {"name": str(name), "cid": str(cid)} if len(fields) == 2:
             session.reply(wire.dump_json({"pin": _one_pin(services, name, CID.parse(cid))}))
             return
-    if fields.keys() != FIELDS.keys() or any(type(fields[name]) is not kind for name, kind in FIELDS.items()):
-        raise errors.ProtocolError(f"BROWSE requires {', '.join(FIELDS)}")
     try:
         "".join(value for value in fields.values() if isinstance(value, str)).encode()
     except UnicodeEncodeError:
         session.reply(wire.dump_json({"entries": [], "next": None}))  # every name is valid UTF-8
         return
-    bucket, state = fields.pop("bucket"), fields.pop("state")
-    scan = Scan(**fields)
-    if state not in ROW_KINDS or not 1 <= scan.limit <= MAX_PINS:
-        raise errors.ProtocolError(f"state must be one of {', '.join(ROW_KINDS)}, and limit from 1 to {MAX_PINS}")
+    scan, bucket, state = decode(_Request, fields, strict=True)
     if bucket:
         entries, position = services.raft_node.read(lambda reader: _objects(reader, bucket, state, scan))
     else:

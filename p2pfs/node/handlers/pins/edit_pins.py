@@ -6,7 +6,7 @@ import contextlib
 import time
 import weakref
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.core.conversion import Protection
@@ -15,6 +15,7 @@ from p2pfs.core.ipld.balanced import Block, DagLink
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.directory import DirEntry, build_directory
 from p2pfs.core.ipld.directory_edit import Change, edit_tree
+from p2pfs.core.json_records import decode
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.meta.tree_size import content_size
 from p2pfs.core.protocol import wire
@@ -30,6 +31,11 @@ from p2pfs.node.transfer.ingest import Ingest
 MAX_WAIT_S = 600.0
 """How long a change waits for other changes to the same name."""
 _locks: weakref.WeakValueDictionary[tuple[str, str], Any] = weakref.WeakValueDictionary()
+
+
+class _Unpins(NamedTuple):
+    pins: list[tuple[str, str | None]]
+    dry_run: bool
 
 
 def repin(services: Services, session: Session, line: Line) -> None:
@@ -101,11 +107,9 @@ def _exclusive(services: Services, ingest: Ingest, name: str) -> Iterator[None]:
 
 
 def _parse_change(services: Services, item: object) -> Change:
-    match item:
-        case [str(path), str() | None as text]:
-            segments = tuple(path.encode("utf-8", "surrogateescape").split(b"/")) if path else ()
-            return Change(segments, None if text is None else _entry(services, CID.parse(text)))
-    raise errors.ProtocolError("a change is a path, and a CID or null")
+    path, text = decode(tuple[str, str | None], item)
+    segments = tuple(path.encode("utf-8", "surrogateescape").split(b"/")) if path else ()
+    return Change(segments, None if text is None else _entry(services, CID.parse(text)))
 
 
 def _entry(services: Services, cid: CID) -> DirEntry:
@@ -134,18 +138,15 @@ def _edited(services: Services, ingest: Ingest, root: CID, changes: list[Change]
 
 def unpin_exactly(services: Services, session: Session, line: Line) -> None:
     """UNPINS: for each `[name, cid]`, remove that pin, or with null all versions of the name. Skips what is absent."""
-    request, catalog = wire.parse_json(session.body(), dict), services.replicated_catalog
-    if request.keys() != {"pins", "dry_run"} or not isinstance(request["pins"], list):
-        raise errors.ProtocolError("UNPINS requires pins and dry_run")
+    request, catalog = decode(_Unpins, wire.parse_json(session.body(), dict), strict=True), services.replicated_catalog
     pins: list[Pin] = []
-    for item in request["pins"]:
-        match item:
-            case [str(name), None] if name:
-                pins += pin_versions.live(catalog, name)
-            case [str(name), str(cid)]:
-                pins += (it for it in catalog.run(catalog.catalog.find_cid, CID.parse(cid)) if it.name == name)
-            case _:
-                raise errors.ProtocolError("a pin is a name, and a CID or null")
-    if not request["dry_run"]:
+    for name, cid in request.pins:
+        if cid is not None:
+            pins += (it for it in catalog.run(catalog.catalog.find_cid, CID.parse(cid)) if it.name == name)
+        elif name:
+            pins += pin_versions.live(catalog, name)
+        else:
+            raise errors.ProtocolError("a pin without a name needs a CID")
+    if not request.dry_run:
         pin_versions.remove_versions(catalog, pins, services.cluster.id)
     session.reply(wire.dump_json({"until": catalog.now_ms() / 1000 + services.config.storage.gc_grace}))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import binascii
 import itertools
 import json
 import time
@@ -13,6 +12,7 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.json_records import Count, decode
 from p2pfs.core.meta.pins import MAX_NAME_BYTES, Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
@@ -173,12 +173,10 @@ def _encode_cursor(pin: Pin) -> str:
 def _decode_cursor(text: object) -> Pin:
     """Decode a cursor from `_encode_cursor` into a pin with only the fields that queries use. Raises UsageError."""
     try:
-        stamp, cid, name = json.loads(base64.urlsafe_b64decode(str(text)))
-        if type(stamp) is not int or not 0 <= stamp < 2**63 or not isinstance(name, str) or not isinstance(cid, str):
-            raise ValueError
+        stamp, cid, name = decode(tuple[Count, CID, str], json.loads(base64.urlsafe_b64decode(str(text))))
         name.encode("utf-8")
-        return Pin(CID.parse(cid), name, 0, None, 0, 0, 0, stamp, "")
-    except (binascii.Error, ValueError, TypeError, RecursionError, errors.BadCid):
+        return Pin(cid, name, 0, None, 0, 0, 0, stamp, "")
+    except (ValueError, RecursionError, errors.ProtocolError):
         raise errors.UsageError("after must be the `next` value of the previous page") from None
 
 

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME, split_version
 from p2pfs.core.conversion import Protection
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.json_records import between, decode
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
@@ -34,7 +36,7 @@ class RemoveRequest(NamedTuple):
     ref: str
     keep_last: int = 0
     """Keep this many of the newest versions of a name."""
-    older_than_s: float = 0
+    older_than_s: Annotated[float, between(0, math.inf)] = 0
     """Remove only versions older than this."""
     dry_run: bool = False
     patterns: bool = False
@@ -44,17 +46,7 @@ class RemoveRequest(NamedTuple):
     def parse(cls, body: bytes) -> RemoveRequest:
         """Parse and validate the body. Raises UsageError, ProtocolError."""
         fields = {name: value for name, value in wire.parse_json(body, dict).items() if value is not None}
-        if "ref" not in fields or any(type(value) not in _FIELD_TYPES.get(name, ()) for name, value in fields.items()):
-            raise errors.UsageError(f"ref must name what to remove; optional: {', '.join([*_FIELD_TYPES][1:])}")
-        request = cls(**fields)
-        if request.keep_last < 0 or request.older_than_s < 0:
-            raise errors.UsageError("keep_last and older_than_s must not be negative")
-        return request
-
-
-_FIELD_TYPES: dict[str, tuple[type, ...]] = {
-    "ref": (str,), "keep_last": (int,), "older_than_s": (int, float), "dry_run": (bool,), "patterns": (bool,),
-}
+        return decode(cls, fields, strict=True, error=errors.UsageError)
 
 
 def unpin(services: Services, session: Session, line: Line) -> None:
