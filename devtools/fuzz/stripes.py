@@ -6,7 +6,7 @@ import re
 
 from p2pfs.core.ipld.cid import CID, DAG_JSON
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.json_records import decode
+from p2pfs.core.json_records import decode, encode
 from p2pfs.core.protocol import stripe_messages, wire
 from p2pfs.core.redundancy import MAX_DATA, MAX_PARITY, Coding
 from p2pfs.core.stripes import counts, stripe_map
@@ -84,7 +84,7 @@ def parse_counts(body: bytes) -> StripeCounts:
 
 def check_counts(value: StripeCounts) -> None:
     """Check that the counts round-trip, and that `status` can add and describe them."""
-    assert parse_counts(wire.dump_json(value.to_wire())) == value
+    assert parse_counts(wire.dump_json(encode(value))) == value
     totals = counts.total_counts([value, value])
     assert all(counts.stripe_problems(totals, ["node"], []))
     assert bool(counts.summary(totals)) == (value.survival is not None)
