@@ -14,7 +14,7 @@ from p2pfs import errors
 from p2pfs.core.auth import share_links
 from p2pfs.core.auth.rights import BACKUP
 from p2pfs.core.buckets import event_rules, events, object_lock
-from p2pfs.core.buckets.names import SCHEME, is_bucket_name, split_name
+from p2pfs.core.buckets.names import SCHEME, is_bucket_name, is_utf8, split_name
 from p2pfs.core.buckets.rows import BUCKET, OBJECT, PARITY, PART, UPLOAD, VERSION
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.master_keys import registry, wrapping
@@ -34,7 +34,6 @@ KEY_KINDS = (RESTRICTED_KEY, LIMITED_KEY, KEY)
 """The kinds of access keys. If an older version gave one name to several, the first one counts."""
 EXPORTED_KINDS = (BUCKET, *KEY_KINDS, PARITY, OBJECT, VERSION)
 """The kinds of rows in a backup."""
-"""Sorts before every version."""
 PAGE_ROWS = 500
 
 RESTORED, REPLACED, REMOVED, UNCHANGED, DISCARDED = "restored", "replaced", "removed", "unchanged", "discarded"
@@ -90,10 +89,8 @@ class Scope(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> Scope:
         """Parse `s3://BUCKET/PREFIX` or an empty string. Raises UsageError."""
-        try:
-            text.encode()
-        except UnicodeEncodeError:
-            raise errors.UsageError("the names of buckets and objects are UTF-8") from None
+        if not is_utf8(text):
+            raise errors.UsageError("the names of buckets and objects are UTF-8")
         scope = cls(*split_name(text))
         if text and not (text.startswith(SCHEME) and is_bucket_name(scope.bucket)):
             raise errors.UsageError(f"{text[:80]!r} is not {SCHEME}BUCKET or {SCHEME}BUCKET/PREFIX")

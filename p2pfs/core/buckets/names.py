@@ -24,12 +24,15 @@ def is_bucket_name(name: str) -> bool:
     return bool(_NAME.fullmatch(name)) and not _IPV4.fullmatch(name)
 
 
+def is_utf8(text: str) -> bool:
+    """Return whether a text has no surrogates. Names of pins and objects have none, but a path may have any bytes."""
+    return text.encode("utf-8", "ignore").decode() == text
+
+
 def check_text(name: str) -> str:
     """Return a name for a bucket or object unchanged. Raises UsageError unless it can be encoded as UTF-8."""
-    try:
-        name.encode()
-    except UnicodeEncodeError:
-        raise errors.UsageError(f"{name[:200]!a} is not UTF-8, as the names of objects must be") from None
+    if not is_utf8(name):
+        raise errors.UsageError(f"{name[:200]!a} is not UTF-8, as the names of objects must be")
     return name
 
 

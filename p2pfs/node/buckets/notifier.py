@@ -17,9 +17,10 @@ from p2pfs.config import Config
 from p2pfs.core.advice import Advice
 from p2pfs.core.buckets.rows import BUCKET
 from p2pfs.core.features import Feature, require
-from p2pfs.core.meta.ledger import Row, RowKey, Txn
+from p2pfs.core.meta.ledger import Row, Txn
 from p2pfs.core.problems import Problem
 from p2pfs.node.buckets.webhook_sender import WebhookSender
+from p2pfs.node.meta.ledger_bulk import all_rows
 from p2pfs.node.meta.proposer import Proposer, check_quota
 from p2pfs.node.meta.raft_node import RaftNode, now_s
 from p2pfs.node.worker import Worker
@@ -213,8 +214,4 @@ class Notifier(Worker):
 
 
 def _targets_in_rules(reader: LedgerReader) -> set[str]:
-    targets, after = set[str](), RowKey(BUCKET)
-    while page := reader.after(after, PAGE):
-        targets.update(rule.target for row in page for rule in event_outbox.bucket_rules(row.value))
-        after = page[-1].row_key
-    return targets
+    return {rule.target for row in all_rows(reader, BUCKET) for rule in event_outbox.bucket_rules(row.value)}

@@ -12,12 +12,11 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.directory import check_name
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.redundancy import Coding
+from p2pfs.node.meta.ledger_bulk import PAGE_ROWS, pages
 from p2pfs.node.services import Services
 from p2pfs.node.stripes.joined_map import JoinedMap
 from p2pfs.node.transfer.ingest import Ingest, PendingDirectory
 from p2pfs.store.meta.ledger_reader import LedgerReader
-
-PAGE_SIZE = 1000
 
 
 class SnapshotBuilder:
@@ -40,10 +39,8 @@ class SnapshotBuilder:
 
     def rows(self) -> Iterator[Row]:
         """Yield all objects of the bucket in key order."""
-        cursor = RowKey(OBJECT, self._bucket)
-        while page := self._services.local.run(self._reader.after, cursor, PAGE_SIZE):
-            yield from page
-            cursor = page[-1].row_key
+        run, first = self._services.local.run, RowKey(OBJECT, self._bucket)
+        return (row for page in pages(lambda it: run(self._reader.after, it, PAGE_ROWS), first) for row in page)
 
     def add(self, row: Row) -> None:
         """Add the next object. Raises Refused if it is encrypted, or its key is not a valid path."""

@@ -10,7 +10,7 @@ import contextlib
 import functools
 import logging
 import os
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any
 
 from p2pfs import errors, green
@@ -19,15 +19,14 @@ from p2pfs.core.master_keys import wrapping
 from p2pfs.core.master_keys.key_text import Key
 from p2pfs.core.master_keys.registry import BATCH, NAME_KIND, VERSION_KIND, NamedKey, Registry, Version, no_such_key
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY, KEY_BYTES
-from p2pfs.core.meta.ledger import Row, RowKey, Txn
+from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.node.keys.keyring import Keyring
 from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
-from p2pfs.node.meta.ledger_bulk import retry
+from p2pfs.node.meta.ledger_bulk import all_rows, retry
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
 log = logging.getLogger(__name__)
 
-PAGE_ROWS = 500
 RESTORE_ADVICE = "bring back the members that are down, or run `p2pfs-cli s3 kms import FILE` with an export"
 
 
@@ -250,11 +249,4 @@ class MasterKeys:
 
 def _read_registry(reader: LedgerReader) -> Registry:
     with reader.read_transaction():
-        return Registry(_rows(reader, NAME_KIND), _rows(reader, VERSION_KIND))
-
-
-def _rows(reader: LedgerReader, kind: str) -> Iterator[Row]:
-    cursor = RowKey(kind)
-    while page := reader.after(cursor, PAGE_ROWS):
-        yield from page
-        cursor = page[-1].row_key
+        return Registry(all_rows(reader, NAME_KIND), all_rows(reader, VERSION_KIND))

@@ -17,14 +17,25 @@ from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
+PAGE_ROWS = 500
 SUBMIT_BYTES = 128 * 1024
+
+
+def pages(read: Callable[[RowKey], list[Row]], after: RowKey) -> Iterator[list[Row]]:
+    """Yield the pages that `read` returns after a row key, up to the first empty one."""
+    while page := read(after):
+        yield page
+        after = page[-1].row_key
 
 
 def row_pages(raft_node: RaftNode, after: RowKey, size: int, until: str | None = None) -> Iterator[list[Row]]:
     """Yield the later rows of one kind and bucket, as `LedgerReader.after` does, in pages. Raises Unready."""
-    while page := raft_node.read(methodcaller("after", after, size, until)):
-        yield page
-        after = page[-1].row_key
+    return pages(lambda cursor: raft_node.read(methodcaller("after", cursor, size, until)), after)
+
+
+def all_rows(reader: LedgerReader, kind: str) -> Iterator[Row]:
+    """Yield the rows of a kind that belongs to no bucket. This blocks on the disk."""
+    return itertools.chain.from_iterable(pages(lambda cursor: reader.after(cursor, PAGE_ROWS), RowKey(kind)))
 
 
 def scan_rows(raft_node: RaftNode, size: int, after: RowKey, until: str | None = None) -> Iterator[Row]:

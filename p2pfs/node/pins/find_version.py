@@ -8,6 +8,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.buckets.names import is_utf8
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.meta.version_refs import DatedRef, ShortCid
@@ -51,7 +52,7 @@ def find_version(
             hint = "" if removed else "; inside a directory, give the path instead"
             raise errors.NotFound(f"{head!r}: no {'removed ' * removed}pin has such a CID{hint}")
     dated = DatedRef.parse(ref)
-    if dated is None or not _can_be_name(dated.head) or catalog.run(catalog.catalog.is_known_name, dated.head):
+    if dated is None or not is_utf8(dated.head) or catalog.run(catalog.catalog.is_known_name, dated.head):
         return None
     if not catalog.run(catalog.catalog.has_versions, dated.name):
         return None
@@ -105,8 +106,3 @@ def _ambiguous(reason: str, pins: list[Pin]) -> errors.UsageError:
 def _describe(pin: Pin) -> str:
     date = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(pin.created))
     return f"  {pin.cid}  {date}  {repr(pin.name[:100]) if pin.name else '(no name)'}"
-
-
-def _can_be_name(text: str) -> bool:
-    """Names are UTF-8, whereas a path inside a directory may have any bytes."""
-    return text.encode("utf-8", "ignore").decode() == text

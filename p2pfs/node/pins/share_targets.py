@@ -12,7 +12,7 @@ from typing import Any
 from p2pfs import errors
 from p2pfs.core.auth.share_links import BUCKET, CONTENT, NAMES, PIN, Target, no_such_file
 from p2pfs.core.buckets.encryption import is_customer
-from p2pfs.core.buckets.names import SCHEME, split_name
+from p2pfs.core.buckets.names import SCHEME, is_utf8, split_name
 from p2pfs.core.buckets.rows import OBJECT, object_of
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID, begins_with_cid
@@ -141,7 +141,7 @@ def _among_names(services: Services, prefix: str, path: str) -> Found:
 
 def _in_bucket(services: Services, target: Target, key: str) -> Found:
     bucket = target.root
-    if not _is_text(key) or services.objects.bucket(bucket).at != target.bucket_created_ms:
+    if not is_utf8(key) or services.objects.bucket(bucket).at != target.bucket_created_ms:
         raise no_such_file()
     if key and not key.endswith("/"):
         row = services.raft_node.read(lambda reader: reader.row(RowKey(OBJECT, bucket, key)))
@@ -155,7 +155,7 @@ def _in_bucket(services: Services, target: Target, key: str) -> Found:
 
 def _has_objects(services: Services, bucket: str, prefix: str) -> bool:
     first = RowKey(OBJECT, bucket, prefix)
-    return _is_text(prefix) and services.raft_node.read(
+    return is_utf8(prefix) and services.raft_node.read(
         lambda reader: bool(reader.row(first) or reader.after(first, 1, prefix_end(prefix)))
     )
 
@@ -173,7 +173,3 @@ def _pin(services: Services, name: str) -> Pin | None:
 def _is_pinned(services: Services, cid: CID) -> bool:
     catalog = services.replicated_catalog
     return bool(catalog.run(catalog.catalog.find_cid, cid))
-
-
-def _is_text(key: str) -> bool:
-    return not any("\ud800" <= char <= "\udfff" for char in key)

@@ -7,6 +7,7 @@ from typing import Annotated, Any, Literal, NamedTuple
 
 import xxhash
 
+from p2pfs.core.buckets.names import is_utf8
 from p2pfs.core.buckets.rows import OBJECT, VERSION, object_of
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.json_records import INLINE, decode, satisfies
@@ -42,9 +43,7 @@ def browse(services: Services, session: Session, line: Line) -> None:
         case {"name": str(name), "cid": str(cid)} if len(fields) == 2:
             session.reply(wire.dump_json({"pin": _one_pin(services, name, CID.parse(cid))}))
             return
-    try:
-        "".join(value for value in fields.values() if isinstance(value, str)).encode()
-    except UnicodeEncodeError:
+    if not all(is_utf8(it) for it in fields.values() if isinstance(it, str)):
         session.reply(wire.dump_json({"entries": [], "next": None}))  # every name is valid UTF-8
         return
     scan, bucket, state = decode(_Request, fields, strict=True)
@@ -89,7 +88,7 @@ def _pins(services: Services, is_removed: bool, scan: Scan) -> Page:
 def _one_pin(services: Services, name: str, cid: CID) -> dict[str, Any] | None:
     """Return the pin with exactly this name and root, if it is live or can be restored."""
     catalog = services.replicated_catalog
-    pin = catalog.run(catalog.catalog.record, (cid, name)) if name.encode("utf-8", "ignore").decode() == name else None
+    pin = catalog.run(catalog.catalog.record, (cid, name)) if is_utf8(name) else None
     if pin is None or (pin.removed and pin.removed_ms < grace_start_ms(services)):
         return None
     return _pin_fields(services, pin)

@@ -161,7 +161,7 @@ def test_rule_scans_only_its_prefix(site: FakeRaftNode, monkeypatch: pytest.Monk
     monkeypatch.setattr(site, "read", lambda query: pages.append(query(site.ledger)) or pages[-1])
     assert site.worker.expire() == 2
     read = [row for page in pages if isinstance(page, list) for row in page]
-    assert [row.row_key.key for row in read if row.row_key.kind == "object"] == ["tmp/", "tmp/old", "u"]
+    assert [row.row_key.key for row in read if row.row_key.kind == "object"] == ["tmp/", "tmp/old"]
 
 
 def test_days_end_at_midnight_utc(site: FakeRaftNode) -> None:
