@@ -14,15 +14,15 @@ from p2pfs import errors
 from p2pfs.core.auth import share_links
 from p2pfs.core.auth.rights import BACKUP
 from p2pfs.core.buckets import event_rules, events, object_lock
-from p2pfs.core.buckets.names import SCHEME, is_bucket_name, split_name
-from p2pfs.core.buckets.transactions import BUCKET, OBJECT, PARITY, PART, VERSION
+from p2pfs.core.buckets.names import SCHEME, is_bucket_name, is_utf8, split_name
+from p2pfs.core.buckets.rows import BUCKET, OBJECT, PARITY, PART, UPLOAD, VERSION
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.master_keys import registry, wrapping
 from p2pfs.core.meta import ledger_conflicts
-from p2pfs.core.meta.ledger import ABSENT, GAP, INCIDENT, MAX_SEQ, Row, RowKey, Txn, value_of
+from p2pfs.core.meta.ledger import ABSENT, GAP, INCIDENT, MAX_SEQ, MIN_VERSION, Row, RowKey, Txn, value_of
 from p2pfs.core.protocol import wire
 
-KEY, UPLOAD = "key", "upload"
+KEY = "key"
 LIMITED_KEY = "limited-key"
 """An access key with an expiry or several buckets. Older versions would ignore those limits, so they must not find it.
 """
@@ -34,8 +34,6 @@ KEY_KINDS = (RESTRICTED_KEY, LIMITED_KEY, KEY)
 """The kinds of access keys. If an older version gave one name to several, the first one counts."""
 EXPORTED_KINDS = (BUCKET, *KEY_KINDS, PARITY, OBJECT, VERSION)
 """The kinds of rows in a backup."""
-MIN_VERSION = -(2**63)
-"""Sorts before every version."""
 PAGE_ROWS = 500
 
 RESTORED, REPLACED, REMOVED, UNCHANGED, DISCARDED = "restored", "replaced", "removed", "unchanged", "discarded"
@@ -91,10 +89,8 @@ class Scope(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> Scope:
         """Parse `s3://BUCKET/PREFIX` or an empty string. Raises UsageError."""
-        try:
-            text.encode()
-        except UnicodeEncodeError:
-            raise errors.UsageError("the names of buckets and objects are UTF-8") from None
+        if not is_utf8(text):
+            raise errors.UsageError("the names of buckets and objects are UTF-8")
         scope = cls(*split_name(text))
         if text and not (text.startswith(SCHEME) and is_bucket_name(scope.bucket)):
             raise errors.UsageError(f"{text[:80]!r} is not {SCHEME}BUCKET or {SCHEME}BUCKET/PREFIX")
@@ -248,8 +244,8 @@ def _unchanged(current: Row) -> RestorePlan:
 def _is_same(existing: Row, row: Row) -> bool:
     """Return whether two rows differ at most in how their content is stored and their key wrapped, or in `used`."""
     def compared(value: dict[str, Any]) -> dict[str, Any]:
-        if isinstance(seal := value.get("seal"), dict):
-            value["seal"] = seal | dict.fromkeys(wrapping.FIELDS)
+        if isinstance(metadata := value.get("seal"), dict):
+            value["seal"] = metadata | dict.fromkeys(wrapping.FIELDS)
         return value | {"coding": None, "replicas": None, "used": None}
 
     return compared(value_of(existing)) == compared(value_of(row))
