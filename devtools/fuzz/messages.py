@@ -28,7 +28,7 @@ from p2pfs.core.swim.membership import Membership, SwimTiming
 from p2pfs.node.handlers import requests
 from p2pfs.node.handlers.pins import list_pins, remove_and_restore
 from p2pfs.node.meta.anti_entropy import format_digests, parse_digests
-from p2pfs.node.meta.catalog_watermarks import parse_watermarks
+from p2pfs.node.meta.replicated_catalog import PinResponse
 from p2pfs.node.pins import resolve_ref
 from p2pfs.node.status import capacity
 from p2pfs.node.status.health import NodeHealth
@@ -112,14 +112,10 @@ def check_digests(parsed: tuple[bytes, Digests]) -> None:
     assert again.rpartition(b"\n")[0] == body.rpartition(b"\n")[0] and parse_digests(again) == digests
 
 
-def check_seen(seen: dict[str, int] | None) -> None:
-    """Check that the value round-trips."""
-    assert seen is None or parse_watermarks(json.dumps({"seen": seen}).encode("ascii")) == seen
-
-
-def check_stamp(stamp: int) -> None:
-    """Check that a later timestamp exists that every catalog accepts."""
-    assert 0 <= stamp < stamp + 1 <= MAX_STAMP
+def check_pin_response(response: PinResponse) -> None:
+    """Check that the value round-trips, and that a later timestamp exists that every catalog accepts."""
+    assert decode_body(PinResponse, wire.dump_json(encode(response))) == response
+    assert 0 <= response.outranked_by < MAX_STAMP
 
 
 def parse_pins(body: bytes) -> list[Pin]:

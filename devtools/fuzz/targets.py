@@ -33,9 +33,7 @@ from p2pfs.net import certificates
 from p2pfs.node.handlers.admin.ledger import ConflictsRequest
 from p2pfs.node.handlers.requests import OPTIONS
 from p2pfs.node.members.handshake import parse_hello
-from p2pfs.node.meta.catalog_snapshot import parse_snapshot_offer
-from p2pfs.node.meta.catalog_watermarks import parse_watermarks
-from p2pfs.node.meta.replicated_catalog import parse_outranked_by
+from p2pfs.node.meta.replicated_catalog import PinResponse
 from p2pfs.node.status.health import NodeHealth
 from p2pfs.setup.join_request import parse_join_response
 from p2pfs.store.disks.metadata_position import parse_starts
@@ -71,9 +69,10 @@ TARGETS: dict[str, Target] = {
             "outcomes", messages.parse_outcomes, (ProtocolError,), messages.check_outcomes, (*_REPLIES, "old", "new ")
         ),
         Target("digests", messages.parse_digests_body, (ProtocolError,), messages.check_digests, max_bytes=16384),
-        Target("seen", parse_watermarks, (ProtocolError,), messages.check_seen, ("seen", *_JSON)),
-        Target("outranked", parse_outranked_by, (ProtocolError,), messages.check_stamp, ("outranked_by", *_JSON)),
-        Target("offer", parse_snapshot_offer, (ProtocolError,), words=("records", "takes_snapshot", *_JSON)),
+        Target(
+            "pin-response", partial(decode_body, PinResponse), (ProtocolError,), messages.check_pin_response,
+            (*PinResponse._fields, *_JSON),
+        ),
         Target("bucket", pins.split_digests, (ProtocolError,)),
         Target("pins", messages.parse_pins, (ProtocolError,), messages.check_pins, Pin._fields + _JSON + _CIDS),
         Target(

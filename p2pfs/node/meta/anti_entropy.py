@@ -21,9 +21,9 @@ from p2pfs.core.protocol import wire
 from p2pfs.net.client_connection import Connection
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
-from p2pfs.node.meta.catalog_snapshot import SnapshotLoader, is_worthwhile, parse_snapshot_offer
-from p2pfs.node.meta.catalog_watermarks import Watermarks, parse_watermarks
-from p2pfs.node.meta.replicated_catalog import BATCH, ReplicatedCatalog, rejection_error
+from p2pfs.node.meta.catalog_snapshot import SnapshotLoader, is_worthwhile
+from p2pfs.node.meta.catalog_watermarks import Watermarks
+from p2pfs.node.meta.replicated_catalog import BATCH, ReplicatedCatalog, send_pins
 from p2pfs.node.worker import Worker
 from p2pfs.store.meta.catalog import Digests
 from p2pfs.store.meta.catalog_dump import write_snapshot
@@ -194,16 +194,15 @@ class AntiEntropy(Worker):
         quarantined = self._catalog.quarantined
         peer.read_clock()
         # Watermarks come first, so that the digests below cover everything the peer has seen.
-        summary = peer.call("catalog", lambda connection: connection.request("PIN", body=wire.dump_json([])))
-        peer_seen, (peer_records, takes_snapshot) = parse_watermarks(summary), parse_snapshot_offer(summary)
-        if may_skip and takes_snapshot and is_worthwhile(peer_records, self.snapshot.records):
+        summary = send_pins(peer, b"[]")
+        if may_skip and summary.takes_snapshot and is_worthwhile(summary.records, self.snapshot.records):
             return
-        if not self.snapshot.load(peer, peer_records, deadline):
+        if not self.snapshot.load(peer, summary.records, deadline):
             self.sync_soon(id)
             raise errors.DeadlinePassed(f"still loading a snapshot of the catalog after {COMPARE_S:g} s")
         theirs = parse_digests(peer.call("catalog", lambda connection: connection.request("DIGESTS")))
         ours = self.replicated_catalog.run(self._catalog.digests)
-        our_marks, their_marks = self.watermarks.for_peer(id, peer_seen)
+        our_marks, their_marks = self.watermarks.for_peer(id, summary.seen)
         to_drop: list[Pin] = []
         in_sync = True
         failure: errors.P2pfsError | None = None
@@ -235,7 +234,8 @@ class AntiEntropy(Worker):
             raise failure
         if in_sync:
             # Use the clock that is behind, so that every later write on either node is newer than this time.
-            self.watermarks.record_sync(id, begin_ms + min(0, round(peer.clock_ahead_s * 1000)), peer_seen, quarantined)
+            synced_ms = begin_ms + min(0, round(peer.clock_ahead_s * 1000))
+            self.watermarks.record_sync(id, synced_ms, summary.seen, quarantined)
 
     def _differences(self, peer: PeerClient, partition: int, deadline: float) -> tuple[list[Pin], list[Pin]]:
         """Return a partition's records that only this node has, and those only the peer has. Times out at `deadline`.
@@ -277,8 +277,7 @@ class AntiEntropy(Worker):
         for group in (needed, purgeable):
             for start in range(0, len(group), BATCH):
                 body = wire.dump_json([pin.to_wire() for pin in group[start : start + BATCH]])
-                response = peer.call("catalog", lambda connection, body=body: connection.request("PIN", body=body))  # type: ignore[misc]
-                rejection = rejection_error(response)
+                rejection = send_pins(peer, body).rejection
                 failure = (
                     failure if group is purgeable and isinstance(rejection, errors.NoSpace) else rejection or failure
                 )

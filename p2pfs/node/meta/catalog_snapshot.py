@@ -10,7 +10,7 @@ import logging
 import time
 
 from p2pfs import errors, green
-from p2pfs.core.meta.pins import MAX_COUNT, Pin
+from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
 from p2pfs.net.client_connection import Connection
 from p2pfs.node.members.peer_client import PeerClient
@@ -33,18 +33,6 @@ MAX_FAILURES = 3
 def is_worthwhile(records: int, source_records: int) -> bool:
     """Return whether a catalog of this size should load a snapshot of the source's: if it has less than half."""
     return source_records >= MIN_RECORDS and 2 * records < source_records
-
-
-def parse_snapshot_offer(response: bytes) -> tuple[int, bool]:
-    """Return `records` and `takes_snapshot` from the response to an empty PIN. Raises ProtocolError.
-
-    An older version, which has no snapshots, gives 0 and False.
-    """
-    fields = wire.parse_json(response, dict)
-    records = fields.get("records", 0)
-    if type(records) is not int or not 0 <= records <= MAX_COUNT:
-        raise errors.ProtocolError(f"invalid number of records in a PIN response: {ascii(records)[:60]}")
-    return records, fields.get("takes_snapshot") is True
 
 
 class SnapshotLoader:

@@ -9,21 +9,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
-from p2pfs import errors
 from p2pfs.core.meta.pins import CLOCK_SLACK_MS, PeerWatermarks
-from p2pfs.core.protocol import wire
-from p2pfs.core.swim.member import ID
-from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
+from p2pfs.node.meta.replicated_catalog import MAX_WATERMARKS, ReplicatedCatalog
 from p2pfs.store.meta.catalog import SYNCED_PREFIX
 
-MAX_WATERMARKS = 8192
-"""Limit on indirect watermarks, in a response and in memory. Pins removed by members beyond it may reappear."""
 SAVE_INTERVAL_MS = 60_000
 """How often the time of the last sync with a member is saved."""
 SAVE_INDIRECT_MS = 3_600_000
 """How often indirect watermarks are saved. Every sync updates them for all members."""
 INDIRECT = f"{SYNCED_PREFIX}via."
-_MAX_MS = 10**15
 
 
 class Watermarks:
@@ -127,16 +121,3 @@ class Watermarks:
             notes[id] = max(notes.get(id, 0), int(value))
             self._saved[key] = max(self._saved.get(key, 0), int(value))
         self._is_loaded = True
-
-
-def parse_watermarks(response: bytes) -> dict[str, int] | None:
-    """Parse the watermarks in the response to an empty PIN; None for an older version. Raises ProtocolError."""
-    reported = wire.parse_json(response, dict).get("seen")
-    if reported is None:
-        return None
-    if not isinstance(reported, dict) or len(reported) > MAX_WATERMARKS:
-        raise errors.ProtocolError(f"a member's watermarks must be an object of at most {MAX_WATERMARKS} ids")
-    for id, ms in reported.items():
-        if not ID.fullmatch(id) or type(ms) is not int or not 0 <= ms < _MAX_MS:
-            raise errors.ProtocolError(f"invalid watermark for {ascii(id)[:60]}: {ascii(ms)[:60]}")
-    return reported

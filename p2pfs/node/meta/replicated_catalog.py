@@ -8,13 +8,15 @@ import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import Any, ParamSpec, TypeVar
+from typing import Annotated, Any, NamedTuple, ParamSpec, TypeVar
 
 from p2pfs import errors, green, metrics
 from p2pfs.core.conversion import Protection
+from p2pfs.core.json_records import at_most, between
 from p2pfs.core.meta import hlc, pins
-from p2pfs.core.meta.pins import Pin
+from p2pfs.core.meta.pins import MAX_COUNT, Pin
 from p2pfs.core.protocol import wire
+from p2pfs.core.swim.member import MemberId
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.cluster_clock import ClusterClock
@@ -44,27 +46,33 @@ CHECK_S = 3600.0
 """How often the catalog and its journal are verified while they change."""
 MAX_SKIPPED_CHECKS = 23
 """An unchanged catalog is verified once a day."""
+MAX_WATERMARKS = 8192
+"""Limit on indirect watermarks, in a response and in memory. Pins removed by members beyond it may reappear."""
 
 
-def rejection_error(response: bytes) -> errors.P2pfsError | None:
-    """Return the error if a PIN response says that the member rejected some records. Raises ProtocolError."""
-    fields = wire.parse_json(response, dict)
-    if fields.get("refused"):
-        return errors.Refused("it rejects a timestamp so far in the future; check the clocks of both nodes")
-    if fields.get("full"):
-        return errors.NoSpace("its catalog is full; see [storage] max_pins there")
-    return None
+class PinResponse(NamedTuple):
+    """The response to PIN. Only an empty request gets the last three fields."""
+
+    refused: int = 0
+    full: int = 0
+    outranked_by: Annotated[int, between(0, hlc.MAX_STAMP - 1)] = 0
+    """The stamp of the member's tombstone that supersedes a sent record, or 0 if none does."""
+    seen: Annotated[dict[MemberId, Annotated[int, between(0, 10**15 - 1)]], at_most(MAX_WATERMARKS)] | None = None
+    """Its watermarks in Unix milliseconds; None from an older version."""
+    records: Annotated[int, between(0, MAX_COUNT)] = 0
+    takes_snapshot: bool = False
+
+    @property
+    def rejection(self) -> errors.P2pfsError | None:
+        """The error if the member rejected some records."""
+        if self.refused:
+            return errors.Refused("it rejects a timestamp so far in the future; check the clocks of both nodes")
+        return errors.NoSpace("its catalog is full; see [storage] max_pins there") if self.full else None
 
 
-def parse_outranked_by(response: bytes) -> int:
-    """Return the stamp of the remote tombstone that supersedes a sent record, from a PIN response; 0 if none does.
-
-    Raises ProtocolError.
-    """
-    stamp = wire.parse_json(response, dict).get("outranked_by", 0)
-    if type(stamp) is not int or not 0 <= stamp < hlc.MAX_STAMP:
-        raise errors.ProtocolError(f"invalid stamp in a PIN response: outranked by {ascii(stamp)[:60]}")
-    return stamp
+def send_pins(peer: PeerClient, body: bytes, wait_s: float = 10.0) -> PinResponse:
+    """Send a JSON list of records with PIN. Raises P2pfsError."""
+    return wire.decode_body(PinResponse, peer.call("catalog", lambda it: it.request("PIN", body=body), wait_s))
 
 
 def _wait(pushes: list[green.Greenlet], seconds: float, is_enough: Callable[[], bool] = lambda: False) -> None:
@@ -306,12 +314,9 @@ class ReplicatedCatalog(Worker):
             remote_stamp, rejection = 0, None
             try:
                 for body in bodies:
-                    response = peer.call("catalog", lambda it, body=body: it.request("PIN", body=body), PUSH_S)  # type: ignore[misc]
+                    response = send_pins(peer, body, PUSH_S)
                     # Send all batches: a member with no space for one record may have a tombstone for another.
-                    remote_stamp, rejection = (
-                        max(remote_stamp, parse_outranked_by(response)),
-                        rejection_error(response) or rejection,
-                    )
+                    remote_stamp, rejection = max(remote_stamp, response.outranked_by), response.rejection or rejection
                 if rejection is not None:
                     raise rejection
                 if not remote_stamp and not peer.member.drains:

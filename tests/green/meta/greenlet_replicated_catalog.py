@@ -28,7 +28,7 @@ from p2pfs.node.content.replicate_and_pin import publish_pins
 from p2pfs.node.handlers.peers import catalog
 from p2pfs.node.meta import anti_entropy, catalog_snapshot
 from p2pfs.node.meta.anti_entropy import AntiEntropy, format_digests, parse_digests
-from p2pfs.node.meta.replicated_catalog import ATTEMPTS, BATCH, ReplicatedCatalog, parse_outranked_by
+from p2pfs.node.meta.replicated_catalog import ATTEMPTS, BATCH, PinResponse, ReplicatedCatalog
 from p2pfs.node.pins.resolve_ref import Resolver
 from p2pfs.store.meta.catalog import Catalog, Digests
 from tests.green.world import fake_clock
@@ -644,8 +644,8 @@ def test_publish_retries_are_limited(
 
 @pytest.mark.parametrize("stamp", [-1, 2**63, "1", 1.5, None])
 def test_invalid_outranked_by_is_rejected(stamp: object) -> None:
-    with pytest.raises(errors.ProtocolError, match="outranked by"):
-        parse_outranked_by(wire.dump_json({"outranked_by": stamp}))
+    with pytest.raises(errors.ProtocolError, match="outranked_by"):
+        wire.decode_body(PinResponse, wire.dump_json({"outranked_by": stamp}))
 
 
 STEPS = st.lists(

@@ -286,6 +286,12 @@ def test_an_older_member_is_named(site: Site) -> None:
     assert site.stripes.exchange.support() == (["n1"], ["n2"])
 
 
+def test_a_member_whose_version_has_parity_is_not_asked(site: Site) -> None:
+    peer = site.peers["n2"]
+    peer.member, peer.refuses = peer.member._replace(version="0.2.0"), errors.UnknownVerb("LOCATE")
+    assert site.stripes.exchange.support() == ([], [])
+
+
 def test_only_a_stripe_shows_that_a_member_that_is_down_supports_parity(site: Site) -> None:
     site.peers["n2"].refuses = errors.Unreachable("down")
     site.stripes.here.record_parity()  # as after a store that had to write replicas

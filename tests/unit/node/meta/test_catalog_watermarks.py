@@ -12,8 +12,10 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.meta.pins import CLOCK_SLACK_MS
+from p2pfs.core.protocol.wire import decode_body
 from p2pfs.node.meta import catalog_watermarks
-from p2pfs.node.meta.catalog_watermarks import SAVE_INDIRECT_MS, Watermarks, parse_watermarks
+from p2pfs.node.meta.catalog_watermarks import SAVE_INDIRECT_MS, Watermarks
+from p2pfs.node.meta.replicated_catalog import PinResponse
 from p2pfs.store.meta.catalog import SYNCED_PREFIX, Catalog
 
 NOW_MS = 1_800_000_000_000
@@ -126,11 +128,11 @@ def test_future_watermarks_are_dropped(catalog: Catalog) -> None:
 
 
 def test_reported_watermarks_are_validated() -> None:
-    assert parse_watermarks(b'{"changed":0}') is None
-    assert parse_watermarks(b'{"seen":{"a":1}}') == {"a": 1}
+    assert decode_body(PinResponse, b'{"changed":0}').seen is None
+    assert decode_body(PinResponse, b'{"seen":{"a":1}}').seen == {"a": 1}
     largest = {str(number): number for number in range(catalog_watermarks.MAX_WATERMARKS)}
-    assert parse_watermarks(json.dumps({"seen": largest}).encode()) == largest
+    assert decode_body(PinResponse, json.dumps({"seen": largest}).encode()).seen == largest
     bad_times = [{"a": ms} for ms in (-1, 1.0, True, 10**15, "1", None)]
     for bad in ([], 3, {"a b": 1}, {"": 1}, largest | {"x": 1}, *bad_times):
         with pytest.raises(errors.ProtocolError):
-            parse_watermarks(json.dumps({"seen": bad}).encode())
+            decode_body(PinResponse, json.dumps({"seen": bad}).encode())
