@@ -16,7 +16,7 @@ import docopt
 from p2pfs import errors
 from p2pfs.setup import service_user, system_files
 from p2pfs.setup.service_user import CONFIG_DIR, DATA_DIR, KEYS_FOLDER, UNIT, USER
-from p2pfs.store.datadir import disk_error
+from p2pfs.store.datadir import disk_errors
 
 USAGE = """\
 p2pfs-node install: install the service, man pages and shell completion, and put both commands on the
@@ -105,7 +105,7 @@ def _removal(files: Iterable[Path], per_user: bool) -> Iterator[InstallStep]:
 
 
 def _write(target: Path, source: bytes | Path) -> None:
-    try:
+    with disk_errors(f"cannot write {target}"):
         target.parent.mkdir(parents=True, exist_ok=True, mode=0o755)
         target.unlink(missing_ok=True)
         if isinstance(source, Path):
@@ -113,8 +113,6 @@ def _write(target: Path, source: bytes | Path) -> None:
         else:
             target.write_bytes(source)
             target.chmod(0o644)
-    except OSError as error:
-        raise disk_error(f"cannot write {target}", error) from error
 
 
 def _systemctl(per_user: bool, *args: str) -> Iterator[InstallStep]:

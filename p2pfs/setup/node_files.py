@@ -17,7 +17,7 @@ from p2pfs.config import ALL_OPTIONS, Config, load, new_secret, to_ini
 from p2pfs.node.members.identity import CLUSTER_FILE, Identity, check_disks_unused
 from p2pfs.setup.service_user import KEYS_FOLDER, UNIT, is_service_config, switch_to_service_user
 from p2pfs.store import master_key_file
-from p2pfs.store.datadir import disk_error, lock_data_dir, make_folder, prepare_data_dir, sync_folder, write_atomically
+from p2pfs.store.datadir import disk_errors, lock_data_dir, make_folder, prepare_data_dir, sync_folder, write_atomically
 
 SECRET_FILE = "secret"
 LISTEN = "node.listen"
@@ -78,16 +78,11 @@ class NodeFiles:
                 "or name another folder with -o node.data_dir=DIR"
             )
         check_disks_unused(draft)
-        try:
+        with disk_errors(f"cannot make {self.file.parent}"):
             self.file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        except OSError as error:
-            raise disk_error(f"cannot make {self.file.parent}", error) from error
         prepare_data_dir(data_dir)
-        lock = lock_data_dir(data_dir)
-        try:
+        with contextlib.closing(lock_data_dir(data_dir)):
             yield
-        finally:
-            lock.close()
 
     def write(self, secrets: Iterable[str], options: Iterable[str] = ()) -> tuple[Config, Identity]:
         """Write all the files, keeping an existing secret file. The constructor's options override `options`.
@@ -110,11 +105,9 @@ class NodeFiles:
     def _key_file(self) -> Path:
         """Create the folder for master keys beside the configuration, which is often on a disk without blocks."""
         folder = self.file.parent / KEYS_FOLDER
-        try:
+        with disk_errors(f"cannot make {folder}"):
             make_folder(str(folder))
             sync_folder(str(folder.parent))
-        except OSError as error:
-            raise disk_error(f"cannot make {folder}", error) from error
         return folder / master_key_file.FILE
 
     def summary(self, config: Config) -> list[str]:
@@ -137,10 +130,7 @@ class NodeFiles:
 
 def path_exists(path: Path) -> bool:
     """Return whether the path exists. Raises Refused if it is inaccessible or invalid."""
-    try:
+    with disk_errors(f"cannot look for {path}"), contextlib.suppress(FileNotFoundError, NotADirectoryError):
         path.stat()
-    except (FileNotFoundError, NotADirectoryError):
-        return False
-    except OSError as error:
-        raise disk_error(f"cannot look for {path}", error) from error
-    return True
+        return True
+    return False

@@ -17,7 +17,7 @@ from p2pfs.setup.restore_config import RestoredConfig
 from p2pfs.setup.restore_data import DataRestore, unrecovered
 from p2pfs.setup.s3_quickstart import CONFIG
 from p2pfs.setup.service_user import UNIT, is_service_config, switch_to_owner, switch_to_service_user
-from p2pfs.store.datadir import disk_error, lock_data_dir
+from p2pfs.store.datadir import disk_errors, lock_data_dir
 from p2pfs.store.disks import metadata_restore, registry
 from p2pfs.store.disks.metadata_copy import FOLDER, LEDGER
 from p2pfs.store.meta.catalog import ACCEPT_LOSS
@@ -116,7 +116,7 @@ def _marker(path: str) -> registry.DiskList | None:
 
 def _prepare(data_dir: Path, disks: list[str], owned: Path) -> str:
     """Create the directory. Root hands it to the user who owns `owned`, becomes that user, and returns words for it."""
-    try:
+    with disk_errors(f"cannot make {data_dir}"):
         data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         info = data_dir.stat()
         if info.st_uid not in (0, owned.stat().st_uid):  # as when a new installation numbers its users differently
@@ -125,8 +125,6 @@ def _prepare(data_dir: Path, disks: list[str], owned: Path) -> str:
         if info.st_uid == 0 and not metadata_restore.is_unused(data_dir):
             return ""  # its node has run as root
         user = switch_to_owner(owned, [data_dir.resolve(), data_dir / SECRET_FILE])
-    except OSError as error:
-        raise disk_error(f"cannot make {data_dir}", error) from error
     return user and f" as the user {user}"
 
 

@@ -19,7 +19,7 @@ from p2pfs.node.members.identity import CLUSTER_FILE, KEY_FILE
 from p2pfs.setup.node_files import SECRET_FILE
 from p2pfs.setup.s3_quickstart import CONFIG, unsaved_options
 from p2pfs.store import master_key_file
-from p2pfs.store.datadir import disk_error, write_atomically
+from p2pfs.store.datadir import disk_errors, write_atomically
 from p2pfs.store.disks.metadata_copy import Manifest
 from p2pfs.store.disks.metadata_restore import stored_file, stored_settings
 from p2pfs.store.meta import members_file
@@ -203,13 +203,11 @@ class RestoredConfig:
         return config
 
     def _replace(self, path: Path, data: bytes) -> None:
-        try:
+        with disk_errors(f"cannot read {path}"):
             if path.exists() and (old := path.read_bytes()) != data:
                 kept = next(it for n in itertools.count(1) if not (it := path.with_name(f"{path.name}.{n}")).exists())
                 write_atomically(kept, old)
                 self.remarks.append(f"The previous {path.name} is kept as {kept}.")
-        except OSError as error:
-            raise disk_error(f"cannot read {path}", error) from error
         write_atomically(path, data)
 
     def release_cluster(self) -> None:

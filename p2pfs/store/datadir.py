@@ -8,6 +8,7 @@ import errno
 import fcntl
 import os
 import threading
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from p2pfs import errors
@@ -28,7 +29,7 @@ TEMP_SUFFIX = ".temp"
 _upgrade_lock = threading.Lock()
 _NO_SPACE_ERRNOS = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS, errno.EIO}
 LIMIT_ADVICE = "raise the limit of open files (LimitNOFILE, ulimit -n)"
-_RESOURCE_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
+RESOURCE_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
 _FULL_SYNC = {
     0xEF53: "ext4", 0x58465342: "xfs", 0x9123683E: "btrfs", 0xF2F52010: "f2fs", 0x2FC12FC1: "zfs",
     0xCA451A4E: "bcachefs", 0x794C7630: "overlay", 0x01021994: "tmpfs",
@@ -41,9 +42,18 @@ def disk_error(operation: str, error: OSError) -> errors.P2pfsError:
     text = f"{operation}: {error.strerror or error}"
     if error.errno in _NO_SPACE_ERRNOS:
         return errors.NoSpace(f"{text}; free some space, or check the disk and the kernel's log")
-    if error.errno in _RESOURCE_ERRNOS:
+    if error.errno in RESOURCE_ERRNOS:
         return errors.Busy(f"{text}; {LIMIT_ADVICE}")
     return errors.Refused(f"{text}; check the owner and permissions of its directory")
+
+
+@contextlib.contextmanager
+def disk_errors(operation: str) -> Iterator[None]:
+    """Convert an OSError in the block with `disk_error`."""
+    try:
+        yield
+    except OSError as error:
+        raise disk_error(operation, error) from error
 
 
 def make_folder(path: str) -> None:
@@ -54,18 +64,18 @@ def make_folder(path: str) -> None:
 
 def sync_folder(path: str) -> None:
     """Make the entries of a directory durable. Raises OSError."""
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
+    _sync(os.fsync, path, os.O_DIRECTORY)
 
 
 def sync_file(path: str) -> None:
     """Make a file's content and attributes durable. Raises OSError."""
-    fd = os.open(path, os.O_RDONLY)
+    _sync(os.fsync, path)
+
+
+def _sync(sync: Callable[[int], None], path: str, flags: int = 0) -> None:
+    fd = os.open(path, os.O_RDONLY | flags)
     try:
-        os.fsync(fd)
+        sync(fd)
     finally:
         os.close(fd)
 
@@ -108,11 +118,7 @@ def file_system_type(path: str) -> str | None:
 
 def sync_file_system(path: str) -> None:
     """Make all writes to the file system at `path` durable, provided that it `has_full_sync`. Raises OSError."""
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        sync_file_system_of(fd)
-    finally:
-        os.close(fd)
+    _sync(sync_file_system_of, path, os.O_DIRECTORY)
 
 
 def sync_file_system_of(fd: int) -> None:
@@ -138,7 +144,7 @@ def write_atomically(path: str | os.PathLike[str], data: bytes, mode: int = 0o60
     """
     path = os.fspath(path)
     temp = f"{path}{TEMP_SUFFIX}"
-    try:
+    with disk_errors(f"cannot write {path}"):
         with contextlib.suppress(FileNotFoundError):
             os.unlink(temp)
         try:
@@ -156,8 +162,6 @@ def write_atomically(path: str | os.PathLike[str], data: bytes, mode: int = 0o60
         sync_folder(os.path.dirname(path) or ".")
         if not has_full_sync(path):
             sync_file(path)
-    except OSError as error:
-        raise disk_error(f"cannot write {path}", error) from error
 
 
 def _write_format(path: str, version: int) -> None:
@@ -263,10 +267,8 @@ def lock_data_dir(path: str | os.PathLike[str]) -> DataDirLock:
     Raises Refused if another process holds the lock.
     """
     path = os.fspath(path)
-    try:
+    with disk_errors(f"cannot lock {path}"):
         fd = os.open(os.path.join(path, LOCK_FILE), os.O_RDWR | os.O_CREAT, 0o600)
-    except OSError as error:
-        raise disk_error(f"cannot lock {path}", error) from error
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         os.ftruncate(fd, 0)

@@ -18,7 +18,7 @@ from pathlib import Path
 from p2pfs import errors
 from p2pfs.core.master_keys import key_text
 from p2pfs.core.master_keys.key_text import Key
-from p2pfs.store.datadir import TEMP_SUFFIX, disk_error, file_system_type, sync_folder, write_atomically
+from p2pfs.store.datadir import TEMP_SUFFIX, disk_error, disk_errors, file_system_type, sync_folder, write_atomically
 
 log = logging.getLogger(__name__)
 
@@ -69,7 +69,7 @@ def move(old: Path, new: Path) -> None:
             return
     save(new, save(old, ()).values())
     real = _copies(old)[0]
-    try:
+    with disk_errors(f"cannot delete {old}"):
         for damaged in real.parent.glob(f"{glob.escape(real.name)}*{DAMAGED}*"):  # they hold keys too
             write_atomically(f"{_copies(new)[0]}{damaged.name.removeprefix(real.name)}", damaged.read_bytes())
             damaged.unlink()
@@ -77,8 +77,6 @@ def move(old: Path, new: Path) -> None:
             Path(f"{copy}{TEMP_SUFFIX}").unlink(missing_ok=True)
             copy.unlink(missing_ok=True)
         sync_folder(str(old.parent))
-    except OSError as error:
-        raise disk_error(f"cannot delete {old}", error) from error
     log.warning("moved the master keys from %s to %s; the old disk may keep traces, so rotate them", old, new)
 
 

@@ -78,10 +78,8 @@ class Audit(Worker):
         super().__init__("audit")
         self._local = local
         self._cluster = cluster
-        self._fetcher = fetcher
         self._anti_entropy = anti_entropy
         self._gc_roots = gc_roots
-        self._replicated_catalog = anti_entropy.replicated_catalog
         self._config = config
         self._buffers = BufferPool("audit", BUFFERS * wire.MAX_BLOCK)
         self.resync = Resync(

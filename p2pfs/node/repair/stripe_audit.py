@@ -7,7 +7,6 @@ counts it, and queues its repair. A node that misses a block says so in HEALTH, 
 from __future__ import annotations
 
 import contextlib
-import logging
 import time
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
@@ -30,8 +29,6 @@ from p2pfs.node.repair.stripe_surplus import LocalView, StripeSurplus, disk_copi
 from p2pfs.node.stripes.stripe_store import StripeStore
 from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.stripe_index import StripeIndexLost
-
-log = logging.getLogger(__name__)
 
 STEP_S = 0.5
 BATCH_STRIPES = 256

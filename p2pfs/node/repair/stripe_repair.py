@@ -41,11 +41,6 @@ class StripeRepair(Worker):
         for number in range(CONCURRENT_REPAIRS):
             self._add_loop(f"worker-{number}", self._step)
 
-    @property
-    def is_idle(self) -> bool:
-        """Whether no stripe is queued or being repaired."""
-        return not self._running and not any(self._queues)
-
     def add(self, stripe: Stripe, losses_survived: int) -> None:
         """Queue a stripe, or change its urgency."""
         target = self._queues[max(0, losses_survived)]

@@ -153,9 +153,9 @@ class LocalStore:
     def hash_leaf(self, view: memoryview, hash_code: int, is_owned: Callable[[Multihash], bool]) -> IngestedLeaf:
         """Hash an in-memory leaf, and store it if it belongs on this node. Takes at most one job."""
         self.await_recount()
-        if len(view) <= SMALL:
-            return ingest_leaf(self, view, hash_code, is_owned)  # hashing takes microseconds, less than starting a job
-        hashed = self._disk.run(ingest_leaf, self.store, view, hash_code, is_owned)
+        if len(view) <= SMALL:  # hashing takes microseconds, less than starting a job
+            return ingest_leaf(self.put, view, hash_code, is_owned)
+        hashed = self._disk.run(ingest_leaf, self.store.put, view, hash_code, is_owned)
         count_write(hashed.token, len(view))
         return hashed
 

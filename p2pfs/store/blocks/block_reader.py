@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import errno
 import os
 import stat
 from posix import close  # gevent's os.close makes two more system calls
@@ -18,9 +17,7 @@ from p2pfs.store.blocks.blockfile import NOT_FOUND_ERRORS
 from p2pfs.store.blocks.listing import Listing
 from p2pfs.store.blocks.quarantine import Quarantine
 from p2pfs.store.blocks.reflink import can_reflink, reflink_range
-from p2pfs.store.datadir import disk_error
-
-_RESOURCE_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
+from p2pfs.store.datadir import RESOURCE_ERRNOS, disk_error
 
 
 class BlockReader:
@@ -54,7 +51,7 @@ class BlockReader:
             self._listing.note(block, False)
             raise not_found(block) from None
         except OSError as error:
-            if error.errno in _RESOURCE_ERRNOS:
+            if error.errno in RESOURCE_ERRNOS:
                 raise disk_error(f"cannot read {path}", error) from error
             reason = f"it cannot be read: {error.strerror}"
         raise self._quarantine.add_corrupt(block, path, inode, reason)

@@ -39,7 +39,7 @@ from p2pfs.store.blocks.recovery import Recovery
 from p2pfs.store.blocks.reflink import Clone, Reflinks
 from p2pfs.store.blocks.space_accounting import Space, generation
 from p2pfs.store.blocks.wal import MIN_BLOCKS, WriteAheadLog
-from p2pfs.store.datadir import LIMIT_ADVICE, disk_error, make_folder
+from p2pfs.store.datadir import LIMIT_ADVICE, disk_error, disk_errors, make_folder
 
 MAX_LISTED_BLOCKS = 100_000
 """Up to this many blocks, a recount lists the disk. Beyond that it trusts a complete index, which the scrub verifies.
@@ -70,7 +70,7 @@ class DiskStore:
         self._locks = BlockLocks()
         self._is_direct = is_direct
         self._is_read_only = is_read_only
-        try:
+        with disk_errors(f"cannot open the block store {self._data_dir}"):
             is_new = not os.path.exists(self._blocks)
             if not is_read_only:
                 folders.prepare(self._data_dir)
@@ -98,8 +98,6 @@ class DiskStore:
                 self._count_from_index()
             has_groups = index_path is not None and group_commit.is_supported(self._blocks)
             self.group_commit = GroupCommit(self._incoming) if has_groups else None
-        except OSError as error:
-            raise disk_error(f"cannot open the block store {self._data_dir}", error) from error
 
     # --- reads ---------------------------------------------------------------------------------------
 

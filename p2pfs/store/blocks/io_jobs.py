@@ -50,13 +50,6 @@ class Put(Protocol):
         """See `BlockStore.put`."""
 
 
-class BlockSink(Protocol):
-    """A destination for leaves: a `BlockStore`, or a node's wrapper around one."""
-
-    def put(self, block: Multihash, data: memoryview, is_verified: bool = False) -> int | None:
-        """See `BlockStore.put`."""
-
-
 def read_range(fd: int, offset: int, view: memoryview) -> None:
     """Fill the view from a file. Raises Refused if the file has shrunk or cannot be read."""
     done = 0
@@ -105,11 +98,9 @@ def export_block(store: BlockStore, block: Multihash, data: memoryview, fd: int,
     return is_reflinked
 
 
-def ingest_leaf(
-    store: BlockSink, view: memoryview, hash_code: int, is_owned: Callable[[Multihash], bool]
-) -> IngestedLeaf:
+def ingest_leaf(put: Put, view: memoryview, hash_code: int, is_owned: Callable[[Multihash], bool]) -> IngestedLeaf:
     """Hash a leaf, and store it durably if it belongs on this disk."""
-    return _ingest(store.put, multihash(hash_code, view), view, is_owned)
+    return _ingest(put, multihash(hash_code, view), view, is_owned)
 
 
 def _ingest(put: Put, block: Multihash, view: memoryview, is_owned: Callable[[Multihash], bool]) -> IngestedLeaf:
@@ -131,10 +122,10 @@ def ingest_file_leaf(
     clone = store.clone_range(fd, offset, len(view))
     if clone is None:
         read_range(fd, offset, view)
-        return ingest_leaf(store, view, hash_code, is_owned)
+        return ingest_leaf(store.put, view, hash_code, is_owned)
     try:
         clone.read(view, read_range)
-        return _ingest(functools.partial(store.put, clone=clone), multihash(hash_code, view), view, is_owned)
+        return ingest_leaf(functools.partial(store.put, clone=clone), view, hash_code, is_owned)
     finally:
         clone.drop()
 

@@ -15,7 +15,7 @@ from p2pfs.store import layout
 from p2pfs.store.blocks import blockfile
 from p2pfs.store.blocks.block_index import BlockIndex
 from p2pfs.store.blocks.block_locks import BlockLocks
-from p2pfs.store.datadir import disk_error
+from p2pfs.store.datadir import disk_error, disk_errors
 
 log = logging.getLogger(__name__)
 
@@ -100,10 +100,8 @@ class Listing:
 
     def shards(self) -> set[int]:
         """Return the shards that have a directory, or entries in the index."""
-        try:
+        with disk_errors(f"cannot list {self._folder}"):
             names = set(os.listdir(self._folder))
-        except OSError as error:
-            raise disk_error(f"cannot list {self._folder}", error) from error
         names.update(layout.SHARD_FOLDERS[shard_of(block)] for block in self._redirected)
         return {shard for shard, name in enumerate(layout.SHARD_FOLDERS) if name in names} | self._index.shards()
 

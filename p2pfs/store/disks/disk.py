@@ -15,7 +15,7 @@ from p2pfs.core.fill_level import Fill
 from p2pfs.store import layout
 from p2pfs.store.blocks.disk import DiskStore
 from p2pfs.store.blocks.mount_check import MountCheck
-from p2pfs.store.datadir import WITH_DISKS, has_feature, make_folder
+from p2pfs.store.datadir import RESOURCE_ERRNOS, WITH_DISKS, has_feature, make_folder
 from p2pfs.store.disks import registry
 from p2pfs.store.disks.directory import Directory, ForeignDisk, accept_marker, adopt, check_adoptable
 from p2pfs.store.disks.disk_queue import DiskQueue, DiskStalled, Job
@@ -30,7 +30,6 @@ SHARD_FOLDERS_TTL_S = 1.0
 READ_ONLY = os.strerror(errno.EROFS).lower()
 _STARTING = "it is being opened"
 _UNMOUNTED = "it is not mounted any more"
-_RESOURCE_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
 
 
 class DiskContext(NamedTuple):
@@ -183,7 +182,7 @@ class Disk:
             except (DiskStalled, errors.Busy):  # the process is short of descriptors or threads: no fault of the disk
                 pass
             except OSError as error:
-                if error.errno not in _RESOURCE_ERRNOS:
+                if error.errno not in RESOURCE_ERRNOS:
                     self.fault, self.owner = (error.strerror or str(error)).lower(), None
             except errors.P2pfsError as error:
                 self.fault, self.owner = str(error), error.owner if isinstance(error, ForeignDisk) else None
@@ -208,7 +207,7 @@ class Disk:
         except errors.Refused:
             return True  # a damaged or missing marker of an open disk is rewritten
         except OSError as error:
-            if error.errno in _RESOURCE_ERRNOS:
+            if error.errno in RESOURCE_ERRNOS:
                 raise
             return False  # open files would keep the operator from unmounting the failed disk
         return marker is None or marker.disk == self.id

@@ -46,8 +46,6 @@ class DiskStatus(NamedTuple):
     used_bytes: int
     free_bytes: int
     quarantined: int
-    device: int
-    """The file system's device number, or 0 if it is unknown."""
 
 
 class DiskSet:
@@ -300,11 +298,11 @@ class DiskSet:
             if not any(row.id == record.id for row in rows):
                 disk = empty.pop(record.path, None)
                 state, reason = _unopened(disk) if disk else ("missing", "it is not at any path in [storage] disks")
-                rows.append(DiskStatus(record.id, record.path, state, reason, record.size, 0, 0, 0, 0, 0))
+                rows.append(DiskStatus(record.id, record.path, state, reason, record.size, 0, 0, 0, 0))
         for disk in empty.values():
             state, reason = _unopened(disk)
             state = state if state in ("stalled", "starting") else "unused"
-            rows.append(DiskStatus("", disk.path, state, reason, 0, 0, 0, 0, 0, 0))
+            rows.append(DiskStatus("", disk.path, state, reason, 0, 0, 0, 0, 0))
         return sorted(rows, key=lambda row: row.path)
 
 
@@ -324,7 +322,7 @@ def _status(disk: Disk) -> DiskStatus:
     else:
         state, reason = disk.mode if disk.mode != ACTIVE else "full" if disk.fill.is_full else "ok", ""
     return DiskStatus(
-        disk.id, disk.path, state, reason, disk.size, blocks, used_bytes, disk.fill.free, disk.quarantined, disk.device
+        disk.id, disk.path, state, reason, disk.size, blocks, used_bytes, disk.fill.free, disk.quarantined
     )
 
 

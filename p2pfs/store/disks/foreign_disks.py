@@ -14,7 +14,7 @@ from p2pfs.core.ipld.multihash import Multihash, matches
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.store import layout
 from p2pfs.store.blocks import wal
-from p2pfs.store.datadir import disk_error
+from p2pfs.store.datadir import disk_errors
 from p2pfs.store.disks.disk_queue import DiskQueue, DiskStalled
 
 T = TypeVar("T")
@@ -35,10 +35,8 @@ class ForeignDisks:
         self._queue = DiskQueue("foreign disks", TIMEOUT_S)
         self.scratch = scratch
         self.close()  # a crash may have left it
-        try:
+        with disk_errors(f"cannot write to {scratch}"):
             os.mkdir(scratch, 0o700)
-        except OSError as error:
-            raise disk_error(f"cannot write to {scratch}", error) from error
         try:
             for path in paths:
                 self._run(functools.partial(_check_readable, path))
@@ -65,12 +63,10 @@ class ForeignDisks:
         raise errors.Corrupt(f"the block {name} is damaged") if is_damaged else errors.NotFound(f"no block {name}")
 
     def _extract(self, log: bytes) -> None:
-        try:
+        with disk_errors(f"cannot write to {self.scratch}"):
             for block, data in wal.records(memoryview(log)):
                 with open(os.path.join(self.scratch, layout.block_name(block)), "wb") as file:
                     file.write(data)
-        except OSError as error:
-            raise disk_error(f"cannot write to {self.scratch}", error) from error
 
     def _run(self, call: Callable[[], T]) -> T:
         try:

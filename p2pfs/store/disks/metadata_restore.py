@@ -30,6 +30,7 @@ from p2pfs.store.disks.metadata_copy import (
     read_manifests,
 )
 from p2pfs.store.disks.metadata_position import STARTS_FILE, copy_position, settle, stored_lines
+from p2pfs.store.disks.registry import has_marker as has_marker
 from p2pfs.store.disks.settings_file import parse_settings
 from p2pfs.store.meta import catalog_dump, clock_file, ledger_journal
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY
@@ -56,11 +57,6 @@ def is_unused(data_dir: str | os.PathLike[str]) -> bool:
 def used_disks(paths: Sequence[str], timeout_s: float) -> list[str]:
     """Return the directories that are some node's disks. Writes nothing, and skips those that do not respond."""
     return [path for path, is_used in _on_each(paths, has_marker, timeout_s).items() if is_used is True]
-
-
-def has_marker(path: str) -> bool:
-    """Return whether the directory is some node's disk."""
-    return any(os.path.lexists(os.path.join(path, name)) for name in registry.MARKER_FILES)
 
 
 def _on_each(paths: Sequence[str], call: Callable[[str], T], timeout_s: float) -> dict[str, T | Exception]:

@@ -52,7 +52,6 @@ class StripeDisks:
 
     def __init__(self, disks: DiskSet, store: MultiDiskStore) -> None:
         self._disks = disks
-        self._store = store
         self._rebalancer = Rebalancer(disks, store)
 
     def holders(self, block: Multihash) -> list[Disk]:

@@ -22,7 +22,7 @@ from p2pfs import errors
 from p2pfs.core.conversion import Protection
 from p2pfs.core.meta.hlc import ms_of, stamp_of
 from p2pfs.core.meta.pins import PARTITIONS, Pin, is_purgeable, partition_of, record_digest, supersedes
-from p2pfs.store.datadir import disk_error
+from p2pfs.store.datadir import disk_errors
 from p2pfs.store.meta.catalog_dump import CatalogJournal, current_state, read_snapshot
 from p2pfs.store.meta.catalog_reader import COLUMNS, salvage
 from p2pfs.store.meta.catalog_schema import mark_loaded, open_database, quarantine
@@ -448,10 +448,8 @@ class Catalog(PinSearch):
         marker = self.path.with_name(ACCEPT_LOSS)
         if not marker.exists():
             return
-        try:
+        with disk_errors(f"cannot remove {marker}"):
             marker.unlink()  # first, so that it cannot apply to a later loss
-        except OSError as error:
-            raise disk_error(f"cannot remove {marker}", error) from error
         if self._is_incomplete and not self.is_new:
             log.warning("%s was found: pins that the catalog has lost are given up, and their blocks collected", marker)
             self.set_meta(INCOMPLETE_KEY, "no")

@@ -17,7 +17,7 @@ from p2pfs.core.meta.ledger import MAX_ROWS, Row
 from p2pfs.core.raft.effects import LogWrite
 from p2pfs.core.raft.log import AppliedState, Log, PersistentState
 from p2pfs.store import layout
-from p2pfs.store.datadir import TEMP_SUFFIX, disk_error, has_feature, make_folder, sync_folder
+from p2pfs.store.datadir import TEMP_SUFFIX, disk_errors, has_feature, make_folder, sync_folder
 from p2pfs.store.meta.catalog_schema import quarantine
 from p2pfs.store.meta.ledger_journal import JournalState, LedgerJournal
 from p2pfs.store.meta.ledger_reader import PURGED_KEY
@@ -71,10 +71,8 @@ def keeping_vote(path: Path, member: str, feature: int) -> Iterator[None]:
 
 
 def _open_or_rebuild(path: Path, member: str, damage: str) -> RaftStorage:
-    try:
+    with disk_errors(f"cannot replace {path}"):
         _finish_replacement(path)
-    except OSError as error:
-        raise disk_error(f"cannot replace {path}", error) from error
     if not damage:
         try:
             return _open(path)
@@ -186,7 +184,7 @@ def superseded(path: Path) -> list[Path]:
 def _replacement(path: Path, move_away: Callable[[Path], Path]) -> Iterator[RaftStorage]:
     """Yield an empty ledger, which replaces `path` when the `with` block ends."""
     temp = path.with_name(path.name + TEMP_SUFFIX)
-    try:
+    with disk_errors(f"cannot replace {path}"):
         try:
             _remove(temp)
             with contextlib.closing(RaftStorage(temp)) as new:
@@ -198,8 +196,6 @@ def _replacement(path: Path, move_away: Callable[[Path], Path]) -> Iterator[Raft
             _finish_replacement(path)
         finally:
             _remove(temp)
-    except OSError as error:
-        raise disk_error(f"cannot replace {path}", error) from error
 
 
 def _replacement_path(path: Path) -> Path:

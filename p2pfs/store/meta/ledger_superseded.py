@@ -10,7 +10,7 @@ from p2pfs import errors
 from p2pfs.core.meta.ledger import Row
 from p2pfs.core.raft.fork_detection import last_common
 from p2pfs.core.raft.log import AppliedState
-from p2pfs.store.datadir import disk_error
+from p2pfs.store.datadir import disk_errors
 from p2pfs.store.meta.catalog_schema import quarantine
 from p2pfs.store.meta.ledger_reader import LedgerReader
 from p2pfs.store.meta.ledger_recovery import DIVERGED_PREFIX
@@ -59,10 +59,8 @@ class SupersededLedger(SalvageReader):
         """Delete the file once its readable content is saved elsewhere. A partly unreadable file is quarantined."""
         is_intact = self.has_all_rows()
         self.close()
-        try:
+        with disk_errors(f"cannot remove {self.path}"):
             if is_intact:
                 self.path.unlink()
             else:
                 quarantine(self.path.replace(self.path.parent.with_name(self.path.name)))
-        except OSError as error:
-            raise disk_error(f"cannot remove {self.path}", error) from error

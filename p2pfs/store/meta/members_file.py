@@ -14,9 +14,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from p2pfs import errors
-from p2pfs.core.json_records import (
-    decode,
-)
+from p2pfs.core.json_records import decode
 from p2pfs.core.swim.member import MAX_ROWS, Member
 from p2pfs.store.datadir import write_atomically
 from p2pfs.store.json_checksum import add_checksum, parse_checked
