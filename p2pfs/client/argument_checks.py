@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import collections.abc
 import functools
+import math
 import numbers
 import os
 import re
@@ -94,3 +95,10 @@ def ref_text(ref: Ref) -> str:
         if match:
             return f"sha256:{(match[1] or match[2]).lower()}"
     return text
+
+
+def check_finite(seconds: float) -> float:
+    """Return a duration. Raises UsageError if it is infinite or not a number."""
+    if not math.isfinite(seconds):
+        raise errors.UsageError(f"{seconds} s is not a valid finite duration")
+    return seconds

@@ -11,7 +11,6 @@ from p2pfs.client.reports import Granted, Signed
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.json_records import decode
-from p2pfs.core.protocol import wire
 
 
 def grant(calls: Calls, deadline: Deadline, name: str, role: str, seconds: int, folder: str) -> Granted:
@@ -29,8 +28,7 @@ def grant(calls: Calls, deadline: Deadline, name: str, role: str, seconds: int, 
         key = certificates.new_key()
         request = certificates.make_csr(certificates.load_key(key)).decode("ascii")
         options = {"name": name, "role": role, "seconds": seconds, "request": request}
-        response = calls.body(deadline, "GRANT", wire.dump_json(options))
-        signed = decode(Signed, wire.parse_json(response, dict))
+        signed = decode(Signed, calls.query(deadline, "GRANT", options))
         with local_errors(folder):
             _write(os.path.join(folder, "key.pem"), key)
             _write(os.path.join(folder, "cert.pem"), signed.certificate.encode("ascii", "replace"))

@@ -30,7 +30,6 @@ if TYPE_CHECKING:
 class LinkTarget(NamedTuple):
     """The file, directory or symbolic link that a link resolves to."""
 
-    link: EncryptedLink
     type: str
     node_ref: str
     """The REF that nodes know: a file's own ciphertext, otherwise the root."""
@@ -57,19 +56,11 @@ class EncryptedRef:
         """Return the REF of the ciphertext. Raises UsageError for a nested directory or symlink, which has none."""
         if not self.link.path:
             return str(self.link.cid)
-        target = self._resolve()
-        if target.type != "file":
-            raise errors.UsageError(
-                f"{self.link.public} is a {target.type}: nodes cannot address a subdirectory of an encrypted directory"
-            )
-        return target.node_ref
+        return self._resolve_as("file", ": nodes cannot address a subdirectory of an encrypted directory").node_ref
 
     def file(self) -> EncryptedContent:
         """Return the encrypted file. Raises UsageError if the link does not refer to a file."""
-        target = self._resolve()
-        if target.type != "file":
-            raise errors.UsageError(f"{self.link.public} is a {target.type}, not a file")
-        return self._file(target)
+        return self._file(self._resolve_as("file", ", not a file"))
 
     def open_file(self) -> EncryptedContent:
         """Like `file`, but also authenticate the file's size."""
@@ -95,9 +86,7 @@ class EncryptedRef:
 
     def ls(self, recursive: bool = False) -> Generator[Entry, None, bytes]:
         """Yield the entries of a directory. Raises UsageError if the link does not refer to a directory."""
-        target = self._resolve()
-        if target.type != "directory":
-            raise errors.UsageError(f"{self.link.public} is a {target.type}, not a directory")
+        self._resolve_as("directory", ", not a directory")
         path: list[str] = []
         for depth, row in self._rows_inside():
             if (recursive or depth == 0) and row.kind != "leave":
@@ -135,9 +124,7 @@ class EncryptedRef:
         from p2pfs.client.download.encrypted_dir import EncryptedDirDownload
         from p2pfs.client.download.update_directory import EncryptedDirUpdate, Updated, should_update
 
-        target = self._resolve()
-        if target.type != "directory":
-            raise errors.UsageError(f"{self.link.public} is a {target.type}; only directories are updated")
+        target = self._resolve_as("directory", "; only directories are updated")
         info = self._stat(str(self.link.cid))
         full_ref = "/".join((str(self.link.cid), *self.link.path))
         dest = path or part_files.name_for(full_ref, info.cid, info.pins)
@@ -154,7 +141,7 @@ class EncryptedRef:
 
     def compare(self, path: str) -> list[Change]:
         """Return the changes that would make a local directory or file equal to the encrypted one."""
-        from p2pfs.client.download import compare, matching_ranges
+        from p2pfs.client.download import compare
         from p2pfs.client.download.update_directory import EncryptedDirUpdate
 
         target = self._resolve()
@@ -162,10 +149,7 @@ class EncryptedRef:
         if target.type == "directory":
             update = EncryptedDirUpdate(self._calls, self._deadline, None, None, target.key, self.link.path)
             return update.compare(self.link.cid, path)
-        file, load = self.open_file(), matching_ranges.loader(self._calls, self._deadline)
-        return compare.compare_file(
-            path, file.size, lambda _: decrypt.block_ranges(self._calls, file, load, self._deadline)
-        )
+        return compare.compare_encrypted(self._calls, self.open_file(), path, self._deadline)
 
     def _get_file(self, target: LinkTarget, part: str, dest: str, force: bool, progress: OnProgress | None) -> None:
         file = self._file(target)
@@ -181,25 +165,29 @@ class EncryptedRef:
     def _stat(self, node_ref: str) -> Stat:
         return decode(Stat, self._calls.object(self._deadline, "STAT", node_ref))
 
+    def _resolve_as(self, type: str, complaint: str) -> LinkTarget:
+        """Resolve the link. If it has another type, raise a UsageError that ends with `complaint`."""
+        if (target := self._resolve()).type != type:
+            raise errors.UsageError(f"{self.link.public} is a {target.type}{complaint}")
+        return target
+
     def _resolve(self) -> LinkTarget:
         link, root = self.link, str(self.link.cid)
         key = self._secrets.root_key(link)
         if self._stat(root).type == "file":
             if link.path:
                 raise errors.NotFound(f"{link.public}: the root is a file; there is nothing in it")
-            return LinkTarget(link, "file", root, key)
+            return LinkTarget("file", root, key)
         if not link.path:
             attrs = encrypted_metadata.read_root_attrs(self._calls, link.cid, key, self._deadline)
-            return LinkTarget(link, "directory", root, key, attrs=attrs)
+            return LinkTarget("directory", root, key, attrs=attrs)
         row = directory_index.find(self._rows(), link.path)
         if row is None:
             raise errors.NotFound(f"{link.public}: there is nothing of this name in the directory")
         if row.kind == "file":
-            return LinkTarget(
-                link, "file", f"{root}/{directory_index.stream_path(row.number)}", row.key, row.size,
-                attrs=parse_attrs(row)
-            )
-        return LinkTarget(link, row.type, root, key, symlink=row.target or None, attrs=parse_attrs(row))
+            stream = f"{root}/{directory_index.stream_path(row.number)}"
+            return LinkTarget("file", stream, row.key, row.size, attrs=parse_attrs(row))
+        return LinkTarget(row.type, root, key, symlink=row.target or None, attrs=parse_attrs(row))
 
     def _rows(self) -> Iterator[IndexRow]:
         key = self._secrets.root_key(self.link)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import os
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
@@ -10,7 +9,7 @@ from typing import Any, NamedTuple
 from p2pfs import errors
 from p2pfs.client.answers import Peer, Transfer
 from p2pfs.client.api.base import ClientBase
-from p2pfs.client.argument_checks import checks_arguments, ref_text
+from p2pfs.client.argument_checks import check_finite, checks_arguments, ref_text
 from p2pfs.client.part_files import local_path
 from p2pfs.client.reports import (
     AccessKey,
@@ -53,8 +52,7 @@ class AdminApi(ClientBase):
 
     def transfers(self) -> list[Transfer]:
         """Return the stores and gets in progress on this node, oldest first."""
-        rows = self._calls.object(self._deadline(), "TRANSFERS")
-        return decode(_Transfers, rows).transfers
+        return decode(_Transfers, self._calls.object(self._deadline(), "TRANSFERS")).transfers
 
     def peers(self) -> list[Peer]:
         """Return all members of the cluster, including this node."""
@@ -66,8 +64,7 @@ class AdminApi(ClientBase):
 
     def metrics(self) -> str:
         """Return the node's metrics in the Prometheus text format. See docs/MONITORING.md."""
-        with self._calls.pool.connection(self._deadline()) as connection:
-            return connection.request("METRICS").decode("utf-8")
+        return self._calls.request(self._deadline(), "METRICS").decode("utf-8")
 
     def facts(self) -> list[Facts]:
         """Collect diagnostics from every node, the connected node first. This takes a few seconds.
@@ -164,7 +161,7 @@ class AdminApi(ClientBase):
         """
         from p2pfs.client import client_certificate
 
-        seconds = int(_check_finite(expires_s))
+        seconds = int(check_finite(expires_s))
         return client_certificate.grant(self._calls, self._deadline(), name, role, seconds, local_path(path))
 
     def invite(self, *, lasts_s: float = 3600.0, once: bool = False) -> Invited:
@@ -172,8 +169,8 @@ class AdminApi(ClientBase):
 
         Raises Refused if the node has no cluster secret.
         """
-        options = wire.dump_json({"lasts_s": _check_finite(lasts_s), "once": bool(once)})
-        return wire.decode_body(Invited, self._calls.body(self._deadline(), "INVITE", options))
+        options = {"lasts_s": check_finite(lasts_s), "once": bool(once)}
+        return decode(Invited, self._calls.query(self._deadline(), "INVITE", options))
 
     def token(self, *, role: str, expires_s: float) -> AccessToken:
         """Create an HTTP token for a role (read, store or admin) that every node of the cluster accepts.
@@ -181,16 +178,16 @@ class AdminApi(ClientBase):
         If the caller uses a certificate, the token does not outlast it. `revoke` invalidates a token by its ID. Raises
         Forbidden if the role has more rights than the caller; also UsageError.
         """
-        request = wire.dump_json({"role": role, "seconds": int(_check_finite(expires_s))})
-        return wire.decode_body(AccessToken, self._calls.body(self._deadline(), "TOKEN", request))
+        request = {"role": role, "seconds": int(check_finite(expires_s))}
+        return decode(AccessToken, self._calls.query(self._deadline(), "TOKEN", request))
 
     def bucket_parity(self, bucket: str, setting: str | None = None) -> BucketParity:
         """Return how a bucket stores new objects, after changing the setting if given: `K+M`, `off` or `default`.
 
         Existing objects stay as they are. Raises NotFound, Forbidden, and Refused if the cluster cannot carry the code.
         """
-        request = wire.dump_json({"bucket": bucket, "setting": setting})
-        return wire.decode_body(BucketParity, self._calls.body(self._deadline(), "PARITY", request))
+        request = {"bucket": bucket, "setting": setting}
+        return decode(BucketParity, self._calls.query(self._deadline(), "PARITY", request))
 
     def bucket_quota(self, bucket: str, quota: int | None = None) -> BucketQuota:
         """Return a bucket's usage and quota, after setting the quota if given (in bytes; 0 means no limit).
@@ -198,7 +195,7 @@ class AdminApi(ClientBase):
         Works only over the control socket. Data above the quota is kept. Raises NotFound, Forbidden.
         """
         def query(**request: Any) -> dict[str, Any]:
-            return wire.parse_json(self._calls.body(self._deadline(), "ROWS", wire.dump_json(request)), dict)
+            return self._calls.query(self._deadline(), "ROWS", request)
 
         row_key = ["bucket", "", bucket, 0]
         used = sum(query(usage=[kind, bucket])["usage"][1] for kind in (OBJECT, VERSION, PART))
@@ -209,7 +206,7 @@ class AdminApi(ClientBase):
             value["quota"] = quota
             changed = wire.dump_json({key: it for key, it in value.items() if it != 0}).decode()
             change = {"rows": [[*row_key, changed]], "seen": [[*row_key, row[4]]], "empty": []}
-            self._calls.body(self._deadline(), "CHANGE", wire.dump_json(change))  # applies only if the row is unchanged
+            self._calls.query(self._deadline(), "CHANGE", change)  # applies only if the row is unchanged
         raise errors.NotFound(f"there is no bucket {bucket!r}")
 
     def new_access_key(
@@ -227,11 +224,11 @@ class AdminApi(ClientBase):
         }
         if name or expires_s is not None or (bucket and not is_bucket_name(bucket)):
             # With `new`, an older node would ignore these, and make a key that never expires.
-            request |= {"do": "create", "name": name, "expires_s": expires_s and _check_finite(expires_s)}
+            request |= {"do": "create", "name": name, "expires_s": expires_s and check_finite(expires_s)}
         if prefix is not None or role == BACKUP:
             request |= {"do": "create-restricted", "prefix": prefix}
         try:
-            return wire.decode_body(NewAccessKey, self._calls.body(self._deadline(), "KEYS", wire.dump_json(request)))
+            return decode(NewAccessKey, self._calls.query(self._deadline(), "KEYS", request))
         except errors.ProtocolError as error:
             if "list or remove" not in str(error):  # the refusal of every older version
                 raise
@@ -241,12 +238,12 @@ class AdminApi(ClientBase):
     def access_keys(self) -> list[AccessKey]:
         """Return all access keys, without their secrets."""
         deadline = self._deadline()
-        return decode(_AccessKeys, list_keys(lambda body: self._calls.body(deadline, "KEYS", body))).keys
+        return decode(_AccessKeys, list_keys(lambda body: self._calls.request(deadline, "KEYS", body=body))).keys
 
     def remove_access_key(self, access_key: str) -> AccessKey:
         """Remove an access key from all nodes. Raises NotFound."""
         request = {"do": "remove", "access_key": access_key}
-        return wire.decode_body(AccessKey, self._calls.body(self._deadline(), "KEYS", wire.dump_json(request)))
+        return decode(AccessKey, self._calls.query(self._deadline(), "KEYS", request))
 
 
 class _Transfers(NamedTuple):
@@ -261,9 +258,3 @@ def _reject_link(member: str) -> str:
     if is_link(member):
         raise errors.UsageError("that is a link, not a member; use rm to remove its content")
     return member
-
-
-def _check_finite(seconds: float) -> float:
-    if not math.isfinite(seconds):
-        raise errors.UsageError(f"{seconds} s is not a valid finite duration")
-    return seconds

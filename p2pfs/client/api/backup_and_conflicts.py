@@ -84,8 +84,7 @@ class RecoveryApi(ClientBase):
 
     def transfer_leader(self, member: str | None = None) -> LeaderInfo:
         """Transfer Raft leadership to a voter given by name or ID, or by default to any other voter."""
-        request = wire.dump_json({"member": member or ""})
-        return wire.decode_body(LeaderInfo, self._calls.body(self._deadline(), "LEADER", request))
+        return decode(LeaderInfo, self._calls.query(self._deadline(), "LEADER", {"member": member or ""}))
 
     def accept_loss(self) -> bool:
         """Accept the loss of metadata: buckets become available again, and unreferenced blocks are collected.

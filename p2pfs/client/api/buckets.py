@@ -6,7 +6,6 @@ import glob
 import os
 import warnings
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
 
 from p2pfs import errors
 from p2pfs.client.answers import Bucket, OnProgress
@@ -15,6 +14,7 @@ from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.bucket_answers import FetchedObjects, ObjectVersion, StoredObjects
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.core.buckets.names import SCHEME, check_text, is_folder_name, split_name
+from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 
 
@@ -27,7 +27,8 @@ class BucketsApi(NamesApi):
 
         Raises UsageError for an invalid name, and Refused if the bucket exists.
         """
-        return self._change_bucket("CREATEBUCKET", {"bucket": name, "object_lock": bool(object_lock)})
+        request = {"bucket": name, "object_lock": bool(object_lock)}
+        return decode(Bucket, self._calls.query(self._deadline(), "CREATEBUCKET", request))
 
     def delete_bucket(self, name: str) -> Bucket:
         """Delete an empty bucket with its settings and unfinished uploads.
@@ -35,17 +36,15 @@ class BucketsApi(NamesApi):
         Raises NotFound, Refused if it has objects, versions or delete markers, and Forbidden if it has settings and the
         role is not admin.
         """
-        return self._change_bucket("DELETEBUCKET", {"bucket": name})
-
-    def _change_bucket(self, verb: str, request: dict[str, Any]) -> Bucket:
-        return wire.decode_body(Bucket, self._calls.body(self._deadline(), verb, wire.dump_json(request)))
+        return decode(Bucket, self._calls.query(self._deadline(), "DELETEBUCKET", {"bucket": name}))
 
     def objects(self, prefix: str, *, versions: bool = False) -> Iterator[ObjectVersion]:
         """Stream the objects whose names begin with `s3://BUCKET/PREFIX`, by key. Raises NotFound.
 
         `versions` adds older versions and delete markers, newest first.
         """
-        return self._rows(ObjectVersion, "LISTOBJECTS", {"prefix": prefix, "versions": bool(versions)})
+        request = wire.dump_json({"prefix": prefix, "versions": bool(versions)})
+        return self._calls.rows(self._deadline(), ObjectVersion, "LISTOBJECTS", body=request)
 
     def store_objects(
         self, directory: str | os.PathLike[str], name: str, *, chunker: str | None = None, hash: str | None = None,

@@ -13,7 +13,7 @@ from p2pfs.client.answers import OnProgress, ReadEnd
 from p2pfs.client.api.base import ClientBase
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.download import special_files
-from p2pfs.client.part_files import Sha256, local_path
+from p2pfs.client.part_files import Sha256, local_errors, local_path
 from p2pfs.crypt import is_link
 
 if TYPE_CHECKING:
@@ -76,10 +76,9 @@ class GetApi(ClientBase):
     def _update(
         self, ref: str, path: str | None, delete: bool, dry_run: bool, progress: OnProgress | None
     ) -> Updated:
-        from p2pfs.client import part_files
         from p2pfs.client.download import get as download_get
 
-        with part_files.local_errors(target=path):
+        with local_errors(target=path):
             if is_link(ref):
                 return self._encrypted(ref).update(path, delete, dry_run, progress)
             return download_get.update(self._calls, ref, path, delete, dry_run, self._deadline(), progress)

@@ -96,7 +96,7 @@ class NamesApi(ClientBase):
         """
         # An older node understands only `pattern`, and responds with pins.
         request = {"limit": PAGE, "begins": start, "newest": True, "pattern": f"{glob.escape(start)}*"}
-        response = wire.parse_json(self._calls.body(self._deadline(), "PAGE", wire.dump_json(request)), dict)
+        response = self._calls.query(self._deadline(), "PAGE", request)
         names, pins = response.get("names"), response.get("pins", [])
         if names is None and isinstance(pins, list):
             return [decode(Listed, row).name for row in pins]
@@ -136,8 +136,7 @@ class NamesApi(ClientBase):
         """Yield the rows of successive PAGE requests."""
         deadline, after, limit = self._deadline(), None, FIRST_PAGE_ROWS
         while True:
-            body = wire.dump_json({"limit": limit, "after": after, **request})
-            response = wire.parse_json(self._calls.body(deadline, "PAGE", body), dict)
+            response = self._calls.query(deadline, "PAGE", {"limit": limit, "after": after, **request})
             rows, after = response.get("pins"), response.get("next")
             if not isinstance(rows, list):
                 raise errors.ProtocolError("invalid PAGE response: it has no pins")
@@ -193,12 +192,7 @@ class NamesApi(ClientBase):
             "ref": node_ref, "keep_last": int(keep_last), "older_than_s": float(older_than_s), "dry_run": bool(dry_run),
             "patterns": bool(patterns),
         }
-        return list(self._rows(Removed, "REMOVE", request))
-
-    def _rows(self, row_type: type[Row], verb: str, request: dict[str, Any]) -> Iterator[Row]:
-        """Send a request with JSON options and yield its JSON lines as `row_type`."""
-        for part in self._calls.stream(self._deadline(), verb, body=wire.dump_json(request)):
-            yield from (wire.decode_body(row_type, line) for line in part.splitlines())
+        return list(self._calls.rows(self._deadline(), Removed, "REMOVE", body=wire.dump_json(request)))
 
     def snapshot(self, bucket: str) -> Snapshot:
         """Pin a bucket's current contents as a directory named `BUCKET@DATE`. No data is copied.

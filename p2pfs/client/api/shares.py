@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import math
 from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.api.base import ClientBase
-from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
+from p2pfs.client.argument_checks import Ref, check_finite, checks_arguments, ref_text
 from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 from p2pfs.crypt import is_link
@@ -57,8 +56,7 @@ class SharesApi(ClientBase):
         """
         if is_link(ref_text(ref)):
             raise errors.UsageError("nodes cannot read encrypted content, so they cannot share it; pass on its link")
-        if not math.isfinite(expires_s):
-            raise errors.UsageError(f"{expires_s} s is not a valid finite duration")
+        check_finite(expires_s)
         return decode(Share, self._ask_shares(do="new", ref=ref_text(ref), seconds=int(expires_s), token=token)[0])
 
     def shares(self, *, token: str | None = None) -> list[Share]:

@@ -189,26 +189,22 @@ class _Copier:
     def _load_branch(self, cid: CID) -> bytes:
         with contextlib.suppress(*UNREADABLE):
             return self._folder.read(cid)
-        data = self._fetch_block(cid)
+        data = self._calls.request(self._deadline, "BLOCK", cid)
         self._folder.write(cid, data)
         self._count([len(data)])
         return data
-
-    def _fetch_block(self, cid: CID) -> bytes:
-        with self._calls.pool.connection(self._deadline) as connection:
-            return connection.request("BLOCK", cid)
 
     def _fetch(self, cids: list[CID]) -> list[int]:
         """Fetch and write blocks, and return the sizes of those written. Runs in a worker thread."""
         fetched: dict[CID, memoryview] = {}
         if len(cids) > 1:
             with contextlib.suppress(*UNREADABLE):  # fall back to one request per block
-                body = self._calls.body(self._deadline, "READS", block_batch.pack_cids(cids))
+                body = self._calls.request(self._deadline, "READS", body=block_batch.pack_cids(cids))
                 fetched = dict(block_batch.unpack(memoryview(body)))
         sizes = []
         for cid in cids:
             try:
-                data = fetched[cid] if cid in fetched else self._fetch_block(cid)
+                data = fetched[cid] if cid in fetched else self._calls.request(self._deadline, "BLOCK", cid)
                 self._folder.write(cid, data)
                 sizes.append(len(data))
             except UNREADABLE:

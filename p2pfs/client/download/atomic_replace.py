@@ -18,9 +18,9 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.client import part_files
 from p2pfs.client.download.attributes import FileAttrs
+from p2pfs.client.download.tree_writer import open_below
 from p2pfs.core.ipld.directory import quote_name
 from p2pfs.core.ipld.tree_diff import Change
-from p2pfs.local_tree import DIR_FLAGS
 
 PER_FILE_ERRNOS = (errno.EACCES, errno.EPERM, errno.EROFS, errno.EBUSY, errno.ETXTBSY, errno.ENOTEMPTY)
 """Errors that affect a single file and need not stop the update."""
@@ -185,18 +185,10 @@ class Replacer:
                         with contextlib.suppress(FileNotFoundError):
                             yield (*dest.folder, path, name), _type_of(_lstat(name, fd))
 
-    @contextlib.contextmanager
-    def folder(self, names: PathParts) -> Iterator[int]:
+    def folder(self, names: PathParts) -> contextlib.AbstractContextManager[int]:
         """Open a directory below the target, one component at a time."""
         assert self._root is not None
-        fd = os.dup(self._root)
-        try:
-            for name in names:
-                parent, fd = fd, os.open(name, DIR_FLAGS, dir_fd=fd)
-                os.close(parent)
-            yield fd
-        finally:
-            os.close(fd)
+        return open_below(self._root, names)
 
     @contextlib.contextmanager
     def collect_errors(self, names: PathParts) -> Iterator[None]:

@@ -32,7 +32,6 @@ class DirectoryBlocks:
         self._deadline = deadline
         self._load = matching_ranges.loader(calls, deadline)
         self._prefetched: dict[Multihash, bytes] = {}
-        """Prefetched blocks."""
         self._last = b""
         """The block returned last. A tree walk asks for its first child next."""
         self._siblings: dict[Multihash, tuple[list[CID], int]] = {}
@@ -62,6 +61,6 @@ def fetch_batch(calls: Calls, deadline: Deadline, cids: list[CID]) -> dict[Multi
         # READS returns small files as raw blocks, so request these as such.
         body = block_batch.pack_cids(CID(RAW, cid.multihash) for cid in cids)
         with contextlib.suppress(errors.NotFound, errors.Corrupt, errors.UnknownVerb):
-            blocks = block_batch.unpack(memoryview(calls.body(deadline, "READS", body)))
+            blocks = block_batch.unpack(memoryview(calls.request(deadline, "READS", body=body)))
             return {cid.multihash: bytes(it) for cid, it in blocks if matches(cid.multihash, it)}
     return {}

@@ -14,7 +14,6 @@ from p2pfs.client.download.get_directory import DirDownload
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.protocol.wire import decode_body
 from p2pfs.crypt import directory_index
 from p2pfs.crypt.directory_index import GROUP, IndexRow
 from p2pfs.crypt.encrypted_content import EncryptedContent
@@ -68,8 +67,7 @@ class EncryptedDirDownload(DirDownload):
 
     def list_group(self, root: CID, folder: str) -> Iterator[Entry]:
         """List one group directory of the stored root."""
-        for part in self._calls.stream(self._deadline, "LIST", f"{root}/{folder}"):
-            yield from (decode_body(Entry, line) for line in part.splitlines())
+        return self._calls.rows(self._deadline, Entry, "LIST", f"{root}/{folder}")
 
     def decode(self, job: FileJob, data: memoryview) -> memoryview:
         """Decrypt a small file."""

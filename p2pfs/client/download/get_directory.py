@@ -291,7 +291,7 @@ class DirDownload:
     def _fetch_small(self, batch: Batch) -> dict[CID, memoryview]:
         """Fetch small files in one request. The node omits those that are larger than listed or hard to find."""
         body = block_batch.pack_cids(dict.fromkeys(job.cid for job in batch))
-        return dict(block_batch.unpack(memoryview(self._worker_calls.body(self._deadline, "READS", body))))
+        return dict(block_batch.unpack(memoryview(self._worker_calls.request(self._deadline, "READS", body=body))))
 
     def decode(self, job: FileJob, data: memoryview) -> memoryview:
         """Return a small file's content, given its block. Encrypted downloads override this."""

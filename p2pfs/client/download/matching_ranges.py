@@ -39,8 +39,7 @@ class BlockRange(NamedTuple):
 def loader(calls: Calls, deadline: Deadline) -> BlockLoader:
     """Return a function that loads and verifies branch blocks. It raises UnknownVerb if the node is too old."""
     def load(cid: CID) -> bytes:
-        with calls.pool.connection(deadline) as connection:
-            block = connection.request("BLOCK", cid)
+        block = calls.request(deadline, "BLOCK", cid)
         if not matches(cid.multihash, block):
             raise errors.Corrupt(f"{cid}: the node sent different bytes than requested")
         return block

@@ -20,9 +20,9 @@ from p2pfs.client.download.atomic_replace import (
 )
 from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs
 from p2pfs.client.download.hash_cache import TAG_BYTES, HashCache, content_tag
-from p2pfs.client.download.tree_writer import MAX_TREE_ENTRIES
+from p2pfs.client.download.tree_writer import check_entry
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.directory import check_name, quote_name
+from p2pfs.core.ipld.directory import quote_name
 from p2pfs.core.ipld.multihash import matches
 from p2pfs.core.protocol.verbs import MAX_BLOCK
 from p2pfs.local_tree import DIR_FLAGS, MAX_TREE_DEPTH
@@ -117,16 +117,9 @@ class TreeUpdater(Replacer):
     def claim(self, name: bytes) -> Destination | None:
         """Validate the next entry's name and return its destination, or None if its directory is inaccessible."""
         current = self._stack[-1]
-        path = self.path(current.names, name)
-        try:
-            check_name(name)
-        except errors.UsageError as error:
-            raise errors.Refused(f"cannot create an entry in {quote_name(self.path(current.names))}: {error}") from None
-        if name in current.seen or (name in current.existing and name not in current.unseen):
-            raise errors.Refused(f"{quote_name(path)} appears twice in one directory")
+        is_taken = name in current.seen or (name in current.existing and name not in current.unseen)
+        check_entry(self._target, folder := self.path(current.names), name, is_taken, self._count)
         self._count += 1
-        if self._count > MAX_TREE_ENTRIES:
-            raise errors.Refused(f"{quote_name(self._target)} would hold over {MAX_TREE_ENTRIES} names")
         current.seen.add(name)
         current.unseen.discard(name)
         if current.is_denied:
@@ -134,8 +127,8 @@ class TreeUpdater(Replacer):
         old = current.existing.get(name)
         if old is None and current.fd is not None and exists(name, current.fd):
             raise errors.Refused(
-                f"{quote_name(path)} was just created, or collides with another name on this file system, which "
-                "ignores case or Unicode normalization"
+                f"{quote_name(os.path.join(folder, name))} was just created, or collides with another name on this "
+                "file system, which ignores case or Unicode normalization"
             )
         return Destination(current.names, name, old)
 

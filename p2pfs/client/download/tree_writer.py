@@ -10,7 +10,7 @@ import contextlib
 import errno
 import os
 import stat
-from types import TracebackType
+from collections.abc import Iterable, Iterator
 from typing import Self
 
 from p2pfs import errors
@@ -103,17 +103,12 @@ class TreeWriter:
             names, attrs = self._folders.pop()
             if attrs == NO_ATTRS:
                 continue
-            fd = os.dup(self._fds[0])
             try:
-                for name in names:
-                    parent, fd = fd, os.open(name, DIR_FLAGS, dir_fd=fd)
-                    os.close(parent)
-                attrs.apply(fd)
-                os.fsync(fd)
+                with open_below(self._fds[0], names) as fd:
+                    attrs.apply(fd)
+                    os.fsync(fd)
             except OSError as error:
                 raise_os_error("set the mode and time of", os.path.join(self._paths[0], *names), error)
-            finally:
-                os.close(fd)
 
     def open_file(self, name: bytes, mode: int = 0o666) -> int:
         """Open a new or existing file for reading and writing, without truncating it. The caller closes it.
@@ -162,25 +157,15 @@ class TreeWriter:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
     def _claim(self, name: bytes) -> bytes:
         """Validate and reserve a name in the current directory, and return its path for messages."""
-        try:
-            check_name(name)
-        except errors.UsageError as error:
-            raise errors.Refused(f"cannot create an entry in {quote_name(self._paths[-1])}: {error}") from None
-        path = os.path.join(self._paths[-1], name)
-        if name in self._names[-1]:
-            raise errors.Refused(f"{quote_name(path)} appears twice in one directory")
-        if self._count == MAX_TREE_ENTRIES:
-            raise errors.Refused(f"{quote_name(self._paths[0])} would hold over {MAX_TREE_ENTRIES} names")
+        check_entry(self._paths[0], self._paths[-1], name, name in self._names[-1], self._count)
         self._names[-1].add(name)
         self._count += 1
-        return path
+        return os.path.join(self._paths[-1], name)
 
     def _claim_inode(self, name: bytes, path: bytes, fd: int) -> None:
         """Like `_check_inode`, but for an open descriptor, which is closed on failure."""
@@ -238,3 +223,28 @@ def _read_link(name: bytes, folder: int) -> bytes | None:
         if error.errno == errno.EINVAL:
             raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST)) from None
         raise
+
+
+@contextlib.contextmanager
+def open_below(root: int, names: Iterable[bytes]) -> Iterator[int]:
+    """Open a directory below an open one, one component at a time and without following symbolic links."""
+    fd = os.dup(root)
+    try:
+        for name in names:
+            parent, fd = fd, os.open(name, DIR_FLAGS, dir_fd=fd)
+            os.close(parent)
+        yield fd
+    finally:
+        os.close(fd)
+
+
+def check_entry(root: bytes, folder: bytes, name: bytes, is_taken: bool, count: int) -> None:
+    """Raise Refused if a name is unsafe or repeated in its directory, or if `count` entries fill the tree already."""
+    try:
+        check_name(name)
+    except errors.UsageError as error:
+        raise errors.Refused(f"cannot create an entry in {quote_name(folder)}: {error}") from None
+    if is_taken:
+        raise errors.Refused(f"{quote_name(os.path.join(folder, name))} appears twice in one directory")
+    if count >= MAX_TREE_ENTRIES:
+        raise errors.Refused(f"{quote_name(root)} would hold over {MAX_TREE_ENTRIES} names")

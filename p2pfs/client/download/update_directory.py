@@ -74,7 +74,6 @@ class DirUpdate(DirDownload):
         self, root: CID, target: str, delete: bool, dry_run: bool, attrs: FileAttrs, may_record: bool
     ) -> Updated:
         self._root_attrs = attrs
-        self._target = target
         self._load = DirectoryCache(DirectoryBlocks(self._worker_calls, self._deadline), target)
         with TreeUpdater(target, HashCache(target), delete=delete, dry_run=dry_run, may_record=may_record) as updater:
             self._updater = updater

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Mapping
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from p2pfs import errors
@@ -72,15 +72,18 @@ class Calls:
     def __init__(self, pool: Pool) -> None:
         self.pool = pool
 
-    def object(self, deadline: Deadline, verb: str, *args: Any) -> dict[str, Any]:
-        """Send a non-streaming request and return the JSON object in its response."""
+    def request(self, deadline: Deadline, verb: str, *args: Any, body: bytes | None = None) -> bytes:
+        """Send a non-streaming request and return the response's bytes."""
         with self.pool.connection(deadline) as connection:
-            return wire.parse_json(connection.request(verb, *args), dict)
+            return connection.request(verb, *args, body=body)
 
-    def body(self, deadline: Deadline, verb: str, body: bytes) -> bytes:
-        """Send a non-streaming request with a body and return the response's bytes."""
-        with self.pool.connection(deadline) as connection:
-            return connection.request(verb, body=body)
+    def object(self, deadline: Deadline, verb: str, *args: Any) -> dict[str, Any]:
+        """Like `request`, but return the JSON object in the response."""
+        return wire.parse_json(self.request(deadline, verb, *args), dict)
+
+    def query(self, deadline: Deadline, verb: str, fields: Mapping[str, Any]) -> dict[str, Any]:
+        """Like `object`, for a request whose body is a JSON object with these fields."""
+        return wire.parse_json(self.request(deadline, verb, body=wire.dump_json(fields)), dict)
 
     def stream(
         self, deadline: Deadline, verb: str, *args: Any, body: bytes | None = None, fds: tuple[int, ...] = ()
@@ -107,10 +110,12 @@ class Calls:
 
         return ResponseStream(source())
 
-    def rows(self, deadline: Deadline, result_type: type[Shape], verb: str, *args: Any) -> ResponseStream[Shape, bytes]:
+    def rows(
+        self, deadline: Deadline, result_type: type[Shape], verb: str, *args: Any, body: bytes | None = None
+    ) -> ResponseStream[Shape, bytes]:
         """Like `stream`, but parse each JSON line of the parts as `result_type`."""
         def source() -> Generator[Shape, None, bytes]:
-            parts = self.stream(deadline, verb, *args)
+            parts = self.stream(deadline, verb, *args, body=body)
             for part in parts:
                 yield from (wire.decode_body(result_type, line) for line in part.splitlines())
             return parts.end

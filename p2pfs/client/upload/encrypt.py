@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import IO, Any, NamedTuple
@@ -149,8 +150,6 @@ class EncryptingSender:
 
     def send_tree(self, top: Event, events: Iterable[Event], root: RootKey) -> tuple[RootKey, int]:
         """Send the tree at `top`: numbered files in directories of 1024, then the index that holds their names."""
-        import tempfile
-
         self._out.buffer_record("DIR", ROOT_NAME)
         count = total = links = 0
         with (

@@ -12,7 +12,8 @@ from werkzeug.wrappers import Request
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import ROLES, Right
-from p2pfs.gateway.common.node_client import NodeClient, TokenInfo
+from p2pfs.core.auth.tokens import Token
+from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.session_cookie import session_token
 from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
 
@@ -48,7 +49,7 @@ class Authenticator:
         self._has_warned = False
         self.anonymous_rights = ROLES.get(anonymous, Right(0))
         """The rights of an anonymous caller."""
-        self._token_cache: TtlCache[TokenInfo] = TtlCache(MAX_TOKENS)
+        self._token_cache: TtlCache[Token] = TtlCache(MAX_TOKENS)
 
     def rights(self, request: Request) -> Right:
         """Return the caller's rights. Raises IdentityRefused for an invalid token, Forbidden for a cross-site write."""

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import collections
+import math
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import chain, islice
 from typing import NamedTuple
 
 from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.protocol import wire
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.http.streaming import PieceFactory, RangeBody
 
 CACHE_BYTES = 16 * 1024 * 1024
@@ -20,23 +20,14 @@ MAX_CACHED_BLOCK_BYTES = 512 * 1024
 would not help.
 """
 
-_cache: collections.OrderedDict[Multihash, bytes] = collections.OrderedDict()
-_cache_bytes = 0
+_cache: TtlCache[bytes] = TtlCache(CACHE_BYTES)
 
 
 def load(node: NodeClient, cid: CID) -> bytes:
     """Return a block that the node has verified. Raises the same errors as `NodeClient.block`."""
-    global _cache_bytes
-    cached = _cache.get(cid.multihash)
-    if cached is not None:
-        _cache.move_to_end(cid.multihash)
-        return cached
-    data = node.block(cid)
-    if len(data) <= MAX_CACHED_BLOCK_BYTES and cid.multihash not in _cache:
-        _cache[cid.multihash] = data
-        _cache_bytes += len(data)
-        while _cache_bytes > CACHE_BYTES:
-            _cache_bytes -= len(_cache.popitem(last=False)[1])
+    data = _cache.get(key := cid.multihash.hex()) or node.block(cid)
+    if len(data) <= MAX_CACHED_BLOCK_BYTES:
+        _cache.put(key, data, len(data), math.inf)  # also after a hit, so that the least recently used go first
     return data
 
 

@@ -17,6 +17,7 @@ from p2pfs.client.argument_checks import Ref
 from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
 from p2pfs.client.upload.receipts import Stored
+from p2pfs.core.auth.tokens import Token
 from p2pfs.core.buckets.names import is_bucket_name
 from p2pfs.core.buckets.rows import BucketInfo, WireRow, bucket_row_key, to_bucket
 from p2pfs.core.features import Feature
@@ -43,14 +44,6 @@ ENTRY_OVERHEAD_BYTES = 512
 """The memory overhead of a cached file, in addition to its content."""
 CLOCK_TTL_S = 1.0
 """How long the node's time is extrapolated with the monotonic clock before it is fetched again."""
-
-
-class TokenInfo(NamedTuple):
-    """The ID, role and expiry of a valid token."""
-
-    id: str
-    role: str
-    expires: int
 
 
 class Resolved(NamedTuple):
@@ -112,9 +105,9 @@ class NodeClient(Client):
         self._features: set[Feature] | None = None
         self.master_keys = MasterKeyCache(lambda **request: self._ask_kms(self._deadline(), **request))
 
-    def admit(self, token: str) -> TokenInfo:
+    def admit(self, token: str) -> Token:
         """Validate a token with the node. Raises IdentityRefused or Forbidden."""
-        return decode(TokenInfo, self._call_json("ADMIT", {"token": token}))
+        return decode(Token, self._call_json("ADMIT", {"token": token}))
 
     def resolve(self, ref: str) -> Resolved:
         """Resolve a REF, reading only the blocks on its path. A REF that starts with a CID is cached briefly."""
@@ -212,31 +205,26 @@ class NodeClient(Client):
 
     def shards(self) -> str:
         """Return the state of the cluster's shards, one character per shard (see `core/status/dashboard_stats.py`)."""
-        return dashboard_stats.parse_shards(self._ask("SHARDS", "cluster"))
+        return dashboard_stats.parse_shards(self._calls.request(self._deadline(), "SHARDS", "cluster"))
 
     def traffic(self) -> list[dashboard_stats.TrafficSample]:
         """Return the cluster's traffic over the last hour."""
-        return dashboard_stats.parse_traffic(self._ask("TRAFFIC", "cluster"))
+        return dashboard_stats.parse_traffic(self._calls.request(self._deadline(), "TRAFFIC", "cluster"))
 
     def small_blocks(self, cids: list[CID]) -> dict[CID, bytes]:
         """Fetch up to `block_batch.MAX_BLOCKS_PER_BATCH` verified raw blocks of at most 64 KiB each. The result may
         omit some.
         """
-        body = self._calls.body(self._deadline(), "READS", block_batch.pack_cids(dict.fromkeys(cids)))
+        body = self._calls.request(self._deadline(), "READS", body=block_batch.pack_cids(dict.fromkeys(cids)))
         return {cid: bytes(data) for cid, data in block_batch.unpack(memoryview(body))}
 
     def block(self, cid: CID) -> bytes:
         """Fetch one verified block."""
-        return self._ask("BLOCK", cid)
-
-    def _ask(self, verb: str, *args: Any) -> bytes:
-        with self._calls.pool.connection(self._deadline()) as connection:
-            return connection.request(verb, *args)
+        return self._calls.request(self._deadline(), "BLOCK", cid)
 
     def pin_page(self, limit: int, after: str | None = None, name: str | None = None) -> Page:
         """Return a page of pins, optionally only those with the given name."""
-        body = wire.dump_json({"limit": limit, "after": after, "name": name})
-        return wire.decode_body(Page, self._calls.body(self._deadline(), "PAGE", body))
+        return decode(Page, self._call_json("PAGE", {"limit": limit, "after": after, "name": name}))
 
     def versions_page(
         self, name: str, limit: int, after: str | None, is_removed: bool
@@ -401,18 +389,14 @@ class NodeClient(Client):
         self._call_json("KEYS", {"do": "used", "access_key": access_key})
 
     def _result_of(self, verb: str, fields: dict[str, Any]) -> bytes:
-        with self._calls.pool.connection(self._deadline()) as connection:
-            response = connection.stream(verb, body=wire.dump_json(fields))
-            for _ in response:
-                pass  # skip progress records
-            return response.result
+        return self._calls.stream(self._deadline(), verb, body=wire.dump_json(fields)).end
 
     def _call_json(self, verb: str, fields: dict[str, Any]) -> dict[str, Any]:
-        return wire.parse_json(self.call(verb, wire.dump_json(fields)), dict)
+        return self._calls.query(self._deadline(), verb, fields)
 
     def call(self, verb: str, body: bytes) -> bytes:
         """Send a request to the node and return the response body."""
-        return self._calls.body(self._deadline(), verb, body)
+        return self._calls.request(self._deadline(), verb, body=body)
 
     def import_chunks(self, source: ChunkSource, options: dict[str, Any]) -> Imported:
         """Import a CAR that arrives in pieces. If `source` raises, nothing is pinned."""

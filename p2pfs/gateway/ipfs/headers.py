@@ -23,7 +23,6 @@ CORS = {
 }
 """The specification lets any origin read. `*` excludes cookies, so other sites see only what is public."""
 IMMUTABLE = "max-age=29030400, immutable"
-REVALIDATE = "no-cache"
 
 
 def add_address(response: Response, address: ContentPath, trail: list[CID], path: str) -> None:

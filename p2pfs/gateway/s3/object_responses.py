@@ -20,6 +20,12 @@ def require_content(request: S3Request, obj: Object) -> Object:
     return obj
 
 
+def requested_version(request: S3Request) -> Object:
+    """Return the version that `versionId` names, or else the current one. Raises S3Error, also for a delete marker."""
+    version_id = request.query.get("versionId", "")
+    return require_content(request, request.backend.object(request.bucket, request.key, version_id))
+
+
 def checksum_headers(sums: Mapping[str, str]) -> dict[str, str]:
     """Return the headers for the stored checksum of an object or part, and for its type."""
     headers = {ALGORITHMS[name].header: value for name, value in sums.items() if name in ALGORITHMS}

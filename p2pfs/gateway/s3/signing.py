@@ -71,10 +71,6 @@ class SignatureClaim(NamedTuple):
     access_key: str
     version: int
     """The signature version: 4 or 2."""
-    is_presigned: bool
-    """Whether the signature is in a presigned URL, which anyone who has it may use."""
-    expires_at: datetime | None
-    """The expiry time of a presigned URL."""
     scope: str
     """The credential scope (date, region, service, `aws4_request`), or empty for version 2. Any region is accepted."""
     string_to_sign: str
@@ -156,12 +152,12 @@ def parse_form_signature(fields: Mapping[str, str]) -> SignatureClaim:
         access_key, signature = fields.get("awsaccesskeyid", ""), fields.get("signature", "")
         if not signature:
             raise S3Error("InvalidArgument", "A form with a policy must have a signature", ArgumentName="signature")
-        return SignatureClaim(access_key, 2, False, None, "", policy, "", _as_header(signature))
+        return SignatureClaim(access_key, 2, "", policy, "", _as_header(signature))
     if fields.get("x-amz-algorithm") != _V4:
         raise S3Error("InvalidArgument", f"x-amz-algorithm must be {_V4}", ArgumentName="x-amz-algorithm")
     time = _signing_time(fields)
     access_key, scope = _credential(_as_header(fields.get("x-amz-credential", "")), time, "InvalidArgument")
-    return SignatureClaim(access_key, 4, False, None, scope, policy, "", _as_header(fields["x-amz-signature"]))
+    return SignatureClaim(access_key, 4, scope, policy, "", _as_header(fields["x-amz-signature"]))
 
 
 def _as_header(text: str) -> str:
@@ -229,15 +225,13 @@ def _v4_in_url(request: _SignedRequest) -> SignatureClaim:
         raise S3Error("AccessDenied", "Request is not valid yet", ServerTime=_iso(request.now))
     if int(expires) <= 0:
         raise S3Error("AccessDenied", "Request has expired: X-Amz-Expires is not above 0")
-    until = time + timedelta(seconds=int(expires))
-    _check_expiry(until, request.now)
+    _check_expiry(time + timedelta(seconds=int(expires)), request.now)
     sent = request.headers.get("x-amz-content-sha256", UNSIGNED_PAYLOAD)
     payload = request.parameter("X-Amz-Content-Sha256") or sent
     if payload != sent:  # the body is verified against the header only
         raise S3Error("AccessDenied", "The URL is for a request with the header x-amz-content-sha256: " + payload)
-    claim = _v4_claim(request, access_key, scope, time, request.parameter("X-Amz-SignedHeaders"), payload,
-                request.parameter("X-Amz-Signature"))
-    return claim._replace(is_presigned=True, expires_at=until)
+    return _v4_claim(request, access_key, scope, time, request.parameter("X-Amz-SignedHeaders"), payload,
+                     request.parameter("X-Amz-Signature"))
 
 
 def _v4_claim(request: _SignedRequest, access_key: str, scope: str, time: datetime, signed: str, payload: str,
@@ -249,7 +243,7 @@ def _v4_claim(request: _SignedRequest, access_key: str, scope: str, time: dateti
     fields = [f"{name}:{_trim(headers.get(name, ''))}" for name in _signed_names(signed, tuple(headers))]
     canonical = "\n".join((request.method, path, query, *fields, "", signed, payload))
     text = "\n".join((_V4, _format_time(time), scope, sha256(_raw(canonical)).digest().hex()))
-    return SignatureClaim(access_key, 4, False, None, scope, text, canonical, signature)
+    return SignatureClaim(access_key, 4, scope, text, canonical, signature)
 
 
 def _canonical_query(parameters: list[tuple[str, str]]) -> str:
@@ -297,7 +291,7 @@ def _v2_in_header(request: _SignedRequest, text: str) -> SignatureClaim:
                       ArgumentName="Authorization", ArgumentValue=text)
     _check_skew(_signing_time(request.headers), request.now)
     date = "" if "x-amz-date" in request.headers else request.headers.get("date", "")
-    return SignatureClaim(access_key, 2, False, None, "", _v2_string_to_sign(request, date), "", signature)
+    return SignatureClaim(access_key, 2, "", _v2_string_to_sign(request, date), "", signature)
 
 
 def _v2_in_url(request: _SignedRequest) -> SignatureClaim:
@@ -307,9 +301,8 @@ def _v2_in_url(request: _SignedRequest) -> SignatureClaim:
                                       "parameters")
     if not _SECONDS.fullmatch(expires):
         raise S3Error("AccessDenied", "Invalid date (should be seconds since epoch)")
-    until = datetime.fromtimestamp(int(expires), UTC)
-    _check_expiry(until, request.now)
-    return SignatureClaim(access_key, 2, True, until, "", _v2_string_to_sign(request, expires), "", signature)
+    _check_expiry(datetime.fromtimestamp(int(expires), UTC), request.now)
+    return SignatureClaim(access_key, 2, "", _v2_string_to_sign(request, expires), "", signature)
 
 
 def _v2_string_to_sign(request: _SignedRequest, date: str) -> str:

@@ -7,7 +7,7 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.auth import acls, policies, public_access
 from p2pfs.gateway.s3.auth.authorization import authorize_acl
-from p2pfs.gateway.s3.object_responses import require_content
+from p2pfs.gateway.s3.object_responses import requested_version
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.gateway.s3.xml_documents import flag_at, read, value_at
@@ -21,11 +21,7 @@ BLOCK_SETTINGS = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "R
 def acl(request: S3Request) -> S3Response:
     """Handle GetBucketAcl, PutBucketAcl, GetObjectAcl and PutObjectAcl."""
     bucket = request.backend.bucket(request.bucket)
-    obj = None
-    if request.key:
-        obj = require_content(
-            request, request.backend.object(request.bucket, request.key, request.query.get("versionId", ""))
-        )
+    obj = requested_version(request) if request.key else None
     if request.method == "GET":
         return xml_response("AccessControlPolicy", acls.to_document((obj or bucket).acl))
     new_acl = authorize_acl(request, bucket, acls.from_request(request.headers, request.document()))

@@ -15,7 +15,7 @@ from p2pfs.gateway.s3.auth import acls
 from p2pfs.gateway.s3.auth.authorization import authorize, authorize_acl
 from p2pfs.gateway.s3.handlers.access_control import OWNERSHIP, read_ownership
 from p2pfs.gateway.s3.handlers.put_object import MAX_OBJECT_TAGS
-from p2pfs.gateway.s3.object_responses import require_content, version_header
+from p2pfs.gateway.s3.object_responses import requested_version, version_header
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.gateway.s3.xml_documents import MAX_BUCKET_TAGS, read_bucket_configuration, read_tagging, read_versioning
@@ -118,7 +118,7 @@ def tagging(request: S3Request) -> S3Response:
             return _tags_response(bucket.tags)
         backend.update_bucket(bucket, tags=_read_tags(request, MAX_BUCKET_TAGS))
         return S3Response(status=204)
-    obj = require_content(request, backend.object(request.bucket, request.key, request.query.get("versionId", "")))
+    obj = requested_version(request)
     if request.method == "GET":
         return _tags_response(obj.tags, version_header(obj))
     tags = _read_tags(request, MAX_OBJECT_TAGS)

@@ -12,7 +12,7 @@ from p2pfs.gateway.buckets.object_headers import validator_headers
 from p2pfs.gateway.buckets.sse_c import check_key, read_key
 from p2pfs.gateway.s3.checksums import elements, elements_with_type
 from p2pfs.gateway.s3.handlers.multipart import parse_count
-from p2pfs.gateway.s3.object_responses import require_content, version_header
+from p2pfs.gateway.s3.object_responses import requested_version, version_header
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
 
@@ -23,8 +23,7 @@ MAX_PARTS = 1000
 def attributes(request: S3Request) -> S3Response:
     """Return the attributes that the `x-amz-object-attributes` header selects."""
     sse.reject_on_read(request.headers)
-    obj = request.backend.object(request.bucket, request.key, request.query.get("versionId", ""))
-    require_content(request, obj)
+    obj = requested_version(request)
     check_key(obj.encryption, read_key(request.headers))
     available: dict[str, Any] = {
         "ETag": obj.etag, "Checksum": elements_with_type(obj.sums) or None,

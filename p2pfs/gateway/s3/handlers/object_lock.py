@@ -10,7 +10,7 @@ from p2pfs.gateway.buckets import checks
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3 import object_lock_xml
 from p2pfs.gateway.s3.auth.authorization import may_bypass_governance
-from p2pfs.gateway.s3.object_responses import require_content
+from p2pfs.gateway.s3.object_responses import requested_version
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
 
@@ -67,9 +67,7 @@ def legal_hold(request: S3Request) -> S3Response:
 def _lockable_version(request: S3Request) -> Object:
     """Return the requested version. Raises S3Error, for example if the bucket does not have Object Lock enabled."""
     checks.check_lockable(request.backend.bucket(request.bucket), {"hold": True})
-    return require_content(
-        request, request.backend.object(request.bucket, request.key, request.query.get("versionId", ""))
-    )
+    return requested_version(request)
 
 
 def _without(lock: dict[str, Any], *names: str) -> dict[str, Any]:

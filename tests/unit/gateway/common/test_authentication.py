@@ -11,9 +11,9 @@ from werkzeug.wrappers import Request
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import ROLES, Right
+from p2pfs.core.auth.tokens import Token
 from p2pfs.gateway.common import ttl_cache
 from p2pfs.gateway.common.authentication import Authenticator
-from p2pfs.gateway.common.node_client import TokenInfo
 
 NOTHING = Right(0)
 COOKIE = "p2pfs-4880=good"
@@ -26,11 +26,11 @@ class FakeNode:
         self.calls = 0
         self.good = "good"
 
-    def admit(self, token: str) -> TokenInfo:
+    def admit(self, token: str) -> Token:
         self.calls += 1
         if token != self.good:
             raise errors.IdentityRefused("no")
-        return TokenInfo("id", "admin", int(time.time()) + 3600)
+        return Token("id", "admin", int(time.time()) + 3600)
 
 
 def rights(

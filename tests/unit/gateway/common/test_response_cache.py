@@ -9,10 +9,11 @@ from typing import cast
 import pytest
 from werkzeug.test import Client
 
+from p2pfs.core.auth.tokens import Token
 from p2pfs.core.ipld.cid import CID
 from p2pfs.gateway.common import response_cache, ttl_cache
 from p2pfs.gateway.common.authentication import Authenticator
-from p2pfs.gateway.common.node_client import NodeClient, Resolved, TokenInfo
+from p2pfs.gateway.common.node_client import NodeClient, Resolved
 from p2pfs.gateway.router import Router
 
 DATA = b"0123456789"
@@ -52,8 +53,8 @@ class FakeNode:
 
     reader = NodeClient.reader
 
-    def admit(self, token: str) -> TokenInfo:
-        return TokenInfo("id", "read", 2**40)
+    def admit(self, token: str) -> Token:
+        return Token("id", "read", 2**40)
 
 
 def make_client(node: FakeNode, anonymous: str) -> Client:

@@ -98,8 +98,10 @@ def test_example_of_a_presigned_url() -> None:
              "&X-Amz-Signature=aeeed9bbccd4d02ee5c0109b86d86835f995330da4c265957d157751f604d404")
     headers = {"host": "examplebucket.s3.amazonaws.com", "user-agent": "curl"}
     claim = parse_signature("GET", "/test.txt", query, headers, datetime(2013, 5, 24, 12, tzinfo=UTC))
-    assert claim is not None and claim.is_presigned and claim.check(AWS_SECRET)
-    assert claim.expires_at == datetime(2013, 5, 25, tzinfo=UTC)
+    assert claim is not None and claim.check(AWS_SECRET)
+    assert parse_signature("GET", "/test.txt", query, headers, datetime(2013, 5, 24, 23, 59, 59, tzinfo=UTC))
+    with pytest.raises(S3Error, match="expired"):
+        parse_signature("GET", "/test.txt", query, headers, datetime(2013, 5, 25, 0, 0, 1, tzinfo=UTC))
 
 
 BUCKET = "awsexamplebucket1"
