@@ -8,15 +8,16 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from p2pfs import errors
-from p2pfs.cli.output import Output, silence_stdout
+from p2pfs.cli.output import Output, mentions, silence_stdout
 from p2pfs.crypt import without_key
 
 if TYPE_CHECKING:
     from p2pfs.client import Client
 
+T = TypeVar("T")
 MAX_REF_CHARS = 256 * 1024
 ALARM_DELAY_S = 0.2
 """The alarm fires this long after the deadline, so that operations with their own timeout end cleanly first."""
@@ -36,7 +37,7 @@ class Invocation:
         self._start_s = time.monotonic()
         self._client: Client | None = None
 
-    def _parse_option(self, option: str, parse: Callable[[str], Any]) -> Any:
+    def _parse_option(self, option: str, parse: Callable[[str], T]) -> T | None:
         text = self.options[option]
         try:
             return None if text is None else parse(text)
@@ -137,22 +138,35 @@ class Invocation:
                 raise errors.UsageError(f"{text[:40]!r} is not a positive integer")
             return int(text)
 
-        parsed: int | None = self._parse_option(option, parse)
-        return parsed
+        return self._parse_option(option, parse)
 
     def size(self, option: str) -> int | None:
         """Parse an option as a number of bytes, with or without a unit."""
         from p2pfs import units
 
-        parsed: int | None = self._parse_option(option, units.parse_size)
-        return parsed
+        return self._parse_option(option, units.parse_size)
 
     def duration(self, option: str) -> float | None:
         """Parse an option as a duration, and return it in seconds."""
         from p2pfs import units
 
-        parsed: float | None = self._parse_option(option, units.parse_duration)
-        return parsed
+        return self._parse_option(option, units.parse_duration)
+
+    def for_each(self, items: list[str], action: Callable[[str], None], show: Callable[[str], str] = str) -> int:
+        """Call `action` for every item, continuing after errors, and return the highest exit code.
+
+        If there are several items, each error names its item in the form that `show` returns.
+        """
+        exit_code = 0
+        for item in items:
+            try:
+                with self.deadline():
+                    action(item)
+            except errors.P2pfsError as error:
+                is_named = len(items) == 1 or mentions(error, show(item))
+                self.output.error(error if is_named else type(error)(f"{show(item)}: {error}"))
+                exit_code = max(exit_code, error.exit_code)
+        return exit_code
 
     def close(self) -> None:
         """Close the client, if one was created."""
@@ -207,3 +221,8 @@ def format_seconds(seconds: float) -> str:
     from p2pfs import units
 
     return units.format_duration(max(0.0, seconds))
+
+
+def utc_date(seconds: float | None) -> str:
+    """Format a Unix time as ISO 8601 UTC, for scripts, or `-` for None."""
+    return "-" if seconds is None else time.strftime("%FT%TZ", time.gmtime(seconds))

@@ -119,6 +119,26 @@ class Output:
             if bar is not None:
                 bar.close()
 
+    def countdown(
+        self, label: str, prefix: str, read: Callable[[Any], tuple[int, str]]
+    ) -> contextlib.AbstractContextManager[Callable[[Any], None] | None]:
+        """Like `steps`, for reports from which `read` takes the bytes that are left and what the work waits for.
+
+        Each new reason for waiting is printed after `prefix`.
+        """
+        peak_bytes, last_reason = 0, ""
+
+        def to_step(report: Any) -> ProgressStep:
+            nonlocal peak_bytes, last_reason
+            left_bytes, reason = read(report)
+            peak_bytes = max(peak_bytes, left_bytes)
+            if reason not in ("", last_reason):
+                last_reason = reason
+                self.remark(f"{prefix} {reason}")
+            return ProgressStep(label, peak_bytes - left_bytes, peak_bytes)
+
+        return self.steps(to_step)
+
 
 def notes(error: BaseException | None) -> Iterator[str]:
     """Yield the notes attached to an exception and to its chain of causes."""

@@ -14,6 +14,7 @@ from p2pfs import errors, ini, units
 from p2pfs.config import lists
 
 T = TypeVar("T")
+N = TypeVar("N", int, float)
 
 MIN_SECRET_CHARS = 32
 """Minimum length in characters. The secret alone protects the data from the network, and can be guessed offline."""
@@ -97,44 +98,33 @@ def choice(*values: str, **aliases: str) -> Kind[str]:
     return Kind("choice", allowed, parse)
 
 
-def _check_range(minimum: float, maximum: float, show: Callable[[float], str], value: float) -> None:
-    if not minimum <= value <= maximum:
-        raise errors.UsageError(f"{show(value)} is out of range; allowed: {show(minimum)} to {show(maximum)}")
+def _in_range(minimum: N, maximum: N, show: Callable[[N], str], parse: Callable[[str], N]) -> Callable[[str], N]:
+    def parse_and_check(text: str) -> N:
+        if not minimum <= (value := parse(text)) <= maximum:
+            raise errors.UsageError(f"{show(value)} is out of range; allowed: {show(minimum)} to {show(maximum)}")
+        return value
+
+    return parse_and_check
 
 
 def integer(minimum: int, maximum: int) -> Kind[int]:
     """Return a type for integers in an inclusive range."""
     allowed = f"a whole number from {minimum} to {maximum}"
-
-    def parse(text: str) -> int:
-        value = int(_checked(text, r"-?[0-9]{1,12}", allowed))
-        _check_range(minimum, maximum, str, value)
-        return value
-
+    parse = _in_range(minimum, maximum, str, lambda text: int(_checked(text, r"-?[0-9]{1,12}", allowed)))
     return Kind("whole number", allowed, parse)
 
 
 def number(minimum: float, maximum: float) -> Kind[float]:
     """Return a type for decimal numbers in an inclusive range."""
-    allowed = f"a number from {minimum:g} to {maximum:g}"
-
-    def parse(text: str) -> float:
-        value = float(_checked(text, r"-?[0-9]{1,12}(\.[0-9]{1,9})?", allowed))
-        _check_range(minimum, maximum, "{:g}".format, value)
-        return value
-
+    allowed, pattern = f"a number from {minimum:g} to {maximum:g}", r"-?[0-9]{1,12}(\.[0-9]{1,9})?"
+    parse = _in_range(minimum, maximum, "{:g}".format, lambda text: float(_checked(text, pattern, allowed)))
     return Kind("number", allowed, parse, repr)
 
 
 def duration(minimum: str, maximum: str) -> Kind[float]:
     """Return a type for durations in an inclusive range, parsed to seconds."""
     min_s, max_s = units.parse_duration(minimum), units.parse_duration(maximum)
-
-    def parse(text: str) -> float:
-        value = units.parse_duration(text)
-        _check_range(min_s, max_s, units.exact_duration, value)
-        return value
-
+    parse = _in_range(min_s, max_s, units.exact_duration, units.parse_duration)
     return Kind("duration", f"{minimum} to {maximum}; {units.DURATION_ALLOWED}", parse, units.exact_duration)
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from p2pfs import errors
 from p2pfs.cli.commands import forget_warnings
-from p2pfs.cli.invocation import Invocation, jsonable
+from p2pfs.cli.invocation import Invocation, format_seconds, jsonable
 
 if TYPE_CHECKING:
     from p2pfs.client.reports import AccessToken
@@ -63,14 +63,13 @@ def grant(call: Invocation) -> int:
 
 def invite(call: Invocation) -> int:
     """Print a join token alone on standard output, and how to use it on standard error."""
-    from p2pfs import units
     from p2pfs.config import is_loopback
 
     lifetime_s = call.duration("--expires")
     once = call.options["--once"]
     invited = call.client.invite(**({} if lifetime_s is None else {"lasts_s": lifetime_s}), once=once)
     call.output.result(jsonable(invited), invited.token)
-    remaining = units.format_duration(max(0.0, invited.expires - time.time()))
+    remaining = format_seconds(invited.expires - time.time())
     audience = "one machine" if invited.once else "any machine that has it"
     call.output.remark(f"lets {audience} join for {remaining}; run there: p2pfs-node join TOKEN --listen=HOST:PORT")
     if is_loopback(invited.address):

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import time
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
-from p2pfs.cli.invocation import Invocation, jsonable, plural, size
+from p2pfs.cli.invocation import Invocation, jsonable, plural, size, utc_date
 
 if TYPE_CHECKING:
     from p2pfs.client.backup.results import Merged, RowResult
@@ -94,12 +93,9 @@ def ledger(call: Invocation) -> int:
 
 
 def _list_conflicts(call: Invocation, scope: str | None, history: str | None) -> None:
-    def date(seconds: float | None) -> str:
-        return "-" if seconds is None else time.strftime("%FT%TZ", time.gmtime(seconds))
-
     call.output.rows(
         (jsonable(conflict), "  ".join((
-            conflict.history, f"{conflict.change:13}", f"{conflict.kind:7}", f"{date(conflict.written):20}",
+            conflict.history, f"{conflict.change:13}", f"{conflict.kind:7}", f"{utc_date(conflict.written):20}",
             conflict.cid or "-", _versioned_name(conflict.name, conflict.version_id),
         )))
         for conflict in call.client.conflicts(scope, history=history)

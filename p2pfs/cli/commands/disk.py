@@ -11,7 +11,7 @@ from p2pfs.cli.invocation import Invocation, format_blocks, jsonable, plural, si
 from p2pfs.cli.output import ProgressStep
 
 if TYPE_CHECKING:
-    from p2pfs.client.reports import DiskChange, DiskRecovery
+    from p2pfs.client.reports import DiskRecovery
     from p2pfs.core.disk_report import DiskReport
 
 
@@ -90,18 +90,8 @@ def disk_lines(disks: Sequence[DiskReport], node_id: str) -> Iterator[tuple[str,
 
 def _drain(call: Invocation) -> int:
     """Start or cancel the drain of a disk. With --wait, exits with 0 only once the disk can be removed."""
-    peak_bytes, last_reason = 0, ""
-
-    def draw(step: DiskChange) -> ProgressStep:
-        nonlocal peak_bytes, last_reason
-        peak_bytes = max(peak_bytes, step.left_bytes)
-        if step.waits_for and step.waits_for != last_reason:
-            call.output.remark(f"waiting for {step.waits_for}")
-        last_reason = step.waits_for
-        return ProgressStep("drain", peak_bytes - step.left_bytes, peak_bytes)
-
     wait = call.options["--wait"]
-    with call.output.steps(draw) as progress:
+    with call.output.countdown("drain", "waiting for", lambda step: (step.left_bytes, step.waits_for)) as progress:
         change = call.client.drain_disk(
             call.options["DISK"], wait=wait, cancel=call.options["--cancel"], progress=progress
         )

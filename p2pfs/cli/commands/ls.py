@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from p2pfs import errors
 from p2pfs.cli.commands.buckets import list_buckets
-from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size
+from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size, utc_date
 from p2pfs.core.buckets.names import SCHEME, is_bucket_name, is_folder_name, split_name
 from p2pfs.terminal import printable
 
@@ -218,7 +218,7 @@ def _object_versions(call: Invocation, name: str) -> int:
         if is_terminal:
             amount = "-" if row.cid is None else size(row.size)
             return f"{ref or '(delete marker)'!s:<59}  {date(row.created)}  {amount:>8}  {state:<7}  {row.name}"
-        return f"{ref or '-'!s:<59}  {row.size:>14}  {_utc(row.created)}  {state:<7}  {row.version:<16}  {row.name}"
+        return f"{ref or '-'!s:<59}  {row.size:>14}  {utc_date(row.created)}  {state:<7}  {row.version:<16}  {row.name}"
 
     is_terminal = sys.stdout.isatty()
     call.output.rows((jsonable(row), line(row)) for row in _ordered(call, rows))
@@ -241,7 +241,7 @@ def _removed(call: Invocation) -> int:
     rows = _ordered(call, matching_rows())
     if call.output.is_json or not sys.stdout.isatty():
         call.output.rows(
-            (jsonable(row), f"{row.cid!s:<59}  {row.size:>14}  {_utc(row.until)}  {row.name}") for row in rows
+            (jsonable(row), f"{row.cid!s:<59}  {row.size:>14}  {utc_date(row.until)}  {row.name}") for row in rows
         )
     elif (first := next(rows, None)) is not None:
         call.output.result({}, "removed; p2pfs-cli restore NAME brings each back until the time shown:")
@@ -253,12 +253,7 @@ def _removed(call: Invocation) -> int:
 
 def _version_line(row: Listed) -> str:
     state = "stored" if row.until is None else "removed"
-    return f"{row.cid!s:<59}  {row.size:>14}  {_utc(row.created)}  {state}"
-
-
-def _utc(seconds: float | None) -> str:
-    """Format a Unix time as ISO 8601 UTC, for scripts."""
-    return "-" if seconds is None else time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(seconds))
+    return f"{row.cid!s:<59}  {row.size:>14}  {utc_date(row.created)}  {state}"
 
 
 def _columns() -> int:

@@ -9,7 +9,7 @@ from p2pfs.cli.invocation import Invocation, format_blocks, format_seconds, json
 from p2pfs.cli.output import ProgressStep
 
 if TYPE_CHECKING:
-    from p2pfs.client.reports import Audited, AuditStep, DrainStep, ScrubStep
+    from p2pfs.client.reports import Audited, AuditStep, ScrubStep
 
 MAX_LISTED_PINS = 20
 """Maximum number of pins in text output. --json lists more."""
@@ -134,18 +134,8 @@ def can_stop(call: Invocation) -> int:
 
 def drain(call: Invocation) -> int:
     """Start or cancel a drain. With --wait, exits with 0 only once this node can be stopped."""
-    peak_bytes, last_reason = 0, ""
-
-    def draw(step: DrainStep) -> ProgressStep:
-        nonlocal peak_bytes, last_reason
-        peak_bytes = max(peak_bytes, step.left_bytes)
-        if step.waits_for != last_reason:
-            last_reason = step.waits_for
-            call.output.remark(f"waiting for {last_reason}")
-        return ProgressStep("drain", peak_bytes - step.left_bytes, peak_bytes)
-
     wait = call.options["--wait"]
-    with call.output.steps(draw) as progress:
+    with call.output.countdown("drain", "waiting for", lambda step: (step.left_bytes, step.waits_for)) as progress:
         drained = call.client.drain(wait=wait, cancel=call.options["--cancel"], progress=progress)
     left = format_blocks(drained.left_blocks, drained.left_bytes)
     is_done = drained.is_draining and drained.is_drained

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import collections
 import shlex
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from p2pfs import errors
 from p2pfs.cli.commands.disk import disk_space
 from p2pfs.cli.commands.ls import date
 from p2pfs.cli.commands.ls import ls as ls
 from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, number, plural, size
-from p2pfs.cli.output import mentions, one_line
+from p2pfs.cli.output import one_line
 from p2pfs.crypt import is_link, without_key
 
 if TYPE_CHECKING:
@@ -41,7 +40,7 @@ def stat(call: Invocation) -> int:
         measured = {} if found is None else {name: jsonable(found)[name] for name in ("survives", "stored_bytes")}
         call.output.result(jsonable(info) | measured, text + "\n" * (len(call.refs) > 1))
 
-    return for_each_ref(call, stat_ref)
+    return call.for_each(call.refs, stat_ref, without_key)
 
 
 def _locate(call: Invocation, ref: str, info: Stat) -> Explanation | None:
@@ -132,7 +131,7 @@ def remove(call: Invocation) -> int:
         )
         call.output.remark(_removal_summary(removed, dry_run, ref if is_all_versions and is_pattern(ref) else None))
 
-    return for_each_ref(call, remove_ref)
+    return call.for_each(call.refs, remove_ref, without_key)
 
 
 def _removal_summary(removed: list[Removed], dry_run: bool, pattern: str | None) -> str:
@@ -164,21 +163,4 @@ def restore(call: Invocation) -> int:
         elif dry_run:
             call.output.remark(f"{plural(len(restored), 'version')} would be restored")
 
-    return for_each_ref(call, restore_ref)
-
-
-def for_each_ref(call: Invocation, action: Callable[[str], None]) -> int:
-    """Call `action` for every REF, continuing after errors, and return the highest exit code."""
-    if len(call.refs) == 1:
-        action(call.ref)
-        return 0
-    exit_code = 0
-    for ref in call.refs:
-        try:
-            with call.deadline():
-                action(ref)
-        except errors.P2pfsError as error:
-            shown = without_key(ref)
-            call.output.error(error if mentions(error, shown) else type(error)(f"{shown}: {error}"))
-            exit_code = max(exit_code, error.exit_code)
-    return exit_code
+    return call.for_each(call.refs, restore_ref, without_key)

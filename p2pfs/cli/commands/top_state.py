@@ -32,7 +32,6 @@ class NodeCounters(NamedTuple):
     seconds: float = 0.0
     """Total duration of these requests."""
     repaired_bytes: float = 0.0
-    scrubbed_bytes: float = 0.0
 
 
 class Rates(NamedTuple):
@@ -44,7 +43,6 @@ class Rates(NamedTuple):
     answer_s: float
     """Mean request duration, or 0 if there were no requests."""
     repaired: float
-    scrubbed: float
 
 
 class Sample(NamedTuple):
@@ -80,7 +78,6 @@ class NodeHistory:
             self.rates.append(Rates(
                 delta.received_bytes / seconds, delta.sent_bytes / seconds, delta.requests / seconds,
                 delta.seconds / delta.requests if delta.requests else 0.0, delta.repaired_bytes / seconds,
-                delta.scrubbed_bytes / seconds,
             ))
             self.scrubbed_shards_s = _scrub_rate(before, sample, seconds, self.scrubbed_shards_s)
         self.updated.set()
@@ -110,5 +107,5 @@ def parse_counters(text: str) -> NodeCounters:
         totals[name] += float(value) if value != "+Inf" else 0.0
     return NodeCounters(
         totals["p2pfs_received_bytes_total"], totals["p2pfs_sent_bytes_total"], totals["p2pfs_request_seconds_count"],
-        totals["p2pfs_request_seconds_sum"], totals["p2pfs_bytes_repaired_total"], totals["p2pfs_scrubbed_bytes_total"],
+        totals["p2pfs_request_seconds_sum"], totals["p2pfs_bytes_repaired_total"],
     )

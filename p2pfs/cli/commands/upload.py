@@ -7,13 +7,13 @@ import io
 import os
 import sys
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors
 from p2pfs.cli.commands.store_folder import is_store_into_bucket, store_folder
 from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size
-from p2pfs.cli.output import mentions, one_line, print_stderr
+from p2pfs.cli.output import one_line, print_stderr
 from p2pfs.terminal import printable
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ def store(call: Invocation) -> int:
         is_complete &= report_skipped(call, path, stored.left_out)
         lost.update(stored.lost)
 
-    code = for_each_path(call, paths, store_path)
+    code = call.for_each(paths, store_path)
     if lost:
         kinds = " or ".join(sorted(lost))
         hint = "this is preserved only inside a directory" if preserve else "--preserve keeps it"
@@ -174,20 +174,6 @@ def exclude_options(call: Invocation) -> dict[str, Any]:
     }
 
 
-def for_each_path(call: Invocation, paths: list[str], action: Callable[[str], None]) -> int:
-    """Call `one` for every path, continuing after errors, and return the highest exit code."""
-    exit_code = 0
-    for path in paths:
-        try:
-            with call.deadline():
-                action(path)
-        except errors.P2pfsError as error:
-            is_named = len(paths) == 1 or mentions(error, path)
-            call.output.error(error if is_named else type(error)(f"{path}: {error}"))
-            exit_code = max(exit_code, error.exit_code)
-    return exit_code
-
-
 def import_car(call: Invocation) -> int:
     """Import a CAR file and print its roots."""
     path = call.options["FILE"]
@@ -230,4 +216,4 @@ def id_(call: Invocation) -> int:
         report_excluded(call, path, selection)
         is_complete &= report_skipped(call, path, selection.skipped)
 
-    return for_each_path(call, call.options["PATH"], identify_path) or (0 if is_complete else SKIPPED_EXIT)
+    return call.for_each(call.options["PATH"], identify_path) or (0 if is_complete else SKIPPED_EXIT)
