@@ -120,7 +120,7 @@ def main(data_dir: str, path: str, number: int, count: int, threads: int) -> Non
     """Run one process. It prints `ready` and `done`, and waits for a line of input after each."""
     from p2pfs import green
     from p2pfs.core.ipld.multihash import SHA2_256
-    from p2pfs.store.blocks.disk import DiskStore
+    from p2pfs.store.blocks.disk_store import DiskStore
     from p2pfs.store.blocks.io_jobs import ingest_file_leaf
 
     store = DiskStore(data_dir)

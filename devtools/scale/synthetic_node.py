@@ -25,7 +25,7 @@ def main() -> int:
     from p2pfs import daemon
     from p2pfs.node.repair import live_set, replica_audit, scrub
     from p2pfs.setup import command
-    from p2pfs.store.blocks import disk, listing, live_index
+    from p2pfs.store.blocks import disk_store, listing, live_index
 
     with open(os.environ[COUNTERS_VARIABLE], "r+b") as file:
         counters = memoryview(mmap.mmap(file.fileno(), 0)).cast("Q")
@@ -41,13 +41,13 @@ def main() -> int:
 
     patches: list[tuple[object, str, object]] = [
         (listing.Listing, "blocks", counted("listings", listing.Listing.blocks)),
-        (disk.DiskStore, "has", counted("probes", lambda store, block, renew=False: block in store.index)),
-        (disk.DiskStore, "stat_block", counted("probes", disk.DiskStore.stat_block)),
+        (disk_store.DiskStore, "has", counted("probes", lambda store, block, renew=False: block in store.index)),
+        (disk_store.DiskStore, "stat_block", counted("probes", disk_store.DiskStore.stat_block)),
         (live_index.LiveIndex, "shard", counted("shards", live_index.LiveIndex.shard)),
         (live_set.LiveSet, "walk", counted("walks", live_set.LiveSet.walk)),
         (listing.Listing, "has_lost_many", lambda _: False),
         (scrub.Scrub, "start", lambda _: None),
-        (disk, "MAX_LISTED_BLOCKS", 0),
+        (disk_store, "MAX_LISTED_BLOCKS", 0),
         (replica_audit, "MAX_LISTED_AT_START", 0),
     ]
     for patch in patches:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from p2pfs.cli.commands.access import forget, grant, invite, token, web
 from p2pfs.cli.commands.backup import ledger
 from p2pfs.cli.commands.buckets import s3, snapshot
 from p2pfs.cli.commands.convert import convert
@@ -14,6 +13,7 @@ from p2pfs.cli.commands.doctor import doctor
 from p2pfs.cli.commands.download import cat, export_car, get
 from p2pfs.cli.commands.explain import explain
 from p2pfs.cli.commands.maintenance import audit, can_stop, drain, gc, raise_copies, scrub
+from p2pfs.cli.commands.members_and_tokens import forget, grant, invite, token, web
 from p2pfs.cli.commands.pins import df, ls, remove, restore, stat
 from p2pfs.cli.commands.recovery_kit import recovery_kit
 from p2pfs.cli.commands.share import share

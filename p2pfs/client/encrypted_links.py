@@ -12,7 +12,7 @@ from p2pfs.client import part_files
 from p2pfs.client.answers import Entry, OnProgress, Stat
 from p2pfs.client.download import decrypt, encrypted_metadata
 from p2pfs.client.download import get as download_get
-from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs, parse_attrs
+from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs, parse_attrs
 from p2pfs.client.encryption_secrets import Secrets
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Generic, TypeVar
 
 from p2pfs import errors, ini, units
-from p2pfs.config import lists
+from p2pfs.config import list_syntax
 
 T = TypeVar("T")
 N = TypeVar("N", int, float)
@@ -191,8 +191,8 @@ def _optional(parse: Callable[[str], str]) -> Callable[[str], str]:
 
 def _list_of(parse: Callable[[str], str]) -> Callable[[str], tuple[str, ...]]:
     def parse_all(text: str) -> tuple[str, ...]:
-        lists.refuse_comment(text)
-        return tuple(dict.fromkeys(map(parse, lists.words(text))))
+        list_syntax.refuse_comment(text)
+        return tuple(dict.fromkeys(map(parse, list_syntax.words(text))))
 
     return parse_all
 
@@ -223,7 +223,7 @@ def _parse_path(text: str) -> Path:
 
 
 def _parse_paths(text: str) -> tuple[Path, ...]:
-    return tuple(map(Path, lists.paths(text)))
+    return tuple(map(Path, list_syntax.paths(text)))
 
 
 def _parse_mode(text: str) -> int:

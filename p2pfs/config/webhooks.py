@@ -9,7 +9,7 @@ from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from p2pfs import errors, ini
-from p2pfs.config import lists
+from p2pfs.config import list_syntax
 from p2pfs.config.value_types import PATH, Kind
 
 DISCARD = "discard"
@@ -34,7 +34,7 @@ class Webhook(NamedTuple):
 
 
 def _parse_all(text: str) -> tuple[Webhook, ...]:
-    entries = (ini.unquote(it.strip()).split() for it in _BETWEEN_WEBHOOKS.split(lists.unwrap(text)))
+    entries = (ini.unquote(it.strip()).split() for it in _BETWEEN_WEBHOOKS.split(list_syntax.unwrap(text)))
     webhooks = tuple(_parse(*map(ini.unquote, words)) for words in entries if words)
     if not len(webhooks) == len({it.name for it in webhooks}) <= MAX_WEBHOOKS:
         raise errors.UsageError(f"there may be up to {MAX_WEBHOOKS} webhooks, with different names")

@@ -52,9 +52,9 @@ from p2pfs.node.repair.scrub import Scrub
 from p2pfs.node.services import Services
 from p2pfs.node.status.drain import DRAINING, await_drained
 from p2pfs.node.status.health_monitor import HealthMonitor
-from p2pfs.node.stripes.stripe_store import StripeStore
+from p2pfs.node.stripes.components import StripeStore
+from p2pfs.node.transfer.blocks_in_flight import scale_pools
 from p2pfs.node.transfer.buffers import BufferPool
-from p2pfs.node.transfer.disk_scaling import scale_pools
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.reader import Reader
@@ -62,7 +62,7 @@ from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.transfer.small_reads import SmallReader
 from p2pfs.node.transfer.traffic_samples import TrafficLog
 from p2pfs.node.worker import Worker, with_parts
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.datadir import WITH_DISKS, lock_data_dir, prepare_data_dir
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.metadata_copier import MetadataCopier

@@ -10,7 +10,7 @@ import re
 from collections.abc import MutableMapping
 
 from p2pfs import errors, ini
-from p2pfs.config import lists
+from p2pfs.config import list_syntax
 from p2pfs.core.master_keys import wrapping
 from p2pfs.core.master_keys.key_text import Key
 
@@ -86,7 +86,7 @@ def translate_domain(environ: MutableMapping[str, str]) -> None:
     """Turn MINIO_DOMAIN into our variable, unless that is set. Raises ConfigError."""
     if DOMAINS in environ:
         return
-    domains = lists.words(environ.pop("MINIO_DOMAIN", "").strip(ini.PADDING).lower())
+    domains = list_syntax.words(environ.pop("MINIO_DOMAIN", "").strip(ini.PADDING).lower())
     if not all(re.fullmatch("[a-z0-9.-]+", it) for it in domains):
         raise errors.ConfigError("MINIO_DOMAIN: expected names such as s3.example.org, without a scheme or a port")
     if domains:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from p2pfs import errors, ini
-from p2pfs.config import ALL_OPTIONS, Config, lists, new_secret
+from p2pfs.config import ALL_OPTIONS, Config, list_syntax, new_secret
 from p2pfs.core.auth import key_format
 from p2pfs.core.buckets.names import is_bucket_name
 from p2pfs.core.buckets.transactions import creation
@@ -97,7 +97,7 @@ def _pop_value(environ: MutableMapping[str, str], name: str) -> str:
 def _pop_buckets(environ: MutableMapping[str, str], variable: str) -> dict[str, str]:
     """Return the policy of each bucket in a list. Only Bitnami's variable has items of the form NAME:POLICY."""
     buckets = {}
-    for name in lists.words(environ.pop(variable, "").strip(ini.PADDING)):
+    for name in list_syntax.words(environ.pop(variable, "").strip(ini.PADDING)):
         policy = ""
         if variable.startswith(minio_variables.PREFIX):
             name, _, policy = name.partition(":")

@@ -8,8 +8,8 @@ from collections.abc import Iterator, Sequence
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, digest_of, matches, shard_of
 from p2pfs.store.age_clock import stamp_ns
-from p2pfs.store.blocks.base import BlockStat, PutResult, Usage, check_block, check_buffer
 from p2pfs.store.blocks.reflink import Clone
+from p2pfs.store.blocks.store_interface import BlockStat, PutResult, Usage, check_block, check_buffer
 from p2pfs.store.layout import block_name
 
 

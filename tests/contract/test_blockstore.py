@@ -21,8 +21,8 @@ from hypothesis.stateful import (
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, digest_of, multihash, shard_of
 from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.store.blocks.base import BlockStat, BlockStore
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.store.blocks.store_interface import BlockStat, BlockStore
 from tests.contract.memory_store import MemoryStore
 from tests.unit.store.disks.machine import Machine
 

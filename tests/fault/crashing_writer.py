@@ -9,7 +9,7 @@ import sys
 import threading
 
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 
 
 def main(folder: str, seed: int) -> None:

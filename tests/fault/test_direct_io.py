@@ -17,7 +17,7 @@ from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.store.blocks import direct_io
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 
 MIB = 1024 * 1024
 

@@ -19,7 +19,7 @@ from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.store import datadir
 from p2pfs.store.blocks import blockfile
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 
 BUFFER = memoryview(bytearray(MAX_BLOCK))
 WRITER = Path(__file__).with_name("crashing_writer.py")
@@ -199,7 +199,7 @@ def trace_of(tmp_path: Path, program: str) -> str:
 SOME_PUTS = """
 import os, sys
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 store = DiskStore(sys.argv[1])
 several = [memoryview(b"traced %d" % number) for number in range(5)]
 blocks = [(multihash(SHA2_256, data), data) for data in several]
@@ -231,7 +231,7 @@ def test_batch_without_wal_syncs_each_block_in_order(tmp_path: Path) -> None:
 ONE_PUT = """
 import os, sys
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 store, data = DiskStore(sys.argv[1]), memoryview(b"traced")
 block = multihash(SHA2_256, data)
 os.write(1, b"begins")
@@ -242,7 +242,7 @@ os.write(1, b"returned")
 
 AFTER_A_CRASH = """
 import os, sys
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 DiskStore(sys.argv[1])
 os.write(1, b"begins")
 DiskStore(sys.argv[1])

@@ -13,7 +13,7 @@ from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, Buffer, multihash
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.store.blocks import block_reader
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 from tests.fault.small_disk import run_on_failing_disk, run_on_small_disk
 
 BUFFER = memoryview(bytearray(MAX_BLOCK))
@@ -278,7 +278,7 @@ FULL_DISK = """
 import os, sys
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.space_accounting import Space
 
 folder, is_checked = sys.argv[1], sys.argv[2] == "checked"
@@ -350,7 +350,7 @@ import subprocess
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.store.blocks import mount_check as mounted
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.datadir import prepare_data_dir
 
 def run(*words):

@@ -13,7 +13,7 @@ import pytest
 
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.store import layout
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.datadir import has_full_sync
 
 ROOT = Path(__file__).parents[2]
@@ -29,7 +29,7 @@ umount "$1/fuse"; wait; exit $code
 START = f"""
 import sys
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.datadir import write_atomically
 blocks = [(multihash(SHA2_256, data), memoryview(data)) for data in {DATA}]
 store = DiskStore(sys.argv[1])

@@ -16,7 +16,7 @@ from devtools.harness.loop_disk import used
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.store.blocks import io_jobs, reflink
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.io_jobs import export_block, ingest_file_leaf
 
 MIB = 1024 * 1024

@@ -11,7 +11,7 @@ from devtools.chaos.drives import fill
 from devtools.harness import loop_disk
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.datadir import sync_file_system
 
 

@@ -23,12 +23,12 @@ from p2pfs.node.members.handshake import Caller
 from p2pfs.node.members.peer_client import PeerClient, SmallBlock
 from p2pfs.node.members.peer_registry import Peers
 from p2pfs.node.meta.gc_roots import GcRoots
-from p2pfs.node.stripes.stripe_store import StripeStore
+from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.replicate import Replicator
-from p2pfs.store.blocks.base import PutResult
+from p2pfs.store.blocks.store_interface import PutResult
 from p2pfs.store.datadir import prepare_data_dir
 from p2pfs.store.layout import TEMP
 from p2pfs.store.meta.ledger_reader import DroppedContent, LedgerUsage, WriteResult

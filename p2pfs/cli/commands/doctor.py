@@ -16,7 +16,7 @@ CHECKS = "clocks, disks, limits, connectivity, versions, settings"
 
 def doctor(call: Invocation) -> int:
     """Check all members through one node. Exits with 0 only if nothing is wrong."""
-    from p2pfs.client.diagnosis import diagnose
+    from p2pfs.client.doctor_diagnosis import diagnose
 
     call.output.remark("checking all members")
     try:

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.answers import Peer, Transfer
-from p2pfs.client.api.base import ClientBase
+from p2pfs.client.api.shared_state import ClientBase
 from p2pfs.client.argument_checks import check_finite, checks_arguments, ref_text
 from p2pfs.client.part_files import local_path
 from p2pfs.client.reports import (

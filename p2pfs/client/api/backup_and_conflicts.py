@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.answers import OnProgress
-from p2pfs.client.api.base import ClientBase
+from p2pfs.client.api.shared_state import ClientBase
 from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.backup.results import Conflict, Exported, LeaderInfo, Merged, OnRow, RowResult
 from p2pfs.client.part_files import local_errors, local_path

@@ -10,7 +10,7 @@ from typing import IO, TYPE_CHECKING, Literal, overload
 
 from p2pfs import errors
 from p2pfs.client.answers import OnProgress, ReadEnd
-from p2pfs.client.api.base import ClientBase
+from p2pfs.client.api.shared_state import ClientBase
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.download import special_files
 from p2pfs.client.part_files import Sha256, local_errors, local_path

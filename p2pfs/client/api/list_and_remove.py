@@ -23,7 +23,7 @@ from p2pfs.client.answers import (
     Unpinned,
     Version,
 )
-from p2pfs.client.api.base import ClientBase
+from p2pfs.client.api.shared_state import ClientBase
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.client.rpc.deadline import Deadline

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.client import part_files
-from p2pfs.client.download.attributes import FileAttrs
+from p2pfs.client.download.modes_and_times import FileAttrs
 from p2pfs.client.download.tree_writer import open_below
 from p2pfs.core.ipld.directory import quote_name
 from p2pfs.core.ipld.tree_diff import Change

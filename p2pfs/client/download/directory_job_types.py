@@ -6,7 +6,7 @@ import contextlib
 import os
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs
+from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.protocol import wire
 

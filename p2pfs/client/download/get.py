@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from p2pfs import errors
 from p2pfs.client import part_files
 from p2pfs.client.answers import OnProgress, Stat
-from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs, parse_attrs
 from p2pfs.client.download.get_file import fetch_into, read_into, symlink_target
+from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs, parse_attrs
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.buckets.names import split_version

@@ -16,12 +16,12 @@ from collections.abc import Callable, Iterable, Iterator
 from p2pfs import errors
 from p2pfs.client import part_files
 from p2pfs.client.answers import Entry, OnProgress, Progress, Stat
-from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs, parse_attrs
 from p2pfs.client.download.dir_blocks import DirectoryBlocks
 from p2pfs.client.download.dir_cache import DirectoryCache
 from p2pfs.client.download.directory_job_types import Batch, FileJob, TreeBuilder, close_batch, write_small
 from p2pfs.client.download.get_file import fetch_into, read_into, symlink_target
 from p2pfs.client.download.hash_cache import ATTRS_UNKNOWN, HashCache, content_tag
+from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs, parse_attrs
 from p2pfs.client.download.staging_dir import TREE, staging_folder
 from p2pfs.client.download.tree_writer import TreeWriter
 from p2pfs.client.rpc.calls import Calls

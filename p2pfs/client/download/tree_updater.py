@@ -18,8 +18,8 @@ from p2pfs.client.download.atomic_replace import (
     exists,
     part_name,
 )
-from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs
 from p2pfs.client.download.hash_cache import TAG_BYTES, HashCache, content_tag
+from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs
 from p2pfs.client.download.tree_writer import check_entry
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.directory import quote_name

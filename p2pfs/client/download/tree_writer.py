@@ -14,8 +14,8 @@ from collections.abc import Iterable, Iterator
 from typing import Self
 
 from p2pfs import errors
-from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs
 from p2pfs.client.download.hash_cache import clock_ns
+from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs
 from p2pfs.client.part_files import PRIVATE_MODE, grant_owner_access
 from p2pfs.core.ipld.directory import check_name, quote_name
 from p2pfs.local_tree import DIR_FLAGS, MAX_TREE_DEPTH, TYPE_NAMES, raise_os_error

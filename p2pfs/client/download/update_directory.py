@@ -10,7 +10,6 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.client.answers import Entry
 from p2pfs.client.download import decrypt, matching_ranges
-from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs
 from p2pfs.client.download.dir_blocks import DirectoryBlocks
 from p2pfs.client.download.dir_cache import DirectoryCache
 from p2pfs.client.download.directory_job_types import Batch, FileJob, TreeBuilder, write_small
@@ -18,6 +17,7 @@ from p2pfs.client.download.encrypted_dir import EncryptedDirDownload
 from p2pfs.client.download.get_directory import DirDownload
 from p2pfs.client.download.hash_cache import ATTRS_UNKNOWN, HashCache, content_tag
 from p2pfs.client.download.matching_ranges import BlockRange
+from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs
 from p2pfs.client.download.tree_updater import TreeUpdater
 from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.core.ipld import branch, dag

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from p2pfs.client.diagnosis import diagnose
+from p2pfs.client.doctor_diagnosis import diagnose
 from p2pfs.client.doctor_findings import Finding
 from p2pfs.client.reports import ScrubState
 from p2pfs.config import is_loopback

@@ -15,7 +15,7 @@ from p2pfs.core.protocol.wire import dump_json
 from p2pfs.gateway.api.content_handlers import caller_role
 from p2pfs.gateway.api.json_body import MAX_BYTES, parse_body
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
-from p2pfs.gateway.files import archive, deletion, download, history, listing, lookup, restore, upload
+from p2pfs.gateway.files import deletion, download, history, listing, lookup, restore, tar_download, upload
 from p2pfs.gateway.files.file_rows import FileRow
 from p2pfs.gateway.http.conditional import Validators, matches
 
@@ -64,7 +64,7 @@ def _archive(call: ApiCall) -> Response:
         text = request.form["select"]
     strings: Any = list[str]
     select = None if text is None else parse_body(text.encode("utf-8", "surrogateescape"), strings)
-    return archive.respond(request, call.ctx.node, call.query.get("path", ""), select)
+    return tar_download.respond(request, call.ctx.node, call.query.get("path", ""), select)
 
 
 def _upload(call: ApiCall) -> upload.Uploaded:

@@ -19,7 +19,7 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.files.download import file_response
 from p2pfs.gateway.files.file_rows import FileRow, object_row
-from p2pfs.gateway.share import folders, pages
+from p2pfs.gateway.share import folder_listing, pages
 from p2pfs.gateway.share.link_lookup import Opened, open_link
 
 log = logging.getLogger(__name__)
@@ -55,9 +55,9 @@ def _respond(ctx: RequestContext) -> Response:
         return response
     names = [opened.name, *path.split("/")[:-1]]
     if "archive" in request.args:
-        return folders.as_archive(request, node, opened, names[-1] or opened.name)
+        return folder_listing.as_archive(request, node, opened, names[-1] or opened.name)
     after = request.args.get("after")
-    items, next_after = folders.page(node, opened, after)
+    items, next_after = folder_listing.page(node, opened, after)
     return _page(Response(), pages.listing(names, opened.expires, items, not after, next_after))
 
 

@@ -17,11 +17,11 @@ from p2pfs.core.repair.rate_limit import RateLimit
 from p2pfs.node.disks.disk_remote_copies import count_remote_copies
 from p2pfs.node.disks.reports import DiskReports
 from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.repair.oldest_upload import COMMIT_S
 from p2pfs.node.repair.replica_audit import Audit
-from p2pfs.node.repair.store_horizon import COMMIT_S
 from p2pfs.node.repair.stripe_surplus import disk_copies
-from p2pfs.node.stripes.stripe_store import StripeStore
-from p2pfs.node.transfer.disk_scaling import extra_threads
+from p2pfs.node.stripes.components import StripeStore
+from p2pfs.node.transfer.blocks_in_flight import extra_threads
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.live_index import LiveIndexLost

@@ -16,8 +16,8 @@ from p2pfs.core.status.foreign_disks import Owner, foreign_problems
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.own_disks import current_members
 from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.store.disks.disk import DATA_DIR_ID
 from p2pfs.store.disks.disk_set import DiskSet
+from p2pfs.store.disks.mounted_disk import DATA_DIR_ID
 from p2pfs.store.disks.registry import DRAINED
 
 

@@ -23,7 +23,7 @@ from p2pfs.net.client_connection import Connection
 from p2pfs.node.members.connection_pool import ConnectionPool
 from p2pfs.node.members.handshake import Caller, hello
 from p2pfs.node.members.reverse_dial import ReverseConnections
-from p2pfs.store.blocks.base import PutResult
+from p2pfs.store.blocks.store_interface import PutResult
 
 T = TypeVar("T")
 SmallBlock = tuple[CID, bytes | memoryview]

@@ -19,9 +19,9 @@ from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store import age_clock
-from p2pfs.store.blocks.base import BlockStat, BlockStore
-from p2pfs.store.blocks.live_set_diff import LiveBlocks
+from p2pfs.store.blocks.compare_shard import LiveBlocks
 from p2pfs.store.blocks.live_table import LiveTable
+from p2pfs.store.blocks.store_interface import BlockStat, BlockStore
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY
 
 log = logging.getLogger(__name__)

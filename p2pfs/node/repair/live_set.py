@@ -26,8 +26,8 @@ from p2pfs.node.repair.pin_queue import PinQueue
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.store.blocks.compare_shard import LiveBlocks
 from p2pfs.store.blocks.live_index import LiveIndex, LiveIndexLost
-from p2pfs.store.blocks.live_set_diff import LiveBlocks
 from p2pfs.store.blocks.live_table import LiveTable
 
 MAX_MEMORY_BYTES = 8 * 1024 * 1024

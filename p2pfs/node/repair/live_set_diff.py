@@ -24,8 +24,8 @@ from p2pfs.node.repair.replica_count import DropResult, count_replicas, drop_sur
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount, ResyncQueue
 from p2pfs.node.stripes.map_loader import MapLoader
 from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.store.blocks.base import BlockStat
-from p2pfs.store.blocks.live_set_diff import Comparison, LiveBlocks, checksum, compare, compare_blocks
+from p2pfs.store.blocks.compare_shard import Comparison, LiveBlocks, checksum, compare, compare_blocks
+from p2pfs.store.blocks.store_interface import BlockStat
 
 BATCH_SIZE = 1024
 """The number of blocks to gather before querying the other members."""

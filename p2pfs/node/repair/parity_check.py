@@ -12,8 +12,8 @@ from p2pfs.core.advice import Advice
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.problems import Problem
 from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.stripes.rebuild import Blocks, gather, rebuild
-from p2pfs.node.stripes.stripe_store import StripeStore
 from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.stripe_index import IndexedStripe, StripeIndexLost
 

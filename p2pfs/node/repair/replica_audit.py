@@ -35,12 +35,12 @@ from p2pfs.node.repair.live_set import SAVE_S, LiveSet, LiveSetUpdate
 from p2pfs.node.repair.live_set_diff import DiskDiff
 from p2pfs.node.repair.loss_watch import LossWatch
 from p2pfs.node.repair.lost_pins import DamagedPin, LostPinFinder
+from p2pfs.node.repair.oldest_upload import StoreHorizon
 from p2pfs.node.repair.resync import Resync
 from p2pfs.node.repair.resync_queue import Amount
-from p2pfs.node.repair.store_horizon import StoreHorizon
 from p2pfs.node.repair.stripe_audit import StripeAudit
 from p2pfs.node.repair.sweep import Sweep
-from p2pfs.node.stripes.stripe_store import StripeStore
+from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore

@@ -15,8 +15,8 @@ from p2pfs.core.status.dashboard_stats import UNKNOWN, shard_state
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.transfer.have_queries import query_have
 from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.store.blocks.base import BlockStat
-from p2pfs.store.blocks.live_set_diff import BlockGroup
+from p2pfs.store.blocks.compare_shard import BlockGroup
+from p2pfs.store.blocks.store_interface import BlockStat
 
 PlacementLookup = Callable[[int], ShardView]
 

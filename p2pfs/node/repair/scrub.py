@@ -25,7 +25,7 @@ from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.worker import Worker
 from p2pfs.store.blocks import scrub_state
-from p2pfs.store.blocks.base import BlockStore
+from p2pfs.store.blocks.store_interface import BlockStore
 from p2pfs.store.layout import SHARD_FOLDERS
 
 log = logging.getLogger(__name__)

@@ -26,7 +26,7 @@ from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
 from p2pfs.node.repair.stripe_plan import plan_repair
 from p2pfs.node.repair.stripe_repair import StripeRepair
 from p2pfs.node.repair.stripe_surplus import LocalView, StripeSurplus, disk_copies, group_on
-from p2pfs.node.stripes.stripe_store import StripeStore
+from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.stripe_index import StripeIndexLost
 

@@ -10,7 +10,7 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.redundancy import MAX_PARITY
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.repair.stripe_plan import plan_repair
-from p2pfs.node.stripes.exchange import StripeExchange
+from p2pfs.node.stripes.block_exchange import StripeExchange
 from p2pfs.node.stripes.rebuild import Blocks, gather, read_block, rebuild
 from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.stripe_index import StripeIndexLost

@@ -14,8 +14,8 @@ from p2pfs.core.stripes.placement import Topology, place
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.repair.replica_count import PlacementLookup, drop_surplus
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
-from p2pfs.node.stripes.exchange import StripeExchange
-from p2pfs.store.blocks.base import BlockStat
+from p2pfs.node.stripes.block_exchange import StripeExchange
+from p2pfs.store.blocks.store_interface import BlockStat
 from p2pfs.store.disks.stripe_disks import Arranged
 
 

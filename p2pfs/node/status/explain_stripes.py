@@ -16,7 +16,7 @@ from p2pfs.core.stripes.decisions import assess
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Location, Survival
 from p2pfs.node.services import Services
-from p2pfs.node.stripes.exchange import Located
+from p2pfs.node.stripes.block_exchange import Located
 from p2pfs.store.blocks.stripe_index import StripeIndexLost
 
 LOCATE_TIMEOUT_S = 15.0

@@ -9,7 +9,7 @@ from p2pfs.core.status.drain_health import disk_drain_problems, member_drain_pro
 from p2pfs.core.status.duplicate_members import duplicate_problems
 from p2pfs.node.services import Services
 from p2pfs.node.status.free_space import write_problems
-from p2pfs.store.disks.disk import DATA_DIR_ID
+from p2pfs.store.disks.mounted_disk import DATA_DIR_ID
 
 
 def own_problems(services: Services) -> list[Problem]:

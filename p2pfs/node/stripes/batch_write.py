@@ -10,7 +10,7 @@ from p2pfs import green
 from p2pfs.core.ipld.multihash import multihashes
 from p2pfs.core.protocol.stripe_messages import MAX_PLACED
 from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.node.stripes.exchange import StripeExchange
+from p2pfs.node.stripes.block_exchange import StripeExchange
 from p2pfs.node.stripes.open_stripe import OpenStripe, Reserved
 from p2pfs.node.transfer.local_store import Block
 from p2pfs.store.disks.stripe_disks import Placed

@@ -28,9 +28,9 @@ from p2pfs.core.stripes.survival import (
     writable_survival,
 )
 from p2pfs.node.stripes.batch_write import write_batch
+from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.stripes.open_stripe import OpenStripe, Reserved
 from p2pfs.node.stripes.reuse import StripeReuse
-from p2pfs.node.stripes.stripe_store import StripeStore
 from p2pfs.node.transfer.block_leases import POLL_S
 from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.node.transfer.ingest import Ingest

@@ -12,7 +12,7 @@ from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations
 from p2pfs.node.stripes.coded_ingest import CodedIngest
-from p2pfs.node.stripes.stripe_store import StripeStore
+from p2pfs.node.stripes.components import StripeStore
 
 
 class ConvertingIngest(CodedIngest):

@@ -10,13 +10,13 @@ from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.transfer.local_store import Block, LocalStore, count_write
-from p2pfs.store.blocks.base import PutResult
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.io_jobs import IngestedLeaf
+from p2pfs.store.blocks.store_interface import PutResult
 from p2pfs.store.blocks.stripe_index import StripeIndex, StripeIndexLost
 from p2pfs.store.datadir import WITH_PARITY, has_feature, upgrade_format
-from p2pfs.store.disks.disk import DATA_DIR_ID
 from p2pfs.store.disks.disk_set import DiskSet
+from p2pfs.store.disks.mounted_disk import DATA_DIR_ID
 from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.stripe_disks import Placed, StripeDisks
 from p2pfs.store.layout import TEMP

@@ -13,8 +13,8 @@ from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes.placement import Host, Topology, next_member
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Location, Locations, planned_survival
+from p2pfs.node.stripes.block_exchange import StripeExchange
 from p2pfs.node.stripes.codec import ParityAccumulator
-from p2pfs.node.stripes.exchange import StripeExchange
 from p2pfs.node.transfer.local_store import Block
 from p2pfs.node.transfer.replicate import OnWrite
 from p2pfs.store.disks.stripe_disks import Placed

@@ -12,7 +12,7 @@ from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.stripes.placement import Topology, place
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations
-from p2pfs.node.stripes.exchange import StripeExchange
+from p2pfs.node.stripes.block_exchange import StripeExchange
 from p2pfs.node.stripes.map_loader import MapLoader
 from p2pfs.node.stripes.rebuild import Blocks, gather, rebuild
 from p2pfs.store.blocks.stripe_index import StripeIndexLost

@@ -11,7 +11,7 @@ from p2pfs import errors, green, metrics
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.stripes import codec
-from p2pfs.node.stripes.exchange import StripeExchange
+from p2pfs.node.stripes.block_exchange import StripeExchange
 from p2pfs.store.blocks.direct_io import new_buffer
 
 log = logging.getLogger(__name__)

@@ -9,8 +9,8 @@ from p2pfs import errors, green, metrics
 from p2pfs.batcher import Batcher
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.node.transfer.buffers import SMALL
-from p2pfs.store.blocks.base import BlockStore, PutResult, Usage
 from p2pfs.store.blocks.io_jobs import IngestedLeaf, ingest_file_leaf, ingest_leaf, read_each, read_small
+from p2pfs.store.blocks.store_interface import BlockStore, PutResult, Usage
 from p2pfs.store.disks.multi_store import MultiDiskStore
 
 P = ParamSpec("P")

@@ -20,8 +20,8 @@ from p2pfs import errors, green, metrics
 from p2pfs.core.ipld import car, dag
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import hash_zeros
+from p2pfs.node.transfer.blocks_in_flight import read_window
 from p2pfs.node.transfer.buffers import BufferPool, Buffers
-from p2pfs.node.transfer.disk_scaling import read_window
 from p2pfs.node.transfer.download_flusher import WriteBehind
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore

@@ -26,8 +26,8 @@ from p2pfs.node.transfer.block_leases import LeaseRenewal
 from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.node.transfer.have_queries import query_have
 from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.store.blocks.base import PutResult
 from p2pfs.store.blocks.io_jobs import IngestedLeaf
+from p2pfs.store.blocks.store_interface import PutResult
 
 log = logging.getLogger(__name__)
 

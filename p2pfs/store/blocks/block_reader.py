@@ -12,11 +12,11 @@ from p2pfs.core.ipld.multihash import Multihash, matches
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.store import layout
 from p2pfs.store.blocks import blockfile, direct_io
-from p2pfs.store.blocks.base import check_buffer
 from p2pfs.store.blocks.blockfile import NOT_FOUND_ERRORS
 from p2pfs.store.blocks.listing import Listing
 from p2pfs.store.blocks.quarantine import Quarantine
 from p2pfs.store.blocks.reflink import can_reflink, reflink_range
+from p2pfs.store.blocks.store_interface import check_buffer
 from p2pfs.store.datadir import RESOURCE_ERRNOS, disk_error
 
 

@@ -11,9 +11,9 @@ from typing import TypeVar
 
 from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.blocks import direct_io
-from p2pfs.store.blocks.folders import ShardFolders
 from p2pfs.store.blocks.group_commit import GroupCommit, start_writeback
 from p2pfs.store.blocks.reflink import Clone
+from p2pfs.store.blocks.shard_folders import ShardFolders
 from p2pfs.store.datadir import sync_file, sync_folder, write_all
 
 T = TypeVar("T")

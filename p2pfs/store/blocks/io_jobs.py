@@ -18,7 +18,7 @@ from p2pfs.core.ipld.multihash import Multihash, hash_zeros, multihash, multihas
 from p2pfs.core.protocol.block_batch import weight
 from p2pfs.core.protocol.wire import MAX_BLOCK, MAX_MESSAGE, MAX_SMALL
 from p2pfs.sparse import is_hole
-from p2pfs.store.blocks.base import BlockStore
+from p2pfs.store.blocks.store_interface import BlockStore
 
 ZEROS = memoryview(bytes(MAX_BLOCK))
 

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import NoReturn
 
 from p2pfs import errors
-from p2pfs.store.blocks.base import Usage
+from p2pfs.store.blocks.store_interface import Usage
 from p2pfs.store.datadir import sync_folder, write_atomically
 
 USAGE_FILE = "usage"

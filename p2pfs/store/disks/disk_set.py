@@ -15,10 +15,10 @@ from p2pfs.core.fill_level import Fill
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.store import layout
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.datadir import WITH_DISKS, has_feature
-from p2pfs.store.disks.disk import DATA_DIR_ID, READ_ONLY, DataDirDisk, Disk, DiskContext
 from p2pfs.store.disks.disk_queue import DiskStalled, Job
+from p2pfs.store.disks.mounted_disk import DATA_DIR_ID, READ_ONLY, DataDirDisk, Disk, DiskContext
 from p2pfs.store.disks.registry import ACTIVE, DRAINED, DRAINING, FORGOTTEN, DiskRecord, Registry
 
 POLL_S = 0.1

@@ -12,11 +12,11 @@ import time
 from dataclasses import dataclass
 
 from p2pfs import errors
-from p2pfs.store.blocks.disk import DiskStore
-from p2pfs.store.disks.disk import Disk
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.disks.disk_queue import DiskStalled, Job
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.metadata_copy import COPIES, JOURNALS, SMALL_FILES, MetadataCopy, Source
+from p2pfs.store.disks.mounted_disk import Disk
 from p2pfs.store.disks.registry import ACTIVE
 from p2pfs.store.disks.rollback_guard import RollbackGuard
 

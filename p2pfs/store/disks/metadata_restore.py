@@ -16,7 +16,7 @@ from typing import NamedTuple, TypeVar
 from p2pfs import errors
 from p2pfs.store import datadir, layout
 from p2pfs.store.disks import registry
-from p2pfs.store.disks.directory import Directory
+from p2pfs.store.disks.disk_identity import Directory
 from p2pfs.store.disks.disk_queue import DiskQueue
 from p2pfs.store.disks.metadata_copy import (
     CATALOG,

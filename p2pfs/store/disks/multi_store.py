@@ -20,12 +20,12 @@ from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.store import layout
 from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.blocks import direct_io
-from p2pfs.store.blocks.base import BlockStat, PutResult, Usage, check_buffer, invalid_put
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.reflink import Clone
-from p2pfs.store.disks.disk import Disk
+from p2pfs.store.blocks.store_interface import BlockStat, PutResult, Usage, check_buffer, invalid_put
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import DiskSet
+from p2pfs.store.disks.mounted_disk import Disk
 
 log = logging.getLogger(__name__)
 

@@ -13,9 +13,9 @@ from p2pfs import errors, metrics
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.store.blocks import direct_io
-from p2pfs.store.disks.disk import Disk
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import DiskSet
+from p2pfs.store.disks.mounted_disk import Disk
 from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.registry import DRAINED, DRAINING
 

@@ -17,11 +17,11 @@ from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.stripes.survival import fewest_fatal
 from p2pfs.store.age_clock import stamp_ns
-from p2pfs.store.blocks.base import check_block
-from p2pfs.store.blocks.disk import DiskStore
-from p2pfs.store.disks.disk import Disk
+from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.store.blocks.store_interface import check_block
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import DiskSet
+from p2pfs.store.disks.mounted_disk import Disk
 from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.rebalance import Rebalancer
 

@@ -10,7 +10,7 @@ import pytest
 from p2pfs.config import Config
 from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.node.disks.disk_manager import DiskManager
-from p2pfs.node.repair.store_horizon import COMMIT_S
+from p2pfs.node.repair.oldest_upload import COMMIT_S
 from p2pfs.store.disks.rebalance import Rebalancer
 from tests.unit.store.disks.machine import Machine
 

@@ -16,7 +16,7 @@ from p2pfs.node.members.peer_registry import Peers
 from p2pfs.node.repair import garbage_collection
 from p2pfs.node.repair.garbage_collection import GarbageCollector, GcResult
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
-from p2pfs.store.blocks.base import BlockStat
+from p2pfs.store.blocks.store_interface import BlockStat
 
 
 def block(number: int) -> Multihash:

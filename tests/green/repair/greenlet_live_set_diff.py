@@ -17,7 +17,7 @@ from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.garbage_collection import GcResult
 from p2pfs.node.repair.live_set_diff import DiskDiff
 from p2pfs.node.repair.resync_queue import Amount, ResyncQueue
-from p2pfs.store.blocks.live_set_diff import Comparison
+from p2pfs.store.blocks.compare_shard import Comparison
 from p2pfs.store.blocks.live_table import LiveTable
 from tests.green.world import ScriptedCluster
 

@@ -19,7 +19,7 @@ from p2pfs.node.repair.scrub import Scrub
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store import datadir
 from p2pfs.store.blocks import scrub_state
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.datadir import prepare_data_dir
 
 DAY_S = 86_400.0

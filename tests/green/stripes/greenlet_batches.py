@@ -20,7 +20,7 @@ from p2pfs.core.ipld.sha256 import sha256
 from p2pfs.core.protocol import block_batch, stripe_messages
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.node.handlers.peers.blocks import place_batch
-from p2pfs.node.stripes import codec, exchange
+from p2pfs.node.stripes import block_exchange, codec
 from p2pfs.node.stripes.coded_ingest import CodedIngest
 from p2pfs.node.transfer import chunking, leaf_ingest
 from p2pfs.node.transfer.buffers import BufferPool
@@ -85,7 +85,7 @@ def new_leaves(count: int, seed: int = 0) -> list[bytes]:
 @pytest.fixture(autouse=True)
 def small_and_patient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chunking, "MAX_BLOCK", 2 * LEAF_BYTES)  # a buffer holds two leaves, as it does by default
-    monkeypatch.setattr(exchange, "PATIENCE_S", 60.0)
+    monkeypatch.setattr(block_exchange, "PATIENCE_S", 60.0)
     monkeypatch.setattr(leaf_ingest, "MAX_BATCH_WAIT_S", 600.0)  # so a batch that waits for it fails the test
 
 
@@ -161,7 +161,7 @@ def test_parity_buffers_are_reused_only_after_a_slow_member_has_read_them(three:
 
 @pytest.mark.parametrize("failure", ["dies", "hangs", "is full", "wrong block", "has disks", "is older"])
 def test_a_batch_that_fails_midway_is_written_block_by_block(tmp_path: Path, monkeypatch, failure: str) -> None:
-    monkeypatch.setattr(exchange, "PATIENCE_S", 0.2 if failure == "hangs" else 60.0)
+    monkeypatch.setattr(block_exchange, "PATIENCE_S", 0.2 if failure == "hangs" else 60.0)
     with closing(BatchSite(tmp_path, 4, Redundancy(2, 1))) as site:
         peer, refused = site.peers["n1"], []
 

@@ -23,7 +23,7 @@ from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.repair.mark import Marker
 from p2pfs.node.repair.parity_check import ParityCheck
-from p2pfs.node.stripes import exchange, reader
+from p2pfs.node.stripes import block_exchange, reader
 from p2pfs.node.stripes.coded_ingest import CodedIngest
 from p2pfs.node.stripes.converting_ingest import ConvertingIngest
 from p2pfs.node.transfer.reader import Reader
@@ -77,7 +77,7 @@ def new_leaves(count: int, seed: int = 0) -> list[bytes]:
 @pytest.fixture
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     monkeypatch.setattr(reader, "CACHED_LEAVES", 0)
-    monkeypatch.setattr(exchange, "PATIENCE_S", 60.0)
+    monkeypatch.setattr(block_exchange, "PATIENCE_S", 60.0)
     with closing(Site(tmp_path, 7)) as site:
         yield site
 
@@ -146,7 +146,7 @@ def test_a_read_asks_the_members_that_count_as_down_before_it_fails(site: Site) 
 def test_a_hung_member_delays_neither_writes_nor_reads_for_long(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     before = new_leaves(8)
     site.store(before)
-    monkeypatch.setattr(exchange, "PATIENCE_S", 0.5)
+    monkeypatch.setattr(block_exchange, "PATIENCE_S", 0.5)
     site.peers["n1"].hangs = True
     assert [site.fetch(cid_of(it)) for it in before] == before
     site.peers["n1"].avoid_until = 0.0

@@ -17,7 +17,7 @@ from p2pfs.core.repair.audit_schedule import AuditWork
 from p2pfs.core.repair.block_decisions import CodedBlocks
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.node.repair.store_horizon import StoreHorizon
+from p2pfs.node.repair.oldest_upload import StoreHorizon
 from p2pfs.store import age_clock
 from tests.green.repair.greenlet_incremental_audit import Site
 

@@ -11,7 +11,7 @@ from p2pfs.core.stripes.decisions import assess
 from p2pfs.core.stripes.placement import place
 from p2pfs.core.stripes.survival import Location
 from p2pfs.node.repair.stripe_surplus import LocalView, StripeSurplus
-from p2pfs.store.blocks.base import BlockStat
+from p2pfs.store.blocks.store_interface import BlockStat
 from p2pfs.store.blocks.stripe_index import IndexedStripe
 from p2pfs.store.disks.stripe_disks import Arranged
 from tests.unit.core.stripes.layouts import hosts_with, stripe_of, topology_of

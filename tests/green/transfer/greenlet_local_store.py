@@ -15,7 +15,7 @@ from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.protocol import wire
 from p2pfs.node.disks.block_counter import BlockCounter
 from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 
 DATA = memoryview(bytes(range(256)) * 300)
 BLOCK = multihash(SHA2_256, DATA)

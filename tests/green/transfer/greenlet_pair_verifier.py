@@ -18,7 +18,7 @@ from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.pair_verifier import PairVerifier
 from p2pfs.store import layout
 from p2pfs.store.blocks.direct_io import new_buffer
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 
 BLOCKS = [random.Random(size).randbytes(size) for size in (100_000, 200_001)]
 

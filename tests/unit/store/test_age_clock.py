@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.store import age_clock
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 
 SECOND = 1_000_000_000
 DAY = 24 * 3600 * SECOND

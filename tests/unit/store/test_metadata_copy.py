@@ -13,7 +13,7 @@ import pytest
 from p2pfs import errors
 from p2pfs.store.datadir import is_data_dir, prepare_data_dir, write_atomically
 from p2pfs.store.disks import registry
-from p2pfs.store.disks.directory import Directory
+from p2pfs.store.disks.disk_identity import Directory
 from p2pfs.store.disks.metadata_copy import BEFORE_LOSS, CATALOG, FOLDER, LEDGER, MetadataCopy, read_entry
 from p2pfs.store.disks.metadata_restore import Restored, restore
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY

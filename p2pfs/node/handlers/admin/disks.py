@@ -16,7 +16,7 @@ from p2pfs.node.recovery.foreign_disks import recover_blocks
 from p2pfs.node.services import Services
 from p2pfs.node.status.drain import require_disks_for_stripes
 from p2pfs.node.transfer.progress import Work, report_progress
-from p2pfs.store.disks.disk import DATA_DIR_ID
+from p2pfs.store.disks.mounted_disk import DATA_DIR_ID
 from p2pfs.store.disks.registry import DRAINED, DRAINING, DiskRecord
 
 POLL_S = 0.2

@@ -10,8 +10,8 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.client.download import atomic_replace, tree_updater
-from p2pfs.client.download.attributes import NO_ATTRS
 from p2pfs.client.download.hash_cache import HashCache, content_tag
+from p2pfs.client.download.modes_and_times import NO_ATTRS
 from p2pfs.client.download.tree_updater import TreeUpdater
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash

@@ -12,8 +12,8 @@ import time
 import pytest
 
 from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, multihash, shard_of
-from p2pfs.store.blocks import blockfile, disk, listing
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks import blockfile, disk_store, listing
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.layout import block_name
 
 BLOCKS = {multihash(BLAKE3 if n % 2 else SHA2_256, b"%d" % n): memoryview(b"%d" % n) for n in range(40)}
@@ -43,7 +43,7 @@ def file_of(folder, block):
 
 
 def test_large_store_is_counted_after_a_crash_without_a_listing(store, open_store, monkeypatch):
-    monkeypatch.setattr(disk, "MAX_LISTED_BLOCKS", 10)
+    monkeypatch.setattr(disk_store, "MAX_LISTED_BLOCKS", 10)
     store.check_index()
     store.abandon()
     monkeypatch.setattr(listing.Listing, "blocks", lambda *_: pytest.fail("the disk was listed"))
@@ -66,7 +66,7 @@ def test_listing_and_lookups_correct_the_index(store, tmp_path):
 
 
 def test_sample_notices_that_many_files_are_gone(store, tmp_path, monkeypatch):
-    monkeypatch.setattr(disk, "SAMPLE_INTERVAL_S", -1)
+    monkeypatch.setattr(disk_store, "SAMPLE_INTERVAL_S", -1)
     assert store.check_index()
     for block in BLOCKS:
         file_of(tmp_path, block).unlink()

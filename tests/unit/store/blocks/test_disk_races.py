@@ -9,9 +9,9 @@ import pytest
 
 from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.store import datadir
-from p2pfs.store.blocks import blockfile, folders
+from p2pfs.store.blocks import blockfile, shard_folders
 from p2pfs.store.blocks.block_locks import BlockLocks
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 
 DATA = memoryview(b"contended")
 BLOCK = multihash(SHA2_256, DATA)
@@ -151,7 +151,7 @@ def test_put_syncs_directory_made_by_another_thread(
     blocks = tmp_path / "blocks"
     (blocks / DATA_FOLDER).mkdir()  # as if another thread had created it and stalled before the sync
     synced: list[str] = []
-    monkeypatch.setattr(folders, "sync_folder", synced.append)
+    monkeypatch.setattr(shard_folders, "sync_folder", synced.append)
     assert store.put(BLOCK, DATA)
     assert synced == [str(blocks)]
     assert store.delete(BLOCK) and store.put(BLOCK, DATA)

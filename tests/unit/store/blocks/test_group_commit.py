@@ -16,7 +16,7 @@ from devtools.harness.cluster import wait_until
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.store.blocks import group_commit
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.layout import block_name
 
 BLOCKS = {multihash(SHA2_256, data): data for data in (b"block %d" % number for number in range(9))}
@@ -129,7 +129,7 @@ def test_without_a_journal_a_block_is_acknowledged_only_after_its_rename_is_sync
 KILLED_BEFORE_RENAME = """
 import os, sys
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 store = DiskStore(sys.argv[1] + "/disk", index_path=sys.argv[1] + "/index.sqlite")
 os.rename = lambda *paths: os.kill(os.getpid(), 9)
 store.put(multihash(SHA2_256, b"block 0"), memoryview(b"block 0"))

@@ -11,8 +11,8 @@ import pytest
 
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.store.blocks import blockfile, folders, wal
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks import blockfile, shard_folders, wal
+from p2pfs.store.blocks.disk_store import DiskStore
 
 BUFFER = memoryview(bytearray(MAX_BLOCK))
 DATA = [memoryview(b"small %d" % number * 9) for number in range(12)]
@@ -133,11 +133,11 @@ def test_a_crash_in_a_batch_leaves_whole_blocks_only(tmp_path: Path, step: str, 
 def test_where_syncfs_does_nothing_no_log_is_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """This simulates FUSE. tests/fault/test_fuse.py uses a real mount."""
     synced: list[str] = []
-    monkeypatch.setattr(folders, "has_full_sync", lambda path: False)
+    monkeypatch.setattr(shard_folders, "has_full_sync", lambda path: False)
     monkeypatch.setattr(blockfile, "sync_file", synced.append)
     assert None not in DiskStore(tmp_path).put_many(BLOCKS)
     assert not os.listdir(tmp_path / "recent")
     assert sorted(synced) == sorted(map(str, tmp_path.glob("blocks/*/*")))
-    monkeypatch.setattr(folders, "sync_folder", synced.append)
+    monkeypatch.setattr(shard_folders, "sync_folder", synced.append)
     DiskStore(tmp_path)
     assert set(map(str, tmp_path.glob("blocks/*"))) <= set(synced), "after an unclean stop"

@@ -6,10 +6,10 @@ from pathlib import Path
 from p2pfs.core.fill_level import Fill
 from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.datadir import prepare_data_dir
-from p2pfs.store.disks.disk import Disk
 from p2pfs.store.disks.disk_set import Copies, DiskSet
+from p2pfs.store.disks.mounted_disk import Disk
 from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.rebalance import Rebalancer
 from p2pfs.store.layout import block_name

@@ -7,7 +7,7 @@ import pytest
 
 from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.store.blocks.wal import WriteAheadLog
-from p2pfs.store.disks import disk as disk_module
+from p2pfs.store.disks import mounted_disk as disk_module
 from p2pfs.store.layout import INCOMING, WAL
 
 

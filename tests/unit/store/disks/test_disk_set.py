@@ -11,8 +11,8 @@ from devtools.harness.cluster import wait_until
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.repair.block_decisions import LiveBlock, ShardView
-from p2pfs.store.blocks.disk import DiskStore
-from p2pfs.store.blocks.live_set_diff import compare
+from p2pfs.store.blocks.compare_shard import compare
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.disks import registry
 from p2pfs.store.disks.disk_queue import DiskQueue
 from p2pfs.store.disks.registry import LIST_FILE, MARKER_FILES

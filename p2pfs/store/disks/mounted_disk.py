@@ -13,11 +13,11 @@ from typing import NamedTuple, TypeVar
 from p2pfs import errors
 from p2pfs.core.fill_level import Fill
 from p2pfs.store import layout
-from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.mount_check import MountCheck
 from p2pfs.store.datadir import RESOURCE_ERRNOS, WITH_DISKS, has_feature, make_folder
 from p2pfs.store.disks import registry
-from p2pfs.store.disks.directory import Directory, ForeignDisk, accept_marker, adopt, check_adoptable
+from p2pfs.store.disks.disk_identity import Directory, ForeignDisk, accept_marker, adopt, check_adoptable
 from p2pfs.store.disks.disk_queue import DiskQueue, DiskStalled, Job
 from p2pfs.store.disks.registry import ACTIVE, FORGOTTEN, Registry
 

@@ -9,7 +9,7 @@ from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.stripes import stripe_map
 from p2pfs.node.members.cluster_view import Cluster
-from p2pfs.node.stripes.exchange import StripeExchange
+from p2pfs.node.stripes.block_exchange import StripeExchange
 from p2pfs.node.stripes.local_stripes import LocalStripes
 from p2pfs.node.stripes.map_loader import MapLoader
 from p2pfs.node.stripes.reader import StripeReader

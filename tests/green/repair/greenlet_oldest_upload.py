@@ -9,8 +9,8 @@ import pytest
 
 from p2pfs import green
 from p2pfs.core.repair.audit_schedule import AuditSchedule, AuditWork
-from p2pfs.node.repair import store_horizon
-from p2pfs.node.repair.store_horizon import StoreHorizon
+from p2pfs.node.repair import oldest_upload
+from p2pfs.node.repair.oldest_upload import StoreHorizon
 from p2pfs.store import age_clock
 from tests.green.world import ScriptedCluster
 
@@ -19,8 +19,8 @@ DAY_S = 86400.0
 
 @pytest.fixture
 def site(monkeypatch):
-    monkeypatch.setattr(store_horizon, "COMMIT_S", 0.0)
-    monkeypatch.setattr(store_horizon, "POLL_S", 0.001)
+    monkeypatch.setattr(oldest_upload, "COMMIT_S", 0.0)
+    monkeypatch.setattr(oldest_upload, "POLL_S", 0.001)
     with closing(ScriptedCluster(2)) as world:
         site = SimpleNamespace(world=world, health={"oldest_store_s": 0}, failures={}, schedule=AuditSchedule(0.0))
         monkeypatch.setattr(world.peers["n0"], "call", lambda *_: json.dumps(site.health).encode())
@@ -72,7 +72,7 @@ def test_stripes_are_known_up_to_the_last_pass_that_saw_the_pins(site, monkeypat
     def seconds_back():
         return round((age_clock.now_ns() - site.horizon.known_stripes_ns()) / 1e9, -2)
 
-    monkeypatch.setattr(store_horizon, "COMMIT_S", 100.0)
+    monkeypatch.setattr(oldest_upload, "COMMIT_S", 100.0)
     site.schedule.begin(AuditWork.WALK, time.monotonic() - 600)
     site.schedule.end(AuditWork.WALK, time.monotonic(), False, DAY_S)
     assert seconds_back() == 100

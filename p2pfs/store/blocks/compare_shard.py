@@ -12,7 +12,7 @@ from typing import NamedTuple, Protocol
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.repair.block_decisions import AuditAction, LiveBlock, ShardView, decide
-from p2pfs.store.blocks.base import BlockStat, BlockStore
+from p2pfs.store.blocks.store_interface import BlockStat, BlockStore
 
 
 class LiveBlocks(Protocol):

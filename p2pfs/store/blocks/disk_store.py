@@ -2,7 +2,7 @@
 
 A block is durable after four steps: write, fsync of the file, rename, fsync of the directory. Small blocks go through
 these steps together (`put_many`), and batches of them are made durable by a write-ahead log (`wal`). A crash leaves at
-most files in `temp`, which the next start removes, and the log, which `recovery` replays. A disk that holds only
+most files in `temp`, which the next start removes, and the log, which `crash_recovery` replays. A disk that holds only
 blocks uses `group_commit` instead of the four steps. The files are the true state; `block_index` caches their names.
 
 Changes to one block are serialized (`block_locks`) and do not delay other blocks.
@@ -23,21 +23,21 @@ from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, all_match_sha256, shard_of
 from p2pfs.core.protocol.wire import MAX_SMALL
 from p2pfs.store import layout
-from p2pfs.store.blocks import blockfile, folders, group_commit
-from p2pfs.store.blocks.base import BlockStat, PutResult, Usage, invalid_put
+from p2pfs.store.blocks import blockfile, group_commit, shard_folders
 from p2pfs.store.blocks.block_index import BlockIndex
 from p2pfs.store.blocks.block_locks import BlockLocks
 from p2pfs.store.blocks.block_reader import BlockReader, not_found
 from p2pfs.store.blocks.blockfile import NOT_FOUND_ERRORS, NewFile
+from p2pfs.store.blocks.crash_recovery import Recovery
 from p2pfs.store.blocks.group_commit import GroupCommit
 from p2pfs.store.blocks.leases import FileLeases, IndexLeases, Leases
 from p2pfs.store.blocks.listing import Listing
 from p2pfs.store.blocks.mount_check import MountCheck
 from p2pfs.store.blocks.quarantine import Quarantine
 from p2pfs.store.blocks.recount import Recount
-from p2pfs.store.blocks.recovery import Recovery
 from p2pfs.store.blocks.reflink import Clone, Reflinks
 from p2pfs.store.blocks.space_accounting import Space, generation
+from p2pfs.store.blocks.store_interface import BlockStat, PutResult, Usage, invalid_put
 from p2pfs.store.blocks.wal import MIN_BLOCKS, WriteAheadLog
 from p2pfs.store.datadir import LIMIT_ADVICE, disk_error, disk_errors, make_folder
 
@@ -73,9 +73,9 @@ class DiskStore:
         with disk_errors(f"cannot open the block store {self._data_dir}"):
             is_new = not os.path.exists(self._blocks)
             if not is_read_only:
-                folders.prepare(self._data_dir)
+                shard_folders.prepare(self._data_dir)
             self._mount_check = MountCheck(self._data_dir)
-            self._shards = folders.ShardFolders(self._blocks)
+            self._shards = shard_folders.ShardFolders(self._blocks)
             if index_path is None:
                 with contextlib.suppress(OSError):  # the store works without an index
                     make_folder(os.path.dirname(own_index))

@@ -1,7 +1,7 @@
 """Buffer pools grow with the number of disks, up to a limit."""
 
+from p2pfs.node.transfer.blocks_in_flight import MAX_DISKS, SERVE_PER_DISK, read_window, scale_pools
 from p2pfs.node.transfer.buffers import BufferPool
-from p2pfs.node.transfer.disk_scaling import MAX_DISKS, SERVE_PER_DISK, read_window, scale_pools
 
 
 def test_pools_and_shares_in_use_grow_with_the_disks() -> None:

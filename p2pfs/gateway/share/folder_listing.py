@@ -12,7 +12,7 @@ from werkzeug.wrappers import Request, Response
 
 from p2pfs.core.buckets.names import split_name
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.files import archive, row_sources
+from p2pfs.gateway.files import row_sources, tar_download
 from p2pfs.gateway.files.cursors import all_rows, decode_cursor, encode_cursor
 from p2pfs.gateway.files.file_rows import FileRow, name_in
 from p2pfs.gateway.share.link_lookup import Opened
@@ -40,7 +40,7 @@ def as_archive(request: Request, node: NodeClient, folder: Opened, name: str) ->
     """Respond with the folder as a tar archive that unpacks to `name`."""
     everything = partial(row_sources.names, node, *_place(folder), row_sources.Filter(is_recursive=True))
     rows = all_rows(everything) if folder.cid is None else iter([_directory(folder)])
-    return archive.respond_with_rows(request, node, rows, folder.prefix, f"{name}/", name)
+    return tar_download.respond_with_rows(request, node, rows, folder.prefix, f"{name}/", name)
 
 
 def _directory(folder: Opened) -> FileRow:

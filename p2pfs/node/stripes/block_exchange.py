@@ -23,7 +23,7 @@ from p2pfs.node.members.features import Support, find_support
 from p2pfs.node.members.own_disks import current_members
 from p2pfs.node.stripes.local_stripes import LocalStripes
 from p2pfs.node.transfer.local_store import Block
-from p2pfs.store.disks.disk import DATA_DIR_ID
+from p2pfs.store.disks.mounted_disk import DATA_DIR_ID
 from p2pfs.store.disks.stripe_disks import Placed
 
 T = TypeVar("T")
