@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from p2pfs import errors
+from p2pfs import errors, units
 from p2pfs.cli.output import Output, mentions, silence_stdout
 from p2pfs.crypt import without_key
 
@@ -29,8 +29,6 @@ class Invocation:
     """One CLI invocation: its options, its output, and a client bound to its deadline."""
 
     def __init__(self, options: dict[str, Any], output: Output) -> None:
-        from p2pfs import units
-
         self.options = options
         self.output = output
         self.timeout_s: float | None = self._parse_option("--timeout", units.parse_duration)
@@ -142,14 +140,10 @@ class Invocation:
 
     def size(self, option: str) -> int | None:
         """Parse an option as a number of bytes, with or without a unit."""
-        from p2pfs import units
-
         return self._parse_option(option, units.parse_size)
 
     def duration(self, option: str) -> float | None:
         """Parse an option as a duration, and return it in seconds."""
-        from p2pfs import units
-
         return self._parse_option(option, units.parse_duration)
 
     def for_each(self, items: list[str], action: Callable[[str], None], show: Callable[[str], str] = str) -> int:
@@ -194,8 +188,6 @@ def number(count: int | None) -> str:
 
 def size(count: int | None) -> str:
     """Format a byte count in human-readable units, or `-` for None."""
-    from p2pfs import units
-
     return "-" if count is None else units.format_size(count)
 
 
@@ -218,11 +210,9 @@ def plural(count: int, noun: str) -> str:
 
 def format_seconds(seconds: float) -> str:
     """Format a duration in human-readable units."""
-    from p2pfs import units
-
     return units.format_duration(max(0.0, seconds))
 
 
 def utc_date(seconds: float | None) -> str:
     """Format a Unix time as ISO 8601 UTC, for scripts, or `-` for None."""
-    return "-" if seconds is None else time.strftime("%FT%TZ", time.gmtime(seconds))
+    return "-" if seconds is None else units.format_time(seconds)

@@ -8,6 +8,7 @@ import re
 
 from p2pfs.cli.usage import USAGE
 from p2pfs.cli.usage_sections import PROGRAM, verb_usages
+from p2pfs.crypt import without_key
 
 SYNONYMS = {
     "add": "store", "put": "store", "upload": "store", "push": "store", "backup": "store", "pin": "store",
@@ -52,8 +53,6 @@ def unknown_verb(word: str, verbs: list[str]) -> str:
     """Return the error message for an unknown command, with a suggestion if there is one."""
     if suggestion := SYNONYMS.get(word):
         return f"{word!r} is not a verb, did you mean {suggestion}? See {PROGRAM} --help"
-    from p2pfs.crypt import without_key
-
     suggestion = _did_you_mean(difflib.get_close_matches(word, verbs, 1))
     return f"{without_key(word)!r} is not a verb{suggestion}; see {PROGRAM} --help"
 

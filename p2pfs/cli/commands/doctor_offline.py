@@ -52,7 +52,7 @@ def _check_socket(path: str, error: errors.P2pfsError) -> Finding:
     pid = _listener_pid(path)
     if pid is None:
         return Finding(
-            "", f"the node of {path} has died: its socket exists, but nothing listens", _restart_advice(path)
+            "", f"the node of {path} has died: its socket exists, but nothing listens", _restart_advice()
         )
     state = STATE_ADVICE.get(_process_state(pid), "it is overloaded or hung: `kill -USR1 {pid}` logs what it is doing")
     return Finding("", f"a node runs here (pid {pid}), and does not answer: {error}", state.format(pid=pid))
@@ -81,13 +81,12 @@ def _start_advice(data_dir: str) -> str:
     return "start one with `p2pfs-node -c FILE`, or give its address with --node or P2PFS_NODE"
 
 
-def _restart_advice(path: str) -> str:
+def _restart_advice() -> str:
     if any(map(os.path.exists, UNIT_FILES)):
         return f"`systemctl restart {UNIT}`; nothing that was acknowledged is lost\n{_journal_tail()}"
     return (
         f"start it again, nothing that was acknowledged is lost; {_stderr_hint()}; `dmesg | grep -i oom` says whether "
-        "it "
-        "was killed for memory"
+        "it was killed for memory"
     )
 
 

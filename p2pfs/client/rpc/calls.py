@@ -103,12 +103,7 @@ class Calls:
         self, deadline: Deadline, result_type: type[Shape], verb: str, *args: Any, fds: tuple[int, ...] = ()
     ) -> ResponseStream[bytes, Shape]:
         """Like `stream`, but parse the final result as `result_type`."""
-        def source() -> Generator[bytes, None, Shape]:
-            parts = self.stream(deadline, verb, *args, fds=fds)
-            yield from parts
-            return wire.decode_body(result_type, parts.end)
-
-        return ResponseStream(source())
+        return ResponseStream(_decoding_end(self.stream(deadline, verb, *args, fds=fds), result_type))
 
     def rows(
         self, deadline: Deadline, result_type: type[Shape], verb: str, *args: Any, body: bytes | None = None
@@ -136,9 +131,9 @@ class Calls:
 
     def explain(self, deadline: Deadline, ref: str) -> ResponseStream[Placement, Explanation]:
         """Send EXPLAIN, and return one row per block followed by the summary."""
-        def source() -> Generator[Placement, None, Explanation]:
-            rows = self.rows(deadline, Placement, "EXPLAIN", ref)
-            yield from rows
-            return wire.decode_body(Explanation, rows.end)
+        return ResponseStream(_decoding_end(self.rows(deadline, Placement, "EXPLAIN", ref), Explanation))
 
-        return ResponseStream(source())
+
+def _decoding_end(items: ResponseStream[Row, bytes], result_type: type[Shape]) -> Generator[Row, None, Shape]:
+    yield from items
+    return wire.decode_body(result_type, items.end)

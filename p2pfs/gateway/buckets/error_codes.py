@@ -119,6 +119,11 @@ class S3Error(errors.Refused):
         super().__init__(f"{code}: {self.message}")
 
 
+def invalid_argument(name: str, problem: str) -> S3Error:
+    """Return the error for a header, parameter or element. `problem` is a sentence without its subject."""
+    return S3Error("InvalidArgument", f"{name} {problem}", ArgumentName=name)
+
+
 NODE_ERROR_CODES: dict[type[errors.P2pfsError], str] = {
     errors.QuotaExceeded: "QuotaExceeded",
     errors.NoSpace: "InsufficientStorage", errors.Unreachable: "ServiceUnavailable", errors.Busy: "SlowDown",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import re
 
-from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import invalid_argument
 
 META = "x-amz-meta-"
 _NAME = re.compile(r"[0-9A-Za-z!#$%&'*+.^_`|~-]+")
@@ -21,7 +21,7 @@ def is_name(text: str) -> bool:
 def check_value(name: str, value: str) -> str:
     """Return the value of a standard header. Raises S3Error InvalidArgument if it has a control character."""
     if _CONTROL.search(value):
-        raise S3Error("InvalidArgument", f"{name} contains a control character", ArgumentName=name)
+        raise invalid_argument(name, "contains a control character")
     return value
 
 

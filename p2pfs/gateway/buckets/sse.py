@@ -24,7 +24,7 @@ from p2pfs.core.master_keys.wrapping import DEFAULT_KEY, key_name
 from p2pfs.crypt.segments import KEY_BYTES
 from p2pfs.gateway.buckets import sse_c
 from p2pfs.gateway.buckets.encrypted_content import CHUNKER, Encryptor
-from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
 from p2pfs.gateway.buckets.sse_c import CustomerKey
 from p2pfs.gateway.common.node_client import ChunkSource, NodeClient
 
@@ -113,13 +113,13 @@ def requested_settings(headers: Mapping[str, str], default: Mapping[str, Any]) -
     if ALGORITHM in headers:
         requested["sse"] = check_algorithm(headers[ALGORITHM], ALGORITHM)
         if any(name.startswith(sse_c.HEADER_PREFIX) for name in headers):
-            raise _invalid(ALGORITHM, "cannot be combined with a key of the client (SSE-C)")
+            raise invalid_argument(ALGORITHM, "cannot be combined with a key of the client (SSE-C)")
     for name in (KEY_ID, CONTEXT):
         if name in headers and headers.get(ALGORITHM) != SSE_KMS:
-            raise _invalid(name, f"needs {ALGORITHM}: {SSE_KMS}")
+            raise invalid_argument(name, f"needs {ALGORITHM}: {SSE_KMS}")
     if BUCKET_KEY in headers:
         if headers[BUCKET_KEY].lower() not in ("true", "false"):
-            raise _invalid(BUCKET_KEY, "must be true or false")
+            raise invalid_argument(BUCKET_KEY, "must be true or false")
         requested["bucket_key"] = headers[BUCKET_KEY].lower() == "true"
     if KEY_ID in headers:
         requested |= {"key": parse_key_id(headers[KEY_ID], KEY_ID), "key_id": headers[KEY_ID]}
@@ -133,18 +133,18 @@ def check_algorithm(text: str, argument: str) -> str:
     if text in _OTHER_ALGORITHMS:
         raise S3Error("NotImplemented", f"{text} is not implemented; use {SSE_S3} or {SSE_KMS}")
     if text not in (SSE_S3, SSE_KMS):
-        raise _invalid(argument, f"must be {SSE_S3} or {SSE_KMS}")
+        raise invalid_argument(argument, f"must be {SSE_S3} or {SSE_KMS}")
     return text
 
 
 def parse_key_id(text: str, argument: str) -> str:
     """Return the name of the master key with this ID or ARN; an empty one is the default key. Raises S3Error."""
     if len(text) > MAX_KEY_ID_BYTES or not (text.isascii() and text.isprintable()):
-        raise _invalid(argument, f"must have at most {MAX_KEY_ID_BYTES} printable ASCII characters")
+        raise invalid_argument(argument, f"must have at most {MAX_KEY_ID_BYTES} printable ASCII characters")
     try:
         return key_name(text) if text else DEFAULT_KEY
     except errors.UsageError as error:
-        raise _invalid(argument, f"names no master key: {error}") from None
+        raise invalid_argument(argument, f"names no master key: {error}") from None
 
 
 def _check_context(text: str) -> str:
@@ -152,18 +152,14 @@ def _check_context(text: str) -> str:
         pairs = json.loads(base64.b64decode(text, validate=True)) if len(text) <= MAX_CONTEXT_BYTES else None
         if isinstance(pairs, dict) and all(isinstance(value, str) for value in pairs.values()):
             return text
-    raise _invalid(CONTEXT, f"must be a JSON object of strings, in at most {MAX_CONTEXT_BYTES} bytes of base64")
-
-
-def _invalid(name: str, reason: str) -> S3Error:
-    return S3Error("InvalidArgument", f"{name} {reason}", ArgumentName=name)
+    raise invalid_argument(CONTEXT, f"must be a JSON object of strings, in at most {MAX_CONTEXT_BYTES} bytes of base64")
 
 
 def reject_on_read(headers: Mapping[str, str]) -> None:
     """Raise S3Error InvalidArgument if a read has a header of managed encryption."""
     for name in HEADERS:
         if name in headers:
-            raise _invalid(name, "is only valid on writes")
+            raise invalid_argument(name, "is only valid on writes")
 
 
 def check_repeated(headers: Mapping[str, str], upload: Object) -> None:

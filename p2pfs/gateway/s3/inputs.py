@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable, Mapping
 from urllib.parse import parse_qsl, urlencode
 
-from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
 from p2pfs.gateway.s3.checksums import ALGORITHMS, encode
 from p2pfs.gateway.s3.xml_documents import read_tagging
 
@@ -73,5 +73,5 @@ def add(inputs: dict[str, str], pairs: Iterable[tuple[str, str]]) -> dict[str, s
     """Add to `inputs` and return it. Raises S3Error InvalidArgument for a name with two different values."""
     for name, value in pairs:
         if inputs.setdefault(name, value) != value:
-            raise S3Error("InvalidArgument", f"{name} is given twice, with different values", ArgumentName=name)
+            raise invalid_argument(name, "is given twice, with different values")
     return inputs

@@ -8,7 +8,7 @@ from typing import Any
 from xml.etree.ElementTree import Element
 
 from p2pfs.core.buckets.lifecycle import is_filtered
-from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
 from p2pfs.gateway.s3.xml_documents import check_tags, flag_at, iso_time, number_at, read, value_at
 
 MAX_RULES = 1000
@@ -63,7 +63,7 @@ def _parse_rule(item: Element) -> dict[str, Any]:
         if item.find(path) is not None:
             rule[name] = number_at(item, path)
             if not rule[name]:
-                raise S3Error("InvalidArgument", f"{path} must be at least 1", ArgumentName=path)
+                raise invalid_argument(path, "must be at least 1")
     if item.find(DATE) is not None:
         rule["expire_at"] = parse_midnight(value_at(item, DATE))
     if flag_at(item, DELETE_MARKERS):

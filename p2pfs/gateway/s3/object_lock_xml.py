@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from p2pfs.core.buckets.object_lock import DAYS_PER_YEAR, MODES
-from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
 from p2pfs.gateway.s3.xml_documents import number_at, read, value_at
 
 MODE, UNTIL, HOLD = "x-amz-object-lock-mode", "x-amz-object-lock-retain-until-date", "x-amz-object-lock-legal-hold"
@@ -22,7 +22,7 @@ def from_headers(headers: Mapping[str, str], now_ms: int) -> dict[str, Any]:
     """Return the lock that an upload's headers request. Raises S3Error InvalidArgument."""
     mode, until, hold = headers.get(MODE), headers.get(UNTIL), headers.get(HOLD, "OFF")
     if (mode is None) != (until is None):
-        raise S3Error("InvalidArgument", f"{MODE} and {UNTIL} must be given together", ArgumentName=MODE)
+        raise invalid_argument(MODE, f"and {UNTIL} must be given together")
     if hold not in _HOLDS:
         raise S3Error("InvalidArgument", f"{HOLD} must be ON or OFF", ArgumentName=HOLD, ArgumentValue=hold)
     if mode is None or until is None:

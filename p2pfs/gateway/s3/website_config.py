@@ -11,7 +11,7 @@ from typing import Any
 from xml.etree.ElementTree import Element
 
 from p2pfs.gateway.buckets.checks import check_key
-from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
 from p2pfs.gateway.buckets.header_text import check_value
 from p2pfs.gateway.s3.xml_documents import read
 
@@ -49,15 +49,15 @@ def read_website(body: bytes) -> dict[str, Any]:
     }
     if "RedirectAllRequestsTo" in website:
         if len(website) > 1:
-            raise _invalid("RedirectAllRequestsTo", "cannot be combined with other elements")
+            raise invalid_argument("RedirectAllRequestsTo", "cannot be combined with other elements")
         if "HostName" not in website["RedirectAllRequestsTo"]:
             raise S3Error("MalformedXML", "RedirectAllRequestsTo must have a HostName")
         return website
     suffix = website.get("IndexDocument", {}).get("Suffix")
     if not suffix or "/" in suffix:
-        raise _invalid("IndexDocument", "needs a Suffix without a slash, unless there is RedirectAllRequestsTo")
+        raise invalid_argument("IndexDocument", "needs a Suffix without a slash, unless there is RedirectAllRequestsTo")
     if "ErrorDocument" in website and not website["ErrorDocument"].get("Key"):
-        raise _invalid("ErrorDocument", "needs a Key")
+        raise invalid_argument("ErrorDocument", "needs a Key")
     return website
 
 
@@ -88,10 +88,6 @@ def _value(name: str, text: str) -> str:
     if not re.fullmatch(pattern, text.strip(), re.ASCII):
         raise S3Error("InvalidRequest", f"{name} must be {allowed}")
     return text.strip()
-
-
-def _invalid(name: str, problem: str) -> S3Error:
-    return S3Error("InvalidArgument", f"{name} {problem}", ArgumentName=name)
 
 
 def to_elements(stored: Any) -> Any:

@@ -9,7 +9,7 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.gateway.buckets import checks
 from p2pfs.gateway.buckets.checks import check_bucket_name
-from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
 from p2pfs.gateway.s3.auth import acls
 from p2pfs.gateway.s3.auth.authorization import authorize, authorize_acl
@@ -31,7 +31,7 @@ def create(request: S3Request) -> S3Response:
         raise S3Error("NotImplemented", f"{NAMESPACE} can only be global", Header=NAMESPACE)
     is_locked = request.headers.get(LOCK_ENABLED, "false").lower()
     if is_locked not in ("true", "false"):
-        raise S3Error("InvalidArgument", f"{LOCK_ENABLED} must be true or false", ArgumentName=LOCK_ENABLED)
+        raise invalid_argument(LOCK_ENABLED, "must be true or false")
     bucket = BucketInfo(
         request.bucket,
         0,

@@ -15,7 +15,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.gateway.buckets import sse, sse_c
 from p2pfs.gateway.buckets.checks import check_key as check_key_length
-from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
 from p2pfs.gateway.buckets.preconditions import check_read, write_check
 from p2pfs.gateway.buckets.sse_c import CustomerKey, check_key, read_key
 from p2pfs.gateway.common.upload_body import Upload
@@ -54,10 +54,10 @@ def parse_source(text: str) -> CopySource:
     try:
         path, version_id = (unquote(it, errors="strict") for it in (path, version_id))
     except UnicodeError:
-        raise S3Error("InvalidArgument", f"{SOURCE} must be percent-encoded UTF-8", ArgumentName=SOURCE) from None
+        raise invalid_argument(SOURCE, "must be percent-encoded UTF-8") from None
     bucket, _, key = path.removeprefix("/").partition("/")
     if not bucket or not key or (has_query and (name != "versionId" or not version_id or "&" in query)):
-        raise S3Error("InvalidArgument", f"{SOURCE} must be BUCKET/KEY or BUCKET/KEY?versionId=ID", ArgumentName=SOURCE)
+        raise invalid_argument(SOURCE, "must be BUCKET/KEY or BUCKET/KEY?versionId=ID")
     return CopySource(bucket, check_key_length(key), version_id)
 
 

@@ -17,7 +17,7 @@ from p2pfs.core.buckets import encryption, rows
 from p2pfs.core.buckets.rows import Object, to_objects, upload_id, upload_number
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, RowKey, Txn
 from p2pfs.gateway.buckets import checks, sse, sse_c
-from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
 from p2pfs.gateway.buckets.object_headers import validators
 from p2pfs.gateway.buckets.preconditions import write_check
 from p2pfs.gateway.buckets.sse_c import CustomerKey, check_key, read_key
@@ -247,7 +247,7 @@ def abort(request: S3Request) -> S3Response:
     """Handle AbortMultipartUpload."""
     initiated = parse_date(request.headers.get(INITIATED))
     if initiated is None and INITIATED in request.headers:
-        raise S3Error("InvalidArgument", f"{INITIATED} must be an HTTP date", ArgumentName=INITIATED)
+        raise invalid_argument(INITIATED, "must be an HTTP date")
     try:
         row_key, upload = _find_upload(request)
     except S3Error as error:

@@ -7,7 +7,7 @@ from typing import Any
 
 from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
-from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import invalid_argument
 from p2pfs.gateway.buckets.object_headers import validator_headers
 from p2pfs.gateway.buckets.sse_c import check_key, read_key
 from p2pfs.gateway.s3.checksums import elements, elements_with_type
@@ -31,7 +31,7 @@ def attributes(request: S3Request) -> S3Response:
     }
     requested = {name.strip() for name in request.headers.get(HEADER, "").split(",")}
     if not requested <= available.keys():
-        raise S3Error("InvalidArgument", f"{HEADER} must name any of {', '.join(available)}", ArgumentName=HEADER)
+        raise invalid_argument(HEADER, f"must name any of {', '.join(available)}")
     headers = {"Last-Modified": validator_headers(obj)["Last-Modified"], **version_header(obj)}
     return xml_response(
         "GetObjectAttributesResponse", [(name, available[name]) for name in available if name in requested], headers
