@@ -418,7 +418,7 @@ class Imported(ExtraFields, _Imported):
     coding: str | None = None
     """With parity, `K+M[,MAP][,pending]`, as in `Stored`."""
     survives: Survives | None = None
-    """What the stripes survived when they were written. None if there are none."""
+    """The failures that the stripes could survive when they were written. None if there are none."""
 
 
 add_notebook_repr(globals())

@@ -46,7 +46,7 @@ class StoredObjects(NamedTuple):
     left_out: list[SkippedEntry]
     """Entries that cannot be objects or could not be read, and files that kept changing."""
     empty_directories: int
-    """These are not stored, because a bucket has only objects."""
+    """The number of empty directories. They are not stored, because a bucket has only objects."""
     excluded: int
     """This and the next two are as in `Stored`."""
     excluded_paths: list[str] | None

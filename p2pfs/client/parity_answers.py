@@ -34,7 +34,7 @@ class Stripes(NamedTuple):
     read_bytes: int
     """About how much repair has to read for that."""
     survival: Survives | None
-    """What all of the stripes survive. None if there are none."""
+    """The failures that all of the stripes survive. None if there are none."""
 
 
 class Parity(NamedTuple):
@@ -43,7 +43,7 @@ class Parity(NamedTuple):
     code: str
     """`K+M`."""
     survives: Survives | None
-    """What a stripe written now would survive. None while new content cannot get parity."""
+    """The failures that a stripe written now would survive. None while new content cannot get parity."""
 
 
 class ParityNote(NamedTuple):
@@ -79,7 +79,7 @@ class StripePlacement(NamedTuple):
     """A stripe, and where its blocks are."""
 
     number: int
-    """It identifies the stripe within one response."""
+    """A number that identifies the stripe within one response."""
     code: str
     """`K+M`. A short stripe has fewer than K leaves."""
     survives: Survives

@@ -21,7 +21,7 @@ SegmentJob = Callable[[memoryview], memoryview]
 def map_ordered(jobs: Iterable[SegmentJob], threads: int = THREADS) -> Iterator[memoryview]:
     """Yield the jobs' results in order. Each result is valid until the next iteration.
 
-    Uses threads + AHEAD buffers. Closing the iterator early waits only for the running jobs.
+    Uses threads + MAX_BUFFERED buffers. Closing the iterator early waits only for the running jobs.
     """
     source = iter(jobs)
     first = list(itertools.islice(source, 2))

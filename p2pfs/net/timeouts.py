@@ -29,26 +29,26 @@ class TimeLimits(NamedTuple):
 
     handshake_s: float = 10.0
     line_s: float = 10.0
-    """For the rest of a line, once it has started."""
+    """The wait for the rest of a line, once it has started."""
     progress_s: float = 10.0
-    """For any progress on an incoming body."""
+    """The wait for any progress on an incoming body."""
     send_stall_s: float = 10.0
-    """For any progress on a send. Clients get longer, because a person may be reading the output."""
+    """The wait for any progress on a send. Clients get longer, because a person may be reading the output."""
     body_s: float = 10.0
-    """For a whole body, plus one second for each `bytes_per_s` bytes."""
+    """The time for a whole body, plus one second for each `bytes_per_s` bytes."""
     bytes_per_s: float = 1024.0
     control_answer_s: float = 10.0
-    """For the first byte of the response to a control verb, unless the caller overrides it."""
+    """The wait for the first byte of the response to a control verb, unless the caller overrides it."""
     bulk_answer_s: float = 30.0
-    """For the first byte of the response to a bulk verb."""
+    """The wait for the first byte of the response to a bulk verb."""
     part_s: float = 60.0
-    """Between the parts of a streaming response."""
+    """The longest pause between the parts of a streaming response."""
     idle_s: float = 300.0
-    """Between requests."""
+    """The longest pause between requests."""
     record_s: float = 60.0
-    """Between the records of a streaming request."""
+    """The longest pause between the records of a streaming request."""
     linger_s: float = 2.0
-    """For a rejected peer to read the error before its connection is closed."""
+    """The time for a rejected peer to read the error before its connection is closed."""
 
     def whole_body_s(self, length: int) -> float:
         """Return the timeout for a whole body of this length."""

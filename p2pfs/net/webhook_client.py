@@ -17,7 +17,7 @@ from p2pfs.net import dns
 from p2pfs.version import VERSION
 
 MAX_RESPONSE_BYTES = 64 * 1024
-"""Of a longer response, the rest is not read, and the connection is closed."""
+"""At most this much of a response is read. After a longer one, the connection is closed."""
 BODY_S = 0.25
 """How long to wait for a response's body. It is read only so that the connection can be reused."""
 

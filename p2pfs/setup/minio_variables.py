@@ -51,7 +51,7 @@ _ADVICE = {
     "LOGGER_": "the log goes to standard error; see P2PFS_LOG_FORMAT",
     "COMPRESS": "objects are not compressed",
 }
-"""What to say about the variables whose names begin with a pattern after PREFIX. The first match counts."""
+"""The messages about the variables whose names begin with a pattern after PREFIX. The first match counts."""
 
 
 def anonymous_policy(bucket: str, name: str) -> str:

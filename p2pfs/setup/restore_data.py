@@ -32,7 +32,7 @@ _NODE_FILES = (
     "*.sqlite*", "usage*", "scrub", "superseded", "invitations", layout.BLOCKS, layout.INDEX, layout.WAL, ACCEPT_LOSS,
     STARTS_FILE, *JOURNALS, *reversed(SMALL_FILES),
 )
-"""What must not pass from one node to another. The identity is last, so that an interrupted move is repeated."""
+"""Files that must not pass from one node to another. The identity is last, so that an interrupted move is repeated."""
 
 
 class DataRestore:

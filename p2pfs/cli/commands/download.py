@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 STDOUT = "-"
 ACTIONS = {"added": "create", "changed": "replace", "removed": "delete", "attributes": "attributes"}
-"""What an update does for each kind of change."""
+"""The word that `get --update --dry-run` prints for each kind of change."""
 
 
 def get(call: Invocation) -> int:

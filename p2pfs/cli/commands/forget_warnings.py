@@ -1,4 +1,4 @@
-"""Says what `forget` and `disk forget` would give up, before they do it."""
+"""Warns of the data that `forget` and `disk forget` would lose, before they act."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ class RecoveryKit(NamedTuple):
     path: str
     node_id: str
     contents: list[str]
-    """What it has besides the configuration."""
+    """The titles of the secrets and keys in the kit, besides the configuration."""
     missing: list[str]
     """The master keys that no reachable member has, and that the file therefore lacks."""
 

@@ -53,7 +53,7 @@ class Replacer:
         self.new = self.changed = self.same = self.deleted = 0
         self.problems: list[str] = []
         self.changes: list[Change] = []
-        """What a dry run would do, in no order."""
+        """In a dry run, the changes that an update would make, in no order."""
         self._target = os.fsencode(target)
         self._delete = delete
         self._lock = threading.Lock()

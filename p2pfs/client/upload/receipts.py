@@ -30,7 +30,7 @@ class Stored(ExtraFields, answers.Stored):
     that some leaves got replicas instead, and are converted later."""
 
     survives: Survives | None = None
-    """What the stripes survived when they were written. None if there are none."""
+    """The failures that the stripes could survive when they were written. None if there are none."""
 
     excluded: int = 0
     """The number of entries that patterns or `one_file_system` excluded. A directory counts as one."""

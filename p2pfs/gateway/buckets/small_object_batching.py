@@ -17,7 +17,7 @@ MAX_BATCHES_IN_FLIGHT = 4
 WRITE_BATCH_THRESHOLD = 16
 """This many queued writes justify another batch in flight, which costs every node two fsyncs."""
 MEDIUM_BATCH_THRESHOLD = 6
-"""The same for objects over `wire.MAX_SMALL`. They have batches of their own, so that they do not delay small ones."""
+"""The threshold for objects over `wire.MAX_SMALL`. They have their own batches, so they do not delay small ones."""
 MAX_BUFFERED_BYTES = 12 * 1024 * 1024
 """The total size of such objects in memory. Further ones are streamed to the node, so no upload waits for another."""
 TIMEOUT_S = 60.0

@@ -29,7 +29,7 @@ _COMMANDS = {
     "kms": "p2pfs-cli s3 kms", "config": "node.ini, which p2pfs-node --print-config explains",
     "heal": "p2pfs-cli audit", "info": "p2pfs-cli status",
 }
-"""What replaces the admin requests whose path contains a word."""
+"""The command to suggest for a MinIO admin request, by a word in its path."""
 
 
 class MinioEndpoints:

@@ -21,7 +21,7 @@ class Url(NamedTuple):
     key: str
     """The decoded path without its first slash."""
     query: str
-    """As it was sent."""
+    """The query string, not decoded."""
 
 
 def by_rule(website: Mapping[str, Any], url: Url, error_status: int | None = None) -> S3Response | None:

@@ -18,7 +18,7 @@ INDEX_INTERVAL_S = 2.0
 
 
 class BlockCounter(Worker):
-    """It waits while the disk is failing."""
+    """The worker that recounts the stored blocks. It waits while the disk is failing."""
 
     def __init__(self, local: LocalStore, cluster: Cluster, audit: Audit) -> None:
         super().__init__("recount", green.Group("node"))

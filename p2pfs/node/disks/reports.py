@@ -26,7 +26,7 @@ class _Response(NamedTuple):
 
 
 class DiskReports:
-    """Only `of_cluster` sends requests."""
+    """Describes disks for STATUS and DISKS. Only `of_cluster` sends requests to other members."""
 
     def __init__(self, disks: DiskSet, local: LocalStore, cluster: Cluster, config: Callable[[], Config]) -> None:
         self._disks = disks

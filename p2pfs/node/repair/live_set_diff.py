@@ -48,7 +48,7 @@ class _Basis:
     replicas: int
     """The highest replica count of the shard's blocks."""
     checksum: int
-    """Of the blocks that this node holds once it has fetched the missing ones."""
+    """The checksum of the blocks that this node holds once it has fetched the missing ones."""
     live: Amount
     waiting: Amount
     """Garbage, and blocks that only removed pins refer to."""

@@ -39,7 +39,7 @@ class BranchSource(Protocol):
 
 
 class _Need(NamedTuple):
-    """What a pin asks for the blocks below its root, or with `is_map` below its stripe map."""
+    """The redundancy that a pin requires for the blocks below its root, or with `is_map` below its stripe map."""
 
     replicas: int
     has_parity: bool = False

@@ -23,7 +23,7 @@ SEGMENTS_PER_STEP = 100
 
 
 class MarkSegment(NamedTuple):
-    """What a walk found for the changes in the range (`after`, `up_to`]."""
+    """The live blocks that a walk found for the ledger's changes in the range (`after`, `up_to`]."""
 
     after: int
     up_to: int

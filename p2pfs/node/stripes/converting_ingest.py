@@ -16,7 +16,7 @@ from p2pfs.node.stripes.components import StripeStore
 
 
 class ConvertingIngest(CodedIngest):
-    """Its map lists only complete stripes. A leaf that gets none keeps what protects it now, and gets no replicas."""
+    """Codes stored content, and maps only complete stripes. A leaf outside them keeps its protection unchanged."""
 
     def __init__(
         self, stripes: StripeStore, policy: Redundancy, budget_bytes: int, old: Callable[[], Iterable[Stripe]],

@@ -24,7 +24,7 @@ MAX_UNUSED_SHARE = 0.25
 
 
 class Match(NamedTuple):
-    """What to do after a leaf was found in a usable stripe."""
+    """The changes to a store's stripe map after a leaf was found in an existing, usable stripe."""
 
     adopted: Stripe | None
     """A stripe to add to the map."""

@@ -55,9 +55,9 @@ class Ingest(Work):
         self.min_replicas = 0
         self.nodes: set[str] = set()
         self.coding: Coding | None = None
-        """What the pin or row must record about the content's stripes. It is known after `renew`."""
+        """The erasure code and stripe map that the pin or row must record. It is known after `renew`."""
         self.survival: Survival | None = None
-        """What those stripes survive."""
+        """The failures that the content's stripes survive."""
         self._replicator = replicator
         self.quorum = quorum()
         self._quorum_now = quorum

@@ -32,7 +32,9 @@ FULL_GROUP = 32
 MAX_LINGER_S = 0.02
 """How long a sync waits for one more writer. It never waits longer than half of the previous sync's duration."""
 MAX_EXPECTED_WAIT_S = 0.1
-"""The same, while a group is much smaller than recent ones. It is at most four times the previous sync's duration."""
+"""How long a sync waits for writers while its group is much smaller than recent ones. It never waits longer than four
+times the previous sync's duration.
+"""
 
 
 def is_supported(path: str) -> bool:

@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 SAMPLES = 8
 MAX_WARNINGS = 100
 DAMAGE_ERRNOS = (errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO))
-"""What an inode yields that is on a bad sector, fails its checksum, or is inconsistent."""
+"""The errors from an inode that is on a bad sector, fails its checksum, or is inconsistent."""
 
 
 class Listing:

@@ -168,7 +168,7 @@ class MetadataCopy:
         self.manifest = manifests.get(self._newest)
         self.exists = os.path.lexists(self._folder)
         self._sources: dict[str, Source] = {}
-        """For each file, what it was last copied from by this process."""
+        """For each file, the state of its source when this process last copied it."""
         self._mount_point = registry.mount_point(data_dir)
 
     def update(self, sequence: int, verify: bool) -> None:

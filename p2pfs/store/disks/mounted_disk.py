@@ -33,7 +33,7 @@ _UNMOUNTED = "it is not mounted any more"
 
 
 class DiskContext(NamedTuple):
-    """What the disks of one node share."""
+    """The settings and services that all disks of one node share."""
 
     data_dir: str
     registry: Registry

@@ -36,7 +36,7 @@ class Move(NamedTuple):
 
 
 class ShardPlan(NamedTuple):
-    """What is left to do in a shard, according to the indexes."""
+    """The moves and copies that a shard still needs, according to the indexes."""
 
     moves: list[Move]
     short_blocks: int

@@ -26,7 +26,7 @@ from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.rebalance import Rebalancer
 
 LOOKUPS_PER_JOB = 64
-"""Few enough that a hard disk finishes them within `disk_timeout`."""
+"""File lookups per disk job: few enough that a hard disk finishes them within `disk_timeout`."""
 Holders = Mapping[Multihash, Collection[Disk]]
 
 
@@ -35,7 +35,7 @@ class Placed(NamedTuple):
 
     disk: str
     token: int | None
-    """As from `BlockStore.put`."""
+    """The age token of a new block, or None if it existed. See `BlockStore.put`."""
 
 
 class Arranged(NamedTuple):

@@ -40,11 +40,11 @@ class Backlog(NamedTuple):
     slot: int = 0
     """The slot of the next event. The oldest event is in the first occupied slot from here on."""
     sequencer: int = 0
-    """That of the newest event: the time in nanoseconds, but always increasing."""
+    """The newest event's S3 sequencer: the time in nanoseconds, but always increasing."""
     dropped: int = 0
-    """The events that were ever dropped because the backlog was full."""
+    """The number of events that were ever dropped because the backlog was full."""
     dropped_lately: int = 0
-    """Those since the backlog was last empty."""
+    """The number of events that were dropped since the backlog was last empty."""
 
 
 def read_backlog(reader: LedgerReader, target: str) -> Backlog:

@@ -1,4 +1,4 @@
-"""What a prefix, and the role `backup`, take away from the rights of an access key.
+"""Restricts an access key that is limited to a prefix, or that has the role `backup`.
 
 Both list what stays allowed, so an action that is added later is denied.
 """
