@@ -9,7 +9,6 @@ from werkzeug.wrappers import Response
 
 from p2pfs import errors
 from p2pfs.client.answers import Imported, Removed, Restored
-from p2pfs.core.auth.rights import ROLES
 from p2pfs.core.json_records import encode
 from p2pfs.core.protocol.wire import dump_json
 from p2pfs.crypt import is_link
@@ -93,15 +92,10 @@ def import_car(call: ApiCall) -> Imported:
 
 
 def _store_options(call: ApiCall) -> dict[str, Any]:
-    options = {**call.query, "role": caller_role(call)}
+    options = {**call.query, "role": call.ctx.role}
     if "parity" in options:  # in a query, an unescaped plus sign is a space
         options["parity"] = options["parity"].replace(" ", "+")
     return options
-
-
-def caller_role(call: ApiCall) -> str:
-    """Return the caller's role for the node to enforce, since the gateway's control socket has more rights."""
-    return next(role for role in reversed(ROLES) if ROLES[role] in call.ctx.rights)
 
 
 def remove(call: ApiCall) -> list[Removed]:

@@ -12,7 +12,6 @@ from p2pfs import errors
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.json_records import encode
 from p2pfs.core.protocol.wire import dump_json
-from p2pfs.gateway.api.content_handlers import caller_role
 from p2pfs.gateway.api.json_body import MAX_BYTES, parse_body
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
 from p2pfs.gateway.files import deletion, download, history, listing, lookup, restore, tar_download, upload
@@ -71,7 +70,7 @@ def _upload(call: ApiCall) -> upload.Uploaded:
     ctx = call.ctx
     if "If-Match" in ctx.request.headers or "If-None-Match" in ctx.request.headers:
         raise errors.UsageError("conditional headers are not supported here; use replace=false")
-    return upload.upload(ctx.request, ctx.node, _path(call), caller_role(call), call.query.get("replace", True))
+    return upload.upload(ctx.request, ctx.node, _path(call), call.ctx.role, call.query.get("replace", True))
 
 
 def _history(call: ApiCall) -> history.History:
@@ -121,7 +120,7 @@ ROUTES = (
     ),
     Route(
         "POST", "recover", Right.STORE,
-        lambda call: restore.recover(call.ctx.node, call.body, caller_role(call), call.is_dry_run),
+        lambda call: restore.recover(call.ctx.node, call.body, call.ctx.role, call.is_dry_run),
         "restore removed files, or make a version the current one", restore.Recovered, (DRY_RUN,),
         json_body=restore.RecoverRequest,
     ),

@@ -264,9 +264,7 @@ class NodeClient(Client):
     def store_chunks(self, source: ChunkSource, options: dict[str, Any]) -> Stored:
         """Store a file that arrives in pieces. If `source` raises, nothing is pinned."""
         with self.open_store(options) as out:
-            out.record("FILE", b"-")
-            _send(out, source)
-            return decode(Stored, out.end())
+            return decode(Stored, _send(out, source))
 
     def open_store(self, options: dict[str, Any]) -> AbstractContextManager[RequestStream]:
         """Open a STORE request whose records the caller sends. If the `with` block raises, nothing is pinned."""
@@ -344,9 +342,7 @@ class NodeClient(Client):
     def store_object(self, source: ChunkSource, bucket: str, **options: Any) -> ObjectContent:
         """Store content with the bucket's policy, without a pin. The keyword arguments are options of STORE."""
         with self._open_object(bucket, options) as out:
-            out.record("FILE", b"-")
-            _send(out, source)
-            return _content(out.end())
+            return _content(_send(out, source))
 
     def store_connection(
         self, body: RawBody, bucket: str, algorithms: list[str]
@@ -401,8 +397,7 @@ class NodeClient(Client):
     def import_chunks(self, source: ChunkSource, options: dict[str, Any]) -> Imported:
         """Import a CAR that arrives in pieces. If `source` raises, nothing is pinned."""
         with open_request(self._calls, "IMPORT", options, self._deadline(), None) as out:
-            _send(out, source)
-            return decode(Imported, out.end())
+            return decode(Imported, _send(out, source, is_file=False))
 
 
 def _sent(end: DirectSendResult) -> int:
@@ -416,8 +411,11 @@ def _content(receipt: dict[str, Any]) -> ObjectContent:
     return content._replace(replicas=Coding.parse(content.coding).policy.replicas) if content.coding else content
 
 
-def _send(out: RequestStream, source: ChunkSource) -> None:
+def _send(out: RequestStream, source: ChunkSource, is_file: bool = True) -> dict[str, Any]:
+    if is_file:
+        out.record("FILE", b"-")
     with closing(source(out.keepalive)) as chunks:
         for chunk in chunks:
             out.record("PART", body=chunk)
     out.record("END")
+    return out.end()

@@ -60,6 +60,11 @@ class RequestContext:
         """Whether anonymous reads are allowed, in which case shared caches may store the response."""
         return Right.READ in self._authenticator.anonymous_rights
 
+    @property
+    def role(self) -> str:
+        """The caller's role, for the node to enforce, since the gateway's control socket has more rights."""
+        return next(role for role in reversed(rights.ROLES) if rights.ROLES[role] in self.rights)
+
     def require(self, right: Right) -> None:
         """Require a right. Raises IdentityRefused if the caller has no rights at all, and Forbidden otherwise."""
         reason = rights.denial_reason(right, self.rights)

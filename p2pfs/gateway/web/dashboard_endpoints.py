@@ -15,7 +15,7 @@ from werkzeug.wrappers import Response
 
 from p2pfs import errors
 from p2pfs.client.answers import PinRow
-from p2pfs.core.auth.rights import ROLES, Right
+from p2pfs.core.auth.rights import Right
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.rows import OBJECT, to_objects
 from p2pfs.core.ipld.cid import CID
@@ -126,8 +126,7 @@ def download(ctx: RequestContext) -> Response:
 def folder(ctx: RequestContext) -> Response:
     """Handle POST folder?name= by storing the tar in the body as a directory with one pin."""
     ctx.require(Right.STORE)
-    role = next(role for role in reversed(ROLES) if ROLES[role] in ctx.rights)
-    stored = store_folder(ctx.request, ctx.node, ctx.request.args.get("name", ""), role)
+    stored = store_folder(ctx.request, ctx.node, ctx.request.args.get("name", ""), ctx.role)
     return _json(ctx, encode(stored), 201)
 
 

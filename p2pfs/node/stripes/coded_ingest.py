@@ -82,7 +82,7 @@ class CodedIngest(Ingest):
         self._first_topology = self._exchange.topology()
         self._judged: tuple[Topology | None, Survival, bool] = None, Survival(0, 0, 0), False
         self._survivals: dict[tuple[frozenset[Location], ...], Survival] = {}
-        """Caches the failures that a stripe survives, by its locations. A small cluster has few combinations."""
+        """The failures that a stripe survives in that topology, by its locations. Small clusters have few of these."""
         self._lease_worker = green.Group("stripe-leases")
         self._lease_worker.loop("renew", self._renew_when_due)
 
