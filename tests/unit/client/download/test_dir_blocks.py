@@ -33,23 +33,11 @@ class BlockServer:
     def __init__(self, omitted: set[bytes], corrupt: set[bytes], is_old: bool = False) -> None:
         self.omitted, self.corrupt, self.is_old = omitted, corrupt, is_old
         self.requests: list[str] = []
-        self.pool = self
 
-    def connection(self, deadline: Deadline) -> BlockServer:
-        return self
-
-    def __enter__(self) -> BlockServer:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        pass
-
-    def request(self, verb: str, cid: CID) -> bytes:
+    def request(self, deadline: Deadline, verb: str, *cids: CID, body: bytes = b"") -> bytes:
         self.requests.append(verb)
-        return BLOCKS[cid.multihash]
-
-    def body(self, deadline: Deadline, verb: str, body: bytes) -> bytes:
-        self.requests.append(verb)
+        if verb == "BLOCK":
+            return BLOCKS[cids[0].multihash]
         if self.is_old:
             raise errors.UnknownVerb("READS")
         blocks = [
