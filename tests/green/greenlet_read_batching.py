@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from p2pfs import errors
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.gateway.buckets.read_batching import ObjectReads
@@ -21,7 +20,7 @@ SIZE = 100_000
 @pytest.mark.parametrize(("case", "expected"), [
     ("usual", ["LEAVES", "LEAVES"]),
     ("left out", ["LEAVES", "POUR", "LEAVES", "POUR"]),
-    ("older node", ["LEAVES", "POUR", "POUR"]),
+    ("older node", ["POUR", "POUR"]),
     ("small socket buffer", ["POUR", "POUR"]),
 ])
 def test_requests_for_two_reads(case: str, expected: list[str]) -> None:
@@ -29,15 +28,16 @@ def test_requests_for_two_reads(case: str, expected: list[str]) -> None:
 
     def send_leaves(ranges: list[Any]) -> list[int]:
         verbs.append("LEAVES")
-        if case == "older node":
-            raise errors.UnknownVerb("LEAVES")
         return [0 if case == "left out" else SIZE]
 
     def pour(*args: Any) -> int:
         verbs.append("POUR")
         return SIZE
 
-    node: Any = SimpleNamespace(send_leaves=send_leaves, send_direct=pour, read=lambda *_: DirectRange(iter(()), pour))
+    node: Any = SimpleNamespace(
+        send_leaves=send_leaves, send_direct=pour, read=lambda *_: DirectRange(iter(()), pour),
+        supports=lambda feature: case != "older node",
+    )
     reads = ObjectReads(node)
     with socket.socket() as client:
         client.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096 if case == "small socket buffer" else SIZE)
