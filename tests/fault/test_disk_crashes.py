@@ -216,7 +216,7 @@ def test_wal_is_synced_before_any_rename(tmp_path: Path) -> None:
 
 
 def test_batch_without_wal_syncs_each_block_in_order(tmp_path: Path) -> None:
-    calls = trace_of(tmp_path, "from p2pfs.store.blocks import disk; disk.MIN_BLOCKS = 6" + SOME_PUTS)
+    calls = trace_of(tmp_path, "from p2pfs.store.blocks import disk_store; disk_store.MIN_BLOCKS = 6" + SOME_PUTS)
     for number in range(5):
         written = re.search(rf"write\(\d+<(\S*/temp/\w/\d+)>, \"traced {number}\", 8\) += 8", calls)
         assert written
