@@ -8,15 +8,16 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from p2pfs import errors
-from p2pfs.cli.output import Output, silence_stdout
+from p2pfs import errors, units
+from p2pfs.cli.output import Output, mentions, silence_stdout
 from p2pfs.crypt import without_key
 
 if TYPE_CHECKING:
     from p2pfs.client import Client
 
+T = TypeVar("T")
 MAX_REF_CHARS = 256 * 1024
 ALARM_DELAY_S = 0.2
 """The alarm fires this long after the deadline, so that operations with their own timeout end cleanly first."""
@@ -28,15 +29,13 @@ class Invocation:
     """One CLI invocation: its options, its output, and a client bound to its deadline."""
 
     def __init__(self, options: dict[str, Any], output: Output) -> None:
-        from p2pfs import units
-
         self.options = options
         self.output = output
         self.timeout_s: float | None = self._parse_option("--timeout", units.parse_duration)
         self._start_s = time.monotonic()
         self._client: Client | None = None
 
-    def _parse_option(self, option: str, parse: Callable[[str], Any]) -> Any:
+    def _parse_option(self, option: str, parse: Callable[[str], T]) -> T | None:
         text = self.options[option]
         try:
             return None if text is None else parse(text)
@@ -137,22 +136,31 @@ class Invocation:
                 raise errors.UsageError(f"{text[:40]!r} is not a positive integer")
             return int(text)
 
-        parsed: int | None = self._parse_option(option, parse)
-        return parsed
+        return self._parse_option(option, parse)
 
     def size(self, option: str) -> int | None:
         """Parse an option as a number of bytes, with or without a unit."""
-        from p2pfs import units
-
-        parsed: int | None = self._parse_option(option, units.parse_size)
-        return parsed
+        return self._parse_option(option, units.parse_size)
 
     def duration(self, option: str) -> float | None:
         """Parse an option as a duration, and return it in seconds."""
-        from p2pfs import units
+        return self._parse_option(option, units.parse_duration)
 
-        parsed: float | None = self._parse_option(option, units.parse_duration)
-        return parsed
+    def for_each(self, items: list[str], action: Callable[[str], None], show: Callable[[str], str] = str) -> int:
+        """Call `action` for every item, continuing after errors, and return the highest exit code.
+
+        If there are several items, each error names its item in the form that `show` returns.
+        """
+        exit_code = 0
+        for item in items:
+            try:
+                with self.deadline():
+                    action(item)
+            except errors.P2pfsError as error:
+                is_named = len(items) == 1 or mentions(error, show(item))
+                self.output.error(error if is_named else type(error)(f"{show(item)}: {error}"))
+                exit_code = max(exit_code, error.exit_code)
+        return exit_code
 
     def close(self) -> None:
         """Close the client, if one was created."""
@@ -180,8 +188,6 @@ def number(count: int | None) -> str:
 
 def size(count: int | None) -> str:
     """Format a byte count in human-readable units, or `-` for None."""
-    from p2pfs import units
-
     return "-" if count is None else units.format_size(count)
 
 
@@ -204,6 +210,9 @@ def plural(count: int, noun: str) -> str:
 
 def format_seconds(seconds: float) -> str:
     """Format a duration in human-readable units."""
-    from p2pfs import units
-
     return units.format_duration(max(0.0, seconds))
+
+
+def utc_date(seconds: float | None) -> str:
+    """Format a Unix time as ISO 8601 UTC, for scripts, or `-` for None."""
+    return "-" if seconds is None else units.format_time(seconds)

@@ -16,12 +16,12 @@ from collections.abc import Callable, Iterable, Iterator
 from p2pfs import errors
 from p2pfs.client import part_files
 from p2pfs.client.answers import Entry, OnProgress, Progress, Stat
-from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs, parse_attrs
 from p2pfs.client.download.dir_blocks import DirectoryBlocks
 from p2pfs.client.download.dir_cache import DirectoryCache
 from p2pfs.client.download.directory_job_types import Batch, FileJob, TreeBuilder, close_batch, write_small
 from p2pfs.client.download.get_file import fetch_into, read_into, symlink_target
 from p2pfs.client.download.hash_cache import ATTRS_UNKNOWN, HashCache, content_tag
+from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs, parse_attrs
 from p2pfs.client.download.staging_dir import TREE, staging_folder
 from p2pfs.client.download.tree_writer import TreeWriter
 from p2pfs.client.rpc.calls import Calls
@@ -291,7 +291,7 @@ class DirDownload:
     def _fetch_small(self, batch: Batch) -> dict[CID, memoryview]:
         """Fetch small files in one request. The node omits those that are larger than listed or hard to find."""
         body = block_batch.pack_cids(dict.fromkeys(job.cid for job in batch))
-        return dict(block_batch.unpack(memoryview(self._worker_calls.body(self._deadline, "READS", body))))
+        return dict(block_batch.unpack(memoryview(self._worker_calls.request(self._deadline, "READS", body=body))))
 
     def decode(self, job: FileJob, data: memoryview) -> memoryview:
         """Return a small file's content, given its block. Encrypted downloads override this."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Mapping
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from p2pfs import errors
@@ -72,15 +72,18 @@ class Calls:
     def __init__(self, pool: Pool) -> None:
         self.pool = pool
 
-    def object(self, deadline: Deadline, verb: str, *args: Any) -> dict[str, Any]:
-        """Send a non-streaming request and return the JSON object in its response."""
+    def request(self, deadline: Deadline, verb: str, *args: Any, body: bytes | None = None) -> bytes:
+        """Send a non-streaming request and return the response's bytes."""
         with self.pool.connection(deadline) as connection:
-            return wire.parse_json(connection.request(verb, *args), dict)
+            return connection.request(verb, *args, body=body)
 
-    def body(self, deadline: Deadline, verb: str, body: bytes) -> bytes:
-        """Send a non-streaming request with a body and return the response's bytes."""
-        with self.pool.connection(deadline) as connection:
-            return connection.request(verb, body=body)
+    def object(self, deadline: Deadline, verb: str, *args: Any) -> dict[str, Any]:
+        """Like `request`, but return the JSON object in the response."""
+        return wire.parse_json(self.request(deadline, verb, *args), dict)
+
+    def query(self, deadline: Deadline, verb: str, fields: Mapping[str, Any]) -> dict[str, Any]:
+        """Like `object`, for a request whose body is a JSON object with these fields."""
+        return wire.parse_json(self.request(deadline, verb, body=wire.dump_json(fields)), dict)
 
     def stream(
         self, deadline: Deadline, verb: str, *args: Any, body: bytes | None = None, fds: tuple[int, ...] = ()
@@ -100,17 +103,14 @@ class Calls:
         self, deadline: Deadline, result_type: type[Shape], verb: str, *args: Any, fds: tuple[int, ...] = ()
     ) -> ResponseStream[bytes, Shape]:
         """Like `stream`, but parse the final result as `result_type`."""
-        def source() -> Generator[bytes, None, Shape]:
-            parts = self.stream(deadline, verb, *args, fds=fds)
-            yield from parts
-            return wire.decode_body(result_type, parts.end)
+        return ResponseStream(_decoding_end(self.stream(deadline, verb, *args, fds=fds), result_type))
 
-        return ResponseStream(source())
-
-    def rows(self, deadline: Deadline, result_type: type[Shape], verb: str, *args: Any) -> ResponseStream[Shape, bytes]:
+    def rows(
+        self, deadline: Deadline, result_type: type[Shape], verb: str, *args: Any, body: bytes | None = None
+    ) -> ResponseStream[Shape, bytes]:
         """Like `stream`, but parse each JSON line of the parts as `result_type`."""
         def source() -> Generator[Shape, None, bytes]:
-            parts = self.stream(deadline, verb, *args)
+            parts = self.stream(deadline, verb, *args, body=body)
             for part in parts:
                 yield from (wire.decode_body(result_type, line) for line in part.splitlines())
             return parts.end
@@ -131,9 +131,9 @@ class Calls:
 
     def explain(self, deadline: Deadline, ref: str) -> ResponseStream[Placement, Explanation]:
         """Send EXPLAIN, and return one row per block followed by the summary."""
-        def source() -> Generator[Placement, None, Explanation]:
-            rows = self.rows(deadline, Placement, "EXPLAIN", ref)
-            yield from rows
-            return wire.decode_body(Explanation, rows.end)
+        return ResponseStream(_decoding_end(self.rows(deadline, Placement, "EXPLAIN", ref), Explanation))
 
-        return ResponseStream(source())
+
+def _decoding_end(items: ResponseStream[Row, bytes], result_type: type[Shape]) -> Generator[Row, None, Shape]:
+    yield from items
+    return wire.decode_body(result_type, items.end)

@@ -28,9 +28,9 @@ from p2pfs.core.stripes.survival import (
     writable_survival,
 )
 from p2pfs.node.stripes.batch_write import write_batch
+from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.stripes.open_stripe import OpenStripe, Reserved
 from p2pfs.node.stripes.reuse import StripeReuse
-from p2pfs.node.stripes.stripe_store import StripeStore
 from p2pfs.node.transfer.block_leases import POLL_S
 from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.node.transfer.ingest import Ingest
@@ -82,7 +82,7 @@ class CodedIngest(Ingest):
         self._first_topology = self._exchange.topology()
         self._judged: tuple[Topology | None, Survival, bool] = None, Survival(0, 0, 0), False
         self._survivals: dict[tuple[frozenset[Location], ...], Survival] = {}
-        """What a stripe survives in that topology, by its locations. A small cluster has few combinations."""
+        """The failures that a stripe survives in that topology, by its locations. Small clusters have few of these."""
         self._lease_worker = green.Group("stripe-leases")
         self._lease_worker.loop("renew", self._renew_when_due)
 

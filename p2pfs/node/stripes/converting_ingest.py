@@ -12,11 +12,11 @@ from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations
 from p2pfs.node.stripes.coded_ingest import CodedIngest
-from p2pfs.node.stripes.stripe_store import StripeStore
+from p2pfs.node.stripes.components import StripeStore
 
 
 class ConvertingIngest(CodedIngest):
-    """Its map lists only complete stripes. A leaf that gets none keeps what protects it now, and gets no replicas."""
+    """Codes stored content, and maps only complete stripes. A leaf outside them keeps its protection unchanged."""
 
     def __init__(
         self, stripes: StripeStore, policy: Redundancy, budget_bytes: int, old: Callable[[], Iterable[Stripe]],

@@ -17,16 +17,16 @@ from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.stripes.survival import fewest_fatal
 from p2pfs.store.age_clock import stamp_ns
-from p2pfs.store.blocks.base import check_block
-from p2pfs.store.blocks.disk import DiskStore
-from p2pfs.store.disks.disk import Disk
+from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.store.blocks.store_interface import check_block
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import DiskSet
+from p2pfs.store.disks.mounted_disk import Disk
 from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.rebalance import Rebalancer
 
 LOOKUPS_PER_JOB = 64
-"""Few enough that a hard disk finishes them within `disk_timeout`."""
+"""File lookups per disk job: few enough that a hard disk finishes them within `disk_timeout`."""
 Holders = Mapping[Multihash, Collection[Disk]]
 
 
@@ -35,7 +35,7 @@ class Placed(NamedTuple):
 
     disk: str
     token: int | None
-    """As from `BlockStore.put`."""
+    """The age token of a new block, or None if it existed. See `BlockStore.put`."""
 
 
 class Arranged(NamedTuple):
@@ -52,7 +52,6 @@ class StripeDisks:
 
     def __init__(self, disks: DiskSet, store: MultiDiskStore) -> None:
         self._disks = disks
-        self._store = store
         self._rebalancer = Rebalancer(disks, store)
 
     def holders(self, block: Multihash) -> list[Disk]:

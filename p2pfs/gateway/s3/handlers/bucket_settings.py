@@ -9,13 +9,13 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.gateway.buckets import checks
 from p2pfs.gateway.buckets.checks import check_bucket_name
-from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
 from p2pfs.gateway.s3.auth import acls
 from p2pfs.gateway.s3.auth.authorization import authorize, authorize_acl
 from p2pfs.gateway.s3.handlers.access_control import OWNERSHIP, read_ownership
 from p2pfs.gateway.s3.handlers.put_object import MAX_OBJECT_TAGS
-from p2pfs.gateway.s3.object_responses import require_content, version_header
+from p2pfs.gateway.s3.object_responses import requested_version, version_header
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.gateway.s3.xml_documents import MAX_BUCKET_TAGS, read_bucket_configuration, read_tagging, read_versioning
@@ -31,7 +31,7 @@ def create(request: S3Request) -> S3Response:
         raise S3Error("NotImplemented", f"{NAMESPACE} can only be global", Header=NAMESPACE)
     is_locked = request.headers.get(LOCK_ENABLED, "false").lower()
     if is_locked not in ("true", "false"):
-        raise S3Error("InvalidArgument", f"{LOCK_ENABLED} must be true or false", ArgumentName=LOCK_ENABLED)
+        raise invalid_argument(LOCK_ENABLED, "must be true or false")
     bucket = BucketInfo(
         request.bucket,
         0,
@@ -118,7 +118,7 @@ def tagging(request: S3Request) -> S3Response:
             return _tags_response(bucket.tags)
         backend.update_bucket(bucket, tags=_read_tags(request, MAX_BUCKET_TAGS))
         return S3Response(status=204)
-    obj = require_content(request, backend.object(request.bucket, request.key, request.query.get("versionId", "")))
+    obj = requested_version(request)
     if request.method == "GET":
         return _tags_response(obj.tags, version_header(obj))
     tags = _read_tags(request, MAX_OBJECT_TAGS)

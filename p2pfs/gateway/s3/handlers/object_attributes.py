@@ -7,12 +7,12 @@ from typing import Any
 
 from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
-from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import invalid_argument
 from p2pfs.gateway.buckets.object_headers import validator_headers
 from p2pfs.gateway.buckets.sse_c import check_key, read_key
 from p2pfs.gateway.s3.checksums import elements, elements_with_type
 from p2pfs.gateway.s3.handlers.multipart import parse_count
-from p2pfs.gateway.s3.object_responses import require_content, version_header
+from p2pfs.gateway.s3.object_responses import requested_version, version_header
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
 
@@ -23,8 +23,7 @@ MAX_PARTS = 1000
 def attributes(request: S3Request) -> S3Response:
     """Return the attributes that the `x-amz-object-attributes` header selects."""
     sse.reject_on_read(request.headers)
-    obj = request.backend.object(request.bucket, request.key, request.query.get("versionId", ""))
-    require_content(request, obj)
+    obj = requested_version(request)
     check_key(obj.encryption, read_key(request.headers))
     available: dict[str, Any] = {
         "ETag": obj.etag, "Checksum": elements_with_type(obj.sums) or None,
@@ -32,7 +31,7 @@ def attributes(request: S3Request) -> S3Response:
     }
     requested = {name.strip() for name in request.headers.get(HEADER, "").split(",")}
     if not requested <= available.keys():
-        raise S3Error("InvalidArgument", f"{HEADER} must name any of {', '.join(available)}", ArgumentName=HEADER)
+        raise invalid_argument(HEADER, f"must name any of {', '.join(available)}")
     headers = {"Last-Modified": validator_headers(obj)["Last-Modified"], **version_header(obj)}
     return xml_response(
         "GetObjectAttributesResponse", [(name, available[name]) for name in available if name in requested], headers
