@@ -14,8 +14,10 @@ from p2pfs import errors, ini
 from p2pfs.config import ALL_OPTIONS, Config, list_syntax, new_secret
 from p2pfs.core.auth import key_format
 from p2pfs.core.buckets.names import is_bucket_name
-from p2pfs.core.buckets.transactions import creation
+from p2pfs.core.buckets.rows import BucketInfo
+from p2pfs.core.buckets.transactions import write_bucket
 from p2pfs.core.master_keys import key_text
+from p2pfs.core.meta.ledger import ABSENT
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.key_listing import list_keys
 from p2pfs.net.client_connection import Connection, connect
@@ -156,8 +158,7 @@ def provision(config: Config, settings: S3Settings) -> S3Credentials:
             _ensure_master_key(connection, master_key)
         key = _ensure_key(connection, settings)
         for name, policy in settings.buckets.items():
-            value = {"at": time.time_ns() // 1_000_000, **({"policy": policy} if policy else {})}
-            transaction = creation(name, wire.dump_json(value).decode())
+            transaction = write_bucket(BucketInfo(name, ABSENT, time.time_ns() // 1_000_000, policy=policy))
             # an existing bucket is left unchanged
             connection.request("CHANGE", body=wire.dump_json(transaction.to_wire()))
         return key

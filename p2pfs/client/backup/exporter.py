@@ -21,7 +21,7 @@ from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.branch import BlockLoader
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.master_keys.registry import seals
+from p2pfs.core.master_keys.registry import with_wrapped_keys
 from p2pfs.core.meta.ledger import Row, value_of
 from p2pfs.core.protocol import block_batch, wire
 
@@ -78,7 +78,7 @@ def _survey(dump: Dump) -> tuple[collections.Counter[str], set[str]]:
     kinds, master_keys = collections.Counter[str](), set[str]()
     for row in dump.rows():
         kinds[row.row_key.kind] += 1
-        master_keys.update(value["seal"]["master"] for _, value in seals([row]))
+        master_keys.update(value["seal"]["master"] for _, value in with_wrapped_keys([row]))
     return kinds, master_keys
 
 

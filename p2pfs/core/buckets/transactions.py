@@ -15,7 +15,6 @@ from p2pfs.core.buckets.rows import (
     VERSION,
     BucketInfo,
     Object,
-    bucket_of,
     bucket_row_key,
     dump_value,
     object_of,
@@ -195,15 +194,3 @@ def _drop_null_version(state: KeyState) -> Rows:
         return []
     null = next((it for it in state.older(ALL_VERSIONS) if it.is_null), None)
     return [] if null is None else [(null.version_row_key(state.bucket.name), None)]
-
-
-# --- for the callers that still hold rows as text ----------------------------------------------------
-
-def creation(name: str, settings: str) -> Txn:
-    """Like `write_bucket` for a new bucket."""
-    return write_bucket(bucket_of(Row(bucket_row_key(name), ABSENT, settings)))
-
-
-def delete_rows(bucket: Row, key: str, current: Row | None, older: Callable[[], Iterable[Row]], at_ms: int) -> Rows:
-    """Return the rows of `delete`."""
-    return list(delete(KeyState.of_rows(bucket_of(bucket), key, current, lambda *_: older()), at_ms).txn.rows)

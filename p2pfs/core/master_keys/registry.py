@@ -150,9 +150,6 @@ def with_wrapped_keys(rows: Iterable[Row]) -> Iterator[tuple[Row, dict[str, Any]
                 yield row, value
 
 
-seals = with_wrapped_keys
-
-
 def bucket_key_name(bucket: Row) -> str | None:
     """Return the name of the key with which a bucket encrypts by default, if it does."""
     encryption = bucket_of(bucket).encryption

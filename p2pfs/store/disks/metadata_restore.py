@@ -30,7 +30,7 @@ from p2pfs.store.disks.metadata_copy import (
     read_manifests,
 )
 from p2pfs.store.disks.metadata_position import STARTS_FILE, copy_position, settle, stored_lines
-from p2pfs.store.disks.registry import has_marker as has_marker
+from p2pfs.store.disks.registry import has_marker
 from p2pfs.store.disks.settings_file import parse_settings
 from p2pfs.store.meta import catalog_dump, clock_file, ledger_journal
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY

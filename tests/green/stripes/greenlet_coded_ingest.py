@@ -287,8 +287,10 @@ def test_an_older_member_is_named(site: Site) -> None:
 
 
 def test_a_member_whose_version_has_parity_is_not_asked(site: Site) -> None:
-    peer = site.peers["n2"]
-    peer.member, peer.refuses = peer.member._replace(version="0.2.0"), errors.UnknownVerb("LOCATE")
+    cluster = site.stripes.exchange.cluster
+    cluster.membership.merge(0, [cluster.member("n2")._replace(version="0.2.0", incarnation=1)], "")
+    cluster.changed()
+    site.peers["n2"].refuses = errors.UnknownVerb("LOCATE")
     assert site.stripes.exchange.support() == ([], [])
 
 

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from p2pfs.core.buckets import events
+from p2pfs.core.buckets import events, transactions
 from p2pfs.core.buckets.event_messages import QueuedEvent
 from p2pfs.core.buckets.event_rules import MAX_TARGETS, Rule
-from p2pfs.core.buckets.transactions import delete_rows
+from p2pfs.core.buckets.rows import bucket_of
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, Origin, Row, RowKey, Txn
 from p2pfs.core.raft.log import AppliedState, LogEntry
 from p2pfs.core.raft.messages import MAX_BODY_BYTES
@@ -97,9 +97,9 @@ def test_expiry_has_amazons_name_or_minios(table: Table, versioning: str, name: 
     table.commit(put("a"))
     table.take()
     table.commit(settings("p2pfs:sqs::t", versioning=versioning))
-    expiry = Txn(tuple(
-        delete_rows(table.existing(BUCKET), "a", table.existing(RowKey("object", "b", "a")), list, 5)
-    ), origin=events.EXPIRY)
+    current = table.existing(RowKey("object", "b", "a"))
+    state = transactions.KeyState.of_rows(bucket_of(table.existing(BUCKET)), "a", current, lambda *_: [])
+    expiry = Txn(transactions.delete(state, 5).txn.rows, origin=events.EXPIRY)
     table.commit(expiry)
     assert table.names() == [f"LifecycleExpiration:{name}"]
     table.commit(Txn(tuple((row_key, None) for row_key, _ in expiry.rows), origin=events.RESTORE), put("a"))
