@@ -7,12 +7,14 @@ PYTHON = $(shell for python in python3 python3.14 python3.13 python3.12 python3.
 	$$python -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$python && break; done)
 BIN = .venv/bin
 READY = .venv/.ready
+# The programs that devtools/check/install.py keeps out of the system.
+export PATH := $(CURDIR)/.peers/bin:$(PATH)
 SOURCES = p2pfs tests setup.py bin/p2pfs-node bin/p2pfs-cli devtools
 
-.PHONY: help venv demo test test-released test-trouble test-damage test-slow test-minio properties bench bench-peers bench-dedup bench-scale soak fuzz chaos accidents kills lowest audit-deps lint format reference deb test-deb test-manual image test-image clean
+.PHONY: help venv demo test test-trouble check chaos fuzz bench bench-dedup bench-peers bench-scale deb image lint format reference clean
 
 help:  ## this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-11s %s\n", $$1, $$2}' Makefile
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' Makefile
 
 $(READY): setup.cfg
 	@python="$(PYTHON)"; test -n "$$python" || { echo 'Python 3.11 or newer is needed; make PYTHON=/path/to/it' >&2; exit 1; }; \
@@ -28,40 +30,24 @@ demo: $(READY)  ## three nodes on this machine: store, kill one, get everything 
 # Two for each of two cores: half of the tests wait for disks and timers.
 WORKERS = 4
 ROOM_GIB = 3
-TROUBLE = tests/cluster/trouble
-PYTEST = $(BIN)/pytest -q -m 'not slow' --numprocesses=$(WORKERS) --dist=worksteal
-test: lint  ## lint, and all tests but those of real nodes in trouble and the slow ones
+PYTEST = $(BIN)/pytest -q --numprocesses=$(WORKERS) --dist=worksteal $(ARGS)
+FAST = -m 'not slow and not trouble'
+test: lint  ## lint and the fast tests: first those on greenlets, then the others
 	@test "$$(df -Pk "$${TMPDIR:-/tmp}" | awk 'NR == 2 {print int($$4 / 1048576)}')" -ge $(ROOM_GIB) || { \
 		echo "less than $(ROOM_GIB) GiB are free in $${TMPDIR:-/tmp} for the disks of the tests: make room, or set TMPDIR" >&2; exit 1; }
 	@# pytest compiles each test file for its asserts, which takes long: once, not in each worker.
 	@test -d tests/__pycache__ || $(BIN)/pytest -q --collect-only >/dev/null
-	$(PYTEST) --ignore=$(TROUBLE)
+	$(PYTEST) $(FAST) --greenlets
+	$(PYTEST) $(FAST) --ignore=tests/cluster/trouble
 
-# They take the released versions from git's history, and would be skipped without it.
-test-released: $(READY)  ## the slow tests of compatibility: released versions beside this one, and rolling upgrades
+test-trouble: $(READY)  ## real nodes that fail, fill up, are attacked and heal; released versions and rolling upgrades
 	@test "$$(git rev-parse --is-shallow-repository)" = false || { \
 		echo "the released versions are in git's history: use a full clone, or git fetch --unshallow" >&2; exit 1; }
-	$(BIN)/pytest -q -m slow --numprocesses=2 --dist=worksteal tests/released
+	$(PYTEST) -m trouble
 
-test-trouble: $(READY)  ## real nodes that fail, fill up, are attacked, join, leave and heal: as long again
-	$(PYTEST) $(TROUBLE)
-
-# ARGS: make test-damage ARGS='-k ledger'; DAMAGE_SEED=7 in the environment chooses other places for the damage
-test-damage: $(READY)  ## every file of a data directory through every kind of damage, on one node and on three
-	DAMAGE_CASES=all $(BIN)/pytest -q --numprocesses=2 $(TROUBLE)/damage $(ARGS)
-
-test-slow: $(READY)  ## the slow tests
-	@$(BIN)/python -c 'import schemathesis' 2>/dev/null || $(BIN)/pip install --quiet --disable-pip-version-check --editable '.[api]' \
-		|| echo 'schemathesis cannot be installed here: nothing tries the API against its OpenAPI document'
-	$(BIN)/pytest -q -m slow
-
-# ARGS: make test-minio ARGS='--first=1000 --seeds=50'
-test-minio: $(READY)  ## the same seeded S3 requests to p2pfs and to MinIO, which must be on PATH (docs/TESTING.md)
-	$(BIN)/python -m devtools.differential $(ARGS)
-
-properties: $(READY)  ## the property tests with other examples than make test has, and more of them
-	$(BIN)/pytest -q -m 'hypothesis and not slow' --hypothesis-profile=seek --numprocesses=2
-	$(BIN)/pytest -q --hypothesis-profile=seek --numprocesses=2 tests/green
+# ARGS: make check ARGS='kills manual'; --help lists the steps
+check: $(READY)  ## all that CI does not run, as root: unattended, resumable, and one table at the end (docs/TESTING.md)
+	$(BIN)/python -m devtools.check $(ARGS)
 
 # ARGS: make bench ARGS='--runs=3 one three'; --help lists the rows, some of which are slow and only run when named
 bench: $(READY)  ## one table of figures, each beside the wanted one and a reference of this machine
@@ -78,13 +64,6 @@ bench-peers: $(READY)  ## the same S3 jobs with p2pfs, MinIO, Garage and Seaweed
 chaos: $(READY)  ## seven nodes, users, S3 clients and seeded faults; every promise checked (docs/TESTING.md)
 	$(BIN)/python -m devtools.chaos $(ARGS)
 
-# ARGS: make accidents ARGS='--seeds=200 --first=0 --jobs=4 --keep=DIR'
-accidents: $(READY)  ## an operator with small disks has accidents and follows the advice; needs root (docs/TESTING.md)
-	$(BIN)/python -m devtools.accidents $(ARGS)
-
-kills: $(READY)  ## 1000 rounds of kill -9 at random moments of stores (docs/TESTING.md)
-	$(BIN)/python -m devtools.kills $(ARGS)
-
 # ARGS: make bench-scale ARGS='--most=100000 catalog node'
 bench-scale: $(READY)  ## what it costs as blocks, pins and members grow (docs/FIGURES.md)
 	$(BIN)/python -m devtools.scale $(ARGS)
@@ -99,28 +78,9 @@ fuzz: $(READY)  ## an hour of inputs that nobody thought of, for every parser of
 deb: $(READY)  ## dist/p2pfs_VERSION_ARCH.deb for the Debian that this is: service, man pages, completion, own packages inside
 	conf/debian/build $(BIN)/pip dist
 
-test-deb: deb  ## the package and its service in a Debian that systemd boots; root, debootstrap and systemd-container
-	devtools/systemd.sh "$$(ls -t dist/p2pfs_*.deb | head -n 1)"
-
-test-manual: deb  ## every command of the pages for users, on four such machines; the same needs, and npm
-	$(BIN)/python -m devtools.manual_test "$$(ls -t dist/p2pfs_*.deb | head -n 1)"
-
 # BASE: make image BASE=debian:bookworm-slim. Without it, debootstrap makes one, which needs root.
 image:  ## dist/p2pfs_VERSION_ARCH.oci.tar and .docker.tar: the container image, built by buildah (docs/CONTAINERS.md)
 	conf/container/build dist $(BASE)
-
-# ARGS: make test-image ARGS='one chart'
-test-image: image $(READY)  ## the image, started as the compose files and the chart say; root, docker-compose and helm
-	$(BIN)/python -m devtools.image_test "$$(ls -t dist/p2pfs_*.oci.tar | head -n 1)" $(ARGS)
-
-soak: $(READY)  ## an hour of full load on three nodes: nobody is taken for dead, nothing grows
-	$(BIN)/python -m devtools.soak $(ARGS)
-
-lowest: $(READY)  ## the tests with the oldest dependencies that setup.cfg allows, in an environment of their own
-	$(BIN)/python -m devtools.dependencies lowest
-
-audit-deps: $(READY)  ## known vulnerabilities of the dependencies (pip-audit: needs PyPI itself, a mirror knows none)
-	$(BIN)/python -m devtools.dependencies audit
 
 lint: $(READY)  ## ruff and mypy --strict
 	$(BIN)/ruff check $(SOURCES)
@@ -136,5 +96,5 @@ reference: $(READY)  ## write conf/node.ini, docs/CONFIGURATION.md, man pages an
 	$(BIN)/python -m tests.released.surface
 
 clean:  ## remove everything that can be made again
-	rm -rf .venv .peers .fuzz .deps .debian .debian-manual build dist *.egg-info .hypothesis .mypy_cache .pytest_cache .ruff_cache
+	rm -rf .venv .check .peers .fuzz .deps .debian .debian-manual build dist *.egg-info .hypothesis .mypy_cache .pytest_cache .ruff_cache
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -1,7 +1,7 @@
 """Checks the requirements in setup.cfg: that their oldest versions work, and that the newest have no known advisories.
 
-    python -m devtools.dependencies lowest [PYTEST ARGUMENT...]   `make lowest`: fast tests, except cluster tests
-    python -m devtools.dependencies audit                         `make audit-deps`: pip-audit with PyPI's advisories
+    python -m devtools.dependencies lowest [PYTEST ARGUMENT...]   the tests of `make test`, by default all
+    python -m devtools.dependencies audit                         pip-audit; needs PyPI itself, not a mirror
 
 Each uses its own environment below .deps.
 """
@@ -15,7 +15,6 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 FOLDER = ROOT / ".deps"
-TESTS = ["-q", "-m", "not slow", *(f"tests/{name}" for name in ("unit", "contract", "wire", "green", "sim", "fault"))]
 
 
 def read_requirements(extra: str = "") -> list[str]:
@@ -41,7 +40,8 @@ def lowest(arguments: list[str]) -> int:
         "lowest", *(line.replace(">=", "==") for line in read_requirements() + read_requirements("test"))
     )
     subprocess.run([python, "-m", "pip", "--disable-pip-version-check", "list"], check=True)
-    return subprocess.run([python, "-m", "pytest", *(arguments or TESTS)], cwd=ROOT, check=False).returncode
+    command = [python, "-m", "pytest", "-m", "not slow and not trouble", *arguments]
+    return subprocess.run(command, cwd=ROOT, check=False).returncode
 
 
 def audit() -> int:

@@ -1,7 +1,7 @@
 """Configuration for all tests.
 
 Hypothesis has no deadline, since a busy machine is not a bug and pytest's timeout catches hangs. Its examples are
-deterministic, so a failure is due to the change under test; `make properties` searches for new ones.
+deterministic, so a failure is due to the change under test; `make check` searches for new ones.
 """
 
 from __future__ import annotations
@@ -49,10 +49,13 @@ def pytest_configure(config: pytest.Config) -> None:
         pytest.exit(f"{base} is too long for sockets in it: set TMPDIR to a shorter path, or give --basetemp", 4)
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the tests that rerun a whole directory first. Started last, one would delay the end of the run by a minute.
-    """
-    items.sort(key=lambda item: "on_greenlets" not in item.nodeid)
+    """Mark by directory what `make test-trouble` runs. That includes the slow tests of released versions."""
+    for item in items:
+        is_slow = item.get_closest_marker("slow") is not None
+        if item.nodeid.startswith("tests/released/" if is_slow else "tests/cluster/trouble/"):
+            item.add_marker("trouble")
 
 
 @pytest.fixture

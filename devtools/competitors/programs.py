@@ -1,4 +1,4 @@
-"""Finds and installs the programs that the comparison runs."""
+"""Finds and installs the programs that the comparison and `make check` run."""
 
 from __future__ import annotations
 
@@ -10,7 +10,11 @@ from devtools.harness.cluster import ROOT
 
 ENVIRONMENTS = ROOT / ".peers"
 """Holds one environment per package."""
-CONDA_PACKAGES = {"minio": "minio-server", "garage": "garage", "weed": "seaweedfs", "rclone": "rclone"}
+CONDA_PACKAGES = {
+    "docker-compose": "docker-compose", "garage": "garage", "helm": "kubernetes-helm", "mc": "minio-client",
+    "minio": "minio-server", "node": "nodejs", "npm": "nodejs", "rclone": "rclone", "tofu": "opentofu",
+    "weed": "seaweedfs",
+}
 """The conda-forge package of each program. Other programs are in Debian packages of their own name."""
 
 

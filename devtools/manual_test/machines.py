@@ -9,6 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from devtools.dependencies import read_requirements
 from devtools.harness.cluster import ROOT, wait_until
 from devtools.harness.lifecycle import Started
 from devtools.harness.network import Network
@@ -41,7 +42,7 @@ class ManualNetwork(Network):
 
 def make_image() -> None:
     """Build the machines' base image, unless it is current. It contains everything that they would download."""
-    stamp, requirements = IMAGE / "made", (ROOT / "setup.cfg").read_text()
+    stamp, requirements = IMAGE / "made", "\n".join([DEBIAN, *TOOLS, *read_requirements()])
     if stamp.exists() and stamp.read_text() == requirements:
         return
     for command in (

@@ -1,0 +1,1 @@
+"""The options that this project adds to pytest. setup.cfg loads them."""
