@@ -35,6 +35,7 @@ ROOT = Path(__file__).resolve().parents[2]
 NODE = ROOT / "bin" / "p2pfs-node"
 CLI = ROOT / "bin" / "p2pfs-cli"
 CONFIG = ROOT / "conf" / "node.ini"
+GATEWAYS = ("gateway.listen", "s3.listen", "s3.website_listen")
 READY_S = 60.0
 MAX_POLL_S = 0.2
 """The maximum interval between polls in `wait_until`."""
@@ -149,6 +150,8 @@ class Node:
         """More environment variables for the process."""
         self.prefix: list[str] = []
         """A command prefix that execs the node, such as `ip netns exec NAME`."""
+        self.is_warm = is_warm
+        """Tests that look at the node's memory or children turn it off: a forked node has more of both."""
         self.program = NODE
         self.config = CONFIG
         """The configuration file. `options` override it, also after a SIGHUP."""
@@ -181,8 +184,9 @@ class Node:
                 environment["NOTIFY_SOCKET"] = str(notify)
             with open(os.devnull) as devnull:
                 files: dict[str, Any] = {"stdin": devnull, "stdout": log, "stderr": log}
-                if is_warm and not self.prefix and self.program == NODE and forkserver.can_fork(environment):
-                    self.process = forkserver.popen(NODE.name, *argv, env=environment, **files)
+                if self.is_warm and not self.prefix and self.program == NODE and forkserver.can_fork(environment):
+                    gateways = sum(bool(self.options.get(it)) for it in GATEWAYS)
+                    self.process = forkserver.popen(NODE.name, *argv, env=environment, gateways=gateways, **files)
                 else:
                     command = [*self.prefix, sys.executable, str(self.program), *argv]
                     self.process = subprocess.Popen(command, env=environment, **files)

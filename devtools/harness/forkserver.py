@@ -6,6 +6,7 @@ of the caller. This is for tests only: benchmarks and demos start processes the 
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import ctypes
 import functools
@@ -24,9 +25,13 @@ from os import fork, waitpid  # those of the system: gevent replaces them in `os
 from pathlib import Path
 from typing import IO, Any, NoReturn
 
+from devtools.harness import standby
+
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = {
-    "p2pfs-node": ("p2pfs.daemon", "p2pfs.core", "p2pfs.store", "p2pfs.net", "p2pfs.node", "p2pfs.setup"),
+    "p2pfs-node": (
+        "p2pfs.daemon", "p2pfs.core", "p2pfs.store", "p2pfs.net", "p2pfs.node", "p2pfs.setup", "p2pfs.gateway",
+    ),
     "p2pfs-cli": ("p2pfs.cli", "p2pfs.core", "p2pfs.crypt", "p2pfs.net", "p2pfs.client"),
 }
 """For each command, the module with its `main`, followed by the packages that it eventually imports."""
@@ -85,11 +90,11 @@ class Process:
 
 def popen(
     command: str, *argv: str, env: Mapping[str, str], cwd: str | Path = ".",
-    stdin: IO[Any], stdout: IO[Any], stderr: IO[Any],
+    stdin: IO[Any], stdout: IO[Any], stderr: IO[Any], gateways: int = 0,
 ) -> Process:
-    """Start a command."""
+    """Start a command. The first `gateways` processes that a node spawns are forked too."""
     server, lock = _server(command)
-    request = {"words": argv, "env": dict(env), "cwd": os.path.abspath(cwd)}
+    request = {"words": argv, "env": dict(env), "cwd": os.path.abspath(cwd), "gateways": gateways}
     with lock:
         files = [stdin.fileno(), stdout.fileno(), stderr.fileno()]
         socket.send_fds(server, [json.dumps(request).encode("ascii")], files)
@@ -143,13 +148,15 @@ def _server(command: str) -> tuple[socket.socket, threading.Lock]:
 # --- the fork server ---------------------------------------------------------------------------------
 
 def serve(command: str, control: socket.socket) -> NoReturn:
-    """Fork a process for each request until the socket is closed. The children also leave through `SystemExit`."""
+    """Fork a process for each request until the socket is closed."""
+    gc.disable()
     if command == "p2pfs-node":
         importlib.import_module("p2pfs.patched")
     for name in _modules(PACKAGES[command]):
         importlib.import_module(name)
     main = sys.modules[PACKAGES[command][0]].main
     gc.freeze()
+    gc.enable()
     while True:
         message, files, _, _ = socket.recv_fds(control, MAX_BYTES, 3)
         if not message:
@@ -157,11 +164,24 @@ def serve(command: str, control: socket.socket) -> NoReturn:
         pid = _fork_orphan()
         if not pid:
             control.close()
-            _become(command, json.loads(message), files)
-            sys.exit(main())
+            _become(command, request := json.loads(message), files)
+            if arguments := standby.prepare(request["gateways"]):
+                sys.argv = ["-c", *arguments[1:]]
+                main = functools.partial(exec, arguments[0], {"__name__": "__main__"})
+            _exit(main())
         for file in files:
             os.close(file)
         control.send(b"%d" % pid)
+
+
+def _exit(code: int | None) -> NoReturn:
+    """Exit without freeing the modules, which would copy every page that is shared with the server."""
+    if threading.active_count() > 1:
+        sys.exit(code)
+    atexit._run_exitfuncs()
+    sys.stdout.flush()
+    sys.stderr.flush()
+    os._exit(code or 0)
 
 
 def _modules(packages: tuple[str, ...]) -> Iterator[str]:

@@ -17,7 +17,7 @@ from devtools.harness.processes import process_tree
 
 IMAGE = ROOT / ".debian-manual"
 DEBIAN = ("systemd-sysv,dbus,libpam-systemd,dbus-user-session,iproute2,python3-venv,python3-dev,gcc,curl,jq,sqlite3,"
-          "b3sum,openssl,openssh-server,rclone,fuse3,prometheus")
+          "libssl-dev,b3sum,openssl,openssh-server,rclone,fuse3,prometheus")
 TOOLS = ("awscli", "botocore", "ipfsspec")
 """Installed with pip in their own environment, because Debian's aws is too old to read its endpoint from a variable."""
 PROFILE = """

@@ -41,7 +41,9 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def node(folder: Path) -> Iterator[Node]:
     certificate(folder, "first")
     options = {"gateway__tls_cert": str(folder / "cert.pem"), "gateway__tls_key": str(folder / "key.pem")}
-    with Cluster(folder, 1, gateway__listen="127.0.0.1:0", gateway__anonymous="read", **options) as cluster:
+    cluster = Cluster(folder, 1, gateway__listen="127.0.0.1:0", gateway__anonymous="read", **options)
+    cluster[0].is_warm = False
+    with cluster:
         yield cluster[0]
 
 

@@ -1,4 +1,4 @@
-"""Under load, no node is declared dead and memory stays bounded. These tests run with `make test-slow`."""
+"""Under load, no node is declared dead and memory stays bounded."""
 
 from __future__ import annotations
 
@@ -97,8 +97,10 @@ def test_memory_does_not_depend_on_the_size_of_a_file(tmp_path: Path) -> None:
 
 
 def test_memory_with_four_clients_at_once(tmp_path: Path) -> None:
-    with Cluster(tmp_path / "c", 1) as cluster:
-        node = cluster[0]
+    cluster = Cluster(tmp_path / "c", 1)
+    node = cluster[0]
+    node.is_warm = False
+    with cluster:
         assert node.memory() / MIB < 70
 
         def work(number: int) -> None:

@@ -131,7 +131,7 @@ def test_a_catalog_that_lost_records_is_a_problem_until_it_meets_a_whole_one(tmp
 def test_an_http_process_that_keeps_ending_is_a_problem_on_every_node(tmp_path: Path) -> None:
     cluster, port = Cluster(tmp_path, 2), free_port()
     a, b = cluster
-    a.options["s3.listen"] = f"127.0.0.1:{port}"
+    a.options["s3.listen"], a.is_warm = f"127.0.0.1:{port}", False
     with cluster:
         wait_healthy(b)
         assert a.process is not None
