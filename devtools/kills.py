@@ -1,4 +1,4 @@
-"""`make kills`: sends SIGKILL at random moments of stores on three nodes, and checks that acknowledged data survives.
+"""Sends SIGKILL at random moments of stores on three nodes, and checks that acknowledged data survives.
 
     python -m devtools.kills [--rounds=1000] [--seed=N] [--parity=K+M] [--keep=DIR] [--json=FILE]
 

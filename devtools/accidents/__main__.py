@@ -104,7 +104,7 @@ def main() -> int:
             if check:
                 failed[check].append(seed)
                 print(f"  {check}: {evidence}")
-                print(f"  again: make accidents ARGS='--first={seed} --seeds=1 --steps={args.steps} --keep=DIR'")
+                print(f"  again: python -m devtools.accidents --first={seed} --seeds=1 --steps={args.steps} --keep=DIR")
             sys.stdout.flush()
     finally:
         pool.shutdown(cancel_futures=True)

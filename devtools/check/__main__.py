@@ -22,7 +22,7 @@ import subprocess
 import sys
 import time
 import zlib
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from docopt import docopt
@@ -30,10 +30,11 @@ from docopt import docopt
 from devtools.check.install import CannotInstall, install
 from devtools.check.outcomes import append_outcome, read_history, read_outcomes
 from devtools.check.steps import STEPS, Step
-from devtools.harness.cluster import ROOT
+from devtools.harness.cluster import ROOT, wait_until
 
 STOP_S = 60.0
 """How long an interrupted command may take to stop its nodes and remove its mounts."""
+INTERRUPTS = signal.SIGINT, signal.SIGTERM
 INSTALLING = "install"
 ROW = "{:<11} {:<10} {:>7} {:>6} {:>7} {:>6}  {}"
 
@@ -121,29 +122,41 @@ def run_command(command: str, results: Results, root: Path, commit: str, lock_fd
         "SEED": str(zlib.crc32(commit.encode()) % 10**6), "TESTS": str(results.tests), "PYTHONUNBUFFERED": "1",
         "AWS_EC2_METADATA_DISABLED": "true",
     }
-    with results.log.open("ab") as log:
+    with deferred_interrupts() as interrupts, results.log.open("ab") as log:
         # It inherits the lock, so that no second run starts beside a command whose runner was killed.
         # The trap makes the shell wait for an interrupted program to clean up.
         process = subprocess.Popen(["sh", "-c", f"trap : INT; {command}"], cwd=root, env=environment, stdout=log,
                                    stderr=log, stdin=subprocess.DEVNULL, start_new_session=True, pass_fds=[lock_fd])
+        wait(lambda: process.poll() is not None or bool(interrupts), results.step.timeout_s)
+        code = process.poll()
+        with contextlib.suppress(ProcessLookupError):
+            if code is None:
+                results.note("interrupted" if interrupts else f"not done within {results.step.timeout_s:g} s")
+                os.killpg(process.pid, signal.SIGINT)
+                wait(lambda: process.poll() is not None, STOP_S)
+            os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+    return code == 0
+
+
+def wait(condition: Callable[[], bool], seconds: float) -> None:
+    """Return once the condition holds, or after `seconds`."""
+    with contextlib.suppress(TimeoutError):
+        wait_until(condition, seconds, "")
+
+
+@contextlib.contextmanager
+def deferred_interrupts() -> Iterator[list[int]]:
+    """Collect SIGINT and SIGTERM in the yielded list, and raise KeyboardInterrupt at the end if there were any."""
+    received: list[int] = []
+    handlers = {it: signal.signal(it, lambda number, _: received.append(number)) for it in INTERRUPTS}
     try:
-        return process.wait(results.step.timeout_s) == 0
-    except subprocess.TimeoutExpired:
-        results.note(f"not done within {results.step.timeout_s:g} s")
-        return False
+        yield received
     finally:
-        stop(process)
-
-
-def stop(process: subprocess.Popen[bytes]) -> None:
-    """Stop a process group as Ctrl-C does, or kill it after STOP_S."""
-    end = time.monotonic() + STOP_S
-    with contextlib.suppress(ProcessLookupError):
-        os.killpg(process.pid, signal.SIGINT if process.poll() is None else signal.SIGKILL)
-        while process.poll() is None and time.monotonic() < end:
-            time.sleep(0.05)
-        os.killpg(process.pid, signal.SIGKILL)
-    process.wait()
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+    if received:
+        raise KeyboardInterrupt
 
 
 def run_steps(chosen: list[Results], root: Path, commit: str, *, again: bool) -> None:
@@ -178,6 +191,6 @@ def main(argv: Sequence[str], steps: Sequence[Step] = STEPS, root: Path = ROOT) 
 
 
 if __name__ == "__main__":
-    for number in (signal.SIGINT, signal.SIGTERM):  # a shell starts background jobs with SIGINT ignored
+    for number in INTERRUPTS:  # a shell starts background jobs with SIGINT ignored
         signal.signal(number, signal.default_int_handler)
     sys.exit(main(sys.argv[1:]))

@@ -1,1 +1,1 @@
-"""`make test-image`: runs the container image as the compose files and the Helm chart describe it."""
+"""Runs the container image as the compose files and the Helm chart describe it."""

@@ -1,1 +1,1 @@
-"""A newcomer who has only the manual, on machines that systemd boots: `make test-manual`."""
+"""A newcomer who has only the manual, on machines that systemd boots (`make check ARGS=manual`)."""

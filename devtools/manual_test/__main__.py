@@ -1,6 +1,6 @@
 """Type every command of the pages for users, as it stands there, on four machines. As root.
 
-Usage: walk PACKAGE
+Usage: manual_test PACKAGE
 
 Exit code 1: a command failed, or a page has one that no step types.
 """

@@ -97,7 +97,7 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
     """S3: run a standalone server, migrate from it to the cluster, and use the cluster's buckets."""
     d.alice(FILES)
     server_pid = d.alice(
-        f"(export P2PFS_S3_LISTEN=0.0.0.0:4881; exec {page('p2pfs-node s3 --data')}) &> said & echo $!"
+        f"(export P2PFS_S3_LISTEN=0.0.0.0:4881; exec {page('p2pfs-node s3 --data=p2pfs')}) &> said & echo $!"
     )
     d.until("grep AWS_SECRET ~alice/said")
     key, secret = (d.alice(f"grep -oP '{name}=\\K\\S+' said") for name in ("KEY_ID", "SECRET_ACCESS_KEY"))
@@ -109,7 +109,10 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
     script = write_command("docs/migrate.py", (ROOT / "docs" / "migrate.py").read_text())
     migration = page("export SOURCE_", KEY=key, SECRET=secret) + page("python3 docs/migrate.py copy --delete")
     a.alice(f"{script}\n{migration.replace('old:9000', 'old:4881')}")
-    d.alice(f"kill {server_pid}")
+    d.alice(f"kill {server_pid}; tail --pid={server_pid} -f /dev/null")
+    server_pid = d.root(f"{page('p2pfs-node s3 --data=/data')} &> said & echo $!")
+    d.until("grep AWS_SECRET said")
+    d.root(f"kill {server_pid}; tail --pid={server_pid} -f /dev/null")
     a.alice("aws s3 cp a.jpg s3://photos/public/")
     a.alice(write_command("app.env", "AWS_ACCESS_KEY_ID=app\nAWS_SECRET_ACCESS_KEY=the-secret-of-app\n"))
     a.alice(page("p2pfs-cli s3 key import") + page("p2pfs-cli s3 key new --role=backup"))
@@ -130,6 +133,9 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
     a.alice(f"mv photos photos.old; ({page('mkdir -p ~/photos')}) &> mount.log &")
     a.until("su alice -c 'cmp ~/a.jpg ~/photos/public/a.jpg'")
     a.alice("fusermount3 -u photos")
+    copy = f"{page('rclone copy')} src p2pfs:photos/restic/src"  # the key for backups may write below restic/
+    a.alice(f"set -a; . ./restic.env; {copy}; echo >> src/main.c; if {copy} --retries=1; then false; fi\n"
+            f"{copy} --ignore-existing")
     a.alice(write_command(".config/p2pfs/s3.env", a.alice(page("p2pfs-cli s3 key new"))))
     a.alice(write_command(".config/systemd/user/photos.service", page("[Unit]")))
     a.root("systemctl start user@$(id -u alice)")

@@ -60,7 +60,7 @@ def before_call(context, case, kwargs):
 
 @pytest.mark.slow
 def test_schemathesis_finds_nothing(tmp_path: Path) -> None:
-    pytest.importorskip("schemathesis", reason="make test-slow installs it")
+    pytest.importorskip("schemathesis", reason="make check installs it")
     (tmp_path / "folder").mkdir()
     (tmp_path / "folder" / "file").write_bytes(b"inside")
     with Cluster(tmp_path, 1, gateway__listen="127.0.0.1:0") as cluster:

@@ -1,4 +1,4 @@
-"""Compares a node with MinIO's recorded responses. `make test-minio` compares many more sequences with a real MinIO."""
+"""Compares a node with MinIO's recorded responses. `make check` compares many more sequences with a real MinIO."""
 
 from __future__ import annotations
 

@@ -379,28 +379,34 @@ def run_rollback(seed: int) -> int:
     return len(kept)
 
 
-@pytest.mark.parametrize("first", range(0, 160, 40))
+def batches(seeds: int) -> list[object]:
+    """Return the first seed of each batch of 40. `make test` runs the first batch, and CI all of them."""
+    return [pytest.param(first, marks=pytest.mark.trouble if first else ()) for first in range(0, seeds, 40)]
+
+
+@pytest.mark.parametrize("first", batches(160))
 def test_nodes_converge_after_voters_were_rolled_back(first: int) -> None:
     assert sum(map(run_rollback, range(first, first + 40))) > 5, "many histories fork"
 
 
-@pytest.mark.parametrize("first", range(0, 400, 40))
+@pytest.mark.parametrize("first", batches(400))
 def test_history_is_linearizable_and_tables_converge(first: int) -> None:
     """These seeds catch a lease that starts at the response, reads without a lease, and two votes in one term."""
     for seed in range(first, first + 40):
         run_faults(seed)
 
 
-@pytest.mark.parametrize("first", range(0, 200, 40))
+@pytest.mark.parametrize("first", batches(200))
 def test_survivors_recover_all_synced_entries(first: int) -> None:
     """These seeds catch survivors that do not ask every member, and forgotten voters that return and carry on."""
     assert sum(map(run_quorum_loss, range(first, first + 40))) > 30, "most keepers are lost in most histories"
 
 
+@pytest.mark.trouble
 @settings(phases=[Phase.explicit, Phase.generate])
 @given(st.integers(0, 2**32))
 def test_random_seeds(seed: int) -> None:
-    """`make properties` runs this with a thousand new seeds."""
+    """`make check` runs this with a thousand new seeds."""
     run_faults(seed)
     run_quorum_loss(seed)
     run_rollback(seed)

@@ -1,4 +1,4 @@
-"""Checks the image, the compose files and the chart without their tools. `make test-image` runs them."""
+"""Checks the image, the compose files and the chart without their tools. `make check` runs them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs a few short seeds of `make accidents`."""
+"""Runs a few short seeds of `devtools.accidents`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs a few rounds of `make kills` with a fixed seed."""
+"""Runs a few rounds of `devtools.kills` with a fixed seed."""
 
 from __future__ import annotations
 

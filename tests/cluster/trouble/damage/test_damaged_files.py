@@ -3,7 +3,7 @@
 The files of a node with three disks are damaged on one disk, and on all of them.
 
 No live block may be deleted, no wrong response given, and `status` may be healthy only if everything is readable. A
-sample runs by default; `make test-damage` runs all cases, and DAMAGE_SEED selects other offsets for the damage.
+sample runs by default; `make check` runs all cases, and DAMAGE_SEED selects other offsets for the damage.
 """
 
 from __future__ import annotations
