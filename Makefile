@@ -43,7 +43,7 @@ test: lint  ## lint and the fast tests: first those on greenlets, then the other
 test-trouble: $(READY)  ## real nodes that fail, fill up, are attacked and heal; released versions and rolling upgrades
 	@test "$$(git rev-parse --is-shallow-repository)" = false || { \
 		echo "the released versions are in git's history: use a full clone, or git fetch --unshallow" >&2; exit 1; }
-	$(PYTEST) -m trouble
+	$(PYTEST) -m 'released or (trouble and not slow)'
 
 # ARGS: make check ARGS='kills manual'; --help lists the steps
 check: $(READY)  ## all that CI does not run, as root: unattended, resumable, and one table at the end (docs/TESTING.md)

@@ -65,11 +65,11 @@ def pytest_collection() -> Generator[None, object, object]:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark by directory what `make test-trouble` runs. That includes the slow tests of released versions."""
+    """Mark the tests of two directories, before `-m` selects."""
     for item in items:
-        is_slow = item.get_closest_marker("slow") is not None
-        if item.nodeid.startswith("tests/released/" if is_slow else "tests/cluster/trouble/"):
-            item.add_marker("trouble")
+        for directory, mark in (("tests/cluster/trouble/", "trouble"), ("tests/released/", "released")):
+            if item.nodeid.startswith(directory):
+                item.add_marker(mark)
 
 
 @pytest.fixture

@@ -56,5 +56,5 @@ STEPS = (
         (*CI.debian, "chromium", "chromium-driver", "restic", "wrk"),
         (*CI.programs, "caddy", "garage", "mc", "minio", "nginx", "node", "npm", "rclone", "tofu", "weed"),
         ["api"], root=True,
-    ), [f"{PYTEST} -m 'slow and not trouble'"], 3 * 3600),
+    ), [f"{PYTEST} -m 'slow and not released'"], 3 * 3600),
 )

@@ -122,7 +122,7 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
     a.alice(page("openssl rand"))
     a.configure("s3", "website_listen", "127.0.0.1:4882")
     a.root(page("systemctl reload p2pfs-node"))
-    a.until("curl http://127.0.0.1:4882/")
+    a.until("command curl --silent http://127.0.0.1:4882/")  # any response: this host name is no bucket's
     a.alice(f"mkdir site; echo welcome > site/index.html\n{page('aws s3 mb s3://blog').strip()} | grep welcome")
     for prefix in ("s3 key rm", "s3 quota", "s3 parity", "ls s3://", "ls s3://photos", "rm s3://", "store a.jpg",
                   "snapshot backups", "snapshot photos"):

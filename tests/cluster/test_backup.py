@@ -32,6 +32,8 @@ OLD_SECRET = "1" * 64
 BIG = random.Random(1).randbytes(5 * MIB + 17)
 BUCKETS = ("plain", "versioned", "locked")
 
+pytestmark = pytest.mark.trouble
+
 
 class BackupSource(NamedTuple):
     node: Node

@@ -21,17 +21,12 @@ THRESHOLDS = {
     "holes": [*2 * ["< 2 x ref's time"], "< 0.44"], "large_get": ["< 1.1"],
 }
 """The thresholds of each row. `heal` is omitted, because it waits for a member to be marked out at any size."""
-SLOW_ROWS = {
-    "far", "small", "crowd", "four", "audit", "http", "s3", "lists", "workers", "doubling", "large_get", "sparse",
-    "sse",
-}
 
 pytestmark = pytest.mark.timeout(600)
 
 
-@pytest.mark.parametrize(
-    "name", [pytest.param(it, marks=pytest.mark.slow if it in SLOW_ROWS else []) for it in THRESHOLDS]
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("name", THRESHOLDS)
 def test_row_reports_figures_and_thresholds(name: str, tmp_path: Path) -> None:
     out = tmp_path / "table.json"
     assert main(["--runs=1", "--size=4", f"--json={out}", name]) == 0

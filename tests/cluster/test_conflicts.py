@@ -17,6 +17,8 @@ from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import Row, RowKey
 from tests.cluster.buckets import boto, change, contents, listed_keys, read, rows, serving
 
+pytestmark = pytest.mark.trouble
+
 
 @pytest.fixture(scope="module")
 def lone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Node, Any]]:

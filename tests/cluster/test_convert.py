@@ -22,6 +22,8 @@ from tests.cluster.test_s3_parity import MIB, is_striped, node_with_disks, value
 
 PATIENCE_S = 300.0
 
+pytestmark = pytest.mark.trouble
+
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Node]:

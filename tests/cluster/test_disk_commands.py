@@ -19,6 +19,8 @@ from tests.released.checkout import checkout, is_in_history
 WAIT_S = 180
 OPTIONS = {"storage__disk_timeout": "60s"}
 
+pytestmark = pytest.mark.trouble
+
 
 def make_disks(folder: Path, count: int) -> list[Path]:
     disks = [folder / f"disk{number}" for number in range(count)]

@@ -21,6 +21,8 @@ from tests.test_docs import cells, section
 RECOVER = ROOT / "docs" / "recover.py"
 ONE_MIB = 1024 * 1024
 
+pytestmark = pytest.mark.trouble
+
 
 def shell(command: str, folder: Path, **environment: str) -> str:
     """Run a shell command and return its output. A failure fails the test and shows all output."""

@@ -21,6 +21,8 @@ CALLS = "fsync,fdatasync,rename,renameat,renameat2,openat,write,pwrite64,sendto,
 _LINE = re.compile(r"(\d+) +(\d+\.\d+) (?:<\.\.\. \w+ resumed>|(\w+)\()(.*)")
 _TOOK = re.compile(r"<(\d+\.\d+)>$")
 
+pytestmark = pytest.mark.trouble
+
 
 class Syscall(NamedTuple):
     """A completed system call. Times are in seconds, on a clock that all processes share."""

@@ -82,6 +82,7 @@ def files_with(folder: Path, secrets: list[bytes]) -> list[tuple[Path, bytes]]:
 # --- what nodes store --------------------------------------------------------------------------------
 
 @pytest.mark.parametrize("how", ["--encrypt", "--key-file", "--passphrase", "--convergent"])
+@pytest.mark.trouble
 def test_no_plaintext_or_key_on_disk_or_in_logs(
     cluster: Cluster, tmp_path: Path, key_file: Path, how: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -228,6 +229,7 @@ FORGERIES = {
 
 
 @pytest.mark.parametrize("change", FORGERIES.values(), ids=FORGERIES)
+@pytest.mark.trouble
 def test_tampering_exits_5_and_yields_only_verified_bytes(
     cluster: Cluster, tmp_path: Path, change: Any
 ) -> None:

@@ -21,6 +21,8 @@ from p2pfs import Client
 
 BIG = bytes(range(256)) * 4096 * 24
 
+pytestmark = pytest.mark.trouble
+
 
 def certificate(folder: Path, name: str) -> None:
     """Write a new self-signed certificate for loopback with the common name `name` to the configured paths."""

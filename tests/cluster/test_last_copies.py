@@ -22,6 +22,8 @@ from tests.cluster.buckets import boto, change, rows, serving
 OTHER_KEY = key_text.encode([key_text.Key("payroll", 1, bytes(32))])
 ENCRYPTION = {"Rules": [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}]}
 
+pytestmark = pytest.mark.trouble
+
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:

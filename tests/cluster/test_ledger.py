@@ -6,12 +6,16 @@ import json
 import time
 from pathlib import Path
 
+import pytest
+
 from devtools.harness.cluster import Cluster, wait_until
 from p2pfs import errors
 from p2pfs.core.meta.ledger import ABSENT, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
 
 RETRY_S = 20.0
+
+pytestmark = pytest.mark.trouble
 
 
 def node_client(cluster: Cluster, number: int) -> NodeClient:

@@ -5,10 +5,14 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import pytest
+
 from devtools.harness import s3
 from devtools.harness.cluster import wait_until
 
 CHECKS = ("live", "ready", "cluster/read", "cluster", "cluster/read?maintenance=true", "cluster?maintenance=true")
+
+pytestmark = pytest.mark.trouble
 
 
 def test_health_follows_the_quorum_and_spares_a_bucket_named_minio(tmp_path: Path) -> None:

@@ -15,6 +15,8 @@ from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.rows import BucketInfo
 from p2pfs.gateway.common.node_client import NodeClient
 
+pytestmark = pytest.mark.trouble
+
 
 @pytest.fixture(scope="module")
 def bucket(cluster: Cluster) -> str:

@@ -14,6 +14,8 @@ from p2pfs.core.ipld.cid import CBOR, CID, DAG_JSON, JSON, RAW
 from p2pfs.core.ipld.multihash import SHA2_512
 from tests.unit.core.ipld.test_dag_cbor_json import block, dag_cbor, dag_json, link
 
+pytestmark = pytest.mark.trouble
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:

@@ -22,6 +22,8 @@ from tests.cluster.buckets import boto
 MIB = 2**20
 TWO_DISKS = "the loss of any 2 disks, but not of a whole node"
 
+pytestmark = pytest.mark.trouble
+
 
 def machine(folder: Path, disks: int, **options: str) -> Cluster:
     cluster = Cluster(folder, 1, cluster__parity="4+2", storage__disk_timeout="60s", **options)

@@ -26,6 +26,8 @@ CONTENT = random.Random(0).randbytes(6 * 256 * 1024 + 100_001)
 """Seven leaves: a full stripe, and a short one with a short leaf."""
 SEARCH = b"searching all blocks"
 
+pytestmark = pytest.mark.trouble
+
 
 class Stored(NamedTuple):
     cid: str

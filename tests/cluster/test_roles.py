@@ -5,14 +5,13 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from devtools.harness.cluster import CLI, ROOT, Cluster, Node
+from devtools.harness.cluster import CLI, ROOT, Cluster, Node, run
 from p2pfs import errors
 
 
@@ -35,10 +34,7 @@ def folders(node: Node) -> dict[str, Path]:
 
 def remote(node: Node, folder: Path, *args: str) -> subprocess.CompletedProcess[str]:
     """Run the CLI over TLS."""
-    return subprocess.run(
-        [sys.executable, CLI, f"--node={node.address}", f"--tls-dir={folder}", *args],
-        capture_output=True, text=True, errors="replace", timeout=120, check=False,
-    )
+    return run(CLI, f"--node={node.address}", f"--tls-dir={folder}", *args, timeout=120)
 
 
 VERBS: dict[str, tuple[str, int]] = {

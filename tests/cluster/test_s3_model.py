@@ -221,6 +221,7 @@ def test_a_missing_operation_is_refused_and_changes_nothing(walk: ModelRunner, o
 
 
 @pytest.mark.parametrize("operation", IMPLEMENTED)
+@pytest.mark.trouble
 def test_no_member_is_ignored(walk: ModelRunner, operation: str) -> None:
     base = base_arguments(operation)
     plain = walk.run(operation, base)

@@ -16,6 +16,8 @@ from tests.cluster.buckets import rows, serving
 KIB = 1024
 SIZES = (1, 64 * KIB + 1, *[256 * KIB] * 8, 256 * KIB + 1, 700_001, 1024 * KIB, 1024 * KIB + 1)
 
+pytestmark = pytest.mark.trouble
+
 
 @pytest.mark.parametrize(("chunker", "parity", "leaf_bytes"), [
     ("fixed-1MiB", "2+1", 1024 * KIB), ("fastcdc-1MiB", "off", 256 * KIB),

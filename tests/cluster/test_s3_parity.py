@@ -23,6 +23,8 @@ from tests.cluster.buckets import boto, change, read, rows, serving
 MIB = 2**20
 SSE_C = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}
 
+pytestmark = pytest.mark.trouble
+
 
 @contextlib.contextmanager
 def node_with_disks(folder: Path, disks: int, **options: str) -> Iterator[Node]:

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from devtools.demo import is_same_tree
+from devtools.harness import forkserver
 from devtools.harness.cluster import CLI, Cluster, Node, wait_until
 from p2pfs import CID, Client
 from p2pfs.core.ipld.import_profile import CHUNKERS
@@ -148,6 +149,7 @@ def test_dry_run_reports_without_storing(cluster: Cluster, big_file: Path) -> No
 
 @pytest.mark.parametrize("chunker", CHUNKERS)
 @pytest.mark.parametrize("hash", ["sha2-256", "blake3"])
+@pytest.mark.trouble
 def test_every_chunker_and_hash(cluster: Cluster, tmp_path: Path, big_file: Path, chunker: str, hash: str) -> None:
     a, b, _ = cluster
     options = [f"--chunker={chunker}", f"--hash={hash}"]
@@ -184,9 +186,9 @@ def test_ranges(cluster: Cluster, big_file: Path, offset: int, length: int | Non
     a, b, _ = cluster
     cid = a.json("store", str(big_file))[0]["cid"]
     options = [f"--offset={offset}"] + ([] if length is None else [f"--length={length}"])
-    command = [sys.executable, str(CLI), f"--node={b.control}", "cat", *options, cid]
+    done = forkserver.run(CLI.name, f"--node={b.control}", "cat", *options, cid, env=os.environ, timeout=120)
     stop = None if length is None else offset + length
-    assert subprocess.run(command, capture_output=True, check=True).stdout == big_file.read_bytes()[offset:stop]
+    assert (done.returncode, done.stdout) == (0, big_file.read_bytes()[offset:stop])
 
 
 def test_a_range_reads_only_its_blocks(cluster: Cluster, tmp_path: Path) -> None:

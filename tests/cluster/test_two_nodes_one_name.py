@@ -10,6 +10,8 @@ import pytest
 from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client, errors
 
+pytestmark = pytest.mark.trouble
+
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:

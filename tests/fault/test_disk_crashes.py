@@ -44,6 +44,7 @@ def write_until_killed(folder: Path, seed: int, acknowledged: int) -> list[bytes
     return [bytes.fromhex(line.decode("ascii")) for line in lines if line.endswith(b"\n")]
 
 
+@pytest.mark.trouble
 def test_every_acknowledged_block_survives_kill_9(tmp_path: Path) -> None:
     seed = random.SystemRandom().randrange(1_000_000)
     print(f"seed {seed}")  # shown by pytest when the test fails

@@ -37,6 +37,8 @@ catalog.close()
 assert Catalog(catalog.path).counts() == (1900, 100)
 """
 
+pytestmark = pytest.mark.trouble
+
 
 @pytest.mark.parametrize("left", [0, 200_000, 400_000, 1_000_000, 1_200_000, 1_600_000, 2_600_000, 4_000_000])
 def test_pins_are_removed_on_a_full_disk(tmp_path: Path, left: int) -> None:

@@ -31,6 +31,8 @@ assert code or library in open("/proc/self/maps").read()
 sys.exit(code)
 """
 
+pytestmark = pytest.mark.trouble
+
 
 @pytest.mark.parametrize(("module", "needs", "tests"), [
     ("p2pfs.net._bulk_tls", ["-lssl", "-lcrypto"], ["tests/green/greenlet_bulk_tls.py", "-k", "not python"]),

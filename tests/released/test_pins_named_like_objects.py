@@ -19,6 +19,8 @@ from tests.released.mixed import use
 RELEASE = "2295955"
 FILES = ("s3://bkt/key", "s3://removed/key", "s3://No Bucket", "s3://later/key")
 
+pytestmark = pytest.mark.trouble
+
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:

@@ -33,6 +33,8 @@ from tests.sockets import issue_tls_files
 HERE = Path(__file__).parent
 RECORDS = {path.stem: json.loads(path.read_text()) for path in sorted(HERE.glob("*.json"))}
 
+pytestmark = pytest.mark.trouble
+
 
 def each(read: Callable[[Any], object]) -> Callable[[Any], object]:
     """Apply a parser to one object or to each of a list."""

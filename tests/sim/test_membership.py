@@ -275,6 +275,7 @@ def test_the_whole_table_is_exchanged_now_and_then() -> None:
 
 
 @pytest.mark.parametrize("count", [3, 60])
+@pytest.mark.trouble
 def test_cpu_starved_member_is_not_declared_dead(count: int) -> None:
     """One node, such as a seed that all others dial, handles everything up to 5 s late. The others are healthy."""
     world = SwimWorld(count, seed=47)

@@ -60,6 +60,7 @@ def test_mutations(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", TARGETS)
+@pytest.mark.trouble
 def test_long_inputs_take_time_and_memory_in_proportion(name: str) -> None:
     target, rng = TARGETS[name], random.Random(name)
     seeds = target.seeds()
@@ -89,6 +90,7 @@ def test_the_allowed_error_is_allowed_while_parsing_only() -> None:
         try_input(Target("refuses later", bytes, (Malformed,), _refuse), b"")
 
 
+@pytest.mark.trouble
 def test_memory_and_time_out_of_proportion_are_found() -> None:
     with pytest.raises(TooMuchMemory):
         try_measured(Target("big", _take_memory, ()), b"x")
