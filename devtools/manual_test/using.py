@@ -120,6 +120,7 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
         a.alice(page(f"aws s3api {prefix}"))
     a.alice(page("aws s3 cp diary.txt s3://photos/ --sse AES256"))
     a.alice(page("openssl rand"))
+    a.alice("aws s3 cp diary.txt s3://photos/")  # a bucket with an encrypted object has no snapshot
     a.configure("s3", "website_listen", "127.0.0.1:4882")
     a.root(page("systemctl reload p2pfs-node"))
     a.until("command curl --silent http://127.0.0.1:4882/")  # any response: this host name is no bucket's

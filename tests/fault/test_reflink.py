@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import mmap
 import os
 import random
@@ -33,13 +34,15 @@ def disk(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
         pytest.skip(str(reason))
 
 
-def open_store(disk: Path) -> DiskStore:
+@pytest.fixture
+def store(disk: Path) -> Iterator[DiskStore]:
     (disk / "data").mkdir(exist_ok=True)
-    return DiskStore(disk / "data")
+    with contextlib.closing(DiskStore(disk / "data")) as store:  # or its files would keep the disk from unmounting
+        yield store
 
 
-def test_store_and_get_use_no_extra_space(disk: Path) -> None:
-    store, buffer, data = open_store(disk), memoryview(bytearray(MAX_BLOCK)), random.Random(1).randbytes(SIZE)
+def test_store_and_get_use_no_extra_space(disk: Path, store: DiskStore) -> None:
+    buffer, data = memoryview(bytearray(MAX_BLOCK)), random.Random(1).randbytes(SIZE)
     (disk / "file").write_bytes(data)
     before = used(disk)
     with open(disk / "file", "rb") as file:
@@ -61,8 +64,8 @@ def test_store_and_get_use_no_extra_space(disk: Path) -> None:
     assert [store.read(it.block, buffer) for it in leaves][-1] == 1000
 
 
-def test_concurrent_write_does_not_affect_clone(disk: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    store, buffer, old = open_store(disk), memoryview(bytearray(MIB)), random.Random(4).randbytes(MIB)
+def test_concurrent_write_does_not_affect_clone(disk: Path, store: DiskStore, monkeypatch: pytest.MonkeyPatch) -> None:
+    buffer, old = memoryview(bytearray(MIB)), random.Random(4).randbytes(MIB)
     path = disk / "changing"
     path.write_bytes(old)
     os.utime(path, ns=(0, 0))
@@ -82,16 +85,16 @@ def test_concurrent_write_does_not_affect_clone(disk: Path, monkeypatch: pytest.
     )
 
 
-def test_clone_of_unowned_leaf_is_removed(disk: Path) -> None:
-    store, buffer = open_store(disk), memoryview(bytearray(MIB))
+def test_clone_of_unowned_leaf_is_removed(disk: Path, store: DiskStore) -> None:
+    buffer = memoryview(bytearray(MIB))
     (disk / "other").write_bytes(random.Random(2).randbytes(MIB))
     with open(disk / "other", "rb") as file:
         assert not ingest_file_leaf(file.fileno(), 0, store, buffer, SHA2_256, lambda block: False).is_local
     assert not [path for path in (disk / "data" / "temp").rglob("*") if path.is_file()]
 
 
-def test_a_file_on_another_disk_is_copied(disk: Path, tmp_path: Path) -> None:
-    store, buffer = open_store(disk), memoryview(bytearray(MIB))
+def test_a_file_on_another_disk_is_copied(disk: Path, store: DiskStore, tmp_path: Path) -> None:
+    buffer = memoryview(bytearray(MIB))
     (tmp_path / "file").write_bytes(random.Random(3).randbytes(MIB))
     with open(tmp_path / "file", "rb") as file:
         for _ in range(2):
@@ -99,8 +102,8 @@ def test_a_file_on_another_disk_is_copied(disk: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("is_cached", [True, False])
-def test_unread_block_is_verified_before_reflink(disk: Path, is_cached: bool) -> None:
-    store, scratch, data = open_store(disk), memoryview(mmap.mmap(-1, MIB)), random.Random(5 + is_cached).randbytes(MIB)
+def test_unread_block_is_verified_before_reflink(disk: Path, store: DiskStore, is_cached: bool) -> None:
+    scratch, data = memoryview(mmap.mmap(-1, MIB)), random.Random(5 + is_cached).randbytes(MIB)
     store.put(block := multihash(SHA2_256, data), memoryview(data))
     (path,) = (disk / "data").glob(f"blocks/*/{block[2:].hex()}")
     for content in (data[:-1] + bytes([data[-1] ^ 1]), data + bytes(4096), data[:-4096], data):
