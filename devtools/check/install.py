@@ -70,7 +70,7 @@ def _install_debian(packages: list[str]) -> None:
     if os.geteuid() != 0 or not shutil.which("apt-get"):
         raise CannotInstall(f"as root on Debian, run: apt-get install {' '.join(packages)}")
     _run("apt-get", "-qq", "update")
-    _run("apt-get", "-qq", "--no-install-recommends", "install", *packages)
+    _run("apt-get", "-qq", "--no-install-recommends", "-oDPkg::Lock::Timeout=600", "install", *packages)
 
 
 def _unpack(program: str) -> Path:
