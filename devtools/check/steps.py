@@ -38,7 +38,7 @@ STEPS = (
         for tests in ("tests/unit tests/contract tests/wire tests/sim tests/fault", "--greenlets")
     ]),
     Step("fuzz", Needs(extras=["fuzz"]), [f"{PYTHON} devtools.fuzz --minutes=5"]),
-    Step("image", Needs(["buildah", "debootstrap", "iproute2"], ["docker-compose", "helm"], root=True), [
+    Step("image", Needs(["buildah", "debootstrap", "iproute2", "runc"], ["docker-compose", "helm"], root=True), [
         f'make image && {PYTHON} devtools.image_test "$(ls -t dist/p2pfs_*.oci.tar | head -n 1)"',
     ]),
     Step("properties", Needs(), [
