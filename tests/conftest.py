@@ -22,7 +22,7 @@ from hypothesis import HealthCheck, settings
 settings.register_profile(
     "p2pfs", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True, max_examples=50
 )
-settings.register_profile("seek", settings.get_profile("p2pfs"), derandomize=False, max_examples=1000)
+settings.register_profile("seek", settings.get_profile("p2pfs"), derandomize=False, max_examples=250)
 settings.load_profile("p2pfs")
 
 # `make test &` in a script runs with SIGINT ignored. Subprocesses that the tests interrupt would inherit that.

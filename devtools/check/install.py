@@ -15,7 +15,7 @@ from devtools.dependencies import read_requirements
 
 BIN = programs.ENVIRONMENTS / "bin"
 """Links to the programs that are not installed in the system. The Makefile puts it on PATH."""
-UNPACKED = {"caddy": "caddy/usr/bin", "nginx": "nginx/usr/sbin", "promtool": "prometheus/usr/bin"}
+UNPACKED = {"nginx": "nginx/usr/sbin", "promtool": "prometheus/usr/bin"}
 """A program's Debian package and its directory there. Installing these packages would start a public server."""
 TIMEOUT_S = 1800
 

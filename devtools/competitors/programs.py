@@ -11,9 +11,9 @@ from devtools.harness.cluster import ROOT
 ENVIRONMENTS = ROOT / ".peers"
 """Holds one environment per package."""
 CONDA_PACKAGES = {
-    "docker-compose": "docker-compose", "garage": "garage", "helm": "kubernetes-helm", "mc": "minio-client",
-    "minio": "minio-server", "node": "nodejs", "npm": "nodejs", "rclone": "rclone", "tofu": "opentofu",
-    "weed": "seaweedfs",
+    "caddy": "caddy", "docker-compose": "docker-compose", "garage": "garage", "helm": "kubernetes-helm",
+    "mc": "minio-client", "minio": "minio-server", "node": "nodejs", "npm": "nodejs", "rclone": "rclone",
+    "tofu": "opentofu", "weed": "seaweedfs",
 }
 """The conda-forge package of each program. Other programs are in Debian packages of their own name."""
 

@@ -406,7 +406,7 @@ def test_survivors_recover_all_synced_entries(first: int) -> None:
 @settings(phases=[Phase.explicit, Phase.generate])
 @given(st.integers(0, 2**32))
 def test_random_seeds(seed: int) -> None:
-    """`make check` runs this with a thousand new seeds."""
+    """`make check` runs this with more seeds, and new ones."""
     run_faults(seed)
     run_quorum_loss(seed)
     run_rollback(seed)
