@@ -6,7 +6,7 @@ Options:
   --first=SEED  the first seed [default: 0]
   --seeds=N     how many sequences, each in a bucket of its own [default: 200]
   --steps=N     requests in a sequence [default: 40]
-  --record      keep MinIO's answers for `make test`, which has no MinIO
+  --record      keep MinIO's answers for CI, which has no MinIO
 
 Exit code 1: there is such a difference, or minio is not on PATH.
 """

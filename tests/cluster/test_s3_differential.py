@@ -16,6 +16,8 @@ from tests.cluster.buckets import serving
 
 RECORDED = recorded()
 
+pytestmark = pytest.mark.trouble
+
 
 @pytest.fixture(scope="module")
 def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
@@ -47,7 +49,7 @@ def texts(model: Any) -> Iterator[str]:
             yield " ".join(html.unescape(re.sub("<[^>]+>", "", value)).split())
 
 
-@pytest.mark.slow  # Amazon may reword a sentence any day, which should not fail `make test`
+@pytest.mark.slow  # Amazon may reword a sentence any day, which should not fail CI
 def test_the_quotations_are_amazons() -> None:
     loader = pytest.importorskip("botocore.loaders").Loader()
     reference = "\n".join(texts(loader.load_service_model("s3", "service-2")))

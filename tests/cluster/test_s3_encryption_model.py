@@ -22,6 +22,8 @@ SEGMENT_ENDS = list(itertools.accumulate(map(segments.capacity, range(6))))
 SIZES = [0, wire.MAX_SMALL - segments.ciphertext_size(0), wire.MAX_SMALL, *SEGMENT_ENDS[:2], segments.SEGMENT_BYTES]
 """At these sizes an object leaves the batches, or gets another segment."""
 
+pytestmark = pytest.mark.trouble
+
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:

@@ -22,6 +22,8 @@ TOKEN = "the-token-of-the-receiver"
 PUT, DELETE, MARKER = "ObjectCreated:Put", "ObjectRemoved:Delete", "ObjectRemoved:DeleteMarkerCreated"
 EVERYTHING = ["s3:ObjectCreated:*", "s3:ObjectRemoved:*", "s3:ObjectTagging:*", "s3:LifecycleExpiration:*"]
 
+pytestmark = pytest.mark.trouble
+
 
 def rule(target: str = "main", events: list[str] = EVERYTHING, **filters: str) -> dict[str, Any]:
     rules = [{"Name": name, "Value": value} for name, value in filters.items()]

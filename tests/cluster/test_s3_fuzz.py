@@ -52,6 +52,8 @@ GENERAL = ("range", "content-type", "content-md5", "content-encoding", "expires"
 FORM = ("key", "acl", "tagging", "redirect", "success_action_status", "policy", "signature", "awsaccesskeyid",
         "x-amz-signature", "x-amz-credential", "x-amz-algorithm", "x-amz-date", "x-amz-meta-ż", "bucket")
 
+pytestmark = pytest.mark.trouble
+
 
 class Requests:
     """Draws the inputs of operations from the table, with mostly valid values so that handlers are reached."""

@@ -31,6 +31,8 @@ BODY = random.Random(0).randbytes(MIB + 12_345)
 LARGE = random.Random(1).randbytes(6 * MIB + 1)
 OPTIONS = {"cluster__parity": "2+1", "cluster__replicas": "2", "cluster__write_quorum": "2"}
 
+pytestmark = pytest.mark.trouble
+
 
 def port_of(node: Node) -> int:
     return int(node.options["s3.listen"].rpartition(":")[2])
