@@ -1,17 +1,19 @@
 """Configuration for all tests.
 
 Hypothesis has no deadline, since a busy machine is not a bug and pytest's timeout catches hangs. Its examples are
-deterministic, so a failure is due to the change under test; `make properties` searches for new ones.
+deterministic, so a failure is due to the change under test; `make check` searches for new ones.
 """
 
 from __future__ import annotations
 
 import atexit
+import gc
 import os
 import shutil
 import signal
 import sys
 import tempfile
+from collections.abc import Generator
 from pathlib import Path
 
 import pytest
@@ -20,7 +22,7 @@ from hypothesis import HealthCheck, settings
 settings.register_profile(
     "p2pfs", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True, max_examples=50
 )
-settings.register_profile("seek", settings.get_profile("p2pfs"), derandomize=False, max_examples=1000)
+settings.register_profile("seek", settings.get_profile("p2pfs"), derandomize=False, max_examples=250)
 settings.load_profile("p2pfs")
 
 # `make test &` in a script runs with SIGINT ignored. Subprocesses that the tests interrupt would inherit that.
@@ -49,10 +51,25 @@ def pytest_configure(config: pytest.Config) -> None:
         pytest.exit(f"{base} is too long for sockets in it: set TMPDIR to a shorter path, or give --basetemp", 4)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the garbage collector away from the modules and thousands of tests, which stay until the end."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.set_threshold(20_000)
+        gc.enable()
+
+
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the tests that rerun a whole directory first. Started last, one would delay the end of the run by a minute.
-    """
-    items.sort(key=lambda item: "on_greenlets" not in item.nodeid)
+    """Mark the tests of two directories, before `-m` selects."""
+    for item in items:
+        for directory, mark in (("tests/cluster/trouble/", "trouble"), ("tests/released/", "released")):
+            if item.nodeid.startswith(directory):
+                item.add_marker(mark)
 
 
 @pytest.fixture

@@ -97,7 +97,7 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
     """S3: run a standalone server, migrate from it to the cluster, and use the cluster's buckets."""
     d.alice(FILES)
     server_pid = d.alice(
-        f"(export P2PFS_S3_LISTEN=0.0.0.0:4881; exec {page('p2pfs-node s3 --data')}) &> said & echo $!"
+        f"(export P2PFS_S3_LISTEN=0.0.0.0:4881; exec {page('p2pfs-node s3 --data=p2pfs')}) &> said & echo $!"
     )
     d.until("grep AWS_SECRET ~alice/said")
     key, secret = (d.alice(f"grep -oP '{name}=\\K\\S+' said") for name in ("KEY_ID", "SECRET_ACCESS_KEY"))
@@ -109,7 +109,10 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
     script = write_command("docs/migrate.py", (ROOT / "docs" / "migrate.py").read_text())
     migration = page("export SOURCE_", KEY=key, SECRET=secret) + page("python3 docs/migrate.py copy --delete")
     a.alice(f"{script}\n{migration.replace('old:9000', 'old:4881')}")
-    d.alice(f"kill {server_pid}")
+    d.alice(f"kill {server_pid}; tail --pid={server_pid} -f /dev/null")
+    server_pid = d.root(f"{page('p2pfs-node s3 --data=/data')} &> said & echo $!")
+    d.until("grep AWS_SECRET said")
+    d.root(f"kill {server_pid}; tail --pid={server_pid} -f /dev/null")
     a.alice("aws s3 cp a.jpg s3://photos/public/")
     a.alice(write_command("app.env", "AWS_ACCESS_KEY_ID=app\nAWS_SECRET_ACCESS_KEY=the-secret-of-app\n"))
     a.alice(page("p2pfs-cli s3 key import") + page("p2pfs-cli s3 key new --role=backup"))
@@ -117,9 +120,10 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
         a.alice(page(f"aws s3api {prefix}"))
     a.alice(page("aws s3 cp diary.txt s3://photos/ --sse AES256"))
     a.alice(page("openssl rand"))
+    a.alice("aws s3 cp diary.txt s3://photos/")  # a bucket with an encrypted object has no snapshot
     a.configure("s3", "website_listen", "127.0.0.1:4882")
     a.root(page("systemctl reload p2pfs-node"))
-    a.until("curl http://127.0.0.1:4882/")
+    a.until("command curl --silent http://127.0.0.1:4882/")  # any response: this host name is no bucket's
     a.alice(f"mkdir site; echo welcome > site/index.html\n{page('aws s3 mb s3://blog').strip()} | grep welcome")
     for prefix in ("s3 key rm", "s3 quota", "s3 parity", "ls s3://", "ls s3://photos", "rm s3://", "store a.jpg",
                   "snapshot backups", "snapshot photos"):
@@ -130,6 +134,9 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
     a.alice(f"mv photos photos.old; ({page('mkdir -p ~/photos')}) &> mount.log &")
     a.until("su alice -c 'cmp ~/a.jpg ~/photos/public/a.jpg'")
     a.alice("fusermount3 -u photos")
+    copy = f"{page('rclone copy')} src p2pfs:photos/restic/src"  # the key for backups may write below restic/
+    a.alice(f"set -a; . ./restic.env; {copy}; echo >> src/main.c; if {copy} --retries=1; then false; fi\n"
+            f"{copy} --ignore-existing")
     a.alice(write_command(".config/p2pfs/s3.env", a.alice(page("p2pfs-cli s3 key new"))))
     a.alice(write_command(".config/systemd/user/photos.service", page("[Unit]")))
     a.root("systemctl start user@$(id -u alice)")

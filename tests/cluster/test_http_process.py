@@ -21,6 +21,8 @@ from p2pfs import Client
 
 BIG = bytes(range(256)) * 4096 * 24
 
+pytestmark = pytest.mark.trouble
+
 
 def certificate(folder: Path, name: str) -> None:
     """Write a new self-signed certificate for loopback with the common name `name` to the configured paths."""
@@ -41,7 +43,9 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def node(folder: Path) -> Iterator[Node]:
     certificate(folder, "first")
     options = {"gateway__tls_cert": str(folder / "cert.pem"), "gateway__tls_key": str(folder / "key.pem")}
-    with Cluster(folder, 1, gateway__listen="127.0.0.1:0", gateway__anonymous="read", **options) as cluster:
+    cluster = Cluster(folder, 1, gateway__listen="127.0.0.1:0", gateway__anonymous="read", **options)
+    cluster[0].is_warm = False
+    with cluster:
         yield cluster[0]
 
 

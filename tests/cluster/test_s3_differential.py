@@ -1,4 +1,4 @@
-"""Compares a node with MinIO's recorded responses. `make test-minio` compares many more sequences with a real MinIO."""
+"""Compares a node with MinIO's recorded responses. `make check` compares many more sequences with a real MinIO."""
 
 from __future__ import annotations
 
@@ -15,6 +15,8 @@ from devtools.differential.transcripts import Exchange
 from tests.cluster.buckets import serving
 
 RECORDED = recorded()
+
+pytestmark = pytest.mark.trouble
 
 
 @pytest.fixture(scope="module")
@@ -47,7 +49,7 @@ def texts(model: Any) -> Iterator[str]:
             yield " ".join(html.unescape(re.sub("<[^>]+>", "", value)).split())
 
 
-@pytest.mark.slow  # Amazon may reword a sentence any day, which should not fail `make test`
+@pytest.mark.slow  # Amazon may reword a sentence any day, which should not fail CI
 def test_the_quotations_are_amazons() -> None:
     loader = pytest.importorskip("botocore.loaders").Loader()
     reference = "\n".join(texts(loader.load_service_model("s3", "service-2")))
