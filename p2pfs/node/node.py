@@ -301,7 +301,6 @@ class Node:
             HealthMonitor(services), *self._gateways,
             self._server.close, local.store.stop_recount, self._connections.close,
             ConversionWorker(services),
-            self._leave,  # it needs the audit, the ledger and gossip
             services.audit, services.scrub, services.traffic,
             DiskMonitor(local, cluster.membership, lambda: self.config, self._fail, self._disks),
             MasterKeyWorker(services.master_keys, clock.confirmed_ms),
@@ -413,12 +412,18 @@ class Node:
             gateway.drain()
         while any(gateway.is_busy() for gateway in self._gateways) and time.monotonic() < deadline:
             green.sleep(DRAIN_STEP_S)
+        if self.services.cluster.is_draining:
+            self._leave(deadline)  # now: a member that is only reachable by reverse connections needs the listener
         self._server.drain(max(0.0, deadline - time.monotonic()))
 
-    def _leave(self) -> None:
+    def _leave(self, deadline: float) -> None:
         """Leave the cluster permanently if this node is drained, so that the operator need not `forget` it."""
+        while self.services.transfers and time.monotonic() < deadline:
+            green.sleep(DRAIN_STEP_S)
         if await_drained(self.services, LEAVE_TIMEOUT_S):
             self.services.gossip.leave()
+        else:
+            log.warning("this node is not drained yet, so it stays a member; start it again to finish the drain")
 
     def stop(self) -> None:
         """Close everything. Acknowledged data is already on disk, so durability does not depend on this.
