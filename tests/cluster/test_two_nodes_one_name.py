@@ -55,5 +55,6 @@ def test_df_counts_a_removal_on_every_node_or_says_that_it_is_counting(nodes: Cl
         wait_until(lambda: [*other.names()], 60, "both have the pin")
         client.remove("gone")
         wait_until(lambda: not [*other.names()], 60, "both have the removal")
-        room = wait_until(lambda: (it := client.room()).is_counting is False and it, 60, "the count is complete")
+        # After a walk of more than a few seconds, as on a busy machine, the next one waits ten times as long.
+        room = wait_until(lambda: (it := client.room()).is_counting is False and it, 180, "the count is complete")
         assert [member.held for member in room.members] == [50_000, 50_000]

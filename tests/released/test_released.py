@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from devtools.harness.cluster import CLI, Node, free_port, run
+from devtools.harness.cluster import CLI, Node, free_port, run, wait_until
 from devtools.harness.s3 import S3Client
 from p2pfs import Client
 from p2pfs.client import answers, reports
@@ -122,6 +122,7 @@ def test_responses_match_the_recording(
     member = issue_tls_files(tmp_path, (node.folder / "secret").read_text().strip())
     command = functools.partial(run, CLI, f"--node={node.control}", cwd=node.folder)
     context = tls.client_context(*member.files)
+    wait_until(lambda: node.status()["verdict"] == "healthy", 60, "the first audit has ended")
     session = NodeSession(command, node, context, member.id, s3_port, http_port)
     mismatches = [
         f"{caller} {text!r}: {difference}"

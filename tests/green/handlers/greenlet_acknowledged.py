@@ -20,7 +20,7 @@ from p2pfs.node.status import drain
 from tests.green.handlers.history import DAY_S, NAMES, ROOTS, History
 
 IS_RANDOMIZED = not settings.default.derandomize
-"""True under `make properties`, which runs more histories than `make test`, with random seeds."""
+"""True under `make check`, which runs more histories than `make test`, with random seeds."""
 FIRST_SEED = random.SystemRandom().randrange(10**9) if IS_RANDOMIZED else 0
 COUNT = 100 if IS_RANDOMIZED else 20
 

@@ -42,6 +42,7 @@ def parsed(text: str, words: list[str]) -> dict[str, Any] | str:
 
 
 @given(st.sampled_from(list(COMMANDS)), st.lists(WORDS, max_size=4), st.randoms())
+@pytest.mark.trouble
 def test_partial_grammar_parses_like_full_usage(verb: str, others: list[str], random: Any) -> None:
     words = [verb, *others]
     random.shuffle(words)

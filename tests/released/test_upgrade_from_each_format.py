@@ -1,0 +1,89 @@
+"""Three nodes that use a released format are upgraded one by one, and all content is readable at every step."""
+
+from __future__ import annotations
+
+import io
+import random
+from pathlib import Path
+
+import pytest
+
+from devtools.harness.cluster import Cluster, Node, free_port, wait_until
+from devtools.harness.s3 import make_key
+from p2pfs import Client
+from tests.released.checkout import checkout, is_in_history
+from tests.released.mixed import WAIT_S, s3, use
+
+RELEASES = {
+    "2295955": "",  # data directory 1, catalog 1
+    "e02f8ee": "buckets",  # data directory 2, ledger 1
+    "fe42c27": "buckets",  # ledger 2
+    "44dd3dc": "buckets disks",  # data directory 3 and 4
+    "ed5b93e": "buckets disks parity",  # data directory 5 to 8, stripe maps
+    "e1df8b9": "buckets disks parity encryption",  # master keys, encrypted objects
+    "7a3719f": "buckets disks parity encryption",  # the last of 0.2: gaps, starts.jsonl, indexes, copies of metadata
+}
+"""What is used with each release. A new format in docs/STORE.md needs a row."""
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+
+def old_cluster(folder: Path, tree: Path, uses: str) -> Cluster:
+    cluster = Cluster(folder, 3, cluster__replicas="2", cluster__write_quorum="2")
+    known = (tree / "conf/node.ini").read_text()
+    for node in cluster:
+        use(node, tree)
+        if "[gateway]" not in known:
+            del node.options["gateway.listen"]
+        del node.options["s3.listen"]
+        if "buckets" in uses:
+            node.options["s3.listen"] = f"127.0.0.1:{free_port()}"
+        if "disks" in uses:
+            disks = [folder / f"{node.name}-disk-{number}" for number in range(2)]
+            for disk in disks:
+                disk.mkdir()
+            node.options["storage.disks"] = ",".join(map(str, disks))
+        if "parity" in uses:
+            node.options["cluster.parity"] = "2+1"
+    return cluster
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_content_is_readable_throughout_the_upgrade(release: str, tmp_path: Path) -> None:
+    if not is_in_history(release):
+        pytest.skip(f"git has no commit {release}")
+    uses, stored = RELEASES[release], {}
+    headers = {"x-amz-server-side-encryption": "AES256"} if "encryption" in uses else {}
+
+    def write(node: Node) -> None:
+        name, data = f"file-{len(stored)}", random.Random(len(stored)).randbytes(2_200_000)
+        with Client(str(node.control)) as client:
+            client.store(io.BytesIO(data), name=name)
+        if "buckets" in uses:  # an election may be under way
+            wait_until(lambda: s3(node)("PUT", f"/bucket/{name}", data, headers=headers).status == 200, WAIT_S, "a PUT")
+        stored[name] = data
+
+    def read_all(node: Node) -> None:
+        with Client(str(node.control)) as client:
+            for name, data in stored.items():
+                assert b"".join(client.read(name)) == data, (node.name, name)
+                assert "buckets" not in uses or s3(node)("GET", f"/bucket/{name}").body == data, (node.name, name)
+
+    with old_cluster(tmp_path, checkout(release, tmp_path / "tree"), uses) as cluster:
+        if "buckets" in uses:
+            make_key(cluster[0].control)
+            assert s3(cluster[0])("PUT", "/bucket").status == 200
+        write(cluster[0])
+        for number, node in enumerate(cluster):
+            assert node.stop() == 0
+            use(node, None)
+            node.start()
+            cluster.wait_alive()
+            write(node)
+            write(cluster[(number + 1) % 3])
+            for reader in cluster:
+                read_all(reader)
+        for node in cluster:
+            node.cli("audit", "--wait")
+        wait_until(lambda: all(it.status()["verdict"] == "healthy" for it in cluster), WAIT_S, "all are healthy")
+        assert any(tmp_path.glob("*-disk-*/blocks/*/*")) == ("disks" in uses)
+        assert bool(cluster[0].status()["stripes"]["stripes"]) == ("parity" in uses)
