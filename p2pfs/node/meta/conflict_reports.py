@@ -12,7 +12,8 @@ from p2pfs import errors
 from p2pfs.core.buckets import events
 from p2pfs.core.ledger_merge import KEY_USE
 from p2pfs.core.meta import ledger_conflicts
-from p2pfs.core.meta.ledger import INCIDENT, Row, RowKey, Txn
+from p2pfs.core.meta.ledger import INCIDENT, Row, Txn
+from p2pfs.node.meta.ledger_bulk import submit
 from p2pfs.node.meta.ledger_checks import LedgerChecks
 from p2pfs.node.meta.proposer import Proposer, check_quota
 from p2pfs.node.meta.raft_node import RaftNode
@@ -24,7 +25,6 @@ log = logging.getLogger(__name__)
 
 POLL_S = 0.5
 BATCH_ROWS = 256
-MAX_TXN_BYTES = 128 * 1024
 
 
 class ConflictReporter:
@@ -75,7 +75,7 @@ class ConflictReporter:
             log.warning("%d changes of this node's discarded history are kept: p2pfs-cli ledger conflicts", recorded)
 
     def _record_batch(self, discarded: SupersededLedger, batch: list[Row]) -> int:
-        def changes() -> list[tuple[RowKey, str | None]]:
+        def changes() -> list[Txn]:
             return self._raft_node.read(lambda reader: list(_conflicts(reader, discarded, batch)))
 
         if not (new := changes()):
@@ -83,23 +83,19 @@ class ConflictReporter:
         self._submit(new)
         # Another node with the same change in its history may have recorded it meanwhile. The later record gives way.
         self._proposer.sync()
-        self._submit([(row_key, None) for row_key, value in changes() if value is None])
+        self._submit([change for change in changes() if change.seen])
         return len(new)
 
-    def _submit(self, rows: list[tuple[RowKey, str | None]]) -> None:
-        if Txn(tuple(rows)).weight > MAX_TXN_BYTES and len(rows) > 1:
-            self._submit(rows[: len(rows) // 2])
-            self._submit(rows[len(rows) // 2 :])
-        elif rows:
-            check_quota(self._proposer.submit([Txn(tuple(rows))])[0])
+    def _submit(self, changes: list[Txn]) -> None:
+        for outcome in submit(self._proposer, changes):
+            check_quota(outcome)
 
 
-def _conflicts(
-    reader: LedgerReader, discarded: SupersededLedger, rows: list[Row]
-) -> Iterator[tuple[RowKey, str | None]]:
-    """Yield the rows of a discarded history that the current one has neither as a row nor as a conflict.
+def _conflicts(reader: LedgerReader, discarded: SupersededLedger, rows: list[Row]) -> Iterator[Txn]:
+    """Yield a write for each row of a discarded history that the current one has neither as a row nor as a conflict.
 
-    A conflict of this history that repeats an earlier one of another history is yielded with None, which removes it.
+    A conflict of this history that repeats an earlier one of another history is removed, unless either has changed:
+    the node that rewrites the earlier one makes it the later, and removes it too.
     """
     histories = {kind.split(":")[1] for kind, _ in reader.usage_by_bucket() if kind.startswith(ledger_conflicts.PREFIX)}
     ignored = (KEY_USE, *events.KINDS)  # nothing that an operator should have to resolve
@@ -107,7 +103,7 @@ def _conflicts(
         current, value = reader.row(row.row_key), row.value
         if row.row_key.kind.startswith((ledger_conflicts.PREFIX, INCIDENT)):
             if value is not None and current is None:
-                yield row.row_key, value
+                yield Txn(((row.row_key, value),))
             continue
         if value is None and current is not None and current.seq <= min(discarded.fork or row.seq, row.seq):
             value = ledger_conflicts.removal_value(current.seq)
@@ -115,6 +111,6 @@ def _conflicts(
         recorded = (reader.row(ledger_conflicts.conflict_key(history, row.row_key)) for history in histories)
         same = sorted((it.seq, it.row_key) for it in recorded if it is not None and it.value == value)
         if own in (row_key for _, row_key in same[1:]):
-            yield own, None
+            yield Txn(((own, None),), tuple((row_key, seq) for seq, row_key in same))
         elif value is not None and not same and (current is None or current.value != value):
-            yield own, value
+            yield Txn(((own, value),))

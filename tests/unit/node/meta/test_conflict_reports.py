@@ -4,7 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from p2pfs.core.meta.ledger import Row, RowKey
+from p2pfs.core.meta.ledger import Row, RowKey, Txn
+from p2pfs.core.meta.ledger_conflicts import conflict_key
 from p2pfs.node.meta.conflict_reports import ConflictReporter
 
 KEY = RowKey("object", "bucket", "key")
@@ -33,10 +34,16 @@ class Ledger:
     def submit(self, changes):
         while self.before_commit:
             self.before_commit.pop()()
+        return list(map(self._apply, changes))
+
+    def _apply(self, change):
+        for row_key, seq in change.seen:
+            if row_key not in self.rows or self.rows[row_key].seq != seq:
+                return row_key
         self.seq += 1
-        written = {row_key: Row(row_key, self.seq, value) for row_key, value in changes[0].rows}
+        written = {row_key: Row(row_key, self.seq, value) for row_key, value in change.rows}
         self.rows = {row_key: row for row_key, row in (self.rows | written).items() if row.value}
-        return [self.seq]
+        return self.seq
 
     def report(self, history, value):
         discarded = SimpleNamespace(history=history, fork=0, is_conflict=lambda *_: True)
@@ -54,3 +61,22 @@ def test_only_equal_changes_are_merged(tmp_path, is_concurrent, value, kept):
     ledger.report("a", '{"a":1}')
     ledger.report("b", value)  # as after a crash
     assert sorted(it.kind.split(":")[1] for it in ledger.rows) == kept
+
+
+def test_two_records_never_give_way_to_each_other(tmp_path):
+    """Two nodes have the history "a". The slower one writes its record again, just as "b" gives way to the first."""
+    ledger, value = Ledger(tmp_path / "ledger.sqlite"), '{"a":1}'
+
+    def report_a_again():
+        ledger.submit([Txn(((conflict_key("a", KEY), value),))])
+        ledger.report("a", value)
+
+    def report_a():
+        ledger.report("a", value)
+        ledger.sync = lambda: ledger.before_commit.append(pending.pop()) if pending else None
+
+    pending = [report_a_again]
+    ledger.before_commit.append(report_a)
+    ledger.report("b", value)
+    assert not pending
+    assert [it.value for it in ledger.rows.values()] == [value]
