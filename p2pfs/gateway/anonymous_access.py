@@ -17,6 +17,7 @@ from p2pfs.client.reports import Status
 from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.core.buckets.names import SCHEME, split_name, split_version
 from p2pfs.core.buckets.rows import OBJECT, BucketInfo, to_object
+from p2pfs.core.features import Feature
 from p2pfs.core.ipld.cid import begins_with_cid
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.gateway.common.node_client import NodeClient, Resolved
@@ -29,9 +30,14 @@ class GuardedNode(NodeClient):
 
     def __init__(self, node: NodeClient, request: Request, is_anonymous: Callable[[], bool]) -> None:
         vars(self).update(vars(node))  # shares its connections and caches
+        self._shared = node
         self._request = request
         self._is_anonymous = functools.cache(is_anonymous)
         self._buckets: dict[str, BucketInfo | None] = {}
+
+    def supports(self, feature: Feature) -> bool:
+        """Ask the shared client, which remembers the response beyond this request."""
+        return self._shared.supports(feature)
 
     def resolve(self, ref: str) -> Resolved:
         """Resolve a REF. Raises Forbidden even for a missing object, so that keys cannot be probed."""

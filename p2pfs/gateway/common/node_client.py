@@ -158,7 +158,10 @@ class NodeClient(Client):
     def supports(self, feature: Feature) -> bool:
         """Return False if the node lacks a feature of this process, as between an upgrade and the node's restart."""
         if self._features is None:
-            version = next(it.version for it in self.peers() if it.self)
+            try:
+                version = next(it.version for it in self.peers() if it.self)
+            except errors.P2pfsError:  # PEERS fails with the node's disk, while objects are still served
+                return feature in self._try_features("")
             self._features = {it for it in Feature if it.is_in(version)}.union(self._try_features(version))
         return feature in self._features
 

@@ -3,8 +3,11 @@
 from types import SimpleNamespace
 
 import pytest
+from werkzeug.wrappers import Request
 
+from p2pfs import errors
 from p2pfs.core.features import Feature
+from p2pfs.gateway.anonymous_access import GuardedNode
 from p2pfs.gateway.common.node_client import NodeClient
 
 TRIED = (Feature.PARITY, Feature.SOCKET_UPLOADS, Feature.DECRYPTION)
@@ -25,3 +28,23 @@ def test_a_trial_request_is_sent_once_and_only_to_old_nodes(monkeypatch, version
     monkeypatch.setattr(node, "rows", lambda **_: shown.pop())
     assert tuple(filter(node.supports, TRIED)) == supported
     assert not shown
+
+
+def test_requests_share_what_was_found_out(monkeypatch):
+    responses = [[SimpleNamespace(self=True, version="0.3.0")]]
+    monkeypatch.setattr(NodeClient, "peers", lambda _: responses.pop())
+    node = NodeClient("/nowhere")
+    for _ in range(2):
+        assert GuardedNode(node, Request({}), lambda: False).supports(Feature.DECRYPTION)
+
+
+def test_a_node_whose_disk_has_failed_is_tried_instead(monkeypatch):
+    def peers():
+        raise errors.Refused("cannot stat the disk")
+
+    node = NodeClient("/nowhere")
+    monkeypatch.setattr(node, "peers", peers)
+    monkeypatch.setattr(node, "rows", lambda **_: {"policy": [1, 2], "records": ["SOCKET"], "verbs": ["READPLAIN"]})
+    assert all(map(node.supports, TRIED))
+    monkeypatch.setattr(node, "peers", lambda: [SimpleNamespace(self=True, version="0.3.0")])
+    assert node.supports(Feature.OBJECT_BATCHES)
