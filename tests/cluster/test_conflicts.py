@@ -159,15 +159,20 @@ def test_writes_lost_in_majority_rollback_are_restored(tmp_path: Path) -> None:
         nodes.start()
         s3.put_object(Bucket="forked", Key="overwritten", Body=b"discarded")
         s3.delete_object(Bucket="forked", Key="deleted")
-        expected = contents(s3, "forked")
+        expected, term = contents(s3, "forked"), a.metric("p2pfs_raft_term")
         for node in nodes:
             node.stop()
         # overwrite in place, like a VM snapshot, so that the nodes cannot detect the rollback
         for path, data in snapshot.items():
             path.write_bytes(data)
-        b.start()
-        c.start()
-        wait_until(lambda: not b.cli("s3", "key", "new", check=False).returncode, 60, "the copies go on alone")
+        while True:
+            b.start()
+            c.start()
+            wait_until(lambda: not b.cli("s3", "key", "new", check=False).returncode, 60, "the copies go on alone")
+            if b.metric("p2pfs_raft_term") > term:  # otherwise a can win an election, and its history prevails
+                break
+            b.stop()
+            c.stop()
         a.start()
         wait_until(lambda: len(list_conflicts(b)) >= 4, 60, "the discarded history is reported")
         b.cli("ledger", "restore")

@@ -17,7 +17,18 @@ from operator import methodcaller
 from p2pfs import errors, green
 from p2pfs.core.buckets import events, object_lock
 from p2pfs.core.buckets.lifecycle import DAY_MS, Rule, active_rules, due_ms, expiration_ms, passes_filters
-from p2pfs.core.buckets.rows import BUCKET, OBJECT, PART, UPLOAD, VERSION, BucketInfo, bucket_of, object_of, upload_id
+from p2pfs.core.buckets.rows import (
+    BUCKET,
+    OBJECT,
+    PART,
+    UPLOAD,
+    VERSION,
+    BucketInfo,
+    Object,
+    bucket_of,
+    object_of,
+    upload_id,
+)
 from p2pfs.core.buckets.transactions import KeyState, delete
 from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey, Txn, prefix_end
 from p2pfs.node.buckets import orphaned_uploads
@@ -96,7 +107,7 @@ class LifecycleWorker(Worker):
             return 0
         scan = functools.partial(scan_rows, self._raft_node, PAGE)
         for row in self._rows(OBJECT, bucket.name, rule["prefix"]):
-            if (at_ms := expiration_ms(rule, object_of(row))) is not None and at_ms <= now_ms:
+            if (at_ms := expiration_ms(rule, _dated(row))) is not None and at_ms <= now_ms:
                 change = delete(KeyState.of_rows(bucket, row.row_key.key, row, scan), now_ms)
                 self._proposer.commit(change.txn._replace(origin=events.EXPIRY))
                 count += 1
@@ -110,9 +121,9 @@ class LifecycleWorker(Worker):
         for newest, older in self._versions(bucket, rule):
             pairs = itertools.pairwise(itertools.chain([newest] if newest else [], older))
             for successor, row in itertools.islice(pairs, rule.get("old_kept", 0), None):
-                obj = object_of(row)
+                obj = _dated(row)
                 # The successor may have been stamped by an older version whose clock was behind.
-                is_due = due_ms(max(object_of(successor).at, obj.at), days) <= now_ms
+                is_due = due_ms(max(_dated(successor).at, obj.at), days) <= now_ms
                 if is_due and passes_filters(rule, obj) and not object_lock.is_locked(obj.lock, now_ms):
                     count += self._drop(bucket, row)
         return count
@@ -122,7 +133,7 @@ class LifecycleWorker(Worker):
         count = 0
         for newest, older in self._versions(bucket, rule) if rule.get("expire_marks") else ():
             first, *others = itertools.islice(older, 2)
-            if newest is None and not others and not object_of(first).cid:
+            if newest is None and not others and not _dated(first).cid:
                 count += self._drop(bucket, first)
         return count
 
@@ -145,14 +156,14 @@ class LifecycleWorker(Worker):
                 rule["abort_days"] for rule in rules
                 if rule.get("abort_days") and row.row_key.key.startswith(rule["prefix"])
             ), default=ABORT_DAYS)
-            if due_ms(object_of(row).at, days) <= now_ms:
+            if due_ms(_dated(row).at, days) <= now_ms:
                 self._proposer.commit(Txn(((row.row_key, None),), ((row.row_key, row.seq),)))
                 count += 1
             else:
                 active.add(upload_id(row.row_key.version))
         cutoff_ms = now_ms - DAY_MS  # spares the parts of uploads that began after the scan above
         for row in self._rows(PART, bucket):
-            if row.row_key.key not in active and object_of(row).at < cutoff_ms:
+            if row.row_key.key not in active and _dated(row).at < cutoff_ms:
                 self._proposer.commit(Txn(((row.row_key, None),), ((row.row_key, row.seq),)))
                 count += 1
         return count
@@ -160,3 +171,10 @@ class LifecycleWorker(Worker):
     def _rows(self, kind: str, bucket: str, prefix: str = "") -> Iterator[Row]:
         """Yield the rows with a key prefix, so that a rule for `tmp/` does not read millions of other rows."""
         return scan_rows(self._raft_node, PAGE, RowKey(kind, bucket, prefix, MIN_VERSION), prefix_end(prefix))
+
+
+def _dated(row: Row) -> Object:
+    """Decode a row. Raises Corrupt if it has no time, which would make it older than every rule."""
+    if not (obj := object_of(row)).at:
+        raise errors.Corrupt(f"the row of {row.row_key.bucket}/{row.row_key.key[:200]} has no time")
+    return obj

@@ -9,6 +9,7 @@ from typing import Any, TypeVar, cast
 
 import pytest
 
+from p2pfs import errors
 from p2pfs.core.buckets.event_rules import Rule
 from p2pfs.core.buckets.lifecycle import DAY_MS, pack
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn
@@ -73,6 +74,14 @@ def test_objects_expire_by_prefix_and_age(site: FakeRaftNode) -> None:
     assert site.worker.expire() == 1
     assert site.keys("object") == ["kept/old", "tmp", "tmp/new"]
     assert site.worker.expire() == 0
+
+
+def test_a_row_without_a_time_does_not_expire(site: FakeRaftNode) -> None:
+    site.put("bucket", "b", 99, lifecycle=[RULE])
+    site.commit(Txn(((RowKey("object", "b", "tmp/undated"), '{"id":1,"cid":"x"}'),)))
+    with pytest.raises(errors.Corrupt, match="undated has no time"):
+        site.worker.expire()
+    assert site.keys("object") == ["tmp/undated"]
 
 
 def test_expiry_is_reported_as_such(site: FakeRaftNode) -> None:
