@@ -12,7 +12,8 @@ from typing import NamedTuple
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.raft import await_voters
 from p2pfs import Client
-from p2pfs.store.disks.metadata_copy import JOURNALS, read_manifests
+from p2pfs.store.datadir import WITH_LEDGER, has_feature
+from p2pfs.store.disks.metadata_copy import JOURNALS, LEDGER, read_manifests
 from p2pfs.store.meta.catalog_dump import write_snapshot
 from tests.cluster.trouble.damage.content import Content
 from tests.cluster.trouble.disks import is_settled
@@ -159,6 +160,8 @@ class Template:
 def is_copied(node: Node, disk: Path) -> bool:
     """Whether the disk's copy of the metadata has all of the node's journals."""
     sizes = {name: path.stat().st_size for name in JOURNALS if (path := node.data_dir / name).exists()}
+    if LEDGER not in sizes and has_feature(node.data_dir, WITH_LEDGER):  # it is written a second after the ledger
+        return False
     return any(
         sizes == {name: it.files[name].size for name in JOURNALS if name in it.files}
         for it in read_manifests(str(disk)).values()
