@@ -227,7 +227,8 @@ class MemberTable:
             ids.discard(id)
 
     def _adopt(self, now: float, entry: _MemberState, row: Member, accuser: str, old: str) -> None:
-        if row.addresses != entry.row.addresses:
+        # Probes that went to another address, or to a member that was down, say nothing about the route to it.
+        if row.addresses != entry.row.addresses or (row.is_reachable and not entry.row.is_reachable):
             entry.misses, entry.missed_at = 0, math.inf
         entry.row = row
         if row.state != old:

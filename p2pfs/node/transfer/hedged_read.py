@@ -198,7 +198,9 @@ class HolderSearch:
         self._holders: list[PeerClient] = []
         self._changed = green.Event()
         self._deadline = time.monotonic() + SEARCH_TIMEOUT_S
-        self._unqueried = [peer for peer in cluster.live_peers() if peer.member.id not in queried]
+        # A member that restarted quickly looks like one behind a firewall until the next probe.
+        peers = [*cluster.live_peers(), *map(cluster.peer, cluster.unreached)]
+        self._unqueried = [peer for peer in peers if peer.member.id not in queried]
         self._outstanding = len(self._unqueried)
         """The number of members that have not responded yet."""
         self._query_next(SEARCH_FANOUT)

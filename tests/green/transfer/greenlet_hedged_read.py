@@ -116,6 +116,17 @@ def test_corrupt_block_is_reported_on_single_node() -> None:
     world.close()
 
 
+def test_member_that_seems_unreachable_is_asked_last(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = ScriptedCluster(3)
+    cid, data = block_owned_by_others(world)
+    restarted = world.peers[world.owners(cid)[0]]
+    restarted.blocks[cid.multihash] = data
+    monkeypatch.setattr(world.cluster.membership, "unreached", lambda: [restarted.member])
+    world.cluster.changed()
+    assert world.fetch(cid) == data
+    world.close()
+
+
 def test_search_covers_all_members() -> None:
     world = ScriptedCluster(60)
     cid, data = block_owned_by_others(world)

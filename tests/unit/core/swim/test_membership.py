@@ -492,6 +492,16 @@ def test_forgotten_member_is_not_unconfirmed(is_told_first: bool) -> None:
     assert [sent.row.id for sent in membership.unconfirmed()] == ["d"], "it came back since"
 
 
+@pytest.mark.parametrize(("state", "is_unreached"), [("dead", False), ("suspect", True)])
+def test_probes_missed_while_dead_do_not_make_a_one_way_link(state: str, is_unreached: bool) -> None:
+    membership = table(row("a"))
+    for now in (1.0, 2.0):
+        fail(membership, now, "a")
+    membership.merge(2.1, [row("a", state)], "")
+    membership.merge(2.2, [row("a", incarnation=2)], "a")
+    assert membership.unreached() == [row("a", incarnation=2)] * is_unreached
+
+
 def test_unreached_list_is_bounded() -> None:
     membership = table(row("evil"), timing=SwimTiming(max_members=20))
     for number in range(100):
