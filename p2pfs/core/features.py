@@ -10,6 +10,7 @@ Up to 0.2, features arrived without a new version. So a node below a feature's v
 from __future__ import annotations
 
 import enum
+import functools
 import re
 from collections.abc import Iterable
 from typing import Protocol
@@ -61,8 +62,13 @@ class Feature(enum.Enum):
 
     def is_in(self, version: str) -> bool:
         """Return whether every node of this version has the feature. An unknown version has none."""
-        match = re.match(r"([0-9]{1,9})\.([0-9]{1,9})", version)
-        return match is not None and (int(match[1]), int(match[2])) >= self.since
+        return _parse_version(version) >= self.since
+
+
+@functools.lru_cache(64)  # a peer's features are checked for each block
+def _parse_version(version: str) -> tuple[int, int]:
+    match = re.match(r"([0-9]{1,9})\.([0-9]{1,9})", version)
+    return (int(match[1]), int(match[2])) if match else (0, 0)
 
 
 class Versioned(Protocol):
