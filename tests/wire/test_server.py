@@ -17,6 +17,7 @@ from typing import Any, cast
 
 import pytest
 
+from devtools.harness.cluster import wait_until
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
@@ -514,6 +515,8 @@ def test_draining_lets_the_running_request_end(node: RunningServer, tmp_path: Pa
         started.wait()
         drained = Task(node.server.drain, 10.0)
         assert idle._stream.read_line(10.0) == b""
+        # An idle connection may end itself as soon as the drain begins, before the listeners are closed.
+        wait_until(lambda: not os.path.exists(node.control), 10.0, "the control socket is removed")
         with pytest.raises(errors.Unreachable):
             node.local()
         resume.set()

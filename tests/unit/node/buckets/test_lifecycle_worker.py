@@ -271,7 +271,7 @@ def test_tag_removed_after_the_scan_saves_the_object(
 
     monkeypatch.setattr(site, "commit", untag_first)
     site.worker.expire()
-    assert site.keys(kind) == ["a"] and "commit" not in vars(site)
+    assert site.keys(kind) == ["a"] and site.commit is not untag_first
 
 
 def test_rule_of_a_later_version_deletes_nothing(site: FakeRaftNode) -> None:
