@@ -66,7 +66,8 @@ def test_help_page_has_options_and_valid_examples(verb: str) -> None:
     typed = re.findall(rf"{PROGRAM} (.*?)(?:   |$|[|)<]|\|\||&&|2>)", examples.EXAMPLES[verb], re.MULTILINE)
     assert typed
     for line in typed:
-        assert parsed(usage.USAGE, shlex.split(line))[verb], line  # type: ignore[index]
+        words = shlex.split(line)
+        assert parsed(grammar(words), words)[verb], line  # type: ignore[index]
 
 
 def test_help_is_about_the_verb_that_was_named() -> None:
