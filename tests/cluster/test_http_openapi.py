@@ -19,6 +19,7 @@ hooks = "hooks.py"
 "path.ref" = "known"
 "path.name" = "known"
 "query.after" = ""
+"query.parity" = "off"
 "header.If-Match" = "*"
 "header.If-None-Match" = "other"
 
@@ -35,7 +36,12 @@ parameters = { "path.ref" = "unwanted" }
 
 # The schema does not have S3's rules for names and settings, nor the limits of lifetimes.
 [[operations]]
-include-path-regex = "^/(buckets|keys|invitations)"
+include-path-regex = "^/(buckets|keys|invitations|shares)"
+checks.positive_data_acceptance.enabled = false
+
+# Nor does it have the syntax of paths, versions and selections.
+[[operations]]
+include-path-regex = "^/(archive|content|delete|file|folder|history|placement|recover)$"
 checks.positive_data_acceptance.enabled = false
 
 # A single node cannot be drained, which is a 503.

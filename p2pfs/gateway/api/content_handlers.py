@@ -29,8 +29,6 @@ def path_ref(call: ApiCall) -> str:
 
 def placement(call: ApiCall) -> PlacementSummary:
     """Summarize the REF in the query, where a browser leaves `..` in an object's key alone."""
-    if not call.query.get("ref"):
-        raise errors.UsageError("the parameter ref is required")
     return summarize(call.ctx.node, path_ref(call._replace(path_arg=call.query["ref"])))
 
 

@@ -97,7 +97,7 @@ ROUTES = (
         content_handlers.placement,
         "the totals of `explain` for `?ref=`, and the number of blocks on each node",
         PlacementSummary,
-        (Parameter("ref", str, "a REF; required"),),
+        (Parameter("ref", str, "a REF", is_required=True),),
     ),
     Route(
         "GET",

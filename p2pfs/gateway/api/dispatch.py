@@ -72,6 +72,9 @@ def _parse_query(route: Route, ctx: RequestContext) -> dict[str, Any]:
             problem = "is given twice" if name in values else "is no parameter of this"
             raise errors.UsageError(f"{name[:40]!r} {problem}; there are: {', '.join(known) or 'none'}")
         values[name] = known[name].parse(text)
+    for name, parameter in known.items():
+        if parameter.is_required and not values.get(name):
+            raise errors.UsageError(f"the parameter {name} is required")
     return values
 
 

@@ -19,6 +19,7 @@ from p2pfs.gateway.files.file_rows import FileRow
 from p2pfs.gateway.http.conditional import Validators, matches
 
 PATH = Parameter("path", str, "a pin's name, `s3://BUCKET/KEY` or `ipfs://CID`; a folder's ends with a slash")
+FILE = PATH._replace(is_required=True)
 VERSION = Parameter("version", str, "the `version` of a row; default: the current one")
 LIMIT = Parameter("limit", int, "page size; default 100", minimum=1, maximum=listing.MAX_ROWS)
 AFTER = Parameter("after", str, "the `next` value of the previous page")
@@ -39,15 +40,8 @@ def _folder(call: ApiCall) -> Response:
     return Response(body, headers=headers, content_type="application/json")
 
 
-def _path(call: ApiCall) -> str:
-    path: str = call.query.get("path", "")
-    if not path:
-        raise errors.UsageError("the parameter path is required")
-    return path
-
-
 def _file(call: ApiCall) -> FileRow:
-    return lookup.find(call.ctx.node, _path(call), call.query.get("version", ""))
+    return lookup.find(call.ctx.node, call.query["path"], call.query.get("version", ""))
 
 
 def _content(call: ApiCall) -> Response:
@@ -70,11 +64,12 @@ def _upload(call: ApiCall) -> upload.Uploaded:
     ctx = call.ctx
     if "If-Match" in ctx.request.headers or "If-None-Match" in ctx.request.headers:
         raise errors.UsageError("conditional headers are not supported here; use replace=false")
-    return upload.upload(ctx.request, ctx.node, _path(call), call.ctx.role, call.query.get("replace", True))
+    return upload.upload(ctx.request, ctx.node, call.query["path"], call.ctx.role, call.query.get("replace", True))
 
 
 def _history(call: ApiCall) -> history.History:
-    return history.list_versions(call.ctx.node, _path(call), call.query.get("limit", 100), call.query.get("after"))
+    query = call.query
+    return history.list_versions(call.ctx.node, query["path"], query.get("limit", 100), query.get("after"))
 
 
 ROUTES = (
@@ -93,15 +88,15 @@ ROUTES = (
         ),
         headers=(("If-None-Match", "an ETag: 304 if the page has not changed"),),
     ),
-    Route("GET", "file", Right.READ, _file, "the row of one file or stored directory", FileRow, (PATH, VERSION)),
+    Route("GET", "file", Right.READ, _file, "the row of one file or stored directory", FileRow, (FILE, VERSION)),
     Route(
         "GET", "content", Right.READ, _content, "the bytes of a file with its content type, sandboxed for a browser",
-        "*/*", (PATH, VERSION, Parameter("download", bool, "send it as an attachment")), other_statuses=(206,),
+        "*/*", (FILE, VERSION, Parameter("download", bool, "send it as an attachment")), other_statuses=(206,),
         headers=(("Range", "only these bytes, as `bytes=0-99`"),),
     ),
     Route(
         "PUT", "content", Right.STORE, _upload, "store a file at a path, or a tar at the path of a folder",
-        upload.Uploaded, (PATH, Parameter("replace", bool, "false: 412 if it exists")),
+        upload.Uploaded, (FILE, Parameter("replace", bool, "false: 412 if it exists")),
         ("application/octet-stream", TAR), 201,
     ),
     Route("GET", "archive", Right.READ, _archive, "a folder, or a selection in it, as a tar", TAR, (PATH, SELECT)),
@@ -111,7 +106,7 @@ ROUTES = (
     ),
     Route(
         "GET", "history", Right.READ, _history, "the versions of a pin, an object or a file in a stored directory",
-        history.History, (PATH, LIMIT, AFTER),
+        history.History, (FILE, LIMIT, AFTER),
     ),
     Route(
         "POST", "delete", Right.ADMINISTER, lambda call: deletion.delete(call.ctx.node, call.body, call.is_dry_run),

@@ -59,7 +59,8 @@ def page(routes: tuple[Route, ...]) -> tuple[str, str]:
 def options(route: Route) -> list[tuple[str, str]]:
     """Return the route's query parameters and headers, each with its description."""
     return [
-        *((f"?{param.name}=", param.summary) for param in route.parameters), *((f"{a}:", b) for a, b in route.headers)
+        *((f"?{it.name}=", it.summary + "; required" * it.is_required) for it in route.parameters),
+        *((f"{a}:", b) for a, b in route.headers),
     ]
 
 
@@ -88,6 +89,8 @@ def _operation(route: Route, components: dict[str, Any]) -> dict[str, Any]:
         "name": route.placeholder, "in": "path", "required": True, "schema": {"type": "string", "minLength": 1},
         "description": PLACEHOLDERS.get(route.placeholder, f"the {route.placeholder}"),
     }] if route.placeholder else []
+    error = {"application/json": {"schema": {"$ref": "#/components/schemas/Error"}}}
+    unsatisfiable = {"description": "no byte is in the range", "content": error | {"text/plain": {}}}
     operation = {
         "operationId": _operation_id(route), "summary": route.summary,
         "description": f"Requires the role {role_for(route.required)} or higher.",
@@ -100,9 +103,8 @@ def _operation(route: Route, components: dict[str, Any]) -> dict[str, Any]:
                 str(status): {"description": HTTPStatus(status).phrase, "content": _content(route.returns, components)}
                 for status in (route.status, *route.other_statuses)
             },
-            "default": {"description": "not done", "content": {
-                "application/json": {"schema": {"$ref": "#/components/schemas/Error"}},
-            }},
+            **({"416": unsatisfiable} if HTTPStatus.PARTIAL_CONTENT in route.other_statuses else {}),
+            "default": {"description": "not done", "content": error},
         },
     }
     if route.body_types:
@@ -110,7 +112,9 @@ def _operation(route: Route, components: dict[str, Any]) -> dict[str, Any]:
         operation["requestBody"] = {"content": {kind: {"schema": BINARY} for kind in route.body_types}}
     if route.json_body is not None:
         body = schema(route.json_body, components, is_request=True)
-        operation["requestBody"] = {"required": True, "content": {"application/json": {"schema": body}}}
+        # No body counts as an empty object.
+        is_required = len(route.json_body._field_defaults) < len(route.json_body._fields)
+        operation["requestBody"] = {"required": is_required, "content": {"application/json": {"schema": body}}}
     return operation
 
 
@@ -124,10 +128,14 @@ def _parameter(param: Parameter) -> dict[str, Any]:
     if param.kind is int:
         spec |= {"minimum": param.minimum} | ({} if param.maximum is None else {"maximum": param.maximum})
     if param.pattern is not None:
-        spec["pattern"] = f"^{param.pattern}$"
+        spec["pattern"] = f"^({param.pattern})$"
     if param.choices:
         spec["enum"] = list(param.choices)
-    return {"name": param.name, "in": "query", "schema": spec, "description": param.summary}
+    if param.is_required:
+        spec["minLength"] = 1
+    return {
+        "name": param.name, "in": "query", "required": param.is_required, "schema": spec, "description": param.summary,
+    }
 
 
 def _content(returns: Any, components: dict[str, Any]) -> dict[str, Any]:

@@ -26,6 +26,7 @@ class Parameter(NamedTuple):
     maximum: int | None = None
     pattern: str | None = None
     choices: tuple[str, ...] = ()
+    is_required: bool = False
 
     def parse(self, text: str) -> Any:
         """Convert and validate the parameter's value. Raises UsageError."""
@@ -94,7 +95,7 @@ class Route(NamedTuple):
     """Other status codes that have the same kind of response body."""
     headers: tuple[tuple[str, str], ...] = ()
     """The supported request headers, each with its description."""
-    json_body: type | None = None
+    json_body: type[NamedTuple] | None = None
     """The named tuple that the request body is parsed into (`json_body.py`)."""
 
     def match(self, segments: list[str]) -> str | None:
