@@ -103,6 +103,11 @@ KNOWN = (
     Known("ListObjectVersions", r"DeleteMarker\.(Size|StorageClass)", "", SOME, "",
           "The reference's delete marker has no such elements; clients ignore them."),
     Known(".*versionId=", "x-amz-(copy-source-)?version-id", "", "null", "", "Whether the version null is named."),
+    Known(READ, "x-amz-version-id", "", "null", "", "The same without a version in the request."),
+    Known("PutBucketTagging .* invalid$", "status", "400 InvalidTag", "400 MalformedXML", "",
+          "The code for an empty or repeated key. Both say InvalidTag for an object."),
+    Known(".*storage-class: NONSENSE", "status", "400 InvalidTag", "400 InvalidStorageClass", "",
+          "Which of two invalid arguments is reported."),
     Known("PutBucketTagging", "status", "204", "200", "", "Both mean success; ceph's s3-tests expect 204."),
     Known("GetObjectRetention", "status", "404 NoSuchObjectLockConfiguration", "400 NoSuchObjectLockConfiguration", "",
           "The status of this error."),
@@ -117,12 +122,14 @@ KNOWN = (
           "The error for a source that names a delete marker."),
     Known("CopyObject .*tagging-directive: REPLACE", "status", "400 InvalidRequest", "200", "",
           "Whether new tags alone justify a copy of an object onto itself."),
+    Known(r"CopyObject /(\S+)\? \[x-amz-copy-source: /<bucket>/\1\] $", "status", "400 InvalidRequest", "200", "",
+          "Whether an encrypted object may be copied onto itself without a change. Both refuse it for others."),
     Known("CopyObject .*storage-class", "status", "200", "400 InvalidRequest", "",
           "Whether naming the storage class that it has already does."),
     Known("CompleteMultipartUpload .*Upload></Complete", "status", "400 MalformedXML", "400 InvalidRequest", "",
           "The code for an empty list of parts."),
-    Known(READ + r".*\[if-.*bytes=|" + READ + r".*partNumber=.*\[if-", "status", "304|412.*", "416.*", "",
-          "RFC 9110, 13.2.2, evaluates conditions before the range."),
+    Known(READ + r".*(\[if-.*bytes=|partNumber=.*\[if-)|UploadPartCopy .*source-if-.*bytes=", "status", "304|412.*",
+          "416.*", "", "RFC 9110, 13.2.2, evaluates conditions before the range."),
     Known(READ + ".*(bytes=-[1-9]|partNumber=1)", "status", "200", "206 of nothing", "",
           "A suffix or part of an empty object, which no Content-Range can express."),
     Known("(?=.*if-none-match).*if-modified-since", "status", "200|206", "304|412.*", "",
@@ -165,6 +172,8 @@ AVOIDED = {
         "This value must be used in conjunction with the x-amz-tagging-directive if you choose REPLACE",
     "There are no websites: PutBucketWebsite fails, and an object's redirect location is dropped.":
         "Amazon S3 stores the value of this header in the object metadata.",
+    "A lifecycle filter compares the size of an encrypted object's ciphertext.":
+        "Minimum object size to which the rule applies.",
     "A key that ends in a slash has no versions.":
         "If you enable versioning for a bucket, Amazon S3 automatically generates a unique version ID for the object",
 }

@@ -121,6 +121,8 @@ class _Generator:
         tag = element("Tag", element("Key", "k"), element("Value", "v"))
         above, below = element("ObjectSizeGreaterThan", 10), element("ObjectSizeLessThan", 1000)
         conditions = self._one(tag, above, below, element("And", element("Prefix", "dir/"), tag, above, below))
+        if self.has_encryption:  # MinIO filters by the size of the ciphertext
+            conditions = tag
         rule = element(
             "Rule", element("ID", "rule"), element("Filter", conditions), element("Status", "Enabled"),
             element("Expiration", element("Date", "2100-01-01T00:00:00Z")),
