@@ -13,6 +13,7 @@ if __name__ == "__main__":
 
     import p2pfs.patched  # noqa: F401
 
+import json
 import statistics
 import subprocess
 import sys
@@ -20,6 +21,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 from devtools.bench.bench import Bench
 from devtools.bench.machine import random_file
@@ -80,7 +82,6 @@ def main() -> None:
     """Run a node that serves HTTP in its own process."""
     from p2pfs import daemon, green
     from p2pfs.core.ipld.cid import CID
-    from p2pfs.gateway.common.authentication import Authenticator
     from p2pfs.gateway.common.node_client import NodeClient as Client
     from p2pfs.gateway.http.server import HttpServer
     from p2pfs.gateway.router import Router
@@ -93,14 +94,12 @@ def main() -> None:
             yield from reader.stream(CID.parse(str(ref)), offset, offset + (length or 0))
 
     class Inside(gateway_process.GatewaySupervisor):
-        def _serve(self) -> float:
-            node = Direct(str(self._config.control_path))
-            router = Router(node)
-            router.admission = Authenticator(node, self._config.gateway.anonymous)
+        def _serve(self) -> None:
+            router = Router(Direct(str(self._config.control_path)))
+            router.configure(json.loads(self._settings()))
             assert self._listener is not None
             HttpServer(self._listener, router).start()
             green.sleep(1e6)
-            return 0.0
 
     services: list[Any] = []
     begin = Node._start_workers
@@ -110,8 +109,8 @@ def main() -> None:
         begin(self)
 
     Node._start_workers = begin_with_services  # type: ignore[method-assign]
-    sys.modules["p2pfs.node.node"].GatewayProcesses = Inside  # type: ignore[attr-defined]
-    sys.exit(daemon.main())
+    with mock.patch("p2pfs.node.node.GatewaySupervisor", Inside):
+        sys.exit(daemon.main())
 
 
 if __name__ == "__main__":

@@ -31,7 +31,8 @@ def test_row_reports_figures_and_thresholds(name: str, tmp_path: Path) -> None:
     out = tmp_path / "table.json"
     assert main(["--runs=1", "--size=4", f"--json={out}", name]) == 0
     rows = json.loads(out.read_text())
-    assert [row["wanted"] for row in rows if row["wanted"]] == THRESHOLDS[name]
+    own = [row for row in rows if "SeaweedFS" not in row["what"]]  # that row is there only where it is installed
+    assert [row["wanted"] for row in own if row["wanted"]] == THRESHOLDS[name]
     for row in rows:
         assert row["median"] > 0, row
         assert (row["is_met"] is None) == (row["wanted"] is None)
