@@ -120,7 +120,12 @@ def _has_content(path: str, data: memoryview) -> bool:
     info = blockfile.stat_or_none(path)
     if info is None or not stat.S_ISREG(info.st_mode):
         return False
-    with open(path, "rb") as file:
-        # After a failed write, the page cache still has the content that the disk lacks. This drops it.
-        group_commit.start_writeback(file.fileno())
-        return file.read(MAX_SMALL + 1) == data
+    try:
+        with open(path, "rb") as file:
+            # After a failed write, the page cache still has the content that the disk lacks. This drops it.
+            group_commit.start_writeback(file.fileno())
+            return file.read(MAX_SMALL + 1) == data
+    except OSError as error:
+        if error.errno not in DAMAGE_ERRNOS:
+            raise
+        return False

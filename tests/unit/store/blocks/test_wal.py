@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import itertools
 import os
 from pathlib import Path
@@ -11,7 +12,7 @@ import pytest
 
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.store.blocks import blockfile, shard_folders, wal
+from p2pfs.store.blocks import blockfile, crash_recovery, shard_folders, wal
 from p2pfs.store.blocks.disk_store import DiskStore
 
 BUFFER = memoryview(bytearray(MAX_BLOCK))
@@ -37,6 +38,21 @@ def test_blocks_come_back_from_the_log(tmp_path: Path) -> None:
         assert BUFFER[: reopened.read(block, BUFFER)] == data
     assert reopened.quarantined() == 0 and reopened.recount().blocks == len(BLOCKS)
     assert not os.listdir(tmp_path / "recent"), "their files were synced"
+
+
+def test_unreadable_files_come_back_from_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The cause is a bad sector, or a kernel that refuses to read what it failed to write."""
+    DiskStore(tmp_path).put_many(BLOCKS)
+    for path in tmp_path.glob("blocks/*/*"):
+        path.write_bytes(b"stands for unreadable")
+
+    def refuse(*args: Any) -> None:
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    monkeypatch.setattr(crash_recovery, "open", refuse, raising=False)
+    reopened = DiskStore(tmp_path)
+    assert [bytes(BUFFER[: reopened.read(block, BUFFER)]) for block, _ in BLOCKS] == DATA
+    assert not os.listdir(tmp_path / "recent")
 
 
 def test_a_torn_end_of_a_log_is_left_out(tmp_path: Path) -> None:
