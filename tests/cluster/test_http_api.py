@@ -103,6 +103,22 @@ def test_responses_match_cli(api: Api) -> None:
         assert api.json("GET", "pins?name=shown")["pins"] == encode(list(client.pins()))[:1]
 
 
+def test_openapi_document_says_which_parameters_are_required(api: Api) -> None:
+    required = {
+        (method.upper(), path[1:], parameter["name"])
+        for path, operations in api.json("GET", "openapi.json")["paths"].items()
+        for method, operation in operations.items() for parameter in operation["parameters"]
+        if parameter["in"] == "query" and parameter["required"]
+    }
+    assert required == {
+        ("GET", "content", "path"), ("PUT", "content", "path"), ("GET", "file", "path"), ("GET", "history", "path"),
+        ("GET", "placement", "ref"), ("DELETE", "buckets/{bucket}/lifecycle", "id"),
+    }
+    for method, path, name in required:
+        response = api.request(method, path.format(bucket="any"))
+        assert response.status == 400 and f"the parameter {name} is required" in response.body.decode()
+
+
 def test_pins_come_page_by_page(api: Api) -> None:
     for number in range(5):
         api.json("PUT", f"files/page{number}", b"%d" % number, status=201)

@@ -245,9 +245,7 @@ def _put_rule(call: ApiCall) -> BucketChange:
 
 
 def _delete_rule(call: ApiCall) -> BucketChange:
-    bucket, rule_id = _read(call), call.query.get("id")
-    if rule_id is None:
-        raise errors.UsageError("name the rule with ?id=")
+    bucket, rule_id = _read(call), call.query["id"]
     rules = [it for it in bucket.lifecycle if it["id"] != rule_id]
     if len(rules) == len(bucket.lifecycle):
         raise errors.NotFound(f"{bucket.name} has no lifecycle rule {rule_id[:255]!r}")
@@ -279,5 +277,5 @@ ROUTES = (
     _change("PUT", "/encryption", _set_encryption, "set or remove the default encryption", BucketEncryption),
     _change("POST", "/lifecycle", _put_rule, "add a lifecycle rule, or replace the one with its ID", LifecycleRule),
     _change("DELETE", "/lifecycle", _delete_rule, "remove a lifecycle rule",
-            parameters=(Parameter("id", str, "the rule's ID"), DRY_RUN)),
+            parameters=(Parameter("id", str, "the rule's ID", is_required=True), DRY_RUN)),
 )
