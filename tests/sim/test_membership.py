@@ -243,6 +243,23 @@ def test_firewalled_member_stays_until_it_dies() -> None:
     assert not any(node.membership.unreached() for node in nodes[:3])
 
 
+def test_member_that_restarts_behind_its_firewall_stays() -> None:
+    world = SwimWorld(4, seed=41)
+    *outside, inside = world.introduce_all()
+    world.is_firewalled = lambda caller, callee: callee.id == inside.id
+    world.run(60)
+    world.kill(inside)
+    world.run(120)
+    deaths = world.deaths()
+    again = world.restart(inside)
+    again.start()
+    again.join(outside[0])
+    world.run(60)
+    assert deaths and world.deaths() == deaths
+    for node in outside:
+        assert [member.id for member in node.membership.unreached()] == [inside.id]
+
+
 def test_busy_mass_start_causes_no_deaths() -> None:
     """For half a minute every node handles events up to 1.5 s late. Soon afterward all agree."""
     world = SwimWorld(60, seed=43)

@@ -116,7 +116,7 @@ def test_corrupt_block_is_reported_on_single_node() -> None:
     world.close()
 
 
-def test_member_that_seems_unreachable_is_asked_last(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_member_that_seems_unreachable_is_asked_too(monkeypatch: pytest.MonkeyPatch) -> None:
     world = ScriptedCluster(3)
     cid, data = block_owned_by_others(world)
     restarted = world.peers[world.owners(cid)[0]]
