@@ -103,7 +103,7 @@ KNOWN = (
     Known("ListObjectVersions", r"DeleteMarker\.(Size|StorageClass)", "", SOME, "",
           "The reference's delete marker has no such elements; clients ignore them."),
     Known(".*versionId=", "x-amz-(copy-source-)?version-id", "", "null", "", "Whether the version null is named."),
-    Known(READ, "x-amz-version-id", "", "null", "", "The same without a version in the request."),
+    Known(READ + r".*\[if-modified-since", "x-amz-version-id", "", "null", "", "The same for a 304."),
     Known("PutBucketTagging .* invalid$", "status", "400 InvalidTag", "400 MalformedXML", "",
           "The code for an empty or repeated key. Both say InvalidTag for an object."),
     Known(".*storage-class: NONSENSE", "status", "400 InvalidTag", "400 InvalidStorageClass", "",
