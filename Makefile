@@ -32,12 +32,14 @@ WORKERS = 4
 ROOM_GIB = 3
 PYTEST = $(BIN)/pytest -q --numprocesses=$(WORKERS) --dist=worksteal $(ARGS)
 FAST = -m 'not slow and not trouble'
-test: lint  ## lint and the fast tests: first those on greenlets, then the others
+test: $(READY)  ## lint and the fast tests: first those on greenlets, then the others
 	@test "$$(df -Pk "$${TMPDIR:-/tmp}" | awk 'NR == 2 {print int($$4 / 1048576)}')" -ge $(ROOM_GIB) || { \
 		echo "less than $(ROOM_GIB) GiB are free in $${TMPDIR:-/tmp} for the disks of the tests: make room, or set TMPDIR" >&2; exit 1; }
 	@# pytest compiles each test file for its asserts, which takes long: once, not in each worker.
-	@test -d tests/__pycache__ || $(BIN)/pytest -q --collect-only >/dev/null
-	$(PYTEST) $(FAST) --greenlets
+	@# That and the tests on greenlets leave a core idle, which lint takes.
+	$(MAKE) --no-print-directory lint & \
+	test -d tests/__pycache__ || $(BIN)/pytest -q --collect-only >/dev/null; \
+	$(PYTEST) $(FAST) --greenlets; failed=$$?; wait $$! && exit $$failed
 	$(PYTEST) $(FAST) --ignore=tests/cluster/trouble
 
 test-trouble: $(READY)  ## real nodes that fail, fill up, are attacked and heal; released versions and rolling upgrades

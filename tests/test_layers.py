@@ -100,9 +100,17 @@ def modules() -> Iterator[tuple[Path, str]]:
         yield path, path.relative_to(PACKAGE).parts[0].removesuffix(".py")
 
 
+def statements(parent: ast.AST) -> Iterator[ast.AST]:
+    """Like `ast.walk`, but without expressions, which are most of a tree."""
+    for node in ast.iter_child_nodes(parent):
+        if not isinstance(node, ast.expr):
+            yield node
+            yield from statements(node)
+
+
 def imports_of(source: str, package: list[str]) -> Iterator[tuple[int, str]]:
     """Yield the line and full name of every import, including nested ones. `from a.b import x` yields a.b.x."""
-    for node in ast.walk(ast.parse(source)):
+    for node in statements(ast.parse(source)):
         if isinstance(node, ast.Import):
             yield from ((node.lineno, alias.name) for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
