@@ -2,13 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from p2pfs.cli.invocation import Invocation, jsonable, plural
 from p2pfs.units import format_size
-
-if TYPE_CHECKING:
-    pass
 
 
 def convert(call: Invocation) -> int:
