@@ -33,6 +33,7 @@ class HealthMonitor(Worker):
         self._seen: set[str] = set()
         self._logged: dict[str, str] = {}
         self._audited_peers: set[str] = set()
+        self._audit_at, self._pause_s = 0.0, INTERVAL_S
 
     def start(self) -> None:
         """Start polling every INTERVAL_S, and measuring how late the event loop is."""
@@ -44,7 +45,7 @@ class HealthMonitor(Worker):
         self.log_changes(local_faults(self._services))
         if before and not self._seen and self._services.audit.report.gc_blocker:
             self._services.audit.run()  # otherwise `status` shows the stale reason until the next pass, in an hour
-        self._recheck_catalog()
+        self._recheck_catalog(time.monotonic())
         return INTERVAL_S
 
     def log_changes(self, faults: list[str]) -> None:
@@ -58,13 +59,19 @@ class HealthMonitor(Worker):
             log.info("resolved: %s", self._logged.pop(key))
         self._seen = set(current)
 
-    def _recheck_catalog(self) -> None:
-        """Run an audit when the set of peers changes: only an audit detects that a damaged catalog is complete."""
+    def _recheck_catalog(self, now: float) -> None:
+        """Run audits while the catalog is incomplete: only an audit detects that it is complete again.
+
+        One may come too early, such as during an election. So they repeat, at doubling intervals until peers change.
+        """
         services = self._services
         peers = {peer.member.id for peer in services.cluster.live_peers()} if is_catalog_incomplete(services) else set()
-        if peers and peers != self._audited_peers:
+        if peers != self._audited_peers:
+            self._audited_peers, self._audit_at, self._pause_s = peers, now, INTERVAL_S
+        if peers and now >= self._audit_at:
             services.audit.run()
-        self._audited_peers = peers
+            self._pause_s *= 2
+            self._audit_at = now + self._pause_s
 
 
 def _measure_hub_delay() -> None:

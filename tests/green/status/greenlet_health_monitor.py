@@ -1,4 +1,4 @@
-"""Tests that a fault is logged once when it begins and once when it is resolved."""
+"""Tests that a fault is logged once when it begins and once when it is resolved, and the repair of a catalog."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from p2pfs.node.status import health_monitor
 from p2pfs.node.status.health_monitor import HealthMonitor
 
 
@@ -26,3 +27,16 @@ def test_a_fault_is_logged_once_whatever_its_amounts(caplog: pytest.LogCaptureFi
         ("WARNING", "unhealthy: node-2 is 5 s off"),
         ("INFO", "resolved: 2 blocks (1 KiB) have one copy left"),
     ]
+
+
+def test_an_incomplete_catalog_is_audited_again_ever_less_often(monkeypatch: pytest.MonkeyPatch) -> None:
+    services, incomplete, audits = Mock(), range(130), []
+    monitor, peers = HealthMonitor(services), [Mock()]
+    services.cluster.live_peers = lambda: peers
+    for now in range(0, 300, 2):
+        monkeypatch.setattr(health_monitor, "is_catalog_incomplete", Mock(return_value=now in incomplete))
+        services.audit.run = lambda now=now: audits.append(now)
+        if now == 100:
+            peers.append(Mock())
+        monitor._recheck_catalog(now)
+    assert audits == [0, 4, 12, 28, 60, 100, 104, 112, 128]
