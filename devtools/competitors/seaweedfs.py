@@ -7,7 +7,7 @@ from pathlib import Path
 
 from devtools.competitors.base import BUCKET, NODES, Competitor, Features
 from devtools.competitors.programs import output
-from devtools.harness.cluster import free_port
+from devtools.harness.cluster import free_port, reserve_port
 from devtools.harness.processes import Cost, measure
 
 VOLUME_FILES = 12
@@ -66,7 +66,7 @@ class SeaweedFS(Competitor):
 
 
 def _port() -> int:
-    """Return a free port whose gRPC port, 10000 higher, is below Linux's ephemeral range."""
-    while (port := free_port()) + 10_000 >= 32_768:
+    """Return a free port whose gRPC port, 10000 higher, is free too, and below Linux's ephemeral range."""
+    while (port := free_port()) + 10_000 >= 32_768 or not reserve_port(port + 10_000):
         pass
     return port

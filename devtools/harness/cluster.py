@@ -78,17 +78,24 @@ def free_port() -> int:
     It is below the ephemeral range, so it is still free when a node restarts.
     """
     for port in random.choices(range(FIRST_PORT, _first_ephemeral_port()), k=1000):
-        name, probe = socket.socket(socket.AF_UNIX), socket.socket()
-        with probe, contextlib.suppress(OSError):
-            # An abstract socket name is a machine-wide lock that is released when its holder exits.
-            name.bind(f"\0p2pfs-port-{port}")
-            probe.bind(("127.0.0.1", port))
-            _reserved.append(name)
-            if len(_reserved) > RESERVED:
-                _reserved.popleft().close()
+        if reserve_port(port):
             return port
-        name.close()
     raise RuntimeError("no port is free")
+
+
+def reserve_port(port: int) -> bool:
+    """Keep `free_port` in every process from returning this port. Returns False if it is reserved or in use."""
+    name, probe = socket.socket(socket.AF_UNIX), socket.socket()
+    with probe, contextlib.suppress(OSError):
+        # An abstract socket name is a machine-wide lock that is released when its holder exits.
+        name.bind(f"\0p2pfs-port-{port}")
+        probe.bind(("127.0.0.1", port))
+        _reserved.append(name)
+        if len(_reserved) > RESERVED:
+            _reserved.popleft().close()
+        return True
+    name.close()
+    return False
 
 
 def _first_ephemeral_port() -> int:
