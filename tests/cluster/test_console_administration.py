@@ -328,6 +328,7 @@ def test_the_pasted_lines_work(page: Page, s3: Any, tmp_path: Path, program: str
     s3.put_object(Bucket=program, Key="hello.txt", Body=b"hello")
     page.open(f"keys?bucket={program}")
     page.submit()
+    page.wait_text(DIALOG, "is ready")  # the form has a button for the bucket, which is named like the program
     page.press(program, DIALOG)
     lines = page.copyable(f"Lines to paste for {program}")
     assert f"http://{page.node.options['s3.listen']}" in lines
