@@ -170,8 +170,7 @@ def parity(page: Pages, a: Machine, *_: Machine) -> None:
         _mount(page, a, name)
     _use(page, a, "abde")
     a.root("mkdir ~/videos; head -c 9M /dev/urandom > ~/videos/one; " + page("p2pfs-cli store --parity=4+2"))
-    # A store passes over a member that is slow just then, and repair moves those blocks later.
-    a.until(page("p2pfs-cli explain NAME", NAME="videos") + " | grep parity")
+    a.root(page("p2pfs-cli explain NAME", NAME="videos") + " | grep parity")
     for prefix in ("--replicas=3 videos", "--parity=4+2 videos", "--parity=4+2 --wait", "--parity=4+2"):
         a.root(page(f"p2pfs-cli convert {prefix}"))
     a.root(page("p2pfs-cli convert --replicas=3 s3://") + "; p2pfs-cli convert --replicas=3 --wait")
