@@ -260,3 +260,17 @@ def test_another_spelling_of_a_header_does_not_evade_a_deny(server: Server) -> N
                   deny("PutObject", Condition={"StringEquals": {"s3:x-amz-copy-source": f"{path}/ż"}}))
     for headers in ({"x-amz-storage-class": "glacier"}, {"x-amz-copy-source": f"{path}/ż".encode().decode("latin-1")}):
         assert server.store("PUT", f"{path}/k", headers=headers).outcome == DENIED, headers
+
+
+def test_an_ignored_input_satisfies_no_condition(server: Server) -> None:
+    path = server.bucket(LOCKABLE)
+    version = {"versionId": server.store("PUT", f"{path}/k", b"x", headers=GOVERNANCE).headers["x-amz-version-id"]}
+    server.policy(
+        path, allow("PutObject", Condition={"StringEquals": {"s3:x-amz-metadata-directive": "COPY"}}),
+        allow("PutObject", Condition={"Null": {"s3:x-amz-acl": "false"}}),
+        allow("BypassGovernanceRetention", Condition={"StringEquals": {"s3:RequestObjectTag/a": "b"}}),
+    )
+    for headers in ({"x-amz-metadata-directive": "COPY"}, {"x-amz-acl": ""}):
+        assert server.reader("PUT", f"{path}/k", headers=headers).outcome == DENIED, headers
+    bypass = {"x-amz-bypass-governance-retention": "true", "x-amz-tagging": "a=b"}
+    assert server.store("DELETE", f"{path}/k", b"", version, bypass).outcome == DENIED

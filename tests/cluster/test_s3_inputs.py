@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import base64
+import hashlib
 import json
 from collections.abc import Iterator
 from email.header import decode_header, make_header
@@ -17,6 +19,7 @@ from devtools.harness.s3 import S3Client, S3Response, post_form, send
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.gateway.s3 import routing, signing
 from tests.cluster import buckets
+from tests.unit.gateway.buckets.test_sse_c import headers as customer_headers
 
 UNTIL = "2100-01-01T00:00:00.000Z"
 INPUTS = {
@@ -109,12 +112,69 @@ def test_a_real_checksum_in_a_url_is_verified(client: S3Client) -> None:
     ("PUT", {"tagging": "", "acl": ""}, {}, 400), ("DELETE", {"versionId": ""}, {}, 400),
     ("PUT", {}, {"x-amz-storage-class": "NONSENSE"}, 400), ("PUT", {}, {"x-amz-tagging": "a=1&a=2"}, 400),
     ("PUT", {"x-amz-meta-a": "1"}, {"x-amz-meta-a": "2"}, 400), ("PUT", {"x-amz-meta-a b": "1"}, {}, 400),
+    ("DELETE", {}, {"x-amz-version-id": "null"}, 501), ("PUT", {}, {"x-amz-copy-source-if-match": "a"}, 501),
     ("PUT", {"content-type": "a\r\nb: c"}, {}, 400), ("GET", {"response-content-type": "a\rb"}, {}, 400),
 ])
 def test_a_refusal_changes_nothing(client: S3Client, method: str, query: Any, headers: Any, status: int) -> None:
     version = client("PUT", "/photos/kept", b"content").headers["x-amz-version-id"]
     assert client(method, "/photos/kept", b"other" * (method == "PUT"), query, headers).status == status
     assert client("HEAD", "/photos/kept").headers["x-amz-version-id"] == version
+
+
+def test_custom_parameters_are_ignored_by_every_operation(client: S3Client) -> None:
+    custom, path = {"x-purpose": "SnapshotData", "X-Trace": ""}, "/photos/custom"
+    upload = custom | {"uploadId": client("POST", path, query=custom | {"uploads": ""}).texts("UploadId")[0]}
+    etag = client("PUT", path, b"content", upload | {"partNumber": "1"}).headers["ETag"]
+    parts = f"<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>"
+    body = f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>".encode()
+    assert client("POST", path, body, upload).status == 200
+    assert client("GET", "/photos", query=custom | {"prefix": "custom"}).texts("Size") == ["7"]
+    assert presigned(client, "PUT", path, custom, b"other").status == 200
+    assert client("GET", path, query=custom).body == b"other"
+    assert client("DELETE", path, query=custom).status == 204
+    assert client("HEAD", path).status == 404
+
+
+ECHOED = {"x-amz-expiration": 'rule-id="a"', "x-amz-version-id": "1", "x-amz-request-id": "2", "x-amz-restore": "3"}
+DIRECTIVES = {"x-amz-metadata-directive": "COPY", "x-amz-tagging-directive": "COPY"}
+
+
+@pytest.mark.parametrize(("query", "headers"), [
+    ({}, ECHOED), ({}, DIRECTIVES), ({"response-content-type": "a/b"}, {"x-amz-checksum-mode": "ENABLED"}),
+    ({"Cache-Control": "no-store", "Content-Disposition": "attachment"}, {}), ({}, {"x-amz-acl": ""}),
+])
+def test_an_ignored_input_leaves_no_trace(client: S3Client, query: dict[str, str], headers: dict[str, str]) -> None:
+    def stored(query: dict[str, str], headers: dict[str, str]) -> dict[str, str]:
+        headers = headers | {"x-amz-meta-a": "b", "x-amz-tagging": "c=d"}
+        assert client("POST", "/photos/ignored", query=query | {"uploads": ""}, headers=headers).status == 200
+        assert client("PUT", "/photos/ignored", b"content", query, headers).status == 200
+        got = client("HEAD", "/photos/ignored").headers
+        return {name: got[name] for name in got if not name.lower().endswith(("-id", "date", "modified"))}
+
+    assert stored(query, headers) == stored({}, {})
+
+
+def test_headers_that_a_client_adds_to_every_request(client: S3Client) -> None:
+    path, key = "/photos/always", customer_headers(b"k" * 32)
+    headers = key | {"x-amz-acl": "bucket-owner-full-control", "x-amz-storage-class": "STANDARD", "x-amz-meta-a": "b"}
+    assert client("PUT", path, b"content", headers=headers).status == 200
+    assert client("PUT", path, b"<Tagging><TagSet/></Tagging>", {"tagging": ""}, key).status == 200
+    upload = client("POST", path, query={"uploads": ""}, headers=headers).texts("UploadId")[0]
+    assert client("DELETE", path, query={"uploadId": upload}, headers=headers).status == 204
+    assert client("DELETE", path, headers=headers).status == 204
+    batch = b"<Delete><Object><Key>always</Key></Object></Delete>"
+    md5 = {"content-md5": base64.b64encode(hashlib.md5(batch).digest()).decode()}
+    assert client("POST", "/photos", batch, {"delete": ""}, headers | md5).texts("Key") == ["always"]
+
+
+def test_empty_parameters_of_another_listing(client: S3Client) -> None:
+    for query in ({"versions": "", "marker": ""}, {"location": "", "prefix": "", "delimiter": ""}):
+        assert client("GET", "/photos", query=query).status == 200
+
+
+def test_the_checksum_of_a_bucket_configuration_is_verified(client: S3Client) -> None:
+    body, headers = b"<CreateBucketConfiguration/>", {"x-amz-checksum-crc32": "AAAAAA=="}
+    assert client("PUT", "/summed", body, headers=headers).outcome == (400, "BadDigest")
 
 
 def test_a_read_ignores_parameters_of_pages_but_not_subresources(client: S3Client) -> None:

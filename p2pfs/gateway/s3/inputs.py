@@ -29,6 +29,8 @@ def from_query(method: str, raw_query: str, headers: dict[str, str]) -> tuple[di
     query: dict[str, str] = {}
     moved: dict[str, str] = {}
     for name, value in parse_qsl(raw_query, keep_blank_values=True, errors="surrogateescape"):
+        if _is_custom(name):
+            continue
         if _SURROGATE.search(name + value):
             if method not in ("GET", "HEAD"):
                 raise S3Error("InvalidArgument", "The query is not UTF-8")
@@ -49,6 +51,11 @@ def from_query(method: str, raw_query: str, headers: dict[str, str]) -> tuple[di
     # If both have the same bytes, keep the header. Header text is decoded as Latin-1 and query text as UTF-8.
     differing = {name: value for name, value in moved.items() if headers.get(name) != value.encode().decode("latin-1")}
     return query, add(dict(headers), differing.items())
+
+
+def _is_custom(name: str) -> bool:
+    """Amazon S3 leaves the parameters that begin with `x-` to its users, who tag their access logs with them."""
+    return name[:2] in ("x-", "X-") and name != "x-id" and not name.lower().startswith("x-amz-")
 
 
 def _drop_placeholder_checksum(moved: dict[str, str]) -> None:

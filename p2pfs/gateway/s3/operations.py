@@ -1,4 +1,4 @@
-"""The S3 operations: how each is selected, who may call it, which inputs it takes, and its handler."""
+"""The S3 operations: how each is selected, who may call it, which inputs it takes or ignores, and its handler."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class Operation(NamedTuple):
     inputs: tuple[str, ...] = ()
     """The accepted query parameters (`?name`) and headers. A trailing `*` matches any suffix.
 
-    The headers that `routing` accepts for every operation are not listed.
+    Not listed are those that `routing` checks for every operation, and those of `ignored_inputs`.
     """
 
 
@@ -69,14 +69,13 @@ _CHECKSUMS = tuple(algorithm.header for algorithm in ALGORITHMS.values())
 _BODY = (*_CHECKSUMS, *_amz("sdk-checksum-algorithm checksum-algorithm checksum-type decoded-content-length trailer"))
 _ACL = _amz("acl grant-read grant-write grant-read-acp grant-write-acp grant-full-control")
 _CUSTOMER_KEY = tuple(f"x-amz-server-side-encryption-customer-{name}" for name in ("algorithm", "key", "key-md5"))
-_NEW_OBJECT = (*_ACL, *_CUSTOMER_KEY, *sse.HEADERS, REDIRECT_LOCATION, *_amz(
-    "meta-* storage-class tagging object-lock-mode object-lock-retain-until-date object-lock-legal-hold"
+_SOURCE_KEY = tuple(name.replace("x-amz-", "x-amz-copy-source-") for name in _CUSTOMER_KEY)
+_PROPERTIES = (*_ACL, *_CUSTOMER_KEY, *sse.HEADERS, REDIRECT_LOCATION, *_amz("meta-* storage-class tagging"))
+_NEW_OBJECT = (*_PROPERTIES, *_amz("object-lock-mode object-lock-retain-until-date object-lock-legal-hold"))
+_SOURCE = (*_SOURCE_KEY, *_amz(
+    "copy-source copy-source-if-match copy-source-if-none-match copy-source-if-modified-since "
+    "copy-source-if-unmodified-since source-expected-bucket-owner"
 ))
-_SOURCE = (
-    *(name.replace("x-amz-", "x-amz-copy-source-") for name in _CUSTOMER_KEY),
-    *_amz("copy-source copy-source-if-match copy-source-if-none-match copy-source-if-modified-since "
-          "copy-source-if-unmodified-since source-expected-bucket-owner"),
-)
 _DIRECTIVES = _amz("metadata-directive tagging-directive object-annotation-directive")
 _CONDITIONS = ("if-match", "if-none-match")
 _VERSION = _query("versionId")
@@ -90,7 +89,7 @@ OPERATIONS = (
               _query("prefix max-buckets continuation-token bucket-region")),
 
     Operation("CreateBucket", "PUT", BUCKET, "", STORE, "CreateBucket", bucket_settings.create,
-              (*_ACL, *_amz("bucket-object-lock-enabled object-ownership bucket-namespace decoded-content-length"))),
+              (*_BODY, *_ACL, *_amz("bucket-object-lock-enabled object-ownership bucket-namespace"))),
     Operation("HeadBucket", "HEAD", BUCKET, "", READ, "ListBucket", bucket_settings.head),
     Operation("DeleteBucket", "DELETE", BUCKET, "", STORE, "DeleteBucket", bucket_settings.delete),
     Operation("ListObjects", "GET", BUCKET, "", READ, "ListBucket", list_objects.objects,
@@ -208,3 +207,45 @@ OPERATIONS = (
     Operation("AbortMultipartUpload", "DELETE", OBJECT, "uploadId", STORE, "AbortMultipartUpload", multipart.abort,
               _amz("if-match-initiated-time")),
 )
+
+# --- inputs without effect ---------------------------------------------------------------------------
+# Refusing these would break clients that work with Amazon S3. Each comment says why ignoring them changes no result.
+
+_ALWAYS_IGNORED = (
+    "x-amz-api-version",  # S3 has one version of its API
+    "x-amz-user-agent",  # browsers do not let an SDK set User-Agent
+    "x-amz-security-token",  # there are no temporary credentials, so the signature alone decides
+    "x-amz-request-payer",  # nobody is charged
+    "x-amz-transition-default-minimum-object-size",  # lifecycle rules with transitions are refused
+    "x-amz-bucket-object-lock-token",  # object lock can be enabled without a token
+    "x-amz-confirm-remove-self-bucket-access",  # no policy keeps the role admin from replacing it
+    # These shape only the response to a read.
+    "?response-*", *_amz("checksum-mode te"),
+    # Headers of responses. Clients such as s3cmd send back all that HeadObject gave them.
+    *_amz("abort-date abort-rule-id archive-status bucket-region copy-source-version-id expiration id-2 "
+               "missing-meta mp-parts-count replication-status request-charged request-id restore tagging-count"),
+    # Version 2 of the JavaScript SDK puts these headers into presigned URLs. Amazon takes them only as headers.
+    *_query("Cache-Control Content-Disposition Content-Encoding Content-Language"),
+)
+_WITHOUT_SOURCE = (*_DIRECTIVES, "x-amz-version-id")
+"""There is no source to copy from, and a new version gets its own ID. A deletion with an ID may mean that version."""
+_IGNORED = {
+    "PutObject": _WITHOUT_SOURCE,
+    "CreateMultipartUpload": (*_WITHOUT_SOURCE, *_SOURCE_KEY),  # the parts of a copy name the source and its key again
+    "CopyObject": ("x-amz-version-id",),
+    # Some clients add the same headers to every request, and a deletion creates nothing that they could describe.
+    **dict.fromkeys(("DeleteObject", "DeleteObjects", "AbortMultipartUpload"), _PROPERTIES),
+}
+_PAGING = (*_LISTING, *_query(
+    "continuation-token fetch-owner key-marker marker max-keys max-uploads start-after upload-id-marker "
+    "version-id-marker"
+))
+
+
+def ignored_inputs(operation: Operation) -> tuple[str, ...]:
+    """Return the names in the form of `Operation.inputs`. An operation still acts on those that it lists there."""
+    return (
+        *_ALWAYS_IGNORED, *_IGNORED.get(operation.name, ()),
+        *(_CUSTOMER_KEY if operation.target == OBJECT else ()),  # tags, ACLs and locks are not encrypted
+        *(_PAGING if operation.method in ("GET", "HEAD") else ()),  # even without a value, these select nothing
+    )

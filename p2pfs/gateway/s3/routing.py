@@ -1,8 +1,8 @@
 """Routes an S3 request to its operation, and rejects inputs that the operation does not accept.
 
-A write is rejected for any query parameter, `x-amz-` header or precondition that its entry in `operations` does not
-list, so that an operation or option that Amazon adds later cannot be mistaken for PutObject or DeleteObject. A read is
-rejected only if it would return the wrong resource, since browsers and caches add their own parameters to object URLs.
+A write is rejected for any query parameter, `x-amz-` header or precondition that `operations` lists neither as taken
+nor as ignored, so that an operation or option that Amazon adds later cannot be mistaken for PutObject or DeleteObject.
+A read is rejected only if it would return the wrong resource, since browsers and caches add their own parameters.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT, S3Address
 from p2pfs.gateway.s3.checksums import COMPOSITE, FULL_OBJECT, TYPE
 from p2pfs.gateway.s3.handlers.copy_object import SOURCE
-from p2pfs.gateway.s3.operations import BUCKET, OBJECT, OPERATIONS, SERVICE, Operation
+from p2pfs.gateway.s3.operations import BUCKET, OBJECT, OPERATIONS, SERVICE, Operation, ignored_inputs
 
 NOT_IMPLEMENTED = frozenset((
     "abac", "analytics", "annotation", "default-storage-class", "intelligent-tiering", "inventory",
@@ -25,18 +25,6 @@ NOT_IMPLEMENTED = frozenset((
 SUBRESOURCES = NOT_IMPLEMENTED | {operation.subresource for operation in OPERATIONS if operation.subresource}
 COMMON_INPUTS = frozenset(("?x-id", "x-amz-content-sha256", "x-amz-date", "x-amz-expected-bucket-owner"))
 """Inputs that are checked for every operation."""
-IGNORED_INPUTS = {
-    "x-amz-api-version": "S3 has one version of its API",
-    "x-amz-user-agent": "browsers do not let an SDK set User-Agent",
-    "x-amz-security-token": "there are no temporary credentials, so the signature alone decides",
-    "x-amz-request-payer": "nobody is charged",
-    "x-amz-tagging-count": "a response header, which clients that copy all headers of an object send back",
-    "x-amz-mp-parts-count": "a response header, as x-amz-tagging-count is",
-    "x-amz-transition-default-minimum-object-size": "lifecycle rules with transitions are refused",
-    "x-amz-bucket-object-lock-token": "object lock can be enabled without a token",
-    "x-amz-confirm-remove-self-bucket-access": "no policy keeps the role admin from replacing it",
-}
-"""Inputs that every operation ignores, and why that is safe."""
 _GUARDED_PREFIXES = ("x-amz-", "if-match", "if-none-match", "if-unmodified-since", "content-range")
 """Prefixes of the headers that change what a write means."""
 _READ_METHODS = ("GET", "HEAD")
@@ -92,8 +80,8 @@ def check_inputs(operation: Operation, query: Mapping[str, str], headers: Mappin
 
 @functools.lru_cache(256)  # a client sends the same names with each request
 def _check_names(operation: Operation, names: tuple[str, ...]) -> None:
-    known = {*operation.inputs, *COMMON_INPUTS, *IGNORED_INPUTS, f"?{operation.subresource}"}
-    prefixes = tuple(name[:-1] for name in operation.inputs if name.endswith("*"))
+    known = {*operation.inputs, *COMMON_INPUTS, *ignored_inputs(operation), f"?{operation.subresource}"}
+    prefixes = tuple(name[:-1] for name in known if name.endswith("*"))
     for name in names:
         if name not in known and not name.startswith(prefixes):
             hint = f" {VIRTUAL_HOST_HINT}" if operation.name == "CreateBucket" else ""

@@ -47,16 +47,16 @@ def allows(acl: str, permission: str, is_authenticated: bool) -> bool:
 def from_headers(headers: Mapping[str, str]) -> str:
     """Return the ACL in the request headers as a key of `PUBLIC_ACLS`, or an empty string if private. Raises S3Error.
     """
-    acl = headers.get("x-amz-acl", "private")
+    acl = headers.get("x-amz-acl", "")  # Amazon takes an empty one as absent, and s3fs sent that until 2023
     grants = [
         (_parse_grantee(text), permission)
         for name, permission in _GRANT_HEADERS.items() if name in headers
         for text in headers[name].split(",") if text.strip()
     ]
-    if acl not in PUBLIC_ACLS and acl not in PRIVATE_ACLS:
+    if acl and acl not in PUBLIC_ACLS and acl not in PRIVATE_ACLS:
         raise S3Error("InvalidArgument", ArgumentName="x-amz-acl", ArgumentValue=acl)
     canned = acl if acl in PUBLIC_ACLS else ""
-    if grants and "x-amz-acl" in headers and _to_canned(grants) != canned:
+    if grants and acl and _to_canned(grants) != canned:
         raise S3Error("InvalidRequest", "Specifying both Canned ACLs and Header Grants is not allowed")
     return _to_canned(grants) if grants else canned
 
@@ -69,7 +69,7 @@ def from_request(headers: Mapping[str, str], body: bytes) -> str:
     if value_at(root, "Owner/ID") not in ("", OWNER_ID):
         raise S3Error("AccessDenied", f"An ACL cannot change the owner, which is {OWNER_ID}")
     acl = _to_canned(map(_parse_grant, root.findall("AccessControlList/Grant")))
-    if not headers.keys().isdisjoint(("x-amz-acl", *_GRANT_HEADERS)) and from_headers(headers) != acl:
+    if any(map(headers.get, ("x-amz-acl", *_GRANT_HEADERS))) and from_headers(headers) != acl:
         raise S3Error("InvalidRequest", "The ACL in the headers differs from the one in the body")
     return acl
 

@@ -92,7 +92,7 @@ class AccessCheck(NamedTuple):
             return query.get(detail) if self.action in LISTINGS else None
         if detail in _UNIVERSAL_HEADERS:
             return request.headers.get(detail)
-        if not self.action.startswith(("Put", "Create", "Bypass")):
+        if not self.action.startswith(("Put", "Create", "Bypass")) or self._is_deletion():
             return None
         if detail == sse.ALGORITHM:
             return self._upload_encryption().get("sse") or request.headers.get(detail)
@@ -125,6 +125,9 @@ class AccessCheck(NamedTuple):
         if upload is None and latest is not None and rows.upload_id(latest.upload) == text:
             upload = latest  # a retry of CompleteMultipartUpload
         return {} if upload is None else upload.encryption
+
+    def _is_deletion(self) -> bool:
+        return self.request.method == "DELETE" or "delete" in self.request.query
 
     def _is_put_to(self, subresource: str) -> bool:
         return self.request.method == "PUT" and subresource in self.request.query
@@ -160,11 +163,13 @@ class AccessCheck(NamedTuple):
         headers = self.request.headers
         if name == "x-amz-acl":
             body = self.request.document() if self._is_put_to("acl") else b""
-            return acls.from_request(headers, body) or headers.get(name)
+            return acls.from_request(headers, body) or headers.get(name) or None
         if name == SOURCE and name in headers:
             return unquote(headers[name].partition("?")[0].encode("latin-1", "replace")).removeprefix("/")
         if name == "x-amz-storage-class" and name in headers:
             return headers[name].upper()
+        if name.endswith("-directive") and SOURCE not in headers:
+            return None
         return headers.get(name)
 
 
