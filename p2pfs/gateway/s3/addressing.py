@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Collection
 from typing import NamedTuple
-from urllib.parse import unquote_to_bytes
+from urllib.parse import unquote_plus, unquote_to_bytes
 
 from p2pfs.gateway.buckets.checks import check_key
-from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
 
 VIRTUAL_HOST_HINT = (
     "If the client puts the bucket into the host name, add the rest of that name to [s3] domains, "
@@ -41,6 +42,16 @@ def parse_address(path: str, host: str = "", domains: Collection[str] = ()) -> S
 def decode_key(raw: str) -> str:
     """Percent-decode a key. Raises S3Error InvalidURI or KeyTooLongError."""
     return check_key(_unquote(raw))
+
+
+def decode_source(text: str) -> str:
+    """Return `BUCKET/KEY` of an `x-amz-copy-source`. As on Amazon S3, `+` is a space there. Raises S3Error."""
+    with contextlib.suppress(UnicodeError):
+        text = text.encode("latin-1").decode()  # header bytes arrive as Latin-1
+    try:
+        return unquote_plus(text.partition("?")[0], errors="strict").removeprefix("/")
+    except UnicodeError:
+        raise invalid_argument("x-amz-copy-source", "must be percent-encoded UTF-8") from None
 
 
 def _unquote(raw: str) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple
-from urllib.parse import parse_qsl, unquote
+from urllib.parse import parse_qsl
 
 from werkzeug.wrappers import Request
 
@@ -20,6 +20,7 @@ from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.proxies import source_addresses
 from p2pfs.gateway.s3 import object_lock_xml
+from p2pfs.gateway.s3.addressing import decode_source
 from p2pfs.gateway.s3.auth import acls, policies
 from p2pfs.gateway.s3.auth.policy_actions import LISTINGS
 from p2pfs.gateway.s3.auth.policy_conditions import ACCOUNT_ARN, MASTER_KEY, MASTER_KEY_ARN, TAG_KEYS, Context
@@ -165,7 +166,7 @@ class AccessCheck(NamedTuple):
             body = self.request.document() if self._is_put_to("acl") else b""
             return acls.from_request(headers, body) or headers.get(name) or None
         if name == SOURCE and name in headers:
-            return unquote(headers[name].partition("?")[0].encode("latin-1", "replace")).removeprefix("/")
+            return decode_source(headers[name])
         if name == "x-amz-storage-class" and name in headers:
             return headers[name].upper()
         if name.endswith("-directive") and SOURCE not in headers:

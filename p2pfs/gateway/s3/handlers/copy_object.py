@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Generator, Iterable, Mapping
 from typing import Any, NamedTuple
 from urllib.parse import unquote
@@ -21,6 +20,7 @@ from p2pfs.gateway.buckets.sse_c import CustomerKey, check_key, read_key
 from p2pfs.gateway.common.upload_body import Upload
 from p2pfs.gateway.http.threads import compute
 from p2pfs.gateway.s3 import checksums
+from p2pfs.gateway.s3.addressing import decode_source
 from p2pfs.gateway.s3.auth import acls, authorization
 from p2pfs.gateway.s3.checksums import ALGORITHMS, COMPOSITE, encode
 from p2pfs.gateway.s3.expiration_header import expiration_header
@@ -47,18 +47,12 @@ class CopySource(NamedTuple):
 
 def parse_source(text: str) -> CopySource:
     """Parse a percent-encoded `[/]BUCKET/KEY[?versionId=ID]`. Raises S3Error InvalidArgument or KeyTooLongError."""
-    with contextlib.suppress(UnicodeError):
-        text = text.encode("latin-1").decode()  # header bytes arrive as Latin-1
-    path, has_query, query = text.partition("?")
+    _, has_query, query = text.partition("?")
     name, _, version_id = query.partition("=")
-    try:
-        path, version_id = (unquote(it, errors="strict") for it in (path, version_id))
-    except UnicodeError:
-        raise invalid_argument(SOURCE, "must be percent-encoded UTF-8") from None
-    bucket, _, key = path.removeprefix("/").partition("/")
+    bucket, _, key = decode_source(text).partition("/")
     if not bucket or not key or (has_query and (name != "versionId" or not version_id or "&" in query)):
         raise invalid_argument(SOURCE, "must be BUCKET/KEY or BUCKET/KEY?versionId=ID")
-    return CopySource(bucket, check_key_length(key), version_id)
+    return CopySource(bucket, check_key_length(key), unquote(version_id))
 
 
 def resolve_source(request: S3Request) -> tuple[CopySource, Object]:
