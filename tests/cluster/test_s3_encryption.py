@@ -164,9 +164,24 @@ def test_copies(send: S3Client) -> None:
                 continue
             got = send("GET", path, headers={"x-amz-checksum-mode": "ENABLED", **(SSE_C if target is SSE_C else {})})
             assert got.body == content
-            assert reported(copied) == reported(got) == ({} if target is SSE_C else target)
+            expected = target or ({} if path == "/bucket/copy" else SSE_S3)
+            assert reported(copied) == reported(got) == ({} if target is SSE_C else expected)
             assert (got.headers["ETag"] == etag(content)) == (target is not SSE_C)
             assert got.headers["x-amz-checksum-crc32"] == (None if SSE_C in (source, target) else crc32(content))
+
+
+@pytest.mark.parametrize("mode", ["sse-s3", "kms", "sse-c"])
+def test_a_copy_onto_itself_stays_encrypted(send: S3Client, mode: str) -> None:
+    path = f"/bucket/itself/{mode}"
+    key = {it.replace("x-amz-", "x-amz-copy-source-"): value for it, value in SSE_C.items() if mode == "sse-c"}
+    source = {"x-amz-copy-source": path, **key}
+    for change in ({"x-amz-metadata-directive": "REPLACE"}, {"x-amz-storage-class": "STANDARD_IA"}):
+        send("PUT", path, MARK, headers=MODES[mode])
+        part = send("PUT", path, query={**begin(send, path, {}), "partNumber": "1"}, headers=source)
+        assert part.outcome == (400, "InvalidRequest")
+        assert reported(send("PUT", path, headers=source | change)) == SSE_S3
+        got = send("GET", path)
+        assert (got.body, reported(got)) == (MARK, SSE_S3)
 
 
 def test_multipart(send: S3Client) -> None:

@@ -64,8 +64,11 @@ def new_key(node: NodeClient, bucket: BucketInfo, headers: Mapping[str, str]) ->
         if bucket.encryption.get("blocks_sse_c"):
             raise S3Error("AccessDenied", "The bucket's encryption configuration blocks SSE-C")
         return customer
-    if not settings:
-        return None
+    return managed_key(node, settings) if settings else None
+
+
+def managed_key(node: NodeClient, settings: Settings) -> ManagedKey:
+    """Return a random key for a new object. Raises S3Error if its master key cannot be used."""
     check_master_key(node, settings.get("kms", DEFAULT_KEY))
     return ManagedKey(os.urandom(KEY_BYTES), settings)
 

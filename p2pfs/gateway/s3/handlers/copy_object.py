@@ -80,10 +80,17 @@ def _source_key(request: S3Request, obj: Object) -> sse.Key | None:
     return sse.stored_key(request.node, obj, read_key(request.headers, sse_c.SOURCE_PREFIX))
 
 
+def _replaces_encrypted_source(request: S3Request, obj: Object) -> bool:
+    return bool(obj.encryption) and parse_source(request.headers[SOURCE])[:2] == (request.bucket, request.key)
+
+
 def copy_range(
     request: S3Request, obj: Object, span: range, template: Object, key: sse.Key | None, algorithm: str
 ) -> tuple[Object, dict[str, str]]:
     """Store a range of the source as new content. Return `template` with that content, and the requested checksum."""
+    if key is None and _replaces_encrypted_source(request, obj):
+        raise S3Error("InvalidRequest", "This upload would replace an encrypted object with its plaintext: "
+                                        f"start it with {sse.ALGORITHM}")
     read = reader(request, obj, _source_key(request, obj))
     hashes = {name: ALGORITHMS[name].new() for name in ("MD5", algorithm) if name}
 
@@ -125,12 +132,14 @@ def copy(request: S3Request) -> S3Response:
     replaces_meta, replaces_tags = (_has_directive(headers, it, "REPLACE") for it in ("metadata", "tagging"))
     _has_directive(headers, "object-annotation", "EXCLUDE")  # either value is fine, since no object has annotations
     key, algorithm = new_key(request), checksums.requested_algorithm(headers)
-    rewraps = encryption.is_managed(obj.encryption) and isinstance(key, sse.ManagedKey)
-    copies_data = (bool(obj.encryption) or key is not None) and not rewraps
     changes_key = sse.ALGORITHM in headers or encryption.is_customer(obj.encryption) or sse.differs(key, obj.encryption)
     is_changed = replaces_meta or changes_key or algorithm or "x-amz-storage-class" in headers
     if origin == (request.bucket, request.key, "") and not is_changed and REDIRECT_LOCATION not in headers:
         raise S3Error("InvalidRequest", "This copy of an object onto itself changes nothing")
+    if key is None and _replaces_encrypted_source(request, obj):  # Amazon's default for every bucket is SSE-S3
+        key = sse.managed_key(request.node, {"sse": encryption.SSE_S3})
+    rewraps = encryption.is_managed(obj.encryption) and isinstance(key, sse.ManagedKey)
+    copies_data = (bool(obj.encryption) or key is not None) and not rewraps
     template = parse_metadata(request, headers)
     new = obj.as_copy(template.lock, template.acl).replace(upload=0, storage=template.storage)
     if replaces_meta:
