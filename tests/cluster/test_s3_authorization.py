@@ -255,10 +255,11 @@ def test_anonymous_http_reads_obey_the_block_and_a_deny(server: Server) -> None:
 
 def test_another_spelling_of_a_header_does_not_evade_a_deny(server: Server) -> None:
     path = server.bucket()
-    server.admin("PUT", f"{path}/ż", b"content")
+    server.admin("PUT", f"{path}/ż a", b"content")
     server.policy(path, deny("PutObject", Condition={"StringEquals": {"s3:x-amz-storage-class": "GLACIER"}}),
-                  deny("PutObject", Condition={"StringEquals": {"s3:x-amz-copy-source": f"{path}/ż"}}))
-    for headers in ({"x-amz-storage-class": "glacier"}, {"x-amz-copy-source": f"{path}/ż".encode().decode("latin-1")}):
+                  deny("PutObject", Condition={"StringEquals": {"s3:x-amz-copy-source": f"{path}/ż a"}}))
+    sources = (f"{path}/ż a".encode().decode("latin-1"), f"{path}/%C5%BC+a")
+    for headers in ({"x-amz-storage-class": "glacier"}, *({"x-amz-copy-source": it} for it in sources)):
         assert server.store("PUT", f"{path}/k", headers=headers).outcome == DENIED, headers
 
 
@@ -274,3 +275,17 @@ def test_an_ignored_input_satisfies_no_condition(server: Server) -> None:
         assert server.reader("PUT", f"{path}/k", headers=headers).outcome == DENIED, headers
     bypass = {"x-amz-bypass-governance-retention": "true", "x-amz-tagging": "a=b"}
     assert server.store("DELETE", f"{path}/k", b"", version, bypass).outcome == DENIED
+
+
+def test_an_anonymous_reader_cannot_choose_response_headers(server: Server) -> None:
+    path, as_page = server.bucket(), {"response-content-type": "text/html"}
+    server.admin("PUT", f"{path}/k", b"<script>", headers={**PUBLIC, "content-type": "image/png"})
+    for name in ("cache-control", "content-disposition", "content-encoding", "content-language", "content-type",
+                 "expires"):
+        query = {f"response-{name}": "a"}
+        assert server.anonymous("GET", f"{path}/k", query=query).outcome == (400, "InvalidRequest")
+        assert server.anonymous("HEAD", f"{path}/k", query=query).status == 400
+    assert server.anonymous("GET", f"{path}/k", query={"response-id": "1"}).headers["Content-Type"] == "image/png"
+    assert server.reader("GET", f"{path}/k", query=as_page).headers["Content-Type"] == "text/html"
+    got = server.http(f"/api/v1/files/s3:/{path}/k?{urlencode(as_page)}")
+    assert got.headers["Content-Type"] != "text/html"

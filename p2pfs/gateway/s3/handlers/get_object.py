@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.encrypted_content import content_of
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.buckets.header_text import META, check_value, encode_metadata, is_name
 from p2pfs.gateway.buckets.object_headers import validator_headers
 from p2pfs.gateway.buckets.preconditions import check_read
@@ -22,11 +23,14 @@ from p2pfs.gateway.s3.ranges import select_range
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
 
+_OVERRIDES = {f"response-{lower}": name for lower, name in STORED_HEADERS.items()}
+
 
 def get(request: S3Request) -> S3Response:
     """Handle GetObject and HeadObject."""
     query = request.query
     sse.reject_on_read(request.headers)
+    overrides = _overrides(request) if query else {}
     if version_id := query.get("versionId", ""):
         obj, data = request.backend.object(request.bucket, request.key, version_id), None
     else:
@@ -55,15 +59,22 @@ def get(request: S3Request) -> S3Response:
             headers |= checksum_headers(obj.part_checksums(int(query["partNumber"])))
         elif status == 200:
             headers |= checksum_headers(obj.sums)
-    for name, value in query.items():
-        if name.startswith("response-") and name.removeprefix("response-") in STORED_HEADERS:
-            headers[STORED_HEADERS[name.removeprefix("response-")]] = check_value(name, value)
+    headers |= overrides
     # HEAD needs no master key, so that clients can still look at and delete an object whose key is lost.
     key = sse.stored_key(request.node, obj, customer) if obj.encryption and request.method == "GET" else None
     if data is not None:
         data = data if key is None else content_of(obj, key.key).decrypt_all(data)
         return S3Response(data[start:stop], status, headers)
     return S3Response(RangeBody(reader(request, obj, key), start, stop - start), status, headers)
+
+
+def _overrides(request: S3Request) -> dict[str, str]:
+    """Return the headers that `response-*` parameters set. Without a signature, they could turn an image into a page.
+    """
+    headers = {_OVERRIDES[name]: check_value(name, it) for name, it in request.query.items() if name in _OVERRIDES}
+    if headers and not request.access_key:
+        raise S3Error("InvalidRequest", "Only a signed request may override response headers")
+    return headers
 
 
 def _metadata_headers(meta: Mapping[str, str]) -> dict[str, str]:
