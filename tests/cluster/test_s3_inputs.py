@@ -5,7 +5,9 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import hmac
 import json
+import re
 from collections.abc import Iterator
 from email.header import decode_header, make_header
 from typing import Any
@@ -15,7 +17,8 @@ import pytest
 from botocore.exceptions import ClientError
 
 from devtools.harness.cluster import Node
-from devtools.harness.s3 import S3Client, S3Response, post_form, send
+from devtools.harness.s3 import ACCESS, SECRET, S3Client, S3Response, post_form, send
+from p2pfs.core.buckets.rows import object_of
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.gateway.s3 import routing, signing
 from tests.cluster import buckets
@@ -292,3 +295,53 @@ def test_boto3_deletes_all_versions_page_by_page(s3: Any) -> None:
 def test_a_bucket_takes_fifty_tags(s3: Any) -> None:
     s3.put_bucket_tagging(Bucket="photos", Tagging={"TagSet": [{"Key": str(it), "Value": ""} for it in range(50)]})
     assert len(s3.get_bucket_tagging(Bucket="photos")["TagSet"]) == 50
+
+
+def test_a_plus_in_a_copy_source_is_a_space(client: S3Client) -> None:
+    for key in ("a b", "a+b"):
+        client("PUT", f"/photos/{key}", key.encode())
+    for source, key in (("a+b", "a b"), ("a%20b", "a b"), ("a%2Bb", "a+b")):
+        assert client("PUT", "/photos/copy", headers={"x-amz-copy-source": f"photos/{source}"}).status == 200
+        assert client("GET", "/photos/copy").body == key.encode()
+
+
+def test_a_copy_into_a_bucket_without_versioning_is_the_null_version(s3: Any, node: Node) -> None:
+    s3.create_bucket(Bucket="unversioned")
+    source = {"Bucket": "photos", "Key": "versioned"}
+    version = s3.put_object(**source, Body=b"content")["VersionId"]
+    name = {"Bucket": "unversioned", "Key": "copy"}
+    copied = s3.copy_object(**name, CopySource=source)
+    assert ("VersionId" in copied, copied["CopySourceVersionId"]) == (False, version)
+    assert "VersionId" not in s3.head_object(**name)
+    assert [it["VersionId"] for it in s3.list_object_versions(Bucket="unversioned")["Versions"]] == ["null"]
+
+    (row,) = buckets.rows(node, "object", "unversioned")
+    old = object_of(row).replace(is_null=False)  # as version 0.2 wrote it
+    buckets.change(node, (row.row_key, old.value()))
+    given = {**name, "VersionId": old.version_id}
+    s3.put_object_tagging(**given, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+    assert s3.get_object(**given)["TagCount"] == 1
+    s3.copy_object(Bucket="photos", Key="back", CopySource=given)
+    s3.delete_object(**given)
+    s3.delete_bucket(Bucket="unversioned")
+
+
+def test_boto3_gets_attributes_with_version_2(node: Node, s3: Any, client: S3Client, port: int) -> None:
+    client("PUT", "/photos/sized", b"content")
+    asked = {"Key": "sized", "ObjectAttributes": ["ObjectSize"]}
+    assert buckets.boto(node, signature_version="s3").get_object_attributes(Bucket="photos", **asked)["ObjectSize"] == 7
+    target = url_v2(s3, "get_object_attributes", **asked)
+    assert send(port, "GET", target).texts("ObjectSize") == ["7"]
+    assert send(port, "GET", re.sub(r"(?<=\?)attributes=?&", "", target)).status == 403, "it must not give the content"
+    target = url_v2(s3, "get_object", Key="sized") + "&attributes"
+    for headers in ({}, {"x-amz-object-attributes": "ObjectSize"}):
+        assert send(port, "GET", target, headers=headers).outcome == (403, "SignatureDoesNotMatch")
+
+
+def test_version_2_may_sign_the_selector_of_attributes(client: S3Client, port: int) -> None:
+    client("PUT", "/photos/sized", b"content")
+    text = f"GET\n\n\n{2**32}\nx-amz-object-attributes:ObjectSize\n/photos/sized?attributes"
+    signature = base64.b64encode(hmac.digest(SECRET.encode(), text.encode(), "sha1"))
+    query = urlencode({"attributes": "", "AWSAccessKeyId": ACCESS, "Expires": 2**32, "Signature": signature})
+    got = send(port, "GET", f"/photos/sized?{query}", headers={"x-amz-object-attributes": "ObjectSize"})
+    assert got.texts("ObjectSize") == ["7"]

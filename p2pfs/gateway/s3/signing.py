@@ -41,6 +41,7 @@ SUBRESOURCES = frozenset((
     "tagging", "torrent", "uploadId", "uploads", "versionId", "versioning", "versions", "website",
 ))
 """The parameters that version 2 signs. They include every one that selects an operation."""
+_ATTRIBUTES = "x-amz-object-attributes"
 _JOINED_PARAMETER = re.compile(f"&(?:{'|'.join(SUBRESOURCES)})(?:[=&]|$)")
 
 
@@ -77,6 +78,8 @@ class SignatureClaim(NamedTuple):
     canonical_request: str
     """The text whose SHA-256 appears in `string_to_sign`, or empty for version 2."""
     signature: str
+    also_accepted: tuple[str, ...] = ()
+    """Other strings to sign for the same request, in version 2."""
 
     @property
     def region(self) -> str:
@@ -97,14 +100,15 @@ class SignatureClaim(NamedTuple):
         """Verify the signature like `check`, and return the raw signing key."""
         key = secret.encode()
         if self.version == 2:
-            self._compare(base64.b64encode(hmac.digest(key, _raw(self.string_to_sign), "sha1")).decode())
+            texts = (self.string_to_sign, *self.also_accepted)
+            self._compare(*(base64.b64encode(hmac.digest(key, _raw(it), "sha1")).decode() for it in texts))
             return key
         key = _derive_key(secret, self.scope)
         self._compare(_hmac(key, self.string_to_sign).hex())
         return key
 
-    def _compare(self, expected: str) -> None:
-        if not hmac.compare_digest(expected.encode(), _raw(self.signature)):
+    def _compare(self, *expected: str) -> None:
+        if not any(hmac.compare_digest(it.encode(), _raw(self.signature)) for it in expected):
             raise S3Error(
                 "SignatureDoesNotMatch", AWSAccessKeyId=self.access_key, StringToSign=self.string_to_sign,
                 SignatureProvided=self.signature, CanonicalRequest=self.canonical_request,
@@ -291,7 +295,7 @@ def _v2_in_header(request: _SignedRequest, text: str) -> SignatureClaim:
                       ArgumentName="Authorization", ArgumentValue=text)
     _check_skew(_signing_time(request.headers), request.now)
     date = "" if "x-amz-date" in request.headers else request.headers.get("date", "")
-    return SignatureClaim(access_key, 2, "", _v2_string_to_sign(request, date), "", signature)
+    return _v2_claim(request, access_key, date, signature)
 
 
 def _v2_in_url(request: _SignedRequest) -> SignatureClaim:
@@ -302,10 +306,10 @@ def _v2_in_url(request: _SignedRequest) -> SignatureClaim:
     if not _SECONDS.fullmatch(expires):
         raise S3Error("AccessDenied", "Invalid date (should be seconds since epoch)")
     _check_expiry(datetime.fromtimestamp(int(expires), UTC), request.now)
-    return SignatureClaim(access_key, 2, "", _v2_string_to_sign(request, expires), "", signature)
+    return _v2_claim(request, access_key, expires, signature)
 
 
-def _v2_string_to_sign(request: _SignedRequest, date: str) -> str:
+def _v2_claim(request: _SignedRequest, access_key: str, date: str, signature: str) -> SignatureClaim:
     # boto3 moves some headers into the query
     headers = {name.lower(): value for name, value in request.parameters} | dict(request.headers)
     amz = sorted((name, value.strip(" \t")) for name, value in headers.items() if name.startswith("x-amz-"))
@@ -318,12 +322,21 @@ def _v2_string_to_sign(request: _SignedRequest, date: str) -> str:
     resource = (f"/{request.host_bucket}" if request.host_bucket else "") + request.path
     if resource.count("/") == 1 and resource != "/":
         resource += "/"  # a bare bucket path is signed with a trailing slash, but often sent without one
-    if query:
-        resource += "?" + "&".join(f"{name}={value}" if value else name for name, value in query)
-    return "\n".join((
+    head = "\n".join((
         request.method, headers.get("content-md5", ""), headers.get("content-type", ""), date,
         *(f"{name}:{value}" for name, value in amz), resource,
     ))
+    also_accepted = []
+    # botocore does not sign `attributes`. The signed header stands for it, so a request must have both or neither.
+    if _ATTRIBUTES in headers:
+        if "attributes" not in request.by_name:
+            raise S3Error("AccessDenied", f"In signature version 2, {_ATTRIBUTES} is only for GetObjectAttributes")
+        also_accepted = [head + _v2_query([it for it in query if it[0] != "attributes"])]
+    return SignatureClaim(access_key, 2, "", head + _v2_query(query), "", signature, tuple(also_accepted))
+
+
+def _v2_query(parameters: list[tuple[str, str]]) -> str:
+    return "?" * bool(parameters) + "&".join(f"{name}={value}" if value else name for name, value in parameters)
 
 
 # --- both versions -------------------------------------------------------------------------------------------------
