@@ -83,14 +83,19 @@ class Bucket(NamedTuple):
     """Unix time in seconds."""
 
 
-class Snapshot(NamedTuple):
-    """A bucket's contents, pinned as a directory."""
-
+class _Snapshot(NamedTuple):
     cid: CID
     name: str
     """Name of the pin."""
     size: int
     objects: int
+
+
+class Snapshot(ExtraFields, _Snapshot):
+    """A bucket's contents, pinned as a directory."""
+
+    encrypted: int = 0
+    """How many of the objects have SSE-C. Their files hold ciphertext."""
 
 
 class _PinRow(NamedTuple):
@@ -320,11 +325,16 @@ class FetchEnd(NamedTuple):
     """Bytes that were already present and correct."""
 
 
-class ExportEnd(NamedTuple):
-    """The final response to EXPORT."""
-
+class _ExportEnd(NamedTuple):
     cid: CID
     blocks: int
+
+
+class ExportEnd(ExtraFields, _ExportEnd):
+    """The final response to EXPORT."""
+
+    encrypted: bool = False
+    """Whether the REF names an object with SSE-C."""
 
 
 class _Peer(NamedTuple):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import io
 import json
 import random
@@ -163,7 +164,8 @@ def test_an_old_version_has_a_ref(node: Node, client: Client, url: str, tmp_path
 @pytest.mark.parametrize("ref", ["s3://vault/d/parts", "vault/customer"])
 def test_older_clients_get_an_error(client: Client, ref: str, tmp_path: Path) -> None:
     with (tmp_path / "file").open("wb+") as file:
-        requests: list[tuple[Any, ...]] = [("READ", ref, 0, 0), ("RESOLVE", ref), ("EXPORT", ref), ("FETCH", ref)]
+        requests: list[tuple[Any, ...]] = [("READ", ref, 0, 0), ("RESOLVE", ref), ("FETCH", ref)]
+        requests += [("EXPORT", ref)] * ("customer" not in ref)
         for request in requests:
             with pytest.raises(errors.Encrypted):
                 _ = client._calls.stream(client._deadline(), *request, fds=(file.fileno(),) * ("FETCH" in request)).end
@@ -177,6 +179,31 @@ def test_sse_c_and_snapshots_are_refused(client: Client, url: str, tmp_path: Pat
     assert client.stat("s3://vault/customer")[2] == 6 and get(f"{url}/pins/vault/customer").status == 409
     with pytest.raises(errors.Refused, match="snapshot has no keys"):
         client.snapshot("vault")
+
+
+def test_snapshot_and_export_give_the_ciphertext_of_sse_c(node: Node, client: Client, tmp_path: Path) -> None:
+    s3, key = buckets.boto(node), {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}
+    s3.create_bucket(Bucket="mixed")
+    s3.put_object(Bucket="mixed", Key="plain", Body=b"plain")
+    assert "ciphertext" not in node.cli("export", "s3://mixed/plain", "-o", str(tmp_path / "plain")).stderr
+    assert "ciphertext" not in node.cli("snapshot", "mixed").stderr
+    s3.put_object(Bucket="mixed", Key="secret", Body=MARK, **key)
+    cid = client.stat("s3://mixed/secret").cid
+    ciphertext, car = b"".join(client.read(cid)), io.BytesIO()
+
+    done = node.cli("--json", "snapshot", "mixed")
+    taken = json.loads(done.stdout)
+    assert (taken["objects"], taken["encrypted"], taken["size"]) == (2, 1, 5 + len(ciphertext))
+    assert "ciphertext" in done.stderr
+    client.get(taken["cid"], tmp_path / "taken")
+    assert {it.name: it.read_bytes() for it in (tmp_path / "taken").iterdir()} == {
+        "plain": b"plain", "secret": ciphertext,
+    }
+    assert b"".join(client.read(f"p2pfs:{cid}#k={base64.urlsafe_b64encode(b'k' * 32).decode().rstrip('=')}")) == MARK
+
+    assert "ciphertext" in node.cli("export", "s3://mixed/secret", "-o", str(tmp_path / "car")).stderr
+    client.export_car(cid, car)
+    assert (tmp_path / "car").read_bytes() == car.getvalue()
 
 
 @pytest.mark.parametrize("key", ["empty", "small.txt", "parts"])

@@ -69,4 +69,6 @@ def snapshot(call: Invocation) -> int:
     pin = call.client.snapshot(call.options["BUCKET"])
     call.output.result(jsonable(pin), f"{pin.cid}  {pin.name}")
     call.output.remark(f"{plural(pin.objects, 'object')}, {exact_bytes(pin.size)}")
+    if pin.encrypted:
+        call.output.finding(f"warning: the snapshot holds the ciphertext of {plural(pin.encrypted, 'SSE-C object')}")
     return 0

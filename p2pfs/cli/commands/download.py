@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Iterable
+from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
@@ -159,11 +160,13 @@ def is_stdout(target: str | None) -> bool:
 def export_car(call: Invocation) -> int:
     """Export a CAR file, which appears complete or not at all. With `-`, stream it to standard output."""
     target = call.options["--output"]
+    warn = partial(call.output.finding, f"warning: {call.redacted_ref} has SSE-C, so the CAR holds its ciphertext")
     with call.output.progress(call.redacted_ref) as progress:
+        export = partial(call.client.export_car, call.ref, progress=progress, on_ciphertext=warn)
         if is_stdout(target):
             with open(sys.stdout.fileno(), "wb", closefd=False) as stdout:
-                call.client.export_car(call.ref, stdout, progress=progress)
+                export(stdout)
             return 0
-        blocks = call.client.export_car(call.ref, target, force=call.options["--force"], progress=progress)
+        blocks = export(target, force=call.options["--force"])
     call.output.result({"ref": call.ref, "path": target, "blocks": blocks}, target)
     return 0

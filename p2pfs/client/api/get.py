@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import IO, TYPE_CHECKING, Literal, overload
 
@@ -142,12 +142,16 @@ class GetApi(ClientBase):
 
     def export_car(
         self, ref: Ref, file: str | os.PathLike[str] | IO[bytes], *, force: bool = False,
-        progress: OnProgress | None = None,
+        progress: OnProgress | None = None, on_ciphertext: Callable[[], object] | None = None,
     ) -> int:
         """Write the DAG of a REF as a CARv1 to a path or binary file object, and return the number of blocks.
 
         A path appears atomically. If it exists, Refused is raised before any transfer; `force` overwrites a file.
+        The CAR of an object with SSE-C holds its ciphertext, and `on_ciphertext` is then called at the end.
         """
         from p2pfs.client.download import export_car as download_export_car
 
-        return download_export_car.export_car(self._calls, self._node_ref(ref), file, force, self._deadline(), progress)
+        end = download_export_car.export_car(self._calls, self._node_ref(ref), file, force, self._deadline(), progress)
+        if end.encrypted and on_ciphertext is not None:
+            on_ciphertext()
+        return end.blocks

@@ -197,7 +197,7 @@ class NamesApi(ClientBase):
     def snapshot(self, bucket: str) -> Snapshot:
         """Pin a bucket's current contents as a directory named `BUCKET@DATE`. No data is copied.
 
-        Raises NotFound, and Refused if a key is not a valid path.
+        Raises NotFound, and Refused if a key is not a valid path or an object has SSE-S3 or SSE-KMS.
         """
         return self._calls.parts(self._deadline(), Snapshot, "SNAPSHOT", bucket).end
 

@@ -17,8 +17,8 @@ from p2pfs.client.rpc.deadline import Deadline
 def export_car(
     calls: Calls, ref: str, file: str | os.PathLike[str] | IO[bytes], force: bool, deadline: Deadline,
     progress: OnProgress | None,
-) -> int:
-    """Write a CARv1 to a path or binary file object, and return the number of blocks."""
+) -> ExportEnd:
+    """Write a CARv1 to a path or binary file object."""
     if not isinstance(file, (str, os.PathLike)):
         return _write(calls, ref, file, deadline, progress)
     target = part_files.local_path(file)
@@ -36,17 +36,17 @@ def export_car(
         os.ftruncate(fd, 0)
         try:
             with open(fd, "wb", closefd=False) as car:
-                blocks = _write(calls, ref, car, deadline, progress)
+                end = _write(calls, ref, car, deadline, progress)
             os.fsync(fd)
         except BaseException:
             # A partial CAR cannot be resumed.
             os.ftruncate(fd, 0)
             raise
         part_files.publish(part, target, force)
-    return blocks
+    return end
 
 
-def _write(calls: Calls, ref: str, file: IO[bytes], deadline: Deadline, progress: OnProgress | None) -> int:
+def _write(calls: Calls, ref: str, file: IO[bytes], deadline: Deadline, progress: OnProgress | None) -> ExportEnd:
     if isinstance(file, io.TextIOBase):
         raise errors.UsageError("a CAR needs a binary file, but this one is in text mode")
     parts = calls.parts(deadline, ExportEnd, "EXPORT", ref)
@@ -57,4 +57,4 @@ def _write(calls: Calls, ref: str, file: IO[bytes], deadline: Deadline, progress
         if progress is not None:
             progress(Progress(done, None))
     file.flush()
-    return parts.end.blocks
+    return parts.end

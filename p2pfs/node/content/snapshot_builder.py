@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from p2pfs import errors
+from p2pfs.core.buckets.encryption import is_managed
 from p2pfs.core.buckets.rows import OBJECT, Object, object_of
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.balanced import DagLink
@@ -26,7 +27,7 @@ class SnapshotBuilder:
         self, services: Services, ingest: Ingest, reader: LedgerReader, bucket: str, joined: JoinedMap
     ) -> None:
         """The objects' stripe maps are added to `joined`."""
-        self.size = self.blocks = self.objects = 0
+        self.size = self.blocks = self.objects = self.encrypted = 0
         self._services = services
         self._ingest = ingest
         self._reader = reader
@@ -43,13 +44,16 @@ class SnapshotBuilder:
         return (row for page in pages(lambda it: run(self._reader.after, it, PAGE_ROWS), first) for row in page)
 
     def add(self, row: Row) -> None:
-        """Add the next object. Raises Refused if it is encrypted, or its key is not a valid path."""
+        """Add the next object. Raises Refused if it has SSE-S3 or SSE-KMS, or its key is not a valid path.
+
+        With SSE-C the user has the key, so the ciphertext is of use. Other objects' keys go away with their rows.
+        """
         key, obj = row.row_key.key, object_of(row)
         *folders, name = key.split("/")
         self._enter(key, folders)
         if name:
             self._check(key, name)
-            if obj.encryption:
+            if is_managed(obj.encryption):
                 raise errors.Refused(
                     f"the object {key!r} is encrypted, and a snapshot has no keys, so it would hold only ciphertext; "
                     "use p2pfs-cli s3 export, or versioning"
@@ -58,9 +62,10 @@ class SnapshotBuilder:
             self._open_dirs[-1].expect(name.encode())(link)
             self._joined.add(link.cid, Coding.parse(obj.coding) if obj.coding else None)
             self.blocks += obj.blocks or 1
+            self.size += obj.size
+            self.encrypted += bool(obj.encryption)
         elif obj.length:
             raise errors.Refused(f"the key {key!r} ends with a slash, like a folder, but has content")
-        self.size += obj.length
         self.objects += 1
 
     def finish(self) -> DagLink:

@@ -102,10 +102,13 @@ def find(services: Services, line: Line) -> ResolvedRef:
     return Resolver(services).find(line.args[0])
 
 
-def find_plain(services: Services, line: Line) -> ResolvedRef:
-    """Like `find`, for a request whose caller takes the CID for the content. Raises Encrypted."""
+def find_plain(services: Services, line: Line, allows_sse_c: bool = False) -> ResolvedRef:
+    """Like `find`, for a request whose caller takes the CID for the content. Raises Encrypted.
+
+    `allows_sse_c` is for a caller that keeps the blocks: with the user's own key, their ciphertext stays readable.
+    """
     resolved = find(services, line)
-    if resolved.encrypted is None:
+    if resolved.encrypted is None or (allows_sse_c and not is_managed(resolved.encrypted.encryption)):
         return resolved
     way = "p2pfs-cli get 0.2 or later, or an S3 client" if is_managed(resolved.encrypted.encryption) else (
         "an S3 client and its key (SSE-C)"

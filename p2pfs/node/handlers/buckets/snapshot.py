@@ -48,6 +48,5 @@ def snapshot(services: Services, session: Session, line: Line) -> None:
         renew_leases(services, ingest)
         pin = new_pin(services, root._replace(size=builder.size), builder.blocks + ingest.blocks, {"name": name}, None)
         publish_pins(services, ingest, [pin], session.peer.rights)
-    session.reply(
-        wire.dump_json({"cid": str(root.cid), "name": name, "size": builder.size, "objects": builder.objects})
-    )
+    counts = {"size": builder.size, "objects": builder.objects, "encrypted": builder.encrypted}
+    session.reply(wire.dump_json({"cid": str(root.cid), "name": name, **counts}))

@@ -86,7 +86,7 @@ def block(services: Services, session: Session, line: Line) -> None:
 
 def export(services: Services, session: Session, line: Line) -> None:
     """EXPORT: stream a DAG as a CAR file."""
-    resolved = find_plain(services, line)
+    resolved = find_plain(services, line, allows_sse_c=True)
     pending: list[bytes] = []
     blocks = -1
     for chunk in services.reader.export(resolved.cid, session.quota_key):
@@ -100,7 +100,8 @@ def export(services: Services, session: Session, line: Line) -> None:
             pending = []
     if pending:
         session.part(b"".join(pending))
-    session.reply(wire.dump_json({"cid": str(resolved.cid), "blocks": max(blocks, 0)}))
+    end = {"cid": str(resolved.cid), "blocks": max(blocks, 0), "encrypted": resolved.encrypted is not None}
+    session.reply(wire.dump_json(end))
 
 
 def object_key(services: Services, session: Session, line: Line) -> None:
