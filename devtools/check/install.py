@@ -7,7 +7,8 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Sequence
+import venv
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from devtools.competitors import programs
@@ -17,6 +18,8 @@ BIN = programs.ENVIRONMENTS / "bin"
 """Links to the programs that are not installed in the system. The Makefile puts it on PATH."""
 UNPACKED = {"nginx": "nginx/usr/sbin", "promtool": "prometheus/usr/bin"}
 """A program's Debian package and its directory there. Installing these packages would start a public server."""
+PYTHON_ENVIRONMENTS = {"s3fs-2023": ("s3fs==2023.6.0",)}
+"""What pip installs into each environment below `.peers`. An old s3fs pins the aiobotocore and botocore of its time."""
 TIMEOUT_S = 1800
 
 
@@ -31,6 +34,8 @@ class Needs:
     extras: Sequence[str] = ()
     """Extras of setup.cfg."""
     root: bool = False
+    environments: Sequence[str] = ()
+    """Those of `PYTHON_ENVIRONMENTS`."""
 
 
 CI = Needs(
@@ -54,7 +59,17 @@ def install(needs: Needs) -> None:
         if not shutil.which(program, path=BIN):
             _link(_unpack(program) if program in UNPACKED else _from_conda(program))
     for extra in needs.extras:
-        _run(sys.executable, "-m", "pip", "install", "-q", "--disable-pip-version-check", *read_requirements(extra))
+        _pip_install(sys.executable, read_requirements(extra))
+    for name in needs.environments:
+        python = programs.ENVIRONMENTS / name / "bin" / "python"
+        if not python.exists():
+            venv.create(programs.ENVIRONMENTS / name, clear=True)
+        _pip_install(str(python), PYTHON_ENVIRONMENTS[name])
+
+
+def _pip_install(python: str, requirements: Iterable[str]) -> None:
+    _run(sys.executable, "-m", "pip", f"--python={python}", "install", "-q", "--disable-pip-version-check",
+         *requirements)
 
 
 def _is_installed(package: str) -> bool:

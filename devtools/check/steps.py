@@ -53,8 +53,8 @@ STEPS = (
     Step("damage", Needs(), [f"DAMAGE_CASES=all {PYTEST} --numprocesses=4 tests/cluster/trouble/damage"], 3 * 3600),
     # One test at a time, since several of them measure latency or use every core.
     Step("slow", Needs(
-        (*CI.debian, "chromium", "chromium-driver", "restic", "wrk"),
-        (*CI.programs, "caddy", "garage", "mc", "minio", "nginx", "node", "npm", "rclone", "tofu", "weed"),
-        ["api"], root=True,
+        (*CI.debian, "chromium", "chromium-driver", "restic", "s3cmd", "s3fs", "wrk"),
+        (*CI.programs, "caddy", "garage", "mc", "minio", "nginx", "node", "npm", "rclone", "s5cmd", "tofu", "weed"),
+        ["api"], root=True, environments=["s3fs-2023"],
     ), [f"{PYTEST} -m 'slow and not released'"], 3 * 3600),
 )
