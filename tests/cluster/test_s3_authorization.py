@@ -287,5 +287,6 @@ def test_an_anonymous_reader_cannot_choose_response_headers(server: Server) -> N
         assert server.anonymous("HEAD", f"{path}/k", query=query).status == 400
     assert server.anonymous("GET", f"{path}/k", query={"response-id": "1"}).headers["Content-Type"] == "image/png"
     assert server.reader("GET", f"{path}/k", query=as_page).headers["Content-Type"] == "text/html"
-    got = server.http(f"/api/v1/files/s3:/{path}/k?{urlencode(as_page)}")
-    assert got.headers["Content-Type"] != "text/html"
+    in_api = f"/api/v1/files/s3:/{path}/k"
+    assert server.http(in_api).body == b"<script>"
+    assert server.http(f"{in_api}?{urlencode(as_page)}").status == 400
