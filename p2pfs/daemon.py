@@ -382,6 +382,7 @@ class Daemon:
 
     def _drain(self) -> None:
         try:
+            self._node.services.raft_node.prepare_stop()
             self._node.drain(GRACE_S)
         finally:
             self._stop()

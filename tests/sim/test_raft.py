@@ -185,12 +185,17 @@ class FaultInjector:
             elif kind == "pause":
                 node.is_paused = True
                 self._later(lambda: world.resume(node) if node.is_paused else None)
+            elif kind == "stop":
+                node.execute(node.raft.prepare_stop(node.now_s))
+                world.after(rng.choice([0.0, 0.01, 0.5]), node, lambda: self._stop(node))
             else:
-                if kind == "stop":
-                    node.execute(node.raft.step_down(node.now_s))
                 self._crash(node)
                 if kind == "disk" and self._may_lose(node):
                     node.lose_disk()
+
+    def _stop(self, node: SimNode) -> None:
+        node.execute(node.raft.step_down(node.now_s))
+        self._crash(node)
 
     def _crash(self, node: SimNode) -> None:
         node.crash()

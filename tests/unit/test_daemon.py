@@ -144,6 +144,7 @@ from p2pfs.systemd import Notifier
 
 class Node:
     address, control_path, identity = "here:1", "/run/x", SimpleNamespace(id="me")
+    services = SimpleNamespace(raft_node=SimpleNamespace(prepare_stop=lambda: print("hand over", flush=True)))
     over = green.Event()
     def start(self): pass
     def wait(self):
@@ -205,7 +206,8 @@ def test_signal_drains_then_stops(tmp_path: Path, name: str) -> None:
     process.send(name)
     code, lines = process.end()
     assert code == 0, lines
-    assert [line for line in lines if line in ("drain", "stop", "stopped")] == ["drain", "stop", "stopped"]
+    steps = ["hand over", "drain", "stop", "stopped"]
+    assert [line for line in lines if line in steps] == steps
     assert "node stopped" in lines[-1]
 
 

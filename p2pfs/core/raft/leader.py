@@ -57,6 +57,7 @@ class FollowerProgress:
         self.inflight: deque[int] = deque()
         """The last index of each unacknowledged message with entries."""
         self.flush_ms = 0
+        self.is_stopping = False
 
 
 class Leader:
@@ -108,10 +109,10 @@ class Leader:
         return seq if self._log.term_at(seq) == self.term else 0
 
     def pick_transferee(self) -> str:
-        """Return the most recently heard voter that has the whole log; empty if there is none."""
+        """Return the most recently heard voter that has the whole log and stays; empty if there is none."""
         caught_up = [
             (progress.acked_s, id) for id, progress in self._progress.items()
-            if progress.match == self._log.last.seq and id in self._log.voters
+            if progress.match == self._log.last.seq and id in self._log.voters and not progress.is_stopping
         ]
         return max(caught_up, default=(0.0, ""))[1]
 
@@ -119,11 +120,19 @@ class Leader:
         """Return whether that follower has the whole log."""
         return id in self._progress and self._progress[id].match == self._log.last.seq
 
+    def successor(self, now_s: float, since_s: float) -> str:
+        """Return the voter to replace this leader; empty until a majority without it has responded since `since_s`."""
+        staying = [id for id in self.responsive(now_s) if self._progress[id].acked_s >= since_s]
+        if len(staying) <= len(self._log.voters) // 2:
+            return ""
+        return max(staying, key=lambda id: self._progress[id].match)
+
     def responsive(self, now_s: float) -> list[str]:
-        """Return the other voters that responded recently, those with the fastest disks first."""
+        """Return the other voters that responded recently and are not stopping, those with the fastest disks first."""
         return [id for _, id in sorted(
             (progress.flush_ms or math.inf, id) for id, progress in self._progress.items()
             if id in self._log.voters and progress.match and now_s < progress.acked_s + self._timing.election_timeout_s
+            and not progress.is_stopping
         )]
 
     def faster_voter(self, now_s: float, flush_ms: int) -> str:
@@ -147,6 +156,11 @@ class Leader:
         return self.target_voters if is_settled and are_caught_up else ()
 
     # --- messages --------------------------------------------------------------------------------------
+
+    def hasten_heartbeats(self) -> None:
+        """Make a message to each follower due at once."""
+        for progress in self._progress.values():
+            progress.sent_s = -math.inf
 
     def appends(self, now_s: float) -> Iterable[tuple[str, AppendEntries]]:
         """Yield the new entries and heartbeats that are due, each with its recipient."""
@@ -184,7 +198,7 @@ class Leader:
         if progress is None:
             return
         progress.acked_s = max(progress.acked_s, min(response.sent_s, now_s))
-        progress.flush_ms = response.flush_ms
+        progress.flush_ms, progress.is_stopping = response.flush_ms, response.is_stopping
         if response.is_taken:
             progress.is_pipelining |= response.seq > progress.match
             progress.match = max(progress.match, min(response.seq, self._log.last.seq))

@@ -82,6 +82,8 @@ class AppendResponse(NamedTuple):
     """The last index applied to the follower's table."""
     flush_ms: int = 0
     """The follower's disk write latency; 0 if unknown."""
+    is_stopping: bool = False
+    """The follower is about to stop, and should not become the leader."""
 
 
 class TimeoutNow(NamedTuple):
@@ -94,7 +96,10 @@ Message: TypeAlias = RequestVote | VoteResponse | AppendEntries | AppendResponse
 _KINDS: dict[str, type[Message]] = {
     "ask": RequestVote, "vote": VoteResponse, "append": AppendEntries, "answer": AppendResponse, "stand": TimeoutNow,
 }
-_OPTIONAL = {"before_hash": 0, "first": 0, "applied": 0, "flush_ms": 0, "is_partial": False, "is_sole_voter": False}
+_OPTIONAL = {
+    "before_hash": 0, "first": 0, "applied": 0, "flush_ms": 0, "is_partial": False, "is_sole_voter": False,
+    "is_stopping": False,
+}
 """Older versions neither send nor read these fields. They are omitted when they have these values."""
 _NAMES = {kind: name for name, kind in _KINDS.items()}
 

@@ -24,7 +24,8 @@ Every node with a ledger has a `Raft`; most of them are learners. The caller dri
   pass it to `install_chunk`. Do this periodically while `needs_catch_up`, and whenever `RaftStep.catch_up_from` names
   a source.
 - To change voters, periodically pass the result of `voter_selection.next_voters` to the leader's `change_voters`.
-- Before stopping, call `step_down`, so that the group need not wait for an election timeout.
+- Call `prepare_stop` while other nodes can still connect, and wait briefly while `is_handing_over`. Call `step_down`
+  last. The group then need not wait for an election timeout.
 - Periodically let a leader `compare_history` any other leader that it hears of (`core/raft/fork_detection.py`).
 - Keep `lost`, `others` and `all_reachable` up to date. They serve recovery from a lost quorum: see `needs_recovery`.
 
@@ -123,6 +124,8 @@ class Raft:
         """The table is being replaced, and this instance no longer acts."""
         self._log = Log(saved.applied, saved.entries)
         self._vote = saved.vote
+        self._stopping_since_s: float | None = None
+        self._handed_over_s = -math.inf
         self._report_loss = report_loss
         self._report_gap = report_gap
         self._timing = timing
@@ -233,6 +236,12 @@ class Raft:
         """Return the voters that a leader could `transfer` to, best first."""
         return self._leader_state.responsive(now_s) if self._leader_state else []
 
+    def is_handing_over(self, now_s: float) -> bool:
+        """Return whether a stopping node should wait, because leadership is about to pass from it or to it."""
+        if self._leader_state:
+            return self.applied.term < self.term or len(self.responsive_voters(now_s)) > len(self.voters) // 2
+        return not self.leader and (self._has_campaigned or now_s < self._handed_over_s + self._timing.lease_s)
+
     # --- events ----------------------------------------------------------------------------------------
 
     def tick(self, now_s: float) -> RaftStep:
@@ -281,8 +290,18 @@ class Raft:
         self._leader_state.target_voters = tuple(voters)
         return self._step(now_s)
 
+    def prepare_stop(self, now_s: float) -> RaftStep:
+        """From now on, lead only while the voters that are not stopping are no majority.
+
+        The node still campaigns, because its last requests need a leader even if all nodes stop together.
+        """
+        self._stopping_since_s = now_s
+        if self._leader_state:
+            self._leader_state.hasten_heartbeats()  # an earlier response may be from a voter that has since stopped
+        return self._step(now_s)
+
     def step_down(self, now_s: float) -> RaftStep:
-        """Prepare to stop: a leader steps down and lets another voter take over at once."""
+        """Stop leading, and let another voter take over at once if possible."""
         self._hand_over(now_s)
         return self._step(now_s)
 
@@ -533,9 +552,10 @@ class Raft:
             if self.is_partial or self.contradicts(append):
                 return self.discard_history(append.term)
             is_accepted, seq = self._try_append(sender, append)
-        self._messages.append(
-            (sender, AppendResponse(self.term, is_accepted, seq, append.sent_s, self.applied.seq, self.flush_ms))
-        )
+        self._messages.append((sender, AppendResponse(
+            self.term, is_accepted, seq, append.sent_s, self.applied.seq, self.flush_ms,
+            self._stopping_since_s is not None,
+        )))
         return self._step(now_s)
 
     def _try_append(self, sender: str, append: AppendEntries) -> tuple[bool, int]:
@@ -601,13 +621,18 @@ class Raft:
         self._messages += state.appends(now_s)
         if now_s > state.transfer_until_s:
             state.transferee = ""
-        if state.is_caught_up(state.transferee) or (self.id not in self.voters and self._log.are_voters_settled):
+        if self._stopping_since_s is not None and (successor := state.successor(now_s, self._stopping_since_s)):
+            state.transferee, state.transfer_until_s = successor, now_s
+        # Commit first: this node may never hear from the next leader what became of its clients' changes.
+        may_transfer = state.is_caught_up(state.transferee) and self.applied.seq == self._log.last.seq
+        if may_transfer or (self.id not in self.voters and self._log.are_voters_settled):
             self._hand_over(now_s)
 
     def _hand_over(self, now_s: float) -> None:
         if state := self._leader_state:
             if transferee := state.transferee if state.is_caught_up(state.transferee) else state.pick_transferee():
                 self._messages.append((transferee, TimeoutNow(self.term)))
+                self._handed_over_s = now_s
             self._become_follower(self.term, "", now_s)
 
     def _step(self, now_s: float) -> RaftStep:

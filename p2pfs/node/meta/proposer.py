@@ -132,6 +132,9 @@ class Proposer:
             nonlocal sent_at
             if sent_at is not None:
                 raise Abandoned
+            if connection.can_read():  # after sending, this would look like a failure during the request
+                connection.close()
+                raise errors.Unreachable(f"{leader.member.name} has closed the connection")
             sent_at = time.monotonic()
             return connection.request("ENTER", body=body)
 

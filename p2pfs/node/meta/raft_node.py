@@ -55,6 +55,8 @@ NEWEST_ROWS = 32
 """How many of the last rows are searched for the time of the last change. Some kinds have none."""
 FULL_DISK_MS = 10**6
 """The write latency that a node with a full disk reports, so that another node becomes the leader."""
+HAND_OVER_S = 1.0
+"""How long a stop waits for another voter to take over."""
 
 
 def now_s() -> float:
@@ -105,6 +107,7 @@ class RaftNode:
         self._thread = green.NativePool("ledger", 1)
         self._read_pool = green.NativePool("ledger-reads", READERS)
         self._reads = 0
+        self._is_stopping = False
         self._cached_rows: dict[RowKey, Row | None] = {}
         self._cached_generation = 0
         self._flushes_ms = collections.deque([1] * 3, maxlen=3)
@@ -167,6 +170,18 @@ class RaftNode:
     def _delay_campaign(self) -> None:
         if len(self.cluster.members()) > 1:
             self.raft.delay_campaign(now_s())
+
+    def prepare_stop(self) -> None:
+        """Hand over leadership, and end the long polls. Call it before the node stops listening.
+
+        Otherwise its heartbeats would keep it the leader throughout the drain, while nobody can send it a request.
+        """
+        self.enqueue(self.raft.prepare_stop(now_s()))
+        end = time.monotonic() + HAND_OVER_S
+        while self.raft.is_handing_over(now_s()) and time.monotonic() < end:
+            green.sleep(0.01)
+        self._is_stopping = True  # only now, so that the responses name the new leader
+        self._wake_waiters()
 
     def stop(self) -> None:
         """Give up leadership, and close the file."""
@@ -433,8 +448,11 @@ class RaftNode:
 
     def wait_for(self, seq: int, timeout_s: float) -> bool:
         """Wait until `has_applied(seq)` holds. Returns False on timeout."""
+        return self._wait_until(lambda: self.has_applied(seq), timeout_s)
+
+    def _wait_until(self, condition: Callable[[], bool], timeout_s: float) -> bool:
         end = time.monotonic() + timeout_s
-        while not self.has_applied(seq):
+        while not condition():
             left_s = end - time.monotonic()
             if left_s <= 0 or not self._advanced.wait(left_s):
                 return False
@@ -451,7 +469,7 @@ class RaftNode:
     ) -> LedgerUpdate:
         """Return the log entries after `after`, or else a snapshot chunk. Waits up to `wait_s` if nothing is new."""
         if self.applied.seq == after:
-            self.wait_for(after + 1, wait_s)
+            self._wait_until(lambda: self._is_stopping or self.has_applied(after + 1), wait_s)
         raft = self.raft
         if not raft.is_leader:  # a leader elected with a partial table needs followers to commit its first entry
             self.check_complete(self.generation)

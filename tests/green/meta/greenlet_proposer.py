@@ -77,3 +77,11 @@ def test_leader_with_a_rejected_certificate_is_unavailable() -> None:
     leader = SimpleNamespace(member=SimpleNamespace(id="b", name="node-b"), call=call)
     with pytest.raises(errors.Unready, match="node-b: certificate is not yet valid"):
         Proposer(cast(Any, raft_node), lambda: True, str)._forward([Txn(((ROW_KEY, "{}"),), ())], cast(Any, leader))
+
+
+def test_change_is_not_sent_on_a_connection_that_the_leader_has_closed() -> None:
+    closed = SimpleNamespace(can_read=lambda: True, close=lambda: None, request=lambda *args, body: pytest.fail("sent"))
+    raft_node = SimpleNamespace(raft=FakeLeader(), group=green.Group("test"))
+    leader = SimpleNamespace(member=SimpleNamespace(id="b", name="node-b"), call=lambda pool, request: request(closed))
+    with pytest.raises(errors.Unready, match="node-b has closed"):
+        Proposer(cast(Any, raft_node), lambda: True, str)._forward([Txn(((ROW_KEY, "{}"),), ())], cast(Any, leader))

@@ -34,7 +34,7 @@ from p2pfs.core.raft.state_machine import (
 )
 from p2pfs.core.raft.voter_selection import VoterCandidate, next_voters, target_voter_count
 
-A, B, C, D = "a/1", "b/1", "c/1", "d/1"
+A, B, C, D, E = "a/1", "b/1", "c/1", "d/1", "e/1"
 TIMING = RaftTiming()
 VOTERS = AppliedState(voters=(A, B, C))
 
@@ -143,6 +143,54 @@ def test_stepping_down_transfers_leadership() -> None:
     other = make_raft(PersistentState(applied=VOTERS))
     other.receive(10.0, B, AppendEntries(1, Position(0, 0), (), 0, 5.0))
     assert votes(other.receive(10.1, C, RequestVote(2, Position(0, 0), is_bidden=True))) == [True]
+
+
+def handed_to(step: RaftStep) -> list[str]:
+    return [receiver for receiver, message in step.messages if isinstance(message, TimeoutNow)]
+
+
+def make_leader_of_five() -> Raft:
+    raft = make_raft(PersistentState(applied=AppliedState(voters=(A, B, C, D, E))))
+    raft.tick(10.0)
+    for is_trial, voter in itertools.product((True, False), (B, C)):
+        step = raft.receive(10.0, voter, VoteResponse(1, True, is_trial))
+    synced(raft, step)
+    for voter in (B, C, D, E):
+        ack(raft, voter, 1)
+    return raft
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_stopping_leader_hands_over_to_a_voter_that_stays(is_silent: bool) -> None:
+    raft = make_leader_of_five()
+    step = raft.prepare_stop(10.1)
+    assert not handed_to(step) and [receiver for receiver, _ in step.messages] == [B, C, D, E]
+    if not is_silent:
+        assert not handed_to(raft.receive(10.1, B, AppendResponse(1, True, 1, 10.1, flush_ms=1, is_stopping=True)))
+    assert [handed_to(ack(raft, voter, 1, 10.1, 10.1)) for voter in (C, D, E)] == [[], [], [C]]
+    assert raft.is_handing_over(10.1)
+    response = raft.receive(10.2, C, AppendEntries(2, Position(1, 1), (), 1, 5.0)).messages[0][1]
+    assert not raft.is_handing_over(10.2) and from_wire(to_wire(response))._asdict()["is_stopping"]
+
+
+def test_stopping_leader_commits_before_it_hands_over() -> None:
+    raft = make_leader_of_five()
+    synced(raft, raft.propose(10.0, [b"x"]))
+    raft.prepare_stop(10.1)
+    assert not any(handed_to(ack(raft, voter, seq, 10.1, 10.1)) for voter, seq in ((B, 1), (C, 2), (D, 1)))
+    with pytest.raises(NotLeader):
+        raft.propose(10.1, [b"y"])
+    step = ack(raft, D, 2, 10.1, 10.1)
+    assert handed_to(step) == [C] and [entry.body for entry in step.apply] == [b"x"]
+
+
+def test_stopping_leader_goes_on_if_the_others_are_no_majority() -> None:
+    raft = make_leader()
+    raft.prepare_stop(10.0)
+    ack(raft, B, 1)
+    raft.receive(10.1, C, AppendResponse(1, True, 1, 10.1, is_stopping=True))
+    assert not raft.is_handing_over(10.1) and raft.read_index(10.1) == 1
+    assert handed_to(raft.step_down(10.1)) == [B]
 
 
 # --- commitment and leases ---------------------------------------------------------------------------
