@@ -236,6 +236,11 @@ class Raft:
         """Return the voters that a leader could `transfer` to, best first."""
         return self._leader_state.responsive(now_s) if self._leader_state else []
 
+    def hears_leader(self, now_s: float) -> bool:
+        """Return whether this node is a voter that has just had a message from its leader."""
+        is_follower = bool(self.leader) and not self._leader_state and self.id in self.voters
+        return is_follower and now_s < self._last_contact_s + self._timing.election_timeout_s / 2
+
     def is_handing_over(self, now_s: float) -> bool:
         """Return whether a stopping node should wait, because leadership is about to pass from it or to it."""
         if self._leader_state:

@@ -53,7 +53,7 @@ class ConflictReporter:
         if (generation := raft_node.generation) != self._generation:
             self._superseded = self._checks.run(lambda: ledger_recovery.superseded(raft_node.path))
             self._generation = generation
-        if raft_node.is_complete and raft_node.raft.leader:
+        if raft_node.is_complete and raft_node.routes:
             with contextlib.suppress(errors.Unreachable):  # no leader for now
                 while self._superseded:
                     self._record_conflicts(self._superseded[0])

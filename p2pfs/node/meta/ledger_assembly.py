@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,6 +18,7 @@ from p2pfs.core.raft.status import RaftStatus
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.conflict_reports import ConflictReporter
+from p2pfs.node.meta.leader_locator import LeaderLocator
 from p2pfs.node.meta.ledger_checks import QUERY_TIMEOUT_S, LedgerChecks, query_raft
 from p2pfs.node.meta.proposer import CATCH_UP_TIMEOUT_S, LEADER_TIMEOUT_S, Proposer, check_quota, loss_message
 from p2pfs.node.meta.raft_membership import RaftCluster
@@ -24,7 +26,7 @@ from p2pfs.node.meta.raft_node import RaftNode, now_s
 from p2pfs.node.meta.raft_transport import member_of
 from p2pfs.node.worker import Worker
 
-LOCATE_S = 0.3
+PENDING_POLL_S = 0.3
 TRANSFER_S = 8.0
 SYNC_S = LEADER_TIMEOUT_S + CATCH_UP_TIMEOUT_S + QUERY_TIMEOUT_S
 POLL_S = 0.05
@@ -41,12 +43,12 @@ class ReplicatedLedger(Worker):
         self.proposer = Proposer(self.raft_node, self.raft_cluster.find_ledger, self._no_leader_reason)
         self.checks = LedgerChecks(self.raft_node)
         self._reporter = ConflictReporter(self.raft_node, self.proposer, self.checks)
+        self._locator = LeaderLocator(self.raft_node, self.raft_cluster, self.checks, self.proposer.leader_is_silent)
 
     def start(self) -> None:
         """Join the Raft group."""
-        for part in (self.raft_node, self.raft_cluster, self.checks, self._reporter):
+        for part in (self.raft_node, self.raft_cluster, self.checks, self._reporter, self._locator):
             part.start()
-        self._group.loop("locate", self._locate_leader)
 
     def stop(self) -> None:
         """Hand over leadership, and close the files."""
@@ -55,16 +57,6 @@ class ReplicatedLedger(Worker):
             self.raft_node.stop()
         finally:
             self.checks.close()
-
-    def _locate_leader(self) -> float:
-        """Find the leader for a learner, which has no election timeout and gets no error from a frozen leader."""
-        self.proposer.leader_is_silent.wait()
-        self.proposer.leader_is_silent.clear()
-        if self.raft_node.id not in (voters := self.raft_node.raft.voters):
-            for response in self.checks.query_all(map(member_of, voters), {}, LOCATE_S).values():
-                if response.get("level") is not None:
-                    self.raft_cluster.note_leader(str(response.get("voter")))
-        return POLL_S
 
     # --- status --------------------------------------------------------------------------------------
 
@@ -96,6 +88,11 @@ class ReplicatedLedger(Worker):
             yield Problem("degraded", (
                 f"{name} is rebuilding its replica of the ledger; garbage collection waits for it"
             ), wait)
+        elif raft_node.detours and member_of(raft.leader) not in raft_node.detours:
+            yield Problem("degraded", (
+                f"{name} is cut off from the Raft leader, and sends its requests to "
+                f"{self._cluster.names(raft_node.detours)}; check the network"
+            ), inspect)
         elif not raft.leader:
             yield Problem("degraded", f"{name} knows of no Raft leader; requests to buckets wait for an election", wait)
         elif raft_node.id not in raft.voters and self._cluster.id in map(member_of, raft.voters):
@@ -135,7 +132,7 @@ class ReplicatedLedger(Worker):
         """Return the response to a RAFT request, after the leader transfer or sync that it asks for."""
         raft_node, response = self.raft_node, dict[str, object]()
         if isinstance(member := request.get("transfer_to"), str):
-            self._transfer(member)
+            self.proposer.serve(lambda: self._transfer(member), functools.partial(_request_transfer, member))
         if type(seq := request.get("seq")) is int:
             raft_node.wait_for(seq, QUERY_TIMEOUT_S / 2)
             response["digest"] = raft_node.digest_at(seq)
@@ -145,7 +142,7 @@ class ReplicatedLedger(Worker):
         # A member that does not know of gaps would collect garbage, unless it is told to wait.
         is_pending = self._reporter.is_pending or (bool(self.gap_reason) and not request.get("knows_gaps"))
         return response | {
-            "voter": raft_node.id, "leader": raft.leader, "is_pending": is_pending,
+            "voter": raft_node.id, "leader": raft.leader, "is_pending": is_pending, "can_relay": raft_node.can_relay,
             "level": None if raft.read_index(now_s()) is None else raft.applied,
         }
 
@@ -197,7 +194,7 @@ class ReplicatedLedger(Worker):
         while pending := self._pending_members():
             if time.monotonic() > end:
                 raise errors.Unready(f"{', '.join(pending)} may have more of the ledger: start or `forget` it first")
-            green.sleep(LOCATE_S)
+            green.sleep(PENDING_POLL_S)
         self.proposer.sync()
         incidents = (*self.raft_node.ledger.alerts.incidents, *self.raft_node.ledger.alerts.gaps)
         if incidents:
@@ -209,14 +206,7 @@ class ReplicatedLedger(Worker):
         """Transfer leadership to `member`, or to the best other voter. Returns the leader. Raises Refused, Unready."""
         if not self.raft_node.raft.voters:
             raise errors.Refused("there is no Raft leader: no bucket or access key was ever created")
-
-        def forward(leader: PeerClient) -> str:
-            try:
-                return member_of(str(query_raft(leader, {"transfer_to": member}, 2 * TRANSFER_S).get("leader")))
-            except errors.UnknownVerb:
-                raise errors.Refused(f"the leader, {leader.member.name}, runs an older version: restart it") from None
-
-        return self.proposer.with_leader(lambda: self._transfer(member), forward)
+        return self.proposer.with_leader(lambda: self._transfer(member), functools.partial(_request_transfer, member))
 
     def _transfer(self, member: str) -> str:
         raft_node, raft = self.raft_node, self.raft_node.raft
@@ -235,3 +225,10 @@ class ReplicatedLedger(Worker):
                 raise errors.Refused(f"{self._cluster.name_of(member_of(target))} did not take over; try again")
             green.sleep(POLL_S)
         return member_of(target)
+
+
+def _request_transfer(member: str, leader: PeerClient) -> str:
+    try:
+        return member_of(str(query_raft(leader, {"transfer_to": member}, 2 * TRANSFER_S).get("leader")))
+    except errors.UnknownVerb:
+        raise errors.Refused(f"the leader, {leader.member.name}, runs an older version: restart it") from None

@@ -5,6 +5,7 @@ Concurrent requests are batched: they share one message, one proposal and one di
 
 from __future__ import annotations
 
+import random
 import time
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
@@ -20,7 +21,7 @@ from p2pfs.core.raft.state_machine import AppliedState, LogEntry, NotLeader
 from p2pfs.net.client_connection import Connection
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.raft_node import LedgerUpdate, RaftNode, now_s
-from p2pfs.node.meta.raft_transport import Abandoned, call_while, member_of
+from p2pfs.node.meta.raft_transport import Abandoned, call_while
 from p2pfs.store.meta.event_outbox import MAX_BACKLOG
 from p2pfs.store.meta.raft_storage import encode_command
 
@@ -38,7 +39,7 @@ RETRY_PAUSE_S = 0.05
 HANDOVER_S = 1.5
 """How long a former leader may take to respond for the changes that it accepted before the transfer."""
 LEADER_SILENCE_S = 0.5
-"""A learner looks for another leader after waiting this long for a response."""
+"""The node looks for another way to the leader after waiting this long for a response."""
 BATCH_BYTES = 256 * 1024
 """Size limit of a batch of changes. The resulting command is at most twice as large."""
 
@@ -142,7 +143,7 @@ class Proposer:
             return parse_outcomes(self._call(leader, request, lambda: time.monotonic() < (sent_at or 0.0) + HANDOVER_S))
         except errors.Unready:
             raise  # the leader confirms that it changed nothing
-        except errors.Unreachable as error:
+        except (errors.Unreachable, errors.DeadlinePassed) as error:
             if sent_at is None:
                 raise errors.Unready(str(error)) from None
             raise errors.Unreachable(
@@ -164,13 +165,13 @@ class Proposer:
     def _call(
         self, leader: PeerClient, request: Callable[[Connection], T], may_respond: Callable[[], bool] = bool
     ) -> T:
-        """Call the leader, and abandon the call once it is no longer the leader and `may_respond` returns false."""
+        """Call the leader or a relay, and abandon the call once it is neither and `may_respond` returns false."""
         begin = time.monotonic()
 
         def keep_waiting() -> bool:
             if time.monotonic() > begin + LEADER_SILENCE_S:
                 self.leader_is_silent.set()
-            return member_of(self._raft_node.raft.leader) == leader.member.id or may_respond()
+            return leader.member.id in self._raft_node.routes or may_respond()
 
         try:
             return call_while(self._raft_node.group, keep_waiting, lambda: leader.call("ledger", request))
@@ -186,7 +187,9 @@ class Proposer:
         self, local: Callable[[], T], remote: Callable[[PeerClient], T],
         retry_on: type[errors.P2pfsError] = errors.Unready
     ) -> T:
-        """Call `local` on the leader, or else `remote` with the leader. Retries after `retry_on`, which must be safe.
+        """Call `local` on the leader, or else `remote` with the leader or a voter that relays to it.
+
+        Retries after `retry_on`, which must be safe.
         """
         begin = last_ok_at = time.monotonic()
         while True:
@@ -195,8 +198,8 @@ class Proposer:
             try:
                 if raft.is_leader:
                     return local()
-                if raft.leader:
-                    return remote(self._raft_node.cluster.peer(member_of(raft.leader)))
+                if routes := self._raft_node.routes:
+                    return remote(self._raft_node.cluster.peer(random.choice(routes)))
             except (retry_on, errors.NotFound) as error:
                 reason = str(error)
             now, outage = time.monotonic(), self._outage()
@@ -206,6 +209,22 @@ class Proposer:
             self.leader_is_silent.set()
             green.sleep(RETRY_PAUSE_S)
 
+    # --- for other members ---------------------------------------------------------------------------
+
+    def handle_enter(self, changes: list[Txn]) -> list[Outcome]:
+        """Commit another member's changes. After Unready, nothing has changed."""
+        return self.serve(lambda: self.commit_as_leader(changes), lambda leader: self._forward(changes, leader))
+
+    def handle_newest(self, after: int) -> bytes:
+        """Return the response to NEWEST for a replica that has all changes up to `after`."""
+        seq = self.serve(self.read_index, self._catch_up)
+        return format_newest(seq, self._raft_node.raft.committed_after(after))
+
+    def serve(self, local: Callable[[], T], remote: Callable[[PeerClient], T]) -> T:
+        """Like `with_leader` for another member's request. It tries once, because that member retries."""
+        raft_node = self._raft_node
+        return remote(raft_node.cluster.peer(raft_node.routes[0])) if raft_node.can_relay else local()
+
     # --- on the leader -------------------------------------------------------------------------------
 
     def read_index(self) -> int:
@@ -214,10 +233,6 @@ class Proposer:
         if seq is None:
             raise errors.Unready("this node is not the leader, or has not heard from a majority lately")
         return seq
-
-    def handle_newest(self, after: int) -> bytes:
-        """Return the response to NEWEST for a replica that has all changes up to `after`."""
-        return format_newest(self.read_index(), self._raft_node.raft.committed_after(after))
 
     def commit_as_leader(self, changes: list[Txn]) -> list[Outcome]:
         """Commit changes in order. Raises Unready if this node is not the leader, in which case nothing changed."""

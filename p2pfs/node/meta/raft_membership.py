@@ -32,7 +32,7 @@ POLL_S = 5.0
 SEARCH_S = 0.3
 """How often a node with a ledger polls another node while it knows of no leader."""
 ABANDON_AFTER_S = 2.0
-"""After this time a request is abandoned if the leader has changed, because the peer may be frozen."""
+"""After this time a request is abandoned if the way to the leader has changed, because the peer may be frozen."""
 BOOTSTRAP_TIMEOUT_S = 10.0
 _LEARN_POOL = "learn"
 
@@ -55,6 +55,8 @@ class RaftCluster:
         """The voters at the last review."""
         self._last_response = LedgerUpdate()
         """The last response to LEARN."""
+        self._failed_source = ""
+        """The member that the last LEARN went to, if it failed."""
 
     def start(self) -> None:
         """Start catching up from other nodes, and selecting voters while this node is the leader."""
@@ -90,16 +92,20 @@ class RaftCluster:
             self.learn_from(peer, long_poll)
         except errors.P2pfsError as error:  # the peer runs an older version or is stopping; another one will do
             log.debug("cannot catch up from %s: %s", peer.member.name, error)
-            self._last_response = LedgerUpdate()
+            self._last_response, self._failed_source = LedgerUpdate(), peer.member.id
             return pause_s
+        self._failed_source = ""
         return 0.0 if raft_node.raft.applied != before else pause_s
 
     def _pick_source(self) -> PeerClient | None:
-        """Pick a peer to learn from: the leader, which has changes first, or else a random one."""
-        peers = {peer.member.id: peer for peer in self._raft_node.cluster.live_peers()}
-        leader = member_of(self._raft_node.catch_up_from or self._raft_node.raft.leader or self._last_response.leader)
-        if leader in peers:
-            return peers[leader]
+        """Pick a peer to learn from: the leader, which has changes first, or its relay, or else a random one."""
+        raft_node = self._raft_node
+        peers = {peer.member.id: peer for peer in raft_node.cluster.live_peers()}
+        if len(peers) > 1:
+            peers.pop(self._failed_source, None)  # it may be alive for all members but this one
+        best = member_of(raft_node.catch_up_from or next(iter(raft_node.routes), self._last_response.leader))
+        if best in peers:
+            return peers[best]
         return random.choice(list(peers.values())) if peers else None
 
     def learn_from(self, peer: PeerClient, long_poll: bool = False) -> None:
@@ -112,9 +118,9 @@ class RaftCluster:
             "is_from_nothing": is_full_fetch,
             "waits": long_poll, "level": applied._replace(terms=()) if long_poll or raft.is_partial else applied,
         })
-        leader, earliest = raft.leader, math.inf if applied.snapshot_seq else time.monotonic() + ABANDON_AFTER_S
+        routes, earliest = raft_node.routes, math.inf if applied.snapshot_seq else time.monotonic() + ABANDON_AFTER_S
         update = parse_update(call_while(
-            raft_node.group, lambda: time.monotonic() < earliest or (raft.leader == leader and not raft.is_halted),
+            raft_node.group, lambda: time.monotonic() < earliest or (raft_node.routes == routes and not raft.is_halted),
             lambda: peer.call(_LEARN_POOL, lambda it: it.request("LEARN", body=request, first_byte_s=2 * LONG_POLL_S)),
         ))
         if raft is not raft_node.raft:

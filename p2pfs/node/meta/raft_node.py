@@ -97,6 +97,8 @@ class RaftNode:
         """The table's generation. After it changes, the same sequence numbers may denote different changes."""
         self.catch_up_from = ""
         """The voter to fetch a snapshot from, if this node is too far behind to catch up from the log."""
+        self.detours: list[str] = []
+        """The members that take this node's requests in place of `raft.leader`. Set by `LeaderLocator`."""
         self.write_error = ""
         """The error of the failing disk write that blocks all further steps, if any."""
         self.is_disk_full = False
@@ -279,6 +281,19 @@ class RaftNode:
     def name(self) -> str:
         """This node's member name."""
         return self.cluster.name_of(self.cluster.id)
+
+    @property
+    def routes(self) -> list[str]:
+        """The members to which requests for the leader may be sent."""
+        return self.detours or ([member_of(self.raft.leader)] if self.raft.leader else [])
+
+    @property
+    def can_relay(self) -> bool:
+        """Whether this node passes other members' requests on to its leader.
+
+        There is no loop: if that leader relays them too, it follows one of a later term.
+        """
+        return not self.detours and self.raft.hears_leader(now_s())
 
     # --- steps ---------------------------------------------------------------------------------------
 

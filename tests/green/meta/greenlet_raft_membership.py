@@ -29,7 +29,7 @@ def make_raft_cluster(*members: str, voters: tuple[str, ...] = VOTERS, struck: s
     membership = SimpleNamespace(known=lambda: known, get=table.get, revoked=set())
     cluster = SimpleNamespace(id="a", members=lambda: rows, membership=membership, name_of=lambda id: f"node-{id}")
     raft = Raft("a/1", PersistentState(applied=AppliedState(voters=voters)), RaftTiming(), random.Random(1), 0.0)
-    raft_node = SimpleNamespace(cluster=cluster, id="a/1", raft=raft, group=green.Group("test"))
+    raft_node = SimpleNamespace(cluster=cluster, id="a/1", raft=raft, routes=[], group=green.Group("test"))
     return RaftCluster(cast(Any, raft_node), 600.0)
 
 

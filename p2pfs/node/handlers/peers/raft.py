@@ -27,7 +27,7 @@ def catch_up(services: Services, session: Session, line: Line) -> None:
 def propose_forwarded(services: Services, session: Session, line: Line) -> None:
     """ENTER: commit forwarded transactions, and report the failed precondition of each one that is rejected."""
     changes = [Txn.from_wire(row) for row in wire.parse_json(session.body(), list)]
-    session.reply(wire.dump_json(services.proposer.commit_as_leader(changes)))
+    session.reply(wire.dump_json(services.proposer.handle_enter(changes)))
 
 
 def read_index(services: Services, session: Session, line: Line) -> None:
