@@ -180,7 +180,7 @@ def test_lifecycle_rules_change_one_at_a_time(api: Api, s3: Any) -> None:
     theirs = {"ID": "theirs", "Prefix": "x", "Status": "Disabled", "Expiration": {"ExpiredObjectDeleteMarker": True}}
     s3.put_bucket_lifecycle_configuration(Bucket="logs", LifecycleConfiguration={"Rules": [theirs]})
     for wrong in ({}, {"expire_days": 0}, {"expire_days": 1, "expire_date": "2030-01-31"}, {"expire_date": "soon"},
-                  {"expire_days": 1, "prefix": "\0"}, {"noncurrent_kept": 2}):
+                  {"expire_days": 1, "prefix": "\0"}, {"noncurrent_kept": 0}):
         send(api, "POST", path, 400, **wrong)
     added = send(api, "POST", path, id="ours", expire_date="2030-01-31", noncurrent_days=3)["bucket"]["lifecycle"][1]
     assert (added["expire_date"], added["noncurrent_days"]) == ("2030-01-31", 3)
@@ -207,6 +207,18 @@ def test_filtered_rules_set_the_expiration_header(api: Api, s3: Any) -> None:
     assert s3.copy_object(Bucket="filtered", Key="b", CopySource=at)["Expiration"] == expiry
     s3.delete_object_tagging(**at)
     assert "Expiration" not in s3.head_object(**at)
+
+
+def test_older_rule_keeps_its_meaning_until_it_is_put_again(api: Api, s3: Any) -> None:
+    rule = {"id": "old", "prefix": "", "is_enabled": True, "old_kept": 2}
+    change(api.node, (RowKey("bucket", "", "older"), {"at": 1, "lifecycle": [rule]}))
+    path = "buckets/older/lifecycle"
+    assert send(api, "POST", path, abort_days=1)["bucket"]["lifecycle"][0]["noncurrent_kept"] is None
+    response = send(api, "POST", path, id="old", noncurrent_kept=2)
+    assert response["bucket"]["lifecycle"][0]["noncurrent_kept"] == 2
+    assert "permanently within minutes, except the 2 newest" in response["lost"][0]
+    stored = s3.get_bucket_lifecycle_configuration(Bucket="older")["Rules"][0]
+    assert stored["NoncurrentVersionExpiration"] == {"NewerNoncurrentVersions": 2}
 
 
 def test_rule_of_a_newer_version_is_kept(api: Api) -> None:

@@ -3,6 +3,10 @@
 A rule has `id`, `prefix`, `is_enabled` and its actions. It may filter by `tags`, `size_above` and `size_below`. Version
 0.1 would ignore these three and delete too much, so such a rule is stored as `filtered`, inside a disabled rule that
 has no action.
+
+Two actions are implied: `old_kept` without `old_days` removes versions at once, and `expire_days` removes lone delete
+markers. Rules that older versions have stored do neither. So `pack` marks an implied action with a null in `old_days`
+or `expire_marks`. Older versions read a null as absent and apply the rest of the rule; a new field would disable it.
 """
 
 from __future__ import annotations
@@ -14,11 +18,10 @@ from p2pfs.core.buckets.rows import Object
 
 DAY_MS = 24 * 3600 * 1000
 FILTERS = frozenset(("tags", "size_above", "size_below"))
-FIELDS = FILTERS | {
-    "id", "prefix", "is_enabled", "is_older", "has_empty_prefix", "expire_days", "expire_at", "expire_marks",
-    "old_days", "old_kept", "abort_days",
-}
+ACTIONS = frozenset(("expire_days", "expire_at", "expire_marks", "old_days", "old_kept", "abort_days"))
+FIELDS = FILTERS | ACTIONS | {"id", "prefix", "is_enabled", "is_older", "has_empty_prefix"}
 """The fields that this version knows. `is_older` and `has_empty_prefix` only record how the XML was written."""
+_COUNTS = ("expire_days", "old_days", "old_kept", "abort_days")
 
 Rule = dict[str, Any]
 
@@ -29,15 +32,17 @@ def is_filtered(rule: Rule) -> bool:
 
 
 def pack(rule: Rule) -> Rule:
-    """Return the form in which a rule is stored."""
+    """Return the form in which a rule is stored when it is put."""
+    if "old_kept" in rule:
+        rule = rule | {"old_days": rule.get("old_days")}
     if not is_filtered(rule):
-        return rule
+        return rule | {"expire_marks": rule.get("expire_marks")} if "expire_days" in rule else rule
     inner = {name: value for name, value in rule.items() if name not in ("id", "prefix")}
     return {"id": rule["id"], "prefix": rule["prefix"], "is_enabled": False, "filtered": inner}
 
 
 def unpack(stored: Rule) -> Rule:
-    """Undo `pack`."""
+    """Undo `pack`, except for its nulls."""
     if "filtered" not in stored:
         return stored
     return {name: value for name, value in (stored | stored["filtered"]).items() if name != "filtered"}
@@ -45,7 +50,25 @@ def unpack(stored: Rule) -> Rule:
 
 def active_rules(stored: Iterable[Rule]) -> list[Rule]:
     """Return the enabled rules, except those with an unknown field, which may be a filter of a later version."""
-    return [rule for rule in map(unpack, stored) if rule.get("is_enabled") and rule.keys() <= FIELDS]
+    return [
+        rule for rule in map(unpack, stored) if rule.get("is_enabled") and rule.keys() <= FIELDS and _is_sound(rule)
+    ]
+
+
+def _is_sound(rule: Rule) -> bool:
+    """A rule from a backup may be anything. A wrong count would delete too early, or stop the pass for all buckets."""
+    counts = (rule.get(name, 0) for name in _COUNTS if name != "old_days" or not removes_surplus(rule))
+    return isinstance(rule.get("prefix"), str) and all(type(it) is int and 0 <= it < 2**62 for it in counts)
+
+
+def removes_surplus(rule: Rule) -> bool:
+    """Return whether a rule removes the noncurrent versions beyond `old_kept` whatever their age."""
+    return rule.get("old_days", 0) is None and bool(rule.get("old_kept"))
+
+
+def removes_markers(rule: Rule) -> bool:
+    """Return whether a rule removes delete markers that hide no version, at once or by their age."""
+    return bool(rule.get("expire_marks")) or (rule.get("expire_marks", False) is None and "expire_days" in rule)
 
 
 def passes_filters(rule: Rule, obj: Object) -> bool:

@@ -6,7 +6,7 @@ import os
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.buckets.lifecycle import FIELDS, pack, unpack
+from p2pfs.core.buckets.lifecycle import FIELDS, pack, removes_surplus, unpack
 from p2pfs.gateway.s3 import lifecycle_xml
 from p2pfs.gateway.s3.xml_documents import document, iso_time
 
@@ -32,7 +32,7 @@ class LifecycleRule(NamedTuple):
     prefix: str = ""
     is_enabled: bool = True
     expire_days: int | None = None
-    """Delete objects of this age."""
+    """Delete objects of this age, and delete markers of this age that hide no version."""
     expire_date: str | None = None
     """Delete all objects from this day on, such as `2030-01-31`."""
     expire_markers: bool = False
@@ -40,7 +40,7 @@ class LifecycleRule(NamedTuple):
     noncurrent_days: int | None = None
     """Remove versions that have been noncurrent for this long."""
     noncurrent_kept: int | None = None
-    """Keep this many of the newest noncurrent versions."""
+    """Keep this many of the newest noncurrent versions. Without `noncurrent_days`, remove the others at once."""
     abort_days: int | None = None
     """Abort unfinished uploads of this age."""
     tags: list[Tag] = []  # noqa: RUF012 - never changed
@@ -60,6 +60,8 @@ def from_stored(stored: dict[str, Any]) -> LifecycleRule:
     """Convert a stored rule."""
     stored = unpack(stored)
     numbers: dict[str, Any] = {name: stored.get(field) for name, field in _NUMBERS.items()}
+    if numbers["noncurrent_days"] is None and not removes_surplus(stored):
+        numbers["noncurrent_kept"] = None  # an older version stored it, and it has no effect
     return LifecycleRule(
         stored["id"], stored["prefix"], stored["is_enabled"], expire_markers=bool(stored.get("expire_marks")),
         expire_date=iso_time(stored["expire_at"])[:10] if "expire_at" in stored else None, **numbers,
@@ -86,9 +88,7 @@ def _to_stored(rule: LifecycleRule) -> dict[str, Any]:
     }
     actions = {name: value for name, value in fields.items() if value is not None}
     if not actions:
-        raise errors.UsageError("the rule does nothing: give it a number of days, a date or expire_markers")
-    if rule.noncurrent_kept is not None and rule.noncurrent_days is None:
-        raise errors.UsageError("noncurrent_kept has no effect without noncurrent_days")
+        raise errors.UsageError("the rule does nothing: give it days, a date, noncurrent_kept or expire_markers")
     tags = {tag.key: tag.value for tag in rule.tags}
     if len(tags) < len(rule.tags):
         raise errors.UsageError("two tags have the same key")
@@ -112,11 +112,11 @@ def losses(rule: LifecycleRule, is_versioned: bool) -> list[str]:
     scope = f" {', '.join(conditions)}{',' * rule.is_filtered}" if conditions else ""
     fate = "deleted, and kept as older versions" if is_versioned else "deleted permanently"
     kept = f", except the {rule.noncurrent_kept} newest of each object" if rule.noncurrent_kept else ""
-    age = f"{rule.noncurrent_days} days after they were replaced"
+    age = f"{rule.noncurrent_days} days after they were replaced" if rule.noncurrent_days else "within minutes"
     sentences = (
         (rule.expire_days, f"Objects{scope} older than {rule.expire_days} days will be {fate}, existing ones too."),
         (rule.expire_date, f"From {rule.expire_date} on, all objects{scope} will be {fate}."),
-        (rule.noncurrent_days, f"Older versions{scope} will be deleted permanently {age}{kept}."),
+        (rule.noncurrent_days or kept, f"Older versions{scope} will be deleted permanently {age}{kept}."),
         (rule.abort_days, f"Unfinished uploads{scope} will be aborted after {rule.abort_days} days."),
     )
     return [text.replace(" 1 days", " 1 day") for applies, text in sentences if applies and rule.is_enabled]

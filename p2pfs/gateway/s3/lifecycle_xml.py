@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from typing import Any
 from xml.etree.ElementTree import Element
 
-from p2pfs.core.buckets.lifecycle import is_filtered
+from p2pfs.core.buckets.lifecycle import ACTIONS, is_filtered
 from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
 from p2pfs.gateway.s3.xml_documents import check_tags, flag_at, iso_time, number_at, read, value_at
 
@@ -45,6 +45,8 @@ def read_rules(body: bytes) -> list[dict[str, Any]]:
         raise S3Error("MalformedXML", f"{len(rules)} rules: expected 1 to {MAX_RULES}")
     if len(set(names)) < len(names) or any(len(name) > 255 for name in names):
         raise S3Error("InvalidArgument", "Rule IDs must be unique and have up to 255 characters", ArgumentName="ID")
+    if any(map(ACTIONS.isdisjoint, rules)):
+        raise S3Error("InvalidRequest", "At least one action needs to be specified in a rule")
     return rules
 
 
@@ -66,8 +68,8 @@ def _parse_rule(item: Element) -> dict[str, Any]:
                 raise invalid_argument(path, "must be at least 1")
     if item.find(DATE) is not None:
         rule["expire_at"] = parse_midnight(value_at(item, DATE))
-    if flag_at(item, DELETE_MARKERS):
-        rule["expire_marks"] = True
+    if value_at(item, DELETE_MARKERS):  # also `false`, or a rule with only that could not be read and put again
+        rule["expire_marks"] = flag_at(item, DELETE_MARKERS)
     if (element := item.find("Filter")) is None:
         return rule | {"is_older": True}
     rule |= _parse_filter(element)
@@ -75,7 +77,7 @@ def _parse_rule(item: Element) -> dict[str, Any]:
         if item.findtext("Prefix"):
             raise S3Error("MalformedXML", "A rule has either a Prefix or a Filter")
         for name, action in (("abort_days", "AbortIncompleteMultipartUpload"), ("expire_marks", DELETE_MARKERS)):
-            if name in rule:
+            if rule.get(name):
                 raise S3Error("InvalidRequest", f"{action} cannot be specified with tags or an object size")
     return rule
 

@@ -6,17 +6,27 @@ is kept.
 
 from __future__ import annotations
 
+import collections
 import functools
 import itertools
 import logging
 import math
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from operator import methodcaller
 
 from p2pfs import errors, green
 from p2pfs.core.buckets import events, object_lock
-from p2pfs.core.buckets.lifecycle import DAY_MS, Rule, active_rules, due_ms, expiration_ms, passes_filters
+from p2pfs.core.buckets.lifecycle import (
+    DAY_MS,
+    Rule,
+    active_rules,
+    due_ms,
+    expiration_ms,
+    passes_filters,
+    removes_markers,
+    removes_surplus,
+)
 from p2pfs.core.buckets.rows import (
     BUCKET,
     OBJECT,
@@ -45,6 +55,8 @@ TICK_S = 2.0
 PAGE = 500
 ABORT_DAYS = 7
 """Days after which a multipart upload is aborted, unless a rule of its bucket says otherwise."""
+MAX_WITNESSES = 101
+"""Limit on the kept versions that a removal checks. Amazon S3 keeps up to 100."""
 TOMBSTONE_DAYS = 7
 """Days for which row deletions are remembered. A node that was down for longer refetches all rows."""
 
@@ -94,7 +106,7 @@ class LifecycleWorker(Worker):
             for rule in rules:
                 count += self._expire_objects(bucket, rule, now_ms)
                 count += self._expire_versions(bucket, rule, now_ms)
-                count += self._expire_markers(bucket, rule)
+                count += self._expire_markers(bucket, rule, now_ms)
             count += self._abort_uploads(bucket.name, rules, now_ms)
         if count:
             log.info("removed expired items from buckets", extra={"rows": count})
@@ -115,25 +127,27 @@ class LifecycleWorker(Worker):
 
     def _expire_versions(self, bucket: BucketInfo, rule: Rule, now_ms: int) -> int:
         """Remove versions that have been noncurrent for too long, except the newest `old_kept` and locked ones."""
-        if (days := rule.get("old_days")) is None:
+        if (days := rule.get("old_days")) is None and not removes_surplus(rule):
             return 0
         count = 0
         for newest, older in self._versions(bucket, rule):
-            pairs = itertools.pairwise(itertools.chain([newest] if newest else [], older))
-            for successor, row in itertools.islice(pairs, rule.get("old_kept", 0), None):
+            versions = itertools.chain([newest] if newest else [], older)
+            kept = collections.deque(itertools.islice(versions, rule.get("old_kept", 0) + 1), MAX_WITNESSES)
+            for successor, row in itertools.pairwise(itertools.chain([kept[-1]], versions)):
                 obj = _dated(row)
                 # The successor may have been stamped by an older version whose clock was behind.
-                is_due = due_ms(max(_dated(successor).at, obj.at), days) <= now_ms
+                is_due = days is None or due_ms(max(_dated(successor).at, obj.at), days) <= now_ms
                 if is_due and passes_filters(rule, obj) and not object_lock.is_locked(obj.lock, now_ms):
-                    count += self._drop(bucket, row)
+                    count += self._drop(bucket, row, _witnesses(list(kept)))
         return count
 
-    def _expire_markers(self, bucket: BucketInfo, rule: Rule) -> int:
-        """Remove delete markers that no longer hide any version."""
+    def _expire_markers(self, bucket: BucketInfo, rule: Rule, now_ms: int) -> int:
+        """Remove delete markers that no longer hide any version, at once or when they are as old as the rule's days."""
         count = 0
-        for newest, older in self._versions(bucket, rule) if rule.get("expire_marks") else ():
+        for newest, older in self._versions(bucket, rule) if removes_markers(rule) else ():
             first, *others = itertools.islice(older, 2)
-            if newest is None and not others and not _dated(first).cid:
+            is_lone = newest is None and not others and not _dated(first).cid
+            if is_lone and (rule["expire_marks"] or due_ms(_dated(first).at, rule["expire_days"]) <= now_ms):
                 count += self._drop(bucket, first)
         return count
 
@@ -143,10 +157,9 @@ class LifecycleWorker(Worker):
         for key, older in itertools.groupby(rows, lambda row: row.row_key.key):
             yield self._raft_node.read(methodcaller("row", RowKey(OBJECT, bucket.name, key))), older
 
-    def _drop(self, bucket: BucketInfo, row: Row) -> int:
-        seen = (row.row_key, row.seq), (bucket.row_key, bucket.seq)
-        self._proposer.commit(Txn(((row.row_key, None),), seen, origin=events.EXPIRY))
-        return 1
+    def _drop(self, bucket: BucketInfo, row: Row, witnesses: Sequence[Row] = ()) -> int:
+        seen = *((it.row_key, it.seq) for it in (row, *witnesses)), (bucket.row_key, bucket.seq)
+        return isinstance(self._proposer.commit(Txn(((row.row_key, None),), seen, origin=events.EXPIRY)), int)
 
     def _abort_uploads(self, bucket: str, rules: list[Rule], now_ms: int) -> int:
         """Abort uploads that are too old, then remove parts that belong to no upload."""
@@ -171,6 +184,14 @@ class LifecycleWorker(Worker):
     def _rows(self, kind: str, bucket: str, prefix: str = "") -> Iterator[Row]:
         """Yield the rows with a key prefix, so that a rule for `tmp/` does not read millions of other rows."""
         return scan_rows(self._raft_node, PAGE, RowKey(kind, bucket, prefix, MIN_VERSION), prefix_end(prefix))
+
+
+def _witnesses(kept: list[Row]) -> list[Row]:
+    """Return the rows that must not change for an older version to stay surplus: a client may delete newer ones.
+
+    A busy key's current version is left out if possible. Deleting it moves the next one, unless that is a marker.
+    """
+    return kept[1:] if kept[0].row_key.kind == OBJECT and (len(kept) == 1 or _dated(kept[1]).cid) else kept
 
 
 def _dated(row: Row) -> Object:

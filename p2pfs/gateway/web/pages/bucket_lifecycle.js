@@ -37,11 +37,12 @@ function Tags({ tags, onValue }) {
 const effects = (rule) => [
   rule.expire_days && `objects after ${many(rule.expire_days, "day")}`,
   rule.expire_date && `objects from ${rule.expire_date} on`,
-  rule.noncurrent_days && `older versions after ${many(rule.noncurrent_days, "day")}`
+  (rule.noncurrent_days || rule.noncurrent_kept) && "older versions"
+    + (rule.noncurrent_days ? ` after ${many(rule.noncurrent_days, "day")}` : "")
     + (rule.noncurrent_kept ? `, except the newest ${rule.noncurrent_kept}` : ""),
   rule.expire_markers && "delete markers without versions",
   rule.abort_days && `unfinished uploads after ${many(rule.abort_days, "day")}`,
-].filter(Boolean).join("; ");
+].filter(Boolean).join("; ") || "nothing";
 
 function unusedId(rules) {
   let number = 1;
@@ -65,7 +66,8 @@ function RuleForm({ bucket, old, close }) {
     const request = { path: `buckets/${bucket.name}/lifecycle`, method: "POST", body };
     return change(request, { title: `Let this rule delete from ${bucket.name}?`, action: "Save the rule" });
   }
-  const hasVersions = bucket.versioning !== "off" || old?.noncurrent_days || old?.expire_markers;
+  const hasVersions = bucket.versioning !== "off" || old?.noncurrent_days || old?.noncurrent_kept
+    || old?.expire_markers;
   const title = old ? `Edit the rule ${old.id}` : "Add a lifecycle rule";
   return html`<${FormDialog} title=${title} size="wide" save=${save} close=${close}>
     <div class="fields">
@@ -82,7 +84,8 @@ function RuleForm({ bucket, old, close }) {
       <${Field} label="Or from this date on" type="date" ...${bind("expire_date")} />
     </div>
     ${hasVersions && html`<div class="fields">
-      <${Field} label="Delete older versions after (days)" ...${number("noncurrent_days")} />
+      <${Field} label="Delete older versions after (days)" ...${number("noncurrent_days")}
+        placeholder=${rule.noncurrent_kept ? "At once" : "Never"} />
       <${Field} label="But keep the newest (versions)" ...${number("noncurrent_kept")} placeholder="None" />
     </div>`}
     <div class="fields">

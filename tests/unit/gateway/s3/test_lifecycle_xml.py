@@ -54,6 +54,9 @@ def test_valid_rules() -> None:
      "InvalidRequest"),
     (f"{ON}<Filter>{BELOW}</Filter><AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterInitiation>"
      "</AbortIncompleteMultipartUpload>", "InvalidRequest"),
+    (f"{ON}<Filter/>", "InvalidRequest"),
+    (f"{ON}<Expiration/><NoncurrentVersionExpiration/><AbortIncompleteMultipartUpload/>", "InvalidRequest"),
+    (f"{ON}{DAYS}</Rule><Rule><Status>Disabled</Status>", "InvalidRequest"),
     ("<Transition><Days>1</Days></Transition>", "NotImplemented"),
     ("<Status>enabled</Status>", "MalformedXML"),
     ("<Status>Enabled</Status><Expiration><Days>0</Days></Expiration>", "InvalidArgument"),
@@ -76,3 +79,12 @@ def test_filters_come_back_as_written(conditions: str) -> None:
     (rule,) = read_rules(body(f"<Filter>{conditions}</Filter>{ON}{DAYS}"))
     text = document("Rule", rule_elements(unpack(pack(rule)))).decode()
     assert f"<Filter>{conditions}</Filter>{ON}{DAYS}" in text
+
+
+@pytest.mark.parametrize("action", [
+    "<Expiration><ExpiredObjectDeleteMarker>false</ExpiredObjectDeleteMarker></Expiration>",
+    "<NoncurrentVersionExpiration><NewerNoncurrentVersions>2</NewerNoncurrentVersions></NoncurrentVersionExpiration>",
+])
+def test_actions_come_back_as_written(action: str) -> None:
+    (rule,) = read_rules(body(f"<Filter>{TAG}</Filter>{ON}{action}"))
+    assert f"{ON}{action}</Rule>" in document("Rule", rule_elements(unpack(pack(rule)))).decode()

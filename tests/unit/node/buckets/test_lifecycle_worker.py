@@ -278,3 +278,68 @@ def test_rule_of_a_later_version_deletes_nothing(site: FakeRaftNode) -> None:
     site.put("bucket", "b", 99, lifecycle=[RULE | {"owner": "x"}])
     site.put("object", "tmp/old", 31)
     assert site.worker.expire() == 0
+
+
+def put_versions(site: FakeRaftNode, key: str, *cids: str, days: int = 0) -> None:
+    """Write noncurrent versions, newest first. An empty CID is a delete marker."""
+    for number, cid in enumerate(cids):
+        site.put("version", key, days, number - 9, cid=cid)
+
+
+SURPLUS = {"id": "r", "prefix": "", "is_enabled": True, "old_kept": 2}
+
+
+def test_versions_beyond_the_newest_go_at_once(site: FakeRaftNode) -> None:
+    site.put("bucket", "b", 99, lifecycle=[pack(SURPLUS)], versioning="Enabled")
+    site.put("object", "a", 0)
+    put_versions(site, "a", "4", "3", "2", "1")
+    site.put("version", "a", 0, -1, cid="locked", lock={"hold": True})
+    put_versions(site, "deleted", "", "3", "2", "1")
+    assert site.worker.expire() == 3
+    assert [json.loads(row.value or "")["cid"] for row in site.versions()] == ["4", "3", "locked", "", "3", "2"]
+
+
+@pytest.mark.parametrize(("cids", "deleted", "left"), [
+    (("3", "2", "1"), RowKey("version", "b", "a", -8), 2), (("", "2", "1"), RowKey("object", "b", "a"), 3),
+])
+def test_version_stays_if_a_newer_one_is_deleted_after_the_scan(
+    site: FakeRaftNode, monkeypatch: pytest.MonkeyPatch, cids: tuple[str, ...], deleted: RowKey, left: int
+) -> None:
+    site.put("bucket", "b", 99, lifecycle=[pack(SURPLUS)], versioning="Enabled")
+    site.put("object", "a", 0)
+    put_versions(site, "a", *cids)
+
+    def delete_first(change: Txn) -> int | RowKey:
+        monkeypatch.undo()
+        site.commit(Txn(((deleted, None),)))
+        return site.commit(change)
+
+    monkeypatch.setattr(site, "commit", delete_first)
+    site.worker.expire()
+    assert len(site.versions()) == left
+
+
+@pytest.mark.parametrize(("fields", "count"), [
+    ({}, 1), ({"size_below": 9}, 0), ({"expire_marks": False}, 0),
+])
+def test_days_remove_lone_delete_markers_of_that_age(site: FakeRaftNode, fields: dict[str, Any], count: int) -> None:
+    site.put("bucket", "b", 99, lifecycle=[pack(RULE | fields)], versioning="Enabled")
+    put_versions(site, "tmp/alone", "", days=31)
+    put_versions(site, "tmp/hides", "", "1", days=31)
+    put_versions(site, "tmp/young", "", days=30)
+    put_versions(site, "z", "", days=31)
+    assert site.worker.expire() == count
+    assert site.keys("version") == ["tmp/alone", "tmp/hides", "tmp/hides", "tmp/young", "z"][count:]
+
+
+@pytest.mark.parametrize("stored", [
+    SURPLUS | {"expire_days": 30}, SURPLUS | {"old_days": None, "old_kept": 0}, SURPLUS | {"old_days": -1},
+    SURPLUS | {"old_days": None, "old_kept": -1}, RULE | {"expire_days": None}, RULE | {"expire_days": -30},
+    {"id": "r", "prefix": "", "is_enabled": True, "expire_marks": None},
+])
+def test_older_or_damaged_rule_deletes_no_more_than_before(site: FakeRaftNode, stored: dict[str, Any]) -> None:
+    site.put("bucket", "b", 99, lifecycle=[stored], versioning="Enabled")
+    site.put("object", "tmp/a", 0)
+    put_versions(site, "tmp/a", "3", "2", "1", days=31)
+    put_versions(site, "tmp/alone", "", days=31)
+    assert site.worker.expire() == 0
