@@ -41,6 +41,7 @@ class Rule(NamedTuple):
     """Event types as the client wrote them, such as `s3:ObjectCreated:*`."""
     prefix: str = ""
     suffix: str = ""
+    """In a bucket's row both are literal, not URL-encoded."""
 
     @property
     def target(self) -> str:

@@ -6,6 +6,7 @@ import itertools
 import secrets
 from collections.abc import Collection
 from typing import Any
+from urllib.parse import quote_plus, unquote_plus
 from xml.etree.ElementTree import Element
 
 from p2pfs.core.buckets.event_rules import KINDS, MAX_ID_CHARS, MAX_RULES, MAX_TARGETS, Rule, is_arn
@@ -19,6 +20,12 @@ from p2pfs.gateway.s3.xml_documents import read, value_at
 SKIP_VALIDATION = "x-amz-skip-destination-validation"
 MC_DEFAULT = {"s3:ObjectCreated:*", "s3:ObjectRemoved:*", "s3:ObjectAccessed:*"}
 """What `mc event add` sends without `--event`. Only this set may name reads, which are never reported."""
+SPELLINGS = "notification_spellings"
+"""The field of a bucket's row with the filters as they were written, for those that were encoded. Only GET reads it.
+
+The rules hold the decoded text, which every version matches alike. Older versions would reject a new field there.
+"""
+_FILTER_NAMES = ("prefix", "suffix")
 _FILTER = "Filter/S3Key/FilterRule"
 _ELEMENTS = " ".join(
     f"{kind}Configuration{path}" for kind in KINDS for path in (
@@ -32,15 +39,50 @@ def configuration(request: S3Request) -> S3Response:
     """Handle GetBucketNotificationConfiguration and PutBucketNotificationConfiguration."""
     bucket = request.backend.bucket(request.bucket)
     if request.method == "GET":
-        return xml_response("NotificationConfiguration", [_element(Rule(**it)) for it in bucket.notifications])
+        rules = [as_written(Rule(**it), bucket.unknown.get(SPELLINGS)) for it in bucket.notifications]
+        return xml_response("NotificationConfiguration", list(map(_element, rules)))
     if request.headers.get(SKIP_VALIDATION, "false").lower() not in ("true", "false"):
         raise _invalid(f"{SKIP_VALIDATION} must be true or false", SKIP_VALIDATION, request.headers[SKIP_VALIDATION])
     rules = read_rules(request.document())
     if rules:
         request.backend.require(Feature.NOTIFICATIONS)  # older members have no webhooks either
         _check_targets(rules, request.node.rows(webhooks=True, allow_stale=True).get("webhooks", ()))
-    request.backend.update_bucket(bucket, notifications=[rule._asdict() for rule in rules])
+    settings: dict[str, Any] = {"notifications": [decoded(rule)._asdict() for rule in rules]}
+    if (written := spellings(rules)) != bucket.unknown.get(SPELLINGS, {}):
+        settings["unknown"] = {name: it for name, it in bucket.unknown.items() if name != SPELLINGS}
+        settings["unknown"] |= {SPELLINGS: written} if written else {}
+    request.backend.update_bucket(bucket, *settings.keys() & {"unknown"}, **settings)
     return S3Response(status=200)
+
+
+def decoded(rule: Rule) -> Rule:
+    """Return a rule with literal filters. Amazon's are URL-encoded, and MinIO's are not. Raises S3Error."""
+    try:
+        return rule if rule.is_minio else rule._replace(
+            prefix=unquote_plus(rule.prefix, errors="strict"), suffix=unquote_plus(rule.suffix, errors="strict")
+        )
+    except UnicodeDecodeError:
+        raise _invalid("A filter must be URL-encoded UTF-8", "Value", rule.prefix + rule.suffix) from None
+
+
+def spellings(rules: list[Rule]) -> dict[str, str]:
+    """Return the value of SPELLINGS."""
+    return {
+        f"{name} {rule.id}": getattr(rule, name) for rule in rules for name in _FILTER_NAMES
+        if getattr(rule, name) != getattr(decoded(rule), name)
+    }
+
+
+def as_written(rule: Rule, known: object) -> Rule:
+    """Undo `decoded`, given SPELLINGS. Even without them, the result means the same if it is put again."""
+    def spell(name: str, literal: str) -> str:
+        candidates = (known.get(f"{name} {rule.id}") if isinstance(known, dict) else None, literal)
+        fitting = (it for it in candidates if isinstance(it, str) and unquote_plus(it) == literal)
+        return next(fitting, quote_plus(literal, safe="/"))
+
+    if rule.is_minio:
+        return rule
+    return rule._replace(prefix=spell("prefix", rule.prefix), suffix=spell("suffix", rule.suffix))
 
 
 def _check_targets(rules: list[Rule], known: Collection[str]) -> None:
@@ -53,14 +95,14 @@ def _check_targets(rules: list[Rule], known: Collection[str]) -> None:
 
 
 def read_rules(body: bytes) -> list[Rule]:
-    """Parse a NotificationConfiguration. Raises S3Error MalformedXML, InvalidArgument or NotImplemented."""
+    """Parse a NotificationConfiguration, leaving its filters encoded. Raises S3Error."""
     items = read(body, "NotificationConfiguration", _ELEMENTS)
     if len(items) > MAX_RULES:
         raise S3Error("InvalidArgument", f"A bucket may have up to {MAX_RULES} notification configurations")
     rules = list(map(_read_rule, items))
     if len({rule.target for rule in rules}) > MAX_TARGETS:
         raise S3Error("InvalidArgument", f"A bucket may notify up to {MAX_TARGETS} webhooks")
-    for one, other in itertools.combinations(rules, 2):
+    for one, other in itertools.combinations(list(map(decoded, rules)), 2):
         if one.id == other.id:
             raise _invalid("Same ID used for multiple configurations. IDs must be unique", "Id", one.id)
         if one.overlaps(other):
@@ -93,7 +135,7 @@ def _read_filter(item: Element) -> dict[str, str]:
     filters: dict[str, str] = {}
     for it in item.iterfind(_FILTER):
         name, value = value_at(it, "Name").lower(), it.findtext("Value", "")
-        if name not in ("prefix", "suffix"):
+        if name not in _FILTER_NAMES:
             raise _invalid("filter rule name must be either prefix or suffix", "Name", name)
         if name in filters:
             raise _invalid(f"Cannot specify more than one {name} rule in a filter", "Name", name)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from p2pfs.core.buckets.event_rules import Rule
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.handlers.notifications import read_rules
+from p2pfs.gateway.s3.handlers.notifications import as_written, decoded, read_rules, spellings
 
 
 def rule(events: str = "ObjectCreated:*", *filters: str, target: str = "p2pfs:sqs::a", more: str = "") -> str:
@@ -35,6 +36,9 @@ def rule(events: str = "ObjectCreated:*", *filters: str, target: str = "p2pfs:sq
     (rule("ObjectCreated:*", "prefix=a") + rule("ObjectCreated:Put", "prefix=ab"), "InvalidArgument"),
     (rule("ObjectCreated:*", "prefix=a") + rule("ObjectCreated:Put", "suffix=b"), "InvalidArgument"),
     (rule("ObjectCreated:*", "suffix=.a") + rule("ObjectCreated:*", "suffix=.b") + rule("ObjectRemoved:*"), ""),
+    (rule("ObjectCreated:*", "prefix=a+") + rule("ObjectCreated:*", "prefix=a%20b"), "InvalidArgument"),
+    (rule("ObjectCreated:*", "prefix=%FF"), "InvalidArgument"),
+    (rule("ObjectCreated:*", "prefix=%FF", target="minio:sqs::a"), ""),
     (rule() + rule(target="p2pfs:sqs::b"), ""),
     (rule(more="<Id>x</Id>") + rule("ObjectRemoved:*", more="<Id>x</Id>"), "InvalidArgument"),
     (rule(more=f"<Id>{'x' * 256}</Id>"), "InvalidArgument"),
@@ -50,3 +54,15 @@ def test_validation(rules: str, code: str) -> None:
         assert raised.value.code == code
     else:
         assert len(read_rules(body)) == rules.count("<Queue>")
+
+
+@pytest.mark.parametrize(("partition", "written", "literal"), [
+    ("p2pfs", "year%3D2026/my+docs%2B", "year=2026/my docs+"), ("p2pfs", "%c3%bc%2A%2541", "ü*%41"),
+    ("p2pfs", "year=2026/ü 100%", "year=2026/ü 100%"), ("minio", "a+b%3D", "a+b%3D"),
+])
+def test_filters_are_stored_decoded_and_come_back_as_written(partition: str, written: str, literal: str) -> None:
+    put = Rule("id", "Queue", f"arn:{partition}:sqs::a:webhook", [], written, written)
+    stored = put._replace(prefix=literal, suffix=literal)
+    assert decoded(put) == stored and as_written(stored, spellings([put])) == put
+    for known in (None, {"prefix id": "outdated", "suffix id": 1}):  # an older version has stored the rule
+        assert decoded(as_written(stored, known)) == stored
