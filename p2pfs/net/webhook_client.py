@@ -30,6 +30,10 @@ def tls_context(ca_file: Path | None) -> ssl.SSLContext:
         raise errors.ConfigError(f"cannot use {ca_file} as a webhook's ca_file: {error.strerror}") from None
 
 
+class NotAccepted(errors.Unreachable):
+    """The receiver has responded, but not with 2xx."""
+
+
 class _ResponseReader(io.RawIOBase):
     """Limits the bytes and the time of one response, which `http.client` would read for as long as they come."""
 
@@ -89,7 +93,7 @@ class WebhookClient:
         except (http.client.HTTPException, ValueError):
             raise errors.Unreachable("its response is not valid HTTP") from None
         if status // 100 != 2:
-            raise errors.Unreachable(f"status {status}" + "; redirects are not followed" * (status // 100 == 3))
+            raise NotAccepted(f"status {status}" + "; redirects are not followed" * (status // 100 == 3))
 
     def _request(self, body: bytes) -> int:
         is_reusable = False
@@ -100,6 +104,9 @@ class WebhookClient:
             reader = _ResponseReader(sock, self._timeout_s)
             with http.client.HTTPResponse(cast(socket.socket, reader)) as response:
                 response.begin()
+                while response.status // 100 == 1:  # `http.client` skips only 100
+                    response.headers = cast(Any, None)  # or `begin` does nothing
+                    response.begin()
                 if response.status // 100 == 2 and not response.will_close:
                     reader.deadline = time.monotonic() + BODY_S
                     with contextlib.suppress(OSError, http.client.HTTPException, ValueError):  # the status stands

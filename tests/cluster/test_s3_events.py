@@ -106,6 +106,23 @@ def test_the_message(site: Site) -> None:
     assert site.main.authorization == f"Bearer {TOKEN}"
 
 
+def test_encoded_filters_match_and_a_refused_key_holds_up_no_other(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    written = rule(prefix="year%3D2026/my+docs/", suffix="%2B") | {"Id": "encoded"}
+    bucket = site.bucket("encoded", written)
+    assert site.s3.get_bucket_notification_configuration(Bucket=bucket)["QueueConfigurations"] == [written]
+    keys = [f"year=2026/my docs/{number}+" for number in range(13)]
+    with monkeypatch.context() as patch:
+        patch.setattr(site.main, "status", lambda message: 500 if object_of(message)["key"] == keys[0] else 200)
+        for key in ("year%3D2026/my+docs/%2B", *keys):
+            site.s3.put_object(Bucket=bucket, Key=key)
+        site.s3.delete_object(Bucket=bucket, Key=keys[0])
+        assert names_by_key(site.main.wait(bucket, 12)).keys() == set(keys[1:])
+    assert names_by_key(site.main.wait(bucket, 14))[keys[0]] == [PUT, DELETE]
+    site.notify(bucket)
+    (details,) = (it for it in buckets.rows(site.node, "bucket") if it.row_key.key == bucket)
+    assert json.loads(details.value or "").keys() == {"at"}, "no setting is left"
+
+
 def test_every_writer_causes_events(site: Site, tmp_path: Path) -> None:
     s3, bucket = site.s3, site.bucket("writers", rule())
     s3.put_object(Bucket=bucket, Key="large", Body=bytes(3 << 20))

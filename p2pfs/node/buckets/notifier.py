@@ -9,8 +9,8 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
+from array import array
 from collections.abc import Iterator
-from typing import NamedTuple
 
 from p2pfs import errors, green, metrics
 from p2pfs.config import Config
@@ -19,9 +19,10 @@ from p2pfs.core.buckets.rows import BUCKET
 from p2pfs.core.features import Feature, require
 from p2pfs.core.meta.ledger import Row, Txn
 from p2pfs.core.problems import Problem
-from p2pfs.node.buckets.webhook_sender import WebhookSender
+from p2pfs.node.buckets.delivery_schedule import LINGER_S, DeliverySchedule
+from p2pfs.node.buckets.webhook_sender import Pending, WebhookSender
 from p2pfs.node.meta.ledger_bulk import all_rows
-from p2pfs.node.meta.proposer import Proposer, check_quota
+from p2pfs.node.meta.proposer import Outcome, Proposer, check_quota
 from p2pfs.node.meta.raft_node import RaftNode, now_s
 from p2pfs.node.worker import Worker
 from p2pfs.store.meta import event_outbox
@@ -31,18 +32,10 @@ log = logging.getLogger(__name__)
 
 PAGE = 512
 TICK_S = 0.5
-LINGER_S = 0.1
-"""The pause after a short page. It lets events collect, so that their deletions take few commits from writers."""
-MIN_BACKOFF_S, MAX_BACKOFF_S = 0.25, 10.0
 REPORT_AFTER = 3
-"""The number of failed attempts in a row that makes a webhook a problem."""
+"""The number of failed attempts that makes a webhook a problem."""
 RULES_CHECK_S = 10.0
 Senders = dict[str, WebhookSender]
-
-
-class _Failure(NamedTuple):
-    reason: str
-    attempts: int
 
 
 def prepare_senders(config: Config) -> Senders:
@@ -60,7 +53,7 @@ class Notifier(Worker):
         self._senders: Senders = {}
         self._workers: dict[str, green.Event] = {}
         """The webhooks that have a greenlet, each with the event that wakes it."""
-        self._failures: dict[str, _Failure] = {}
+        self._schedules: dict[str, DeliverySchedule] = {}
         self._delivered: dict[str, list[Row]] = {}
         """Events that are yet to be deleted. While that fails, as on a full disk, nothing is sent again."""
         self._in_rules: set[str] = set()
@@ -105,45 +98,71 @@ class Notifier(Worker):
         wake = self._workers[target]
         while self._is_responsible(target):
             with contextlib.closing(self._senders[target]) as sender:
-                while self._is_responsible(target) and self._senders[target] is sender:
+                raft, term = self._raft_node.raft, self._raft_node.raft.term
+                self._schedules.pop(target, None)  # it is of another term or another receiver
+                while self._senders.get(target) is sender and raft.is_leader and raft.term == term:
                     if wake.wait(TICK_S):
                         wake.clear()
-                        green.sleep(self._deliver_page(target, sender))
+                        if not (pause_s := self._deliver_page(target, sender)):
+                            wake.set()
+                        green.sleep(pause_s)
         del self._workers[target]
-        self._failures.pop(target, None)
+        self._schedules.pop(target, None)
         self._delivered.pop(target, None)
 
     def _deliver_page(self, target: str, sender: WebhookSender) -> float:
-        """Deliver the oldest events and delete them. Returns how long to pause."""
+        """Deliver the events that are due and delete them. Returns how long to pause."""
+        schedule = self._schedules.setdefault(target, DeliverySchedule())
         try:
             self._delete_delivered(target)
             if not self._raft_node.has_applied(self._proposer.read_index()):
                 return LINGER_S
-            rows = self._raft_node.read(functools.partial(event_outbox.oldest, target=target, limit=PAGE))
-            self._delivered[target], reason = sender.send(rows, lambda: self._may_send(target, sender))
+            if (scan := schedule.next_scan(now_s())) is None:
+                return LINGER_S
+            if schedule.failures and self._raft_node.read(lambda it: event_outbox.is_fragmented(it, target)):
+                del self._schedules[target]  # its positions become wrong
+                self._compact(target)
+                return LINGER_S
+            page = list(map(Pending, self._page(target, scan.last)))
+            sent = sender.send(page, scan.held, lambda: self._may_send(target, sender))
+            pause_s = schedule.record(page, len(page) < PAGE, sent, now_s())
+            self._delivered[target] = [it.row for it in sent.delivered]
             counter = metrics.EVENTS_DISCARDED if sender.is_discarding else metrics.EVENTS_DELIVERED
-            counter.labels(target).inc(len(self._delivered[target]))
-            backoff_s = self._record_attempt(target, reason)
+            counter.labels(target).inc(len(sent.delivered))
+            if sent.reason:
+                metrics.EVENT_FAILURES.labels(target).inc()
             self._delete_delivered(target)
         except (errors.Unreachable, errors.DeadlinePassed, errors.NoSpace) as error:
             log.debug("events for the webhook %s wait for the ledger: %s", target, error)
             return TICK_S
-        return backoff_s or (0.0 if len(rows) == PAGE else LINGER_S)
+        return pause_s
 
-    def _record_attempt(self, target: str, reason: str) -> float:
-        """Record why a page failed, or that it did not. Returns the backoff."""
-        if not reason:
-            self._failures.pop(target, None)
-            return 0.0
-        metrics.EVENT_FAILURES.labels(target).inc()
-        attempts = self._failures[target].attempts + 1 if target in self._failures else 1
-        self._failures[target] = _Failure(reason, attempts)
-        return min(MIN_BACKOFF_S * 2.0 ** min(attempts - 1, 16), MAX_BACKOFF_S)
+    def _page(self, target: str, after: Row | None) -> list[Row]:
+        return self._raft_node.read(lambda it: event_outbox.oldest(it, target, PAGE, after))
+
+    def _compact(self, target: str) -> None:
+        """Close the gaps between the waiting events. The newest move first, so that every step keeps the order."""
+        slots, rows = array("l"), self._page(target, None)
+        while rows:
+            slots.extend(row.row_key.version for row in rows)
+            rows = self._page(target, rows[-1]) if len(rows) == PAGE else []
+        end = slots.pop() if slots else 0
+        while slots:
+            move = functools.partial(event_outbox.move_before, target=target, slots=slots[-PAGE:], end=end)
+            change, count = self._raft_node.read(move)
+            if not isinstance(self._commit(change), int):
+                return
+            end -= count
+            del slots[-count:]
+
+    def _commit(self, change: Txn) -> Outcome:
+        check_quota(outcome := self._proposer.commit_as_leader([change])[0])
+        return outcome
 
     def _delete_delivered(self, target: str) -> None:
         if rows := self._delivered.get(target):  # conditionally, because another leader may have reused a slot
             change = Txn(tuple((row.row_key, None) for row in rows), tuple((row.row_key, row.seq) for row in rows))
-            check_quota(self._proposer.commit_as_leader([change])[0])
+            self._commit(change)
             del self._delivered[target]
 
     # --- reports -------------------------------------------------------------------------------------
@@ -189,9 +208,9 @@ class Notifier(Worker):
                         f"the Raft leader, {raft_node.name}, has no webhook {target} ({waiting}); add it to "
                         f"[s3] webhooks there, or add `{target} discard` to delete its events"
                     )
-                elif (failure := self._failures.get(target)) and failure.attempts >= REPORT_AFTER:
+                elif (schedule := self._schedules.get(target)) and schedule.failures >= REPORT_AFTER:
                     yield (
-                        f"{raft_node.name} cannot deliver to the webhook {target}: {failure.reason} ({waiting}); "
+                        f"{raft_node.name} cannot deliver to the webhook {target}: {schedule.reason} ({waiting}); "
                         "repair the receiver, or correct [s3] webhooks"
                     )
                 if backlog.dropped_lately:
@@ -210,7 +229,8 @@ class Notifier(Worker):
             metrics.EVENTS_PENDING.labels(target).set(backlog.pending)
             if self._raft_node.is_complete and self._raft_node.raft.voters:  # or old drops would raise an alert
                 metrics.EVENTS_DROPPED.labels(target).set(backlog.dropped)
-            metrics.WEBHOOK_FAILING.labels(target).set(bool(is_lacking or target in self._failures))
+            is_failing = target in self._schedules and self._schedules[target].failures
+            metrics.WEBHOOK_FAILING.labels(target).set(bool(is_lacking or is_failing))
 
 
 def _targets_in_rules(reader: LedgerReader) -> set[str]:

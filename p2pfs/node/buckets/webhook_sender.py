@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from p2pfs import errors, green
@@ -19,6 +20,27 @@ if TYPE_CHECKING:
 CONNECTIONS = 4
 PAGE_S = 1.0
 """No request starts later than this into a page, so that a slow webhook's progress is recorded too."""
+
+
+class Pending:
+    """An event that waits in the ledger."""
+
+    def __init__(self, row: Row) -> None:
+        self.row = row
+        self.event = QueuedEvent.parse(row.value or "")
+        self.key = hash((self.event.bucket, self.event.key))
+        """Events with the same one are sent in order."""
+
+
+@dataclass
+class Sent:
+    """What became of a page."""
+
+    delivered: list[Pending]
+    reason: str = ""
+    """Why an event failed, if any did."""
+    is_unreachable: bool = False
+    """A request got no response."""
 
 
 class WebhookSender:
@@ -40,31 +62,37 @@ class WebhookSender:
             ]
             self._timeout_s += webhook_client.BODY_S  # a late body must not undo the status
 
-    def send(self, rows: Sequence[Row], may_send: Callable[[], bool]) -> tuple[list[Row], str]:
-        """Send events while `may_send` allows it. Return those that are done with, and why one failed, if any."""
+    def send(self, page: Sequence[Pending], held: set[int], may_send: Callable[[], bool]) -> Sent:
+        """Send the events whose keys are not `held`, while `may_send` allows it. Adds the keys that fail to `held`."""
         if self.is_discarding:
-            return list(rows) if may_send() else [], ""
-        queues: dict[WebhookClient, list[tuple[Row, QueuedEvent]]] = {}
-        for row in rows:
-            event = QueuedEvent.parse(row.value or "")
-            queues.setdefault(self._clients[hash((event.bucket, event.key)) % CONNECTIONS], []).append((row, event))
-        delivered: list[Row] = []
-        failures: list[str] = []
+            return Sent(list(page) if may_send() else [])
+        from p2pfs.net.webhook_client import NotAccepted
+
+        queues: dict[WebhookClient, list[Pending]] = {}
+        for it in page:
+            queues.setdefault(self._clients[it.key % CONNECTIONS], []).append(it)
+        sent = Sent([])
         end = time.monotonic() + PAGE_S
 
         def send_queue(client: WebhookClient) -> None:
-            try:
-                for row, event in queues[client]:
-                    if time.monotonic() > end or not may_send():
-                        break
+            for it in queues[client]:
+                if it.key in held:
+                    continue
+                if time.monotonic() > end or not may_send():
+                    return
+                try:
                     with green.deadline(self._timeout_s, "the request"):
-                        client.post(event.message(_iso_time))
-                    delivered.append(row)
-            except (errors.Unreachable, errors.DeadlinePassed) as error:
-                failures.append(str(error))
+                        client.post(it.event.message(_iso_time))
+                    sent.delivered.append(it)
+                except (errors.Unreachable, errors.DeadlinePassed) as error:
+                    held.add(it.key)
+                    sent.reason = str(error)
+                    if not isinstance(error, NotAccepted):
+                        sent.is_unreachable = True
+                        return
 
         green.run_all("webhook", [functools.partial(send_queue, client) for client in queues])
-        return delivered, failures[0] if failures else ""
+        return sent
 
     def close(self) -> None:
         """Close the connections. They open again when needed."""

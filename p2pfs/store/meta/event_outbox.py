@@ -18,7 +18,7 @@ from p2pfs.core.buckets.event_messages import QueuedEvent
 from p2pfs.core.buckets.event_rules import Rule
 from p2pfs.core.buckets.events import EVENT, OUTBOX, events_of
 from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION
-from p2pfs.core.meta.ledger import Row, RowKey, Txn, value_of, weight
+from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, value_of, weight
 from p2pfs.core.raft.messages import MAX_BODY_BYTES
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
@@ -54,13 +54,54 @@ def read_backlog(reader: LedgerReader, target: str) -> Backlog:
     return Backlog(reader.usage(EVENT, target).rows, **fields)
 
 
-def oldest(reader: LedgerReader, target: str, limit: int) -> list[Row]:
-    """Return a webhook's oldest undelivered events, in order."""
+def oldest(reader: LedgerReader, target: str, limit: int, after: Row | None = None) -> list[Row]:
+    """Return a webhook's oldest undelivered events in order, or those that follow the event `after`."""
     with reader.read_transaction():
-        slot = read_backlog(reader, target).slot
-        rows = reader.after(RowKey(EVENT, target, "", slot - 1), limit)
-        wrapped = reader.after(RowKey(EVENT, target, "", -1), limit - len(rows))
-    return rows + [row for row in wrapped if row.row_key.version < slot]
+        head = read_backlog(reader, target).slot
+        # Unless an event up to `after` still waits, its slot may have been reused.
+        if after and any(_sequencer(it) <= _sequencer(after) for it in _following(reader, target, head, 1)):
+            return _following(reader, target, head, limit, after.row_key.version)
+        return _following(reader, target, head, limit)
+
+
+def _sequencer(row: Row) -> int:
+    return QueuedEvent.parse(row.value or "").sequencer
+
+
+def _following(reader: LedgerReader, target: str, head: int, limit: int, after: int | None = None) -> list[Row]:
+    rows: list[Row] = []
+    if after is None or after >= head:
+        rows, after = reader.after(RowKey(EVENT, target, "", head - 1 if after is None else after), limit), -1
+    wrapped = reader.after(RowKey(EVENT, target, "", after), limit - len(rows))
+    return rows + [row for row in wrapped if row.row_key.version < head]
+
+
+def _free_slots(reader: LedgerReader, target: str, backlog: Backlog) -> int:
+    """Count the slots before the oldest event. One that keeps being refused stays there while later ones go."""
+    first = _following(reader, target, backlog.slot, 1) if backlog.pending else []
+    return (first[0].row_key.version - backlog.slot) % SLOTS if first else SLOTS
+
+
+def is_fragmented(reader: LedgerReader, target: str) -> bool:
+    """Return whether most empty slots lie between waiting events, where new ones cannot go."""
+    with reader.read_transaction():
+        backlog = read_backlog(reader, target)
+        return 2 * _free_slots(reader, target, backlog) < SLOTS - backlog.pending
+
+
+def move_before(reader: LedgerReader, target: str, slots: Sequence[int], end: int) -> tuple[Txn, int]:
+    """Return a transaction that moves the last events of `slots` to just before the slot `end`, and their number."""
+    moves: list[tuple[Row, RowKey]] = []
+    room_bytes = MAX_BODY_BYTES // 2
+    for slot in reversed(slots):
+        if (row := reader.row(RowKey(EVENT, target, "", slot))) is None:
+            raise errors.Unready("another leader has delivered the event")
+        if (room_bytes := room_bytes - weight(row.row_key, row.value) - weight(row.row_key, None)) < 0:
+            break
+        moves.append((row, row.row_key._replace(version=(end - len(moves) - 1) % SLOTS)))
+    rows = dict.fromkeys(row.row_key for row, _ in moves) | {to: row.value for row, to in moves}
+    seen = dict.fromkeys(rows, ABSENT) | {row.row_key: row.seq for row, _ in moves}
+    return Txn(tuple(rows.items()), tuple(seen.items())), len(moves)
 
 
 @functools.lru_cache(256)
@@ -127,10 +168,7 @@ class Outbox:
 
     def _load(self, target: str) -> Backlog:
         backlog = read_backlog(self._reader, target)
-        # An event that keeps being refused stays while later ones go, so the next slot may be taken below the limit.
-        starts = (backlog.slot - 1, -1) if backlog.pending else ()
-        first = next((row for it in starts for row in self._reader.after(RowKey(EVENT, target, "", it), 1)), None)
-        self._free_slots[target] = SLOTS if first is None else (first.row_key.version - backlog.slot) % SLOTS
+        self._free_slots[target] = _free_slots(self._reader, target, backlog)
         return backlog
 
     def rows(self, seq: int) -> list[Row]:

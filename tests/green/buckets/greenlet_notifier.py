@@ -1,20 +1,25 @@
-"""The leader's delivery of events while its ledger refuses changes, or its lease ends."""
+"""The leader's delivery of events while the receiver or the ledger refuses some, or its lease ends."""
 
 from __future__ import annotations
 
 import contextlib
+import json
+import random
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
 import pytest
 
-from p2pfs import metrics
+from devtools.harness.webhook import object_of
+from p2pfs import errors, metrics
 from p2pfs.config import load
 from p2pfs.core.meta.ledger import FULL, RowKey, Txn
-from p2pfs.net.webhook_client import WebhookClient
+from p2pfs.net.webhook_client import NotAccepted, WebhookClient
+from p2pfs.node.buckets import notifier
 from p2pfs.node.buckets.notifier import Notifier, prepare_senders
 from p2pfs.store.datadir import prepare_data_dir
+from p2pfs.store.meta import event_outbox
 from tests.unit.store.meta.test_event_outbox import Table, put, settings
 
 T = TypeVar("T")
@@ -24,6 +29,7 @@ class Leader:
     """Stands in for Raft, its node and the proposer. Three events of one key wait."""
 
     is_leader, is_complete, voters = True, True, ("me/x",)
+    name = "me"
 
     def __init__(self, table: Table) -> None:
         self.raft, self.ledger, self.has_lease, self.is_full = self, table, True, False
@@ -47,8 +53,8 @@ class Leader:
     def read(self, query: Callable[[Table], T]) -> T:
         return query(self.ledger)
 
-    def commit_as_leader(self, changes: list[Txn]) -> list[RowKey | None]:
-        return [RowKey(FULL)] if self.is_full else self.ledger.commit(*changes)
+    def commit_as_leader(self, changes: list[Txn]) -> list[RowKey | int]:
+        return [RowKey(FULL)] if self.is_full else [it or 1 for it in self.ledger.commit(*changes)]
 
 
 @pytest.fixture
@@ -90,3 +96,78 @@ def test_a_webhook_that_a_reload_replaced_gets_nothing(leader: Leader, url: str)
     old = prepare_senders(load(environ={"P2PFS_S3_WEBHOOKS": f"t {url}"}))["t"]
     leader.notifier._deliver_page("t", old)
     assert (leader.posted, leader.ledger.backlogs["t"].pending) == ([], 3)
+
+
+class Receiver:
+    """Refuses the keys in `refused`, on a virtual clock, with pages of four events."""
+
+    def __init__(self, leader: Leader, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.leader, self.now_s, self.requests = leader, 1.0, 0
+        self.refused: dict[str, type[errors.Unreachable]] = {}
+        self.accepted: dict[str, list[int]] = {}
+        """The sizes in each key's events."""
+        leader.ledger.take()
+        monkeypatch.setattr(WebhookClient, "post", lambda client, body: self._post(body))
+        monkeypatch.setattr(notifier, "now_s", lambda: self.now_s)
+        monkeypatch.setattr(notifier, "PAGE", 4)
+
+    def _post(self, body: bytes) -> None:
+        self.requests += 1
+        obj = object_of(json.loads(body))
+        if obj["key"] in self.refused:
+            raise self.refused[obj["key"]]("status 500")
+        self.accepted.setdefault(obj["key"], []).append(obj["size"])
+
+    def run(self, rounds: int, step_s: float = 0.0) -> None:
+        for _ in range(rounds):
+            self.leader.deliver()
+            self.now_s += step_s
+
+
+@pytest.fixture
+def receiver(leader: Leader, monkeypatch: pytest.MonkeyPatch) -> Receiver:
+    return Receiver(leader, monkeypatch)
+
+
+def test_refused_events_hold_up_only_their_own_keys(leader: Leader, receiver: Receiver) -> None:
+    receiver.refused = {f"bad{number}": NotAccepted for number in range(9)}
+    leader.ledger.commit(*(put(key, size=size) for size in (1, 2, 3) for key in receiver.refused), put("good", size=1))
+    receiver.run(20)
+    assert (receiver.accepted, receiver.requests) == ({"good": [1]}, 10), "one request for each key, and no pause"
+    receiver.run(10, 10.0)
+    leader.ledger.commit(put("good", size=2))
+    receiver.run(2)
+    assert receiver.accepted == {"good": [1, 2]} and leader.ledger.backlogs["t"].pending == 27
+    assert "status 500 (events waiting: 27)" in leader.notifier.problems()[0].text
+    receiver.refused.clear()
+    receiver.run(40, 10.0)
+    assert [receiver.accepted[f"bad{number}"] for number in range(9)] == [[1, 2, 3]] * 9
+    leader.notifier.refresh_metrics()
+    assert metrics.WEBHOOK_FAILING.labels("t").value == 0
+
+
+def test_receiver_that_is_down_gets_few_requests(leader: Leader, receiver: Receiver) -> None:
+    receiver.refused = {str(number): errors.Unreachable for number in range(200)}
+    leader.ledger.commit(*map(put, receiver.refused))
+    receiver.run(100, 0.1)
+    assert receiver.requests <= 2 * 6 * 4, "two scans with six growing pauses, on four connections"
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_order_holds_and_nothing_is_lost_while_the_ring_wraps_around_a_refused_event(
+    leader: Leader, receiver: Receiver, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    monkeypatch.setattr(event_outbox, "SLOTS", 64)
+    monkeypatch.setattr(event_outbox, "MAX_BODY_BYTES", 3000)
+    rng, written = random.Random(seed), dict[str, list[int]]()
+    for size in range(1, 150):
+        key = "stuck" if size % 25 == 1 else rng.choice("abcdef")
+        written.setdefault(key, []).append(size)
+        leader.ledger.commit(put(key, size=size))
+        receiver.refused = {it: rng.choice([NotAccepted, errors.Unreachable]) for it in ("stuck", rng.choice("abc"))}
+        if rng.random() < 0.05:
+            leader.notifier._schedules.clear()  # a new leader
+        receiver.run(rng.randrange(4), 10.0)
+    receiver.refused = {}
+    receiver.run(40, 10.0)
+    assert receiver.accepted == written

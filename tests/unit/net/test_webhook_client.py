@@ -56,7 +56,14 @@ def test_a_connection_that_cannot_be_reused_is_replaced(first: bytes) -> None:
         client.post(b"{}")
 
 
+@pytest.mark.parametrize("statuses", [[102], [103, 100, 102, 102], [199]])
+def test_interim_responses_are_skipped(statuses: list[int]) -> None:
+    with answering([*(b"HTTP/1.1 %d X\r\nLink: </a>\r\n\r\n" % it for it in statuses), OK]) as client:
+        client.post(b"{}")
+
+
 @pytest.mark.parametrize(("response", "reason"), [
+    (b"HTTP/1.1 102 secret\r\n\r\nHTTP/1.1 500 secret\r\n\r\n", "status 500"), (b"HTTP/1.1 102 X\r\n\r\n", "closed"),
     (b"HTTP/1.1 307 secret\r\nLocation: /elsewhere\r\nContent-Length: 0\r\n\r\n", "status 307; redirects are not"),
     (b"HTTP/1.1 401 secret\r\nContent-Length: 6\r\n\r\nsecret", "status 401"),
     (b"Bearer secret\r\n", "not valid HTTP"), (b"", "closed"),
@@ -79,9 +86,10 @@ def test_a_body_that_never_comes_does_not_undo_the_status() -> None:
         accepted.set()
 
 
-def test_only_so_much_of_a_response_is_read() -> None:
+@pytest.mark.parametrize("status", [100, 102])
+def test_only_so_much_of_a_response_is_read(status: int) -> None:
     """Data that is always ready would keep the node's other greenlets from running."""
-    interim = b"HTTP/1.1 100 Continue\r\n\r\n" * 1000
+    interim = b"HTTP/1.1 %d Continue\r\n\r\n" % status * 1000
     with answering([*[interim] * 10, OK]) as client, pytest.raises(errors.Unreachable, match="not valid HTTP"):
         client.post(b"{}")
     trailers = itertools.repeat(b"A: b\r\n" * 10_000, 1000)

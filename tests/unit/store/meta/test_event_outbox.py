@@ -132,6 +132,16 @@ def test_order_holds_around_the_ring_and_no_event_is_overwritten(table: Table, m
     assert table.backlogs["t"].dropped == 1
 
 
+def test_no_event_is_skipped_after_one_whose_slot_was_reused(table: Table, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(event_outbox, "SLOTS", 4)
+    table.commit(*map(put, "abc"))
+    first, second, third = event_outbox.oldest(table, "t", 9)
+    assert event_outbox.oldest(table, "t", 9, first) == [second, third]
+    table.take(limit=1)
+    table.commit(*map(put, "de"))
+    assert event_outbox.oldest(table, "t", 2, first) == [second, third]
+
+
 def test_a_full_backlog_counts_what_it_drops_across_restarts(table: Table) -> None:
     assert table.commit(*map(put, "abcde"), max_backlog=2) == [None] * 5
     table.backlogs = {}
