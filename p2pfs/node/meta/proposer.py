@@ -137,7 +137,11 @@ class Proposer:
                 connection.close()
                 raise errors.Unreachable(f"{leader.member.name} has closed the connection")
             sent_at = time.monotonic()
-            return connection.request("ENTER", body=body)
+            try:
+                return connection.request("ENTER", body=body)
+            except errors.Unready:
+                sent_at = None  # nothing has changed, so `PeerClient` may try again
+                raise
 
         try:
             return parse_outcomes(self._call(leader, request, lambda: time.monotonic() < (sent_at or 0.0) + HANDOVER_S))

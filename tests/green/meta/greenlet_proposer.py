@@ -85,3 +85,19 @@ def test_change_is_not_sent_on_a_connection_that_the_leader_has_closed() -> None
     leader = SimpleNamespace(member=SimpleNamespace(id="b", name="node-b"), call=lambda pool, request: request(closed))
     with pytest.raises(errors.Unready, match="node-b has closed"):
         Proposer(cast(Any, raft_node), lambda: True, str)._forward([Txn(((ROW_KEY, "{}"),), ())], cast(Any, leader))
+
+
+def test_change_that_a_former_leader_has_turned_down_may_be_retried() -> None:
+    def request(*args: object, body: bytes) -> bytes:
+        raise errors.Unready("the leader changed")
+
+    def call(pool: str, use: Any) -> None:
+        with pytest.raises(errors.Unready):  # on a reused connection, `PeerClient` tries once more
+            use(connection)
+        use(connection)
+
+    connection = SimpleNamespace(can_read=lambda: False, request=request)
+    raft_node = SimpleNamespace(raft=FakeLeader(), group=green.Group("test"))
+    leader = SimpleNamespace(member=SimpleNamespace(id="b", name="node-b"), call=call)
+    with pytest.raises(errors.Unready):
+        Proposer(cast(Any, raft_node), lambda: True, str)._forward([Txn(((ROW_KEY, "{}"),), ())], cast(Any, leader))
