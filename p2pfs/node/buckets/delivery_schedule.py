@@ -86,7 +86,7 @@ class DeliverySchedule:
 
     def _record_retry(self, is_at_end: bool, sent: Sent, now_s: float) -> None:
         if is_at_end or self._retry.sequencer >= self._first.sequencer:
-            if self._retry.has_delivered and len(self._retry.held) < len(self._first.held):  # the receiver is recovering
+            if self._retry.has_delivered and len(self._retry.held) < len(self._first.held):  # the receiver recovers
                 self._first_backoff, self._retry_backoff = _Backoff(), _Backoff()
             self._first, self._retry = self._retry, Scan()
             self._retry_backoff.delay(now_s)
