@@ -1,4 +1,4 @@
-"""The retry loop of optimistic ledger transactions, for the gateway and the node."""
+"""The retry loop of an operator's bulk changes to the ledger. Clients' writes take turns instead (`turns.py`)."""
 
 from __future__ import annotations
 

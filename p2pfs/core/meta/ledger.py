@@ -47,6 +47,10 @@ class RowKey(NamedTuple):
     version: int = 0
 
 
+CLAIMED = RowKey("claimed")
+"""The outcome of a transaction that must let an older writer go first (`core/meta/claims.py`)."""
+
+
 class Row(NamedTuple):
     """A ledger row, or a tombstone if it has no value."""
 
@@ -79,6 +83,18 @@ class Origin(NamedTuple):
     request: str = ""
 
 
+class Turn(NamedTuple):
+    """The place of a transaction among those that compete for a row."""
+
+    writer: int
+    """A random number that its attempts share, or 0 if it wants no claim."""
+    waited_ms: int
+
+
+NEWCOMER = Turn(0, 0)
+"""The turn of a first attempt."""
+
+
 class Txn(NamedTuple):
     """A transaction: rows to write or delete if all preconditions hold."""
 
@@ -88,34 +104,47 @@ class Txn(NamedTuple):
     empty: tuple[tuple[str, str], ...] = ()
     """Preconditions: pairs of kind and bucket that must have no rows."""
     origin: Origin | None = None
+    first: tuple[RowKey, ...] = ()
+    """Preconditions: no row with the same kind, bucket and key has a lower `version`. Up to 0.3, nodes ignore them."""
+    turn: Turn | None = None
 
     @property
     def weight(self) -> int:
         """The larger of the encoded sizes of the rows and of the preconditions. A message needs at most twice this."""
         rows = sum(weight(*row) for row in self.rows)
-        seen = sum(weight(row_key, None) for row_key, _ in self.seen)
+        seen = sum(weight(row_key, None) for row_key, _ in self.seen) + sum(weight(it, None) for it in self.first)
         return max(rows, seen + (weight(RowKey(""), "".join(self.origin)) if self.origin else 0))
 
     def to_wire(self) -> dict[str, Any]:
         """Encode as a JSON object."""
-        return {
+        fields: dict[str, Any] = {
             "rows": [[*row_key, value] for row_key, value in self.rows],
             "seen": [[*row_key, seq] for row_key, seq in self.seen], "empty": [list(pair) for pair in self.empty],
-        } | ({"origin": list(self.origin)} if self.origin else {})
+        }
+        if self.origin:
+            fields["origin"] = list(self.origin)
+        if self.first:
+            fields["first"] = list(map(list, self.first))
+        if self.turn:
+            fields["turn"] = list(self.turn)
+        return fields
 
     @classmethod
     def from_wire(cls, value: object) -> Txn:
         """Validate and decode a parsed JSON object. Raises ProtocolError, or TooBig for too many rows."""
-        rows, seen, empty, origin = map(value.get, cls._fields) if isinstance(value, dict) else [None] * 4
-        if not (isinstance(rows, list) and isinstance(seen, list) and isinstance(empty, list)):
+        fields = value if isinstance(value, dict) else {}
+        rows, seen, empty, origin, turn = map(fields.get, ("rows", "seen", "empty", "origin", "turn"))
+        first = fields.get("first", [])
+        if not (isinstance(rows, list) and isinstance(seen, list) and isinstance(empty, list) and type(first) is list):
             raise errors.ProtocolError("a ledger transaction must have lists of rows, seen, empty")
-        if max(len(rows), len(seen), len(empty)) > MAX_ROWS:
+        if max(len(rows), len(seen), len(empty), len(first)) > MAX_ROWS:
             raise errors.TooBig(f"a transaction cannot have more than {MAX_ROWS} rows")
         return cls(
             tuple((row_key, _row_value(text)) for row_key, text in map(_keyed_item, rows)),
             tuple((row_key, _number(seq, EXISTS)) for row_key, seq in map(_keyed_item, seen)),
             tuple((row_key.kind, row_key.bucket) for row_key in map(_row_key, empty)),
-            None if origin is None else _origin(origin),
+            None if origin is None else _origin(origin), tuple(map(_row_key, first)),
+            None if turn is None else _turn(turn),
         )
 
 
@@ -130,6 +159,12 @@ def _origin(value: object) -> Origin:
     ):
         raise errors.ProtocolError("a transaction's origin must be an operation, access key, address and request ID")
     return Origin(*value)
+
+
+def _turn(value: object) -> Turn:
+    if not isinstance(value, list) or len(value) != len(Turn._fields):
+        raise errors.ProtocolError("a transaction's turn must be a writer and a waiting time")
+    return Turn(*map(_number, value))
 
 
 def _keyed_item(value: object) -> tuple[RowKey, object]:
@@ -173,6 +208,8 @@ class Overlay:
         self._before = before
         self._seq = seq
         self._pending: dict[RowKey, str | None] = {}
+        self._lowest: dict[tuple[str, str, str], int] = {}
+        """The lowest `version` that was written for each kind, bucket and key."""
 
     @property
     def rows(self) -> list[Row]:
@@ -192,10 +229,13 @@ class Overlay:
         row = stored(row_key)
         return None if row is None else row.value
 
-    def try_apply(self, change: Txn, non_empty: Iterable[tuple[str, str]] = ()) -> RowKey | None:
+    def try_apply(
+        self, change: Txn, non_empty: Iterable[tuple[str, str]] = (), preceded: Iterable[RowKey] = ()
+    ) -> RowKey | None:
         """Apply a transaction and return None, or change nothing and return the key of a failed precondition.
 
-        `non_empty` lists the members of `change.empty` that had rows before the batch.
+        `non_empty` lists the members of `change.empty` that had rows before the batch, and `preceded` those of
+        `change.first` that were not first then.
         """
         for row_key, seq in change.seen:
             actual = self.current_seq(row_key)
@@ -207,7 +247,13 @@ class Overlay:
             )
             if (kind, bucket) in non_empty or has_rows:
                 return RowKey(kind, bucket)
+        for row_key in change.first:
+            if row_key in preceded or self._lowest.get(row_key[:3], MAX_SEQ) < row_key.version:
+                return row_key
         self._pending.update(change.rows)
+        for row_key, value in change.rows:
+            if value is not None:
+                self._lowest[row_key[:3]] = min(row_key.version, self._lowest.get(row_key[:3], MAX_SEQ))
         return None
 
 

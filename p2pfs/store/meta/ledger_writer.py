@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 from p2pfs import errors
 from p2pfs.core.buckets.events import EVENT
 from p2pfs.core.content_coding import coding_of
+from p2pfs.core.meta.claims import Claims
 from p2pfs.core.meta.ledger import MIN_VERSION, Overlay, Row, RowKey, Txn
 from p2pfs.core.meta.ledger_dump import DIGEST_MASK, row_checksum
 from p2pfs.core.raft.log import AppliedState
@@ -39,6 +40,7 @@ class Ledger(LedgerReader):
 
     def __init__(self, path: Path) -> None:
         super().__init__(path, may_create=True)
+        self._claims = Claims()
         try:
             with self._errors():
                 self.found_format = schema.format_version(self._db, path)
@@ -91,9 +93,14 @@ class Ledger(LedgerReader):
         overlay = Overlay({row_key: row.seq for row_key, row in existing.items()}, seq)
         quotas = Quotas(stored, lambda *group: self.usage(*group).bytes)
         outbox = Outbox(self, lambda row_key: overlay.current_value(row_key, stored), max_backlog, time.time_ns())
+        now_s = time.monotonic()
+
+        def apply(change: Txn) -> RowKey | None:
+            non_empty = [it for it in change.empty if self.after(RowKey(*it, "", MIN_VERSION), 1)]
+            return overlay.try_apply(change, non_empty, set(filter(self._is_preceded, change.first)))
 
         def evaluate(change: Txn) -> RowKey | None:
-            return overlay.try_apply(change, [it for it in change.empty if self.after(RowKey(*it, "", MIN_VERSION), 1)])
+            return self._claims.decide(change, now_s, apply)
 
         rejections: list[RowKey | None] = []
         for change in changes:
@@ -104,6 +111,9 @@ class Ledger(LedgerReader):
             if rejections[-1] is None:
                 outbox.add(events)
         return overlay.rows + outbox.rows(seq), rejections
+
+    def _is_preceded(self, row_key: RowKey) -> bool:
+        return any(row.row_key < row_key for row in self.after(row_key._replace(version=MIN_VERSION), 1))
 
     def write_rows(self, rows: Iterable[Row]) -> WriteResult:
         """Write rows, which must be ordered oldest first. Call this inside `writing`."""
