@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.meta.ledger import Row, RowKey, weight
+from p2pfs.core.meta.ledger import MAX_SEQ, Row, RowKey, weight
 from p2pfs.core.meta.ledger_dump import checksum
 from p2pfs.core.raft.log import AppliedState, LogEntry, SnapshotChunk
 from p2pfs.core.raft.messages import applied_from_wire
@@ -121,6 +121,11 @@ class LedgerReader:
                     break
                 rows.append(row)
         return rows
+
+    def last_version(self, kind: str, bucket: str, key: str) -> int:
+        """Return the highest `version` among the rows of a key, or 0 if it has none."""
+        records = self._select(_BEFORE, kind, bucket, key, MAX_SEQ)
+        return int(records[0][3]) if records and records[0][:3] == (kind, bucket, key) else 0
 
     def written(self, after: int, up_to: int, min_rows: int) -> list[Row]:
         """Return the oldest rows with `after < seq <= up_to`, in whole changes, until there are `min_rows` rows."""

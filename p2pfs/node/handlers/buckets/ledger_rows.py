@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from p2pfs import errors
+from p2pfs.core.buckets.version_pages import read_versions
 from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.protocol import wire
@@ -26,6 +27,8 @@ def rows(services: Services, session: Session, line: Line) -> None:
     - `places`: the rows at these keys, or null.
     - `after`, `limit`, `until`: the next rows of one kind and bucket. The response has `is_cut` if they did not all
       fit.
+    - `versions`: the arguments of `read_versions`. The response has `has_more` unless these are all.
+    - `last_version`: the highest `version` among the rows of a kind, bucket and key, or 0.
     - `usage`: the number and total bytes of a bucket's rows of one kind.
     - `records`: the names of the records that STORE accepts.
     - `policy`: the redundancy policy for new objects of this bucket, as `[data, parity]`.
@@ -42,7 +45,7 @@ def rows(services: Services, session: Session, line: Line) -> None:
         return
     if not request.get("is_old_enough"):
         services.proposer.refresh()
-    response = services.raft_node.read(lambda reader: _run_queries(reader, request))
+    response = services.raft_node.read(lambda reader: run_queries(reader, request))
     if request.get("records"):
         response["records"] = list(wire.RECORDS)
     if request.get("verbs"):
@@ -55,9 +58,16 @@ def rows(services: Services, session: Session, line: Line) -> None:
         response["leaf_bytes"] = profile(services.config.storage.chunker).min_leaf_bytes
     if request.get("webhooks"):
         response["webhooks"] = [webhook.name for webhook in services.config.s3.webhooks]
-    while len(body := wire.dump_json(response)) > wire.MAX_BLOCK and len(page := response.get("rows", ())) > 1:
-        response |= {"rows": page[: max(1, len(page) * wire.MAX_BLOCK // len(body))], "is_cut": True}
+    name, flag = ("versions", "has_more") if "versions" in response else ("rows", "is_cut")
+    while len(body := wire.dump_json(response)) > wire.MAX_BLOCK and len(page := response.get(name, ())) > 1:
+        response |= {name: page[: max(1, len(page) * wire.MAX_BLOCK // len(body))], flag: True}
     session.reply(body)
+
+
+def run_queries(reader: LedgerReader, request: dict[str, Any]) -> dict[str, Any]:
+    """Answer the queries of ROWS that read the ledger. This blocks on the disk."""
+    with reader.read_transaction():
+        return _run_queries(reader, request)
 
 
 def _run_queries(reader: LedgerReader, request: dict[str, Any]) -> dict[str, Any]:
@@ -69,9 +79,16 @@ def _run_queries(reader: LedgerReader, request: dict[str, Any]) -> dict[str, Any
         if "after" in request:
             limit = min(int(request.get("limit", MAX_ROWS)), MAX_ROWS)
             response["rows"] = reader.wire_after(RowKey(*request["after"]), limit, request.get("until"))
+        if "versions" in request:
+            bucket, key, before, limit, until = request["versions"]
+            limit = max(1, min(limit, MAX_ROWS))
+            page = read_versions(reader.wire_after, bucket, key, before, limit, until)
+            response |= {"versions": page, "has_more": len(page) == limit}
+        if "last_version" in request:
+            response["last_version"] = reader.last_version(*request["last_version"])
         if "usage" in request:
             response["usage"] = reader.usage(*request["usage"])
-    except (TypeError, ValueError) as error:
+    except (TypeError, ValueError, OverflowError) as error:
         raise errors.ProtocolError(f"ROWS: {str(error)[:80]}") from None
     return response
 
