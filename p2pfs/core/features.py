@@ -51,6 +51,7 @@ class Feature(enum.Enum):
     MASTER_KEYS = "master keys", (0, 3), "KEYRING KMS"
     DECRYPTION = "reading encrypted objects", (0, 3), "ENCRYPTS OBJECTKEY OBJECTWITHKEY POURPLAIN READPLAIN STATOBJECT"
     RECOVERY = "recovery kits and the recovery of disks", (0, 3), "IMPACT KIT RECOVER"
+    CONDITIONAL_UPLOADS = "a condition on CreateMultipartUpload", (0, 4), ""
 
     def __init__(self, title: str, since: tuple[int, int], adds: str) -> None:
         self.title, self.since, self.adds = title, since, adds.split()

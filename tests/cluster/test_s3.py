@@ -118,8 +118,7 @@ def test_conditions_have_one_winner(client: S3Client) -> None:
         responses = list(threads.map(lambda it: client("PUT", "/bucket/race", b"%d" % it, headers=new), range(6)))
     won = [number for number, response in enumerate(responses) if response.status == 200]
     assert len(won) == 1
-    assert {response.outcome for response in responses} <= {
-        (200, ""), (412, "PreconditionFailed"), (409, "ConditionalRequestConflict")}
+    assert {response.outcome for response in responses} == {(200, ""), (412, "PreconditionFailed")}
     got = client("GET", "/bucket/race")
     assert got.body == b"%d" % won[0]
     same = {"If-Match": got.headers["ETag"]}

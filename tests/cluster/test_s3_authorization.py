@@ -192,6 +192,9 @@ def test_deleting_bucket_with_settings_needs_admin(server: Server) -> None:
     assert server.admin("DELETE", path).status == 204
     assert server.store("PUT", path, headers=LOCKABLE).status == 200
     assert [it("DELETE", path).status for it in (limited, server.store)] == [403, 204]
+    for key in (limited, server.store):
+        buckets.change(server.node, (RowKey("bucket", "", path[1:]), {"at": 1, "versioning": "Enabled"}))
+        assert [it("DELETE", path).status for it in (server.reader, key)] == [403, 204]
 
 
 def test_a_store_key_may_set_a_public_acl_where_the_policy_is_public(server: Server) -> None:

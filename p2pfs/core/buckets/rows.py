@@ -21,6 +21,7 @@ from typing import Any, ClassVar, Self
 from p2pfs.core.meta.ledger import Row, RowKey, value_of
 
 BUCKET, OBJECT, VERSION, UPLOAD, PART = "bucket", "object", "version", "upload", "part"
+VERSION_KINDS = (OBJECT, VERSION)
 PARITY = "parity"
 """The kind of the row with a bucket's parity setting, `K+M` or `off`. A bucket without one has DEFAULT_PARITY."""
 DEFAULT_PARITY = "default"
@@ -31,6 +32,7 @@ MAX_PART_SUMS = 2000
 NULL_VERSION = "null"
 """The version ID of an object that was written while versioning was off or suspended."""
 _UPLOAD_ID = re.compile("[0-9a-f]{14}")
+_UPLOAD_NUMBERS, _UPLOAD_STEP = 16**14, 2**36
 _VERSION_ID = re.compile("[0-7][0-9a-f]{15}")
 
 WireRow = list[Any]
@@ -46,6 +48,17 @@ def upload_id(number: int) -> str:
 def upload_number(text: str) -> int:
     """The inverse of `upload_id`. Any other text becomes 0, which sorts before all uploads."""
     return int(text, 16) if _UPLOAD_ID.fullmatch(text) else 0
+
+
+def next_upload_number(last: int, random_below: Callable[[int], int]) -> int:
+    """Return the number of a new upload, given the highest among its key's uploads in progress, or 0.
+
+    It is higher, so that rows are in the order of initiation. It stays random, because parts are stored under it alone,
+    and because whoever knows it may add parts.
+    """
+    if 0 < last < _UPLOAD_NUMBERS - _UPLOAD_STEP:
+        return last + 1 + random_below(_UPLOAD_STEP)
+    return 1 + random_below(_UPLOAD_NUMBERS // 2)
 
 
 def version_number(version_id: str) -> int | None:
@@ -144,13 +157,16 @@ class BucketInfo(_Record):
         """Return the bucket as if it were created with Object Lock, which implies versioning."""
         return self.replace(versioning="Enabled", lock={"is_on": True})
 
-    def admin_settings(self, may_create: bool = True) -> list[str]:
+    def admin_settings(self, may_create: bool = True, may_delete_versions: bool = True) -> list[str]:
         """Return the names of the settings because of which only an admin may delete the bucket.
 
-        For a caller who may create buckets, those that it could have chosen at creation do not count.
+        For a caller who may create buckets, those that it could have chosen at creation do not count. Nor does
+        versioning for one who may delete versions, since it protects nothing from that caller.
         """
-        exempt = ("ownership", "versioning", "lock") if self.lock == {"is_on": True} else ("ownership",)
-        return [name for name in self.settings if not (may_create and name in exempt)]
+        exempt = {"versioning"} if may_delete_versions else set()
+        if may_create:
+            exempt |= {"ownership", "versioning", "lock"} if self.lock == {"is_on": True} else {"ownership"}
+        return [name for name in self.settings if name not in exempt]
 
 
 @dataclass
@@ -196,13 +212,15 @@ class Object(_Record):
     """The encryption metadata (`core/buckets/encryption.py`), or empty for plaintext. It is stored as `seal`."""
     storage: str = ""
     """The storage class that the client named, or empty for STANDARD. It is a label and does not affect placement."""
+    conditions: dict[str, str] = field(default_factory=dict)
+    """For a multipart upload in progress, the headers `if-match` and `if-none-match` with which it was started."""
 
     def as_copy(self, lock: dict[str, Any], acl: str) -> Object:
         """Return a new version with this content and metadata, which has its own lock and ACL, and no version ID yet.
 
         It has no unknown fields either: like lock and ACL, they may grant or record something for this version alone.
         """
-        return self.replace(lock=lock, acl=acl, is_null=True, unknown={})
+        return self.replace(lock=lock, acl=acl, is_null=True, upload=0, unknown={})
 
     @property
     def version_id(self) -> str:

@@ -1,6 +1,6 @@
 """The transactions that create, change and delete buckets and objects, as pure functions of the rows that were read.
 
-Each is conditional on those rows. After a conflict the caller reads them again (`retry.py`).
+Each is conditional on those rows. After a conflict the caller reads them again (`turns.py`).
 """
 
 from __future__ import annotations
@@ -49,8 +49,19 @@ class KeyState(NamedTuple):
     """Yields the key's `version` rows with an `id` below the argument, newest first. There may be very many, so they
     are read lazily.
     """
+    newest: Object | None
+    """The current version, or else the delete marker that hides the key, if any."""
     current_value: str | None = None
     """The text of the current version's row. If it is given, the version becomes noncurrent without a new encoding."""
+
+    @classmethod
+    def of(
+        cls, bucket: BucketInfo, key: str, current: Object | None, older: Callable[[int], Iterable[Object]],
+        current_value: str | None = None,
+    ) -> KeyState:
+        """Return the state of a key, reading its newest delete marker if it has no current version."""
+        newest = current or (next(iter(older(ALL_VERSIONS)), None) if bucket.versioning else None)
+        return cls(bucket, key, current, older, newest, current_value)
 
     @classmethod
     def of_rows(
@@ -60,20 +71,20 @@ class KeyState(NamedTuple):
         def older(before: int) -> Iterable[Object]:
             return map(object_of, scan(RowKey(VERSION, bucket.name, key, -before), key + "\0"))
 
-        return cls(bucket, key, current and object_of(current), older, current and current.value)
-
-    def newest(self) -> Object | None:
-        """Return the current version, or else the delete marker that hides the key, if any."""
-        return self.current or next(iter(self.older(ALL_VERSIONS)), None)
+        return cls.of(bucket, key, current and object_of(current), older, current and current.value)
 
     def transaction(self, rows: Rows, *older: Object) -> Txn:
-        """Return the transaction that writes `rows` unless the bucket, the current version or `older` have changed."""
-        name = self.bucket.name
+        """Return the transaction that writes `rows` unless the bucket, the newest version or `older` have changed."""
+        name, first = self.bucket.name, []
+        if self.current is None and self.bucket.versioning:
+            # The `object` row is absent again after another delete marker, so it does not show that one was added.
+            first = [self.newest.version_row_key(name) if self.newest else RowKey(VERSION, name, self.key)]
+            older += (self.newest,) if self.newest else ()
         return Txn(tuple(rows), (
             (self.bucket.row_key, self.bucket.seq),
             (RowKey(OBJECT, name, self.key), ABSENT if self.current is None else self.current.seq),
             *((it.version_row_key(name), it.seq) for it in older),
-        ))
+        ), first=tuple(first))
 
 
 class Change(NamedTuple):
@@ -81,6 +92,9 @@ class Change(NamedTuple):
 
     txn: Txn
     version: Object | None
+
+
+NO_CHANGE = Txn(())
 
 
 # --- buckets -----------------------------------------------------------------------------------------
@@ -152,17 +166,17 @@ def delete_version(state: KeyState, target: Object, now_ms: int | None, may_bypa
         raise VersionLocked("This version is locked: it cannot be removed")
     name = state.bucket.name
     rows: Rows = [(target.row_key(name) if target is state.current else target.version_row_key(name), None)]
-    neighbour = state.newest()
+    neighbour = state.newest
     if neighbour is None or neighbour.id == target.id:
         neighbour = next(iter(state.older(target.id)), None)
         if neighbour is not None and neighbour.cid:
             rows += [(neighbour.version_row_key(name), None), (neighbour.row_key(name), neighbour.value())]
-    older = (it for it in (target, neighbour) if it is not None and it is not state.current)
+    older = (it for it in (target, neighbour) if it is not None and it is not state.newest)
     return Change(state.transaction(rows, *older), target)
 
 
 def rewrite(row_key: RowKey, changed: Object) -> Txn:
-    """Write a version with other metadata to the row from which it was read, unless that row has changed."""
+    """Write a version or an upload to the row from which it was read, unless that row has changed."""
     return Txn(((row_key, changed.value()),), ((row_key, changed.seq),))
 
 
@@ -173,8 +187,10 @@ def _writes_null_versions(bucket: BucketInfo) -> bool:
 
 def _new_version(state: KeyState, fields: dict[str, Any]) -> str:
     """Encode a version's fields with an `id` larger than all earlier ones, regardless of the clocks."""
-    last = state.newest() if state.bucket.versioning else state.current
-    fields |= {"id": max(fields.get("at", 0) * 1000, 0 if last is None else last.id + 1), "is_null": True}
+    at_ms, last = fields.get("at", 0), state.newest
+    # With a step of 1, a clock that is behind would give out the ID of a version that was just deleted.
+    number = at_ms * 1000 if last is None or last.id < at_ms * 1000 else last.id + 1 + at_ms % 1000
+    fields |= {"id": number, "is_null": True}
     if not _writes_null_versions(state.bucket):
         del fields["is_null"]
     return dump_value(fields)

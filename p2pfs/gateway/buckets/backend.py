@@ -11,15 +11,16 @@ import itertools
 import random
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any
+from typing import Any, NamedTuple, TypeVar
 
 from p2pfs import errors, green
 from p2pfs.core.buckets import rows, transactions
-from p2pfs.core.buckets.retry import commit_with_retries
 from p2pfs.core.buckets.rows import BucketInfo, Object, bucket_row_key, to_bucket, to_object, to_objects, version_number
-from p2pfs.core.buckets.transactions import ALL_VERSIONS, Change, KeyState
+from p2pfs.core.buckets.transactions import ALL_VERSIONS, NO_CHANGE, Change, KeyState
+from p2pfs.core.buckets.turns import Turns
+from p2pfs.core.buckets.version_pages import read_versions
 from p2pfs.core.features import Feature, require
-from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_SEQ, MIN_VERSION, Origin, RowKey, Txn
+from p2pfs.core.meta.ledger import ABSENT, MAX_SEQ, MIN_VERSION, NEWCOMER, Origin, RowKey, Txn
 from p2pfs.gateway.buckets import checks, write_once
 from p2pfs.gateway.buckets.batch_transaction import BatchTransaction
 from p2pfs.gateway.buckets.error_codes import S3Error
@@ -34,6 +35,20 @@ MAX_CACHED_BUCKETS = 1024
 POLICY_TTL_S = 1.0
 BUCKET_TTL_S = 1.5
 """Counted from the start of the read. It exceeds POLICY_TTL_S, so that reads of the policy keep a bucket cached."""
+KEY_PAGE = 100
+"""The rows of one key are read in pages of this size."""
+_TURNS = Turns(time.monotonic, green.sleep, green.Event, random.SystemRandom().random)
+"""One for the process, since the HTTP API makes a backend for each request."""
+
+T = TypeVar("T")
+
+
+class Listed(NamedTuple):
+    """Consecutive versions or uploads."""
+
+    entries: list[tuple[Object, bool]]
+    """Each with whether it is the latest version of its key."""
+    has_more: bool
 
 
 class Backend:
@@ -63,7 +78,7 @@ class Backend:
         return view
 
     def without_overwrites(self) -> Backend:
-        """Return a view whose `put` never replaces an object (`write_once.find_repeated`)."""
+        """Return a view whose `put` never replaces an object (`write_once.put`)."""
         view = copy.copy(self)
         view._may_overwrite = False
         return view
@@ -71,6 +86,15 @@ class Backend:
     def commit(self, change: Txn) -> bool:
         """Commit a transaction, or return False if a row that it depends on has changed."""
         return not isinstance(self._node.change(checks.check_size(change)), RowKey)
+
+    def commit_in_turn(self, subject: RowKey, plan: Callable[[], tuple[Txn, T]]) -> T:
+        """Commit what `plan` makes from the current rows, however many others write them. See `Turns.commit`."""
+        if self._node is self._client:
+            return _TURNS.commit(subject, plan, lambda change: self._client.change(checks.check_size(change)))
+        change, result = plan()
+        if change.rows:
+            self.commit(change)  # this only stages it
+        return result
 
     def _with_origin(self, bucket: BucketInfo, change: Txn) -> Txn:
         return change._replace(origin=self._origin) if bucket.notifications else change
@@ -106,31 +130,33 @@ class Backend:
 
     def create_bucket(self, bucket: BucketInfo) -> None:
         """Create a bucket. Raises S3Error BucketAlreadyOwnedByYou."""
-        if not self._write_bucket(bucket.replace(seq=ABSENT)):
+        if not self.commit(transactions.write_bucket(bucket.replace(seq=ABSENT))):
             raise S3Error("BucketAlreadyOwnedByYou", BucketName=bucket.name)
+
+    def change_bucket(self, name: str, decide: Callable[[BucketInfo], dict[str, Any]]) -> None:
+        """Update the settings that `decide` returns. It checks the current ones, and runs again if those change."""
+        def plan() -> tuple[Txn, BucketInfo]:
+            bucket = self.bucket(name)
+            settings = decide(bucket)
+            for setting, value in settings.items():
+                if value and (feature := Feature.that_adds(setting)):
+                    self.require(feature)
+            new = bucket.replace(**settings)
+            return transactions.write_bucket(new), new
+
+        self._policy_cache.put(name, self.commit_in_turn(bucket_row_key(name), plan).policy, ttl_s=POLICY_TTL_S)
 
     def update_bucket(self, bucket: BucketInfo, *depends_on: str, **settings: Any) -> None:
         """Update some of a bucket's settings, preserving concurrent updates to the others. Raises S3Error.
 
-        `depends_on` names the settings that the update depends on. If one of them has changed, the update is aborted.
+        Raises Busy if one of the settings `depends_on` has changed since `bucket` was read.
         """
-        for name, value in settings.items():
-            if value and (feature := Feature.that_adds(name)):
-                self.require(feature)
-        aborted = functools.partial(S3Error, "OperationAborted", BucketName=bucket.name)
-        reads = itertools.chain([bucket], map(self.bucket, itertools.repeat(bucket.name)))
-
-        def read() -> BucketInfo:
-            current = next(reads)
+        def decide(current: BucketInfo) -> dict[str, Any]:
             if any(getattr(current, name) != getattr(bucket, name) for name in depends_on):
-                raise aborted()
-            return current.replace(**settings)
+                raise errors.Busy(f"the settings of {bucket.name} were changed meanwhile; try again")
+            return settings
 
-        new = commit_with_retries(read, self._write_bucket, _pause, aborted)
-        self._policy_cache.put(new.name, new.policy, ttl_s=POLICY_TTL_S)
-
-    def _write_bucket(self, bucket: BucketInfo) -> bool:
-        return self._node.change(checks.check_size(transactions.write_bucket(bucket))) != bucket.row_key
+        self.change_bucket(bucket.name, decide)
 
     def wait_for_caches(self) -> None:
         """Wait until no gateway has bucket settings cached that were replaced before this call."""
@@ -143,12 +169,16 @@ class Backend:
         except errors.Refused as error:
             raise S3Error("NotImplemented", str(error)) from None
 
-    def delete_bucket(self, name: str) -> None:
-        """Delete an empty bucket. Raises S3Error NoSuchBucket or BucketNotEmpty."""
-        row_key = bucket_row_key(name)
-        outcome = self._node.change(transactions.deletion(name, EXISTS))
-        if isinstance(outcome, RowKey):
-            raise S3Error("NoSuchBucket" if outcome == row_key else "BucketNotEmpty", BucketName=name)
+    def delete_bucket(self, name: str, authorize: Callable[[], None] = lambda: None) -> None:
+        """Delete an empty bucket, with the settings that `authorize` saw. Raises NoSuchBucket or BucketNotEmpty."""
+        def plan() -> tuple[Txn, None]:
+            bucket = self.bucket(name)
+            authorize()
+            if any(self._client.rows_after(RowKey(kind, name, "", MIN_VERSION), 1) for kind in rows.VERSION_KINDS):
+                raise S3Error("BucketNotEmpty", BucketName=name)
+            return transactions.deletion(name, bucket.seq), None
+
+        self.commit_in_turn(bucket_row_key(name), plan)
 
     # --- objects -------------------------------------------------------------------------------------
 
@@ -157,25 +187,28 @@ class Backend:
 
         Raises S3Error NoSuchBucket, NoSuchKey or NoSuchVersion.
         """
-        row_key = _version_row_key(bucket, key, version_id)
-        settings, (latest, old) = self.read_rows(bucket, RowKey(rows.OBJECT, bucket, key), row_key)
-        if version_id in ("", None if latest is None else latest.version_id):
-            if latest is None:
-                marker = next(iter(self.versions(bucket, key)), None) if settings.versioning else None
-                raise S3Error("NoSuchKey", headers={} if marker is None else marker_headers(marker), Key=key)
-            return latest
-        if version_id == rows.NULL_VERSION:
-            old = self._noncurrent(bucket, key, version_id)
-        if old is None or old.version_id != version_id:
-            raise S3Error("NoSuchVersion", Key=key, VersionId=version_id)
-        return old
+        return self._require(bucket, key, version_id)[2]
 
-    def _noncurrent(self, bucket: str, key: str, version_id: str) -> Object | None:
-        """Look up a noncurrent version or a delete marker by its ID."""
-        if version_id == rows.NULL_VERSION:
-            return next((it for it in self.versions(bucket, key) if it.is_null), None)
-        _, (version,) = self.read_rows(bucket, _version_row_key(bucket, key, version_id))
-        return version if version is not None and not version.is_null else None
+    def _require(self, bucket: str, key: str, version_id: str) -> tuple[BucketInfo, RowKey, Object]:
+        """Like `object`, with the bucket and the key of the version's row."""
+        settings, current, version = self._find(bucket, key, version_id)
+        if version is not None:
+            return settings, version.row_key(bucket) if version is current else version.version_row_key(bucket), version
+        if version_id:
+            raise S3Error("NoSuchVersion", Key=key, VersionId=version_id)
+        newest = next(self.history(bucket, key, page_size=1), None) if settings.versioning else None
+        raise S3Error("NoSuchKey", headers={} if newest is None or newest.cid else marker_headers(newest), Key=key)
+
+    def _find(self, bucket: str, key: str, version_id: str) -> tuple[BucketInfo, Object | None, Object | None]:
+        """Return the bucket, the key's current version, and the version with this ID, by default the current one."""
+        settings, (current, *older) = self.read_rows(bucket, *version_row_keys(bucket, key, version_id))
+        if not version_id or (current is not None and current.version_id == version_id):
+            return settings, current, current
+        candidates: Iterable[Object | None] = older
+        if version_id == rows.NULL_VERSION and settings.versioning:
+            # It may become current during the search. A transaction notices that when it commits.
+            candidates = (self.history if self._node is self._client else self.versions)(bucket, key)
+        return settings, current, next((it for it in candidates if it and it.version_id == version_id), None)
 
     def read(self, bucket: str, key: str, with_content: bool) -> tuple[Object, bytes | None]:
         """Return a key's current version, with its content if `with_content` and the content is small and readily
@@ -202,53 +235,46 @@ class Backend:
         except S3Error:
             return MAX_SEQ
 
-    def history(self, bucket: str, key: str, before: int, limit: int) -> tuple[list[Object], bool]:
-        """Return a key's versions with IDs below `before`, newest first, and whether the first one is the latest.
+    def list_versions(self, bucket: str, key: str, before: int, limit: int, until: str | None) -> Listed:
+        """Return the next versions from one snapshot of the node's replica, as `read_versions` does."""
+        query = bucket, key, before, limit, until
+        response = self._client.rows(allow_stale=True, versions=query)
+        if "versions" not in response:  # the node is older than its gateway
+            page = read_versions(self._client.rows_after, *query)
+            response = {"versions": page, "has_more": len(page) == limit}
+        page = response["versions"]
+        return Listed(list(zip(to_objects(page), (row[-1] for row in page), strict=True)), response["has_more"])
 
-        `object` and `version` rows are read from one snapshot, since a deletion moves the next version between them.
-        """
-        result = self._client.rows(
-            places=[RowKey(rows.OBJECT, bucket, key)], after=RowKey(rows.VERSION, bucket, key, -before), limit=limit,
-            until=key + "\0", allow_stale=True,
-        )
-        older = to_objects(result["rows"])
-        if result["places"][0] is None:
-            marker = next(iter(self.versions(bucket, key)), None)
-            return older, marker is not None and marker.id < before
-        latest = to_object(result["places"][0])
-        return ([latest, *older], True) if latest.id < before else (older, False)
+    def history(self, bucket: str, key: str, before: int = ALL_VERSIONS, page_size: int = KEY_PAGE) -> Iterator[Object]:
+        """Yield a key's versions with IDs below `before`, newest first, whether they are current or not."""
+        while True:
+            page = self.list_versions(bucket, key, before, page_size, key + "\0")
+            yield from (version for version, _ in page.entries)
+            if not page.has_more:
+                return
+            before = page.entries[-1][0].id
 
-    def versions(self, bucket: str, key: str, before: int = ALL_VERSIONS) -> Iterable[Object]:
+    def versions(self, bucket: str, key: str, before: int = ALL_VERSIONS) -> Iterator[Object]:
         """Yield a key's noncurrent versions and delete markers with IDs below `before`, newest first."""
-        return self._of_key(RowKey(rows.VERSION, bucket, key, -before))
-
-    def uploads(self, bucket: str, key: str, after: int = 0) -> Iterable[Object]:
-        """Yield a key's multipart uploads that are in progress, in ID order."""
-        return self._of_key(RowKey(rows.UPLOAD, bucket, key, after))
-
-    def _of_key(self, after: RowKey) -> Iterator[Object]:
-        return itertools.chain.from_iterable(map(to_objects, self._node.pages(after, 100, until=after.key + "\0")))
+        pages = self._node.pages(RowKey(rows.VERSION, bucket, key, -before), KEY_PAGE, until=key + "\0")
+        return itertools.chain.from_iterable(map(to_objects, pages))
 
     def row_source(self, kind: str, bucket: str) -> Callable[[str, int], Sequence[Object]]:
         """Return the row source for `list_page`. It reads locally, as the caller's bucket lookup synced the replica."""
         return lambda key, limit: to_objects(self._client.rows_after(RowKey(kind, bucket, key, MIN_VERSION), limit))
 
-    def _change_key(self, bucket_name: str, key: str, decide: Callable[[KeyState], Change]) -> Object | None:
-        """Commit what `decide` returns, and call it again if the rows that it depended on have changed."""
-        row_key, older = RowKey(rows.OBJECT, bucket_name, key), functools.partial(self.versions, bucket_name, key)
+    def _change_key(
+        self, bucket_name: str, key: str, decide: Callable[[KeyState, Object | None], Change], version_id: str = ""
+    ) -> Object | None:
+        """Commit what `decide` makes of a key's state and of the version with this ID, and again after a conflict."""
+        older = functools.partial(self.versions, bucket_name, key)
 
-        def read() -> Change:
-            bucket, (current,) = self.read_rows(bucket_name, row_key)
-            change, version = decide(KeyState(bucket, key, current, older))
-            return Change(self._with_origin(bucket, change), version)
+        def plan() -> Change:
+            bucket, current, version = self._find(bucket_name, key, version_id)
+            change, result = decide(KeyState.of(bucket, key, current, older), version)
+            return Change(self._with_origin(bucket, change), result)
 
-        def commit(change: Change) -> bool:
-            if change.txn.rows:
-                return self.commit(change.txn)
-            _, (current,) = self.read_rows(bucket_name, row_key)  # the version sought may have become the current one
-            return (row_key, ABSENT if current is None else current.seq) in change.txn.seen
-
-        return commit_with_retries(read, commit, _pause, lambda: S3Error("ConditionalRequestConflict", Key=key)).version
+        return self.commit_in_turn(RowKey(rows.OBJECT, bucket_name, key), plan)
 
     def cached_bucket(self, name: str) -> BucketInfo:
         """Return a bucket's settings, possibly from the cache. Raises S3Error NoSuchBucket."""
@@ -256,17 +282,19 @@ class Backend:
 
     def put(
         self, bucket_name: str, new: Object, check: Callable[[Object | None], None] | None,
-        content: bytes | None = None,
+        content: bytes | None = None, along_with: Callable[[], Txn] | None = None,
     ) -> Object:
         """Write `new` as the current version of its key.
 
         `check` raises if the previous version fails a precondition. Without `check`, a write to an unversioned bucket
-        needs no prior read. `content` is the data of a small object that has not been stored yet.
+        needs no prior read. `content` is the data of a small object that has not been stored yet. `along_with` returns
+        more rows and `seen` for each attempt, or raises.
         """
         cached = self.cached_bucket(bucket_name)
         _check_encrypted(cached, new)
-        unread = transactions.put_unread(cached, new) if check is None and self._may_overwrite else None
-        change = None if unread is None else checks.check_size(self._with_origin(cached, unread.txn))
+        is_plain = check is None and along_with is None and self._may_overwrite
+        unread = transactions.put_unread(cached, new) if is_plain else None
+        change = unread and checks.check_size(self._with_origin(cached, unread.txn._replace(turn=NEWCOMER)))
         if content is not None:
             stored = self.small_objects.write(bucket_name, content, change)
             new = new.replace(cid=stored.cid, blocks=1, replicas=stored.replicas, coding=stored.coding)
@@ -276,14 +304,21 @@ class Backend:
         if is_written and unread is not None and unread.version is not None:
             return new.replace(id=unread.version.id)
 
-        def decide(state: KeyState) -> Change:
+        def decide(state: KeyState, _: Object | None) -> Change:
+            other = NO_CHANGE if along_with is None else along_with()
             checks.check_lockable(state.bucket, new.lock)  # these two go before the preconditions
             _check_encrypted(state.bucket, new)
             if check is not None:
                 check(state.current)
-            if not self._may_overwrite and (repeated := write_once.find_repeated(state, new)):
-                return Change(state.transaction([]), repeated)
-            return transactions.put(state, new)
+            stamped = new.replace(at=max(new.at, self._node.stamp_ms()))  # it may have waited for later writes
+            if self._may_overwrite:
+                # One that does not depend on the key gets no claim, which would make all later ones queue too.
+                txn, written = (is_plain and transactions.put_unread(state.bucket, stamped)) or (
+                    transactions.put(state, stamped)
+                )
+            else:
+                txn, written = write_once.put(state, stamped, self._node.confirmed_ms)
+            return Change(txn._replace(rows=txn.rows + other.rows, seen=txn.seen + other.seen), written)
 
         result = self._change_key(bucket_name, new.key, decide)
         assert result is not None, "a put always has a result"
@@ -294,11 +329,11 @@ class Backend:
 
         The conditions are not checked if the key does not exist.
         """
-        def decide(state: KeyState) -> Change:
+        def decide(state: KeyState, _: Object | None) -> Change:
             if any(conditions):
-                if (target := state.newest()) is None:
-                    return Change(state.transaction([]), None)
-                conditions.check(target)
+                if state.newest is None:
+                    return Change(NO_CHANGE, None)
+                conditions.check(state.newest)
             return transactions.delete(state, self._node.stamp_ms())
 
         return self._change_key(bucket_name, key, decide)
@@ -312,11 +347,9 @@ class Backend:
 
         Raises S3Error AccessDenied if it is locked. `may_bypass` overrides GOVERNANCE retention, but no other lock.
         """
-        def decide(state: KeyState) -> Change:
-            is_current = state.current is not None and state.current.version_id == version_id
-            target = state.current if is_current else self._noncurrent(bucket_name, key, version_id)
+        def decide(state: KeyState, target: Object | None) -> Change:
             if target is None:
-                return Change(state.transaction([]), None)
+                return Change(NO_CHANGE, None)
             conditions.check(target)
             now_ms = self._node.confirmed_ms() if "until" in target.lock else 0
             try:
@@ -324,24 +357,17 @@ class Backend:
             except transactions.VersionLocked as error:
                 raise checks.lock_denial(str(error), now_ms) from None
 
-        return self._change_key(bucket_name, key, decide)
+        return self._change_key(bucket_name, key, decide, version_id)
 
-    def update_metadata(self, bucket: str, obj: Object, update: Callable[[Object], Object]) -> None:
-        """Update a version's metadata with the function `update`, whether or not the version is still current."""
-        _, (latest,) = self.read_rows(bucket, obj.row_key(bucket))
-        row_key = obj.row_key(bucket) if latest is not None and latest.id == obj.id else obj.version_row_key(bucket)
+    def update_metadata(self, bucket: str, key: str, version_id: str, update: Callable[[Object], Object]) -> Object:
+        """Apply `update` to a version, or to the one that is current when it commits. Raises as `object` does."""
+        def plan() -> tuple[Txn, Object]:
+            settings, row_key, version = self._require(bucket, key, version_id)
+            changed = update(version)
+            change = NO_CHANGE if changed is version else transactions.rewrite(row_key, changed)
+            return self._with_origin(settings, change), changed
 
-        def read() -> Txn:
-            settings, (current,) = self.read_rows(bucket, row_key)
-            if current is None or current.id != obj.id:
-                raise S3Error("NoSuchKey", Key=obj.key)
-            return self._with_origin(settings, transactions.rewrite(row_key, update(current)))
-
-        commit_with_retries(read, self.commit, _pause, lambda: S3Error("OperationAborted", Key=obj.key))
-
-
-def _pause(max_s: float) -> None:
-    green.sleep(random.uniform(0, max_s))
+        return self.commit_in_turn(RowKey(rows.OBJECT, bucket, key), plan)
 
 
 def _check_encrypted(bucket: BucketInfo, new: Object) -> None:
@@ -353,10 +379,5 @@ def _check_encrypted(bucket: BucketInfo, new: Object) -> None:
 
 def version_row_keys(bucket: str, key: str, version_id: str) -> list[RowKey]:
     """Return the keys of the rows in which a version is looked up first."""
-    older = _version_row_key(bucket, key, version_id)
-    return [RowKey(rows.OBJECT, bucket, key), *([older] if older.version else [])]
-
-
-def _version_row_key(bucket: str, key: str, version_id: str) -> RowKey:
-    """An invalid ID gets the number 0, which is older than every version."""
-    return RowKey(rows.VERSION, bucket, key, -(version_number(version_id) or 0))
+    number = version_number(version_id)
+    return [RowKey(rows.OBJECT, bucket, key), *([RowKey(rows.VERSION, bucket, key, -number)] if number else [])]

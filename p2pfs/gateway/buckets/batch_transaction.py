@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from p2pfs.core.buckets.events import EVENT
 from p2pfs.core.buckets.rows import OBJECT, WireRow
-from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_ROWS, MIN_VERSION, Origin, RowKey, Txn, weight
+from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_ROWS, MIN_VERSION, NEWCOMER, Origin, RowKey, Txn, weight
 from p2pfs.gateway.common.node_client import NodeClient
 
 MAX_WEIGHT = 200 * 1024
@@ -34,6 +34,7 @@ class BatchTransaction:
         self._scanned: dict[RowKey, RowKey | None] = {}
         """Maps an object key's first row key to the last one that is cached, or to None if all its rows are cached."""
         self._reads: dict[RowKey, int] = {}
+        self._first: dict[str, RowKey] = {}
         self._writes: dict[RowKey, str | None] = {}
         self._read_weight = self._write_weight = 0
         self._origin: Origin | None = None
@@ -74,6 +75,10 @@ class BatchTransaction:
         self._origin = change.origin
         for row_key, _ in change.seen:
             self._read(row_key)
+        for row_key in change.first:  # only the first change of a key has read what is in the ledger
+            if row_key.key not in self._first and RowKey(OBJECT, row_key.bucket, row_key.key) not in self._writes:
+                self._first[row_key.key] = row_key
+                self._read_weight += weight(row_key, None)
         for row_key, value in change.rows:
             self._write_weight += weight(row_key, value)
             self._writes[row_key] = value
@@ -85,7 +90,10 @@ class BatchTransaction:
         if not self._writes:
             self._is_synced = False
             return list(map(_seq, self._fetch(list(self._reads)))) == list(self._reads.values())
-        outcome = self._node.change(Txn(tuple(self._writes.items()), tuple(self._reads.items()), origin=self._origin))
+        outcome = self._node.change(Txn(
+            tuple(self._writes.items()), tuple(self._reads.items()), (), self._origin, tuple(self._first.values()),
+            NEWCOMER,
+        ))
         self.has_too_many_events = outcome == RowKey(EVENT)
         return not isinstance(outcome, RowKey)
 

@@ -32,13 +32,13 @@ def check_size(change: Txn) -> Txn:
 
 
 def check_versioning(bucket: BucketInfo, status: str) -> None:
-    """Check a new versioning status. The update depends on `lock`."""
+    """Check a new versioning status."""
     if bucket.lock and status != "Enabled":
         raise S3Error("InvalidBucketState", "Versioning cannot be suspended with Object Lock")
 
 
 def check_lock(bucket: BucketInfo) -> None:
-    """Check that Object Lock may be configured. The update depends on `versioning`."""
+    """Check that Object Lock may be configured."""
     if bucket.versioning != "Enabled":
         raise S3Error("InvalidBucketState", "Versioning must be 'Enabled' on the bucket to apply Object Lock")
 

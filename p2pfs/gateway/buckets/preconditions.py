@@ -16,6 +16,7 @@ from p2pfs.gateway.http.conditional import NOT_MODIFIED, failed_precondition, ma
 T = TypeVar("T")
 _CACHE_HEADERS = ("Cache-Control", "Expires")
 """A 304 response repeats these headers (RFC 9110, 15.4.5)."""
+WRITE_CONDITIONS = frozenset(("if-match", "if-none-match"))
 _READ_CONDITIONS = frozenset(("if-match", "if-none-match", "if-modified-since", "if-unmodified-since"))
 
 
@@ -36,7 +37,7 @@ def check_read(headers: Mapping[str, str], obj: Object, prefix: str = "") -> Non
 def write_check(headers: Mapping[str, str], key: str) -> Callable[[Object | None], None] | None:
     """Return a check that raises S3Error if the existing object fails the write's preconditions, or None without any.
     """
-    if "if-match" not in headers and "if-none-match" not in headers:
+    if WRITE_CONDITIONS.isdisjoint(headers):
         return None
 
     def check(latest: Object | None) -> None:

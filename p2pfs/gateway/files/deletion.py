@@ -9,8 +9,7 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.core.buckets import object_lock
 from p2pfs.core.buckets.names import split_name
-from p2pfs.core.buckets.rows import NULL_VERSION, OBJECT, Object
-from p2pfs.core.meta.ledger import RowKey
+from p2pfs.core.buckets.rows import NULL_VERSION, Object
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.batch_deletion import DeleteOp, delete_all
 from p2pfs.gateway.buckets.error_codes import S3Error
@@ -138,8 +137,7 @@ class _Plan:
         if row.version:
             versions = [self._backend.object(bucket, key, row.version)]
         else:
-            current = self._backend.read_rows(bucket, RowKey(OBJECT, bucket, key))[1]
-            versions = [*filter(None, current), *self._backend.versions(bucket, key)]
+            versions = list(self._backend.history(bucket, key))
         now_ms = self._node.confirmed_ms() if any(it.lock for it in versions) else 0
         if any(object_lock.is_locked(it.lock, now_ms) for it in versions):
             self.locked += 1

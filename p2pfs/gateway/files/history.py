@@ -7,14 +7,13 @@ from itertools import islice
 from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.buckets.transactions import ALL_VERSIONS
 from p2pfs.core.ipld.cid import CID
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files import lookup
 from p2pfs.gateway.files.cursors import Page, Source, read_page
 from p2pfs.gateway.files.file_rows import BY_CID, FileRow, name_in, object_row, pin_name, pin_row
-
-AFTER_ALL_VERSIONS = 2**63 - 1
 
 
 class History(NamedTuple):
@@ -49,7 +48,8 @@ def _of_object(node: NodeClient, place: lookup.InBucket, position: str, limit: i
     if position and not (position.isascii() and position.isdigit() and len(position) < 19):
         raise errors.UsageError("after must be the `next` value of the previous page")
     bucket, now_ms = place.bucket.name, node.stamp_ms()
-    versions, _ = Backend(node).history(bucket, place.key, int(position or AFTER_ALL_VERSIONS), limit + 1)
+    history = Backend(node).history(bucket, place.key, int(position or ALL_VERSIONS), limit + 1)
+    versions = list(islice(history, limit + 1))
     rows = [object_row(bucket, it, now_ms)._replace(version=it.version_id) for it in islice(versions, limit)]
     return rows, str(versions[limit - 1].id) if len(versions) > limit else None
 

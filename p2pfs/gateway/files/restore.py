@@ -59,9 +59,9 @@ def _recover_object(node: NodeClient, backend: Backend, row: FileRow, is_copy: b
     if is_copy:  # as CopyObject does, it leaves the lock and the ACL to the bucket
         old = backend.object(bucket, key, row.version or "")
         if not old.encryption and backend.cached_bucket(bucket).requires_encryption:
-            cid, whole = old.cid, old.replace(parts=[], part_sums=[], sums={}, upload=0)
+            cid, whole = old.cid, old.replace(parts=[], part_sums=[], sums={})
             old = store_content(node, backend, bucket, lambda _: (it for it in node.read(cid)), whole)
         backend.put(bucket, old.as_copy(lock={}, acl="").replace(at=node.stamp_ms()), None)
         return
-    for marker in reversed(list(takewhile(lambda it: not it.cid, backend.versions(bucket, key)))):
+    for marker in reversed(list(takewhile(lambda it: not it.cid, backend.history(bucket, key)))):
         backend.delete_version(bucket, key, marker.version_id)

@@ -76,7 +76,7 @@ def list_page(fetch: RowSource[AnyRow], params: ListRequest) -> ListPage[AnyRow]
     """Return the next page. The cost depends on the number of entries, not on how many keys they stand for."""
     rows: list[AnyRow] = []
     prefixes: list[str] = []
-    common = _common_prefix(params.marker, params) if params.marker.startswith(params.prefix) else ""
+    common = common_prefix(params.marker, params) if params.marker.startswith(params.prefix) else ""
     start = position_after(common or params.marker, is_subfolder=bool(common))
     narrowest = max(params.prefix, params.within, key=len)
     if not (params.max_entries and start and params.includes(narrowest)):
@@ -101,13 +101,9 @@ def list_page(fetch: RowSource[AnyRow], params: ListRequest) -> ListPage[AnyRow]
     return ListPage(rows, prefixes, "")
 
 
-def _common_prefix(key: str, params: ListRequest) -> str:
+def common_prefix(key: str, params: ListRequest) -> str:
+    """Return the common prefix into which a key is rolled up, or an empty string."""
     return subfolder_of(key, params.delimiter, len(params.prefix))
-
-
-def is_rolled_up(key: str, params: ListRequest) -> bool:
-    """Return whether the key is rolled up into a common prefix."""
-    return bool(_common_prefix(key, params))
 
 
 # --- request parameters --------------------------------------------------------------------------------------------

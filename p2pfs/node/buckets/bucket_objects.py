@@ -2,23 +2,27 @@
 
 from __future__ import annotations
 
+import random
+import time
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from operator import methodcaller
 from typing import Any
 
-from p2pfs import errors
+from p2pfs import errors, green
 from p2pfs.core.buckets import transactions
-from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION, BucketInfo, Object, bucket_of, bucket_row_key, object_of
-from p2pfs.core.buckets.transactions import Change, KeyState
-from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey, Txn, prefix_end
-from p2pfs.node.meta.ledger_bulk import batches, retry, scan_rows
+from p2pfs.core.buckets.transactions import ALL_VERSIONS, Change, KeyState
+from p2pfs.core.buckets.turns import Turns
+from p2pfs.core.buckets.version_pages import read_versions
+from p2pfs.core.meta.ledger import MIN_VERSION, NEWCOMER, Row, RowKey, prefix_end
+from p2pfs.node.meta.ledger_bulk import batches, scan_rows
 from p2pfs.node.meta.proposer import Proposer, check_quota
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
 PAGE = 1000
+KEY_PAGE = 100
 
 
 class Objects:
@@ -30,6 +34,8 @@ class Objects:
         self._proposer = proposer
         self._stamp_ms = stamp_ms
         self._scan = partial(scan_rows, raft_node, PAGE)
+        self._scan_key = partial(scan_rows, raft_node, KEY_PAGE)
+        self.turns = Turns(time.monotonic, green.sleep, green.Event, random.SystemRandom().random)
 
     def has_bucket(self, name: str) -> bool:
         """Return whether the bucket exists in the local ledger. Always true after a loss of metadata, since it may."""
@@ -55,10 +61,9 @@ class Objects:
 
     def find_version(self, name: str, key: str, id: int) -> Row | None:
         """Like `find` for the version with this ID, which may be the current one. A delete marker gives None."""
-        row = self.find(name, key)
-        if row is None or object_of(row).id != id:
-            row = self._row(RowKey(VERSION, name, key, -id))
-        return row if row is not None and object_of(row).cid else None
+        self.bucket(name)
+        row = next(iter(self._read_versions(name, key, id + 1, 1, key + "\0")), None)
+        return row if row is not None and (found := object_of(row)).id == id and found.cid else None
 
     def buckets(self) -> Iterator[dict[str, Any]]:
         """Yield all buckets in name order, with their usage. The byte count includes older versions."""
@@ -79,22 +84,18 @@ class Objects:
     def list_versions(self, name: str, prefix: str = "") -> Iterator[Row]:
         """Like `list_objects`, with each key's older versions and delete markers, newest first."""
         self.bucket(name)
-        cursor, until = (prefix, MIN_VERSION), prefix_end(prefix)
+        key, before = prefix, ALL_VERSIONS
+        while page := self._read_versions(name, key, before, PAGE, prefix_end(prefix)):
+            yield from page
+            key, before = page[-1].row_key.key, object_of(page[-1]).id
 
-        def read_pages(reader: LedgerReader) -> list[list[Row]]:
-            # In this order, a version that a write replaces meanwhile is read twice rather than missed.
-            starts = RowKey(OBJECT, name, cursor[0], MIN_VERSION), RowKey(VERSION, name, *cursor)
-            return [reader.after(start, PAGE, until) for start in starts]
+    def _read_versions(self, name: str, key: str, before: int, limit: int, until: str | None) -> list[Row]:
+        def read(reader: LedgerReader) -> list[Row]:
+            with reader.read_transaction():
+                page = read_versions(reader.wire_after, name, key, before, limit, until)
+            return [Row(RowKey(*row[:4]), *row[4:6]) for row in page]
 
-        while True:
-            pages = self._raft_node.read(read_pages)
-            end = min((_position(page[-1]) for page in pages if len(page) == PAGE), default=None)
-            for position, row in sorted((_position(row), row) for page in pages for row in page):
-                if cursor < position and (end is None or position <= end):
-                    cursor = position
-                    yield row
-            if end is None:
-                return
+        return self._raft_node.read(read)
 
     def _row(self, row_key: RowKey) -> Row | None:
         return self._raft_node.read(lambda it: it.row(row_key))
@@ -116,23 +117,19 @@ class Objects:
         self._change(name, [key], decide)
 
     def _change(self, name: str, keys: list[str], decide: Callable[[KeyState], Change]) -> None:
-        def read() -> list[Txn]:
-            bucket, row_keys = self.bucket(name), [RowKey(OBJECT, name, key) for key in keys]
-            current = self._raft_node.read(methodcaller("rows_at", row_keys))
-            return [decide(KeyState.of_rows(bucket, it.key, current.get(it), self._scan)).txn for it in row_keys]
+        """Try all keys at once. Those that conflict then wait for their turns."""
+        def plan(row_keys: list[RowKey]) -> list[Change]:
+            bucket, current = self.bucket(name), self._raft_node.read(methodcaller("rows_at", row_keys))
+            return [decide(KeyState.of_rows(bucket, it.key, current.get(it), self._scan_key)) for it in row_keys]
 
-        def commit(changes: list[Txn]) -> bool:
+        def commit_in_turn(row_key: RowKey) -> None:
+            self.turns.commit(row_key, lambda: plan([row_key])[0], self._proposer.commit)
+
+        pending = [RowKey(OBJECT, name, key) for key in keys]
+        if len(pending) > 1:
+            changes = [change.txn._replace(turn=NEWCOMER) for change in plan(pending)]
             outcomes = [outcome for batch in batches(changes) for outcome in self._proposer.commit_all(batch)]
             for outcome in outcomes:
                 check_quota(outcome)
-            keys[:] = [key for key, outcome in zip(keys, outcomes, strict=True) if isinstance(outcome, RowKey)]
-            return not keys
-
-        retry(read, commit, lambda: errors.Refused(
-            f"too many concurrent writes to {SCHEME}{name}/{keys[0][:200]}; try again"
-        ))
-
-
-def _position(row: Row) -> tuple[str, int]:
-    """Return where a version belongs in a listing: by key, and newest first."""
-    return row.row_key.key, row.row_key.version if row.row_key.kind == VERSION else -object_of(row).id
+            pending = [it for it, outcome in zip(pending, outcomes, strict=True) if isinstance(outcome, RowKey)]
+        green.run_all("objects", [partial(commit_in_turn, it) for it in pending])

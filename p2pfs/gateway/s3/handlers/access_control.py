@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right
+from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.auth import acls, policies, public_access
 from p2pfs.gateway.s3.auth.authorization import authorize_acl
 from p2pfs.gateway.s3.object_responses import requested_version
+from p2pfs.gateway.s3.object_updates import update_version
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.gateway.s3.xml_documents import flag_at, read, value_at
@@ -26,12 +30,11 @@ def acl(request: S3Request) -> S3Response:
         return xml_response("AccessControlPolicy", acls.to_document((obj or bucket).acl))
     new_acl = authorize_acl(request, bucket, acls.from_request(request.headers, request.document()))
     if obj is not None:
-        if new_acl != obj.acl:
-            request.backend.update_metadata(request.bucket, obj, lambda it: it.replace(acl=new_acl))
+        update_version(request, lambda it: it if it.acl == new_acl else it.replace(acl=new_acl))
     elif new_acl != bucket.acl:
         if not request.may(Right.ADMINISTER):
             raise S3Error("AccessDenied", "Changing access to a bucket requires the role admin")
-        request.backend.update_bucket(bucket, "block", "ownership", acl=new_acl)
+        request.backend.change_bucket(request.bucket, lambda it: {"acl": authorize_acl(request, it, new_acl)})
     return S3Response(status=200)
 
 
@@ -43,8 +46,12 @@ def policy(request: S3Request) -> S3Response:
             raise S3Error("NoSuchBucketPolicy", BucketName=request.bucket)
         return S3Response(bucket.policy.encode(), content_type="application/json")
     new_policy = _read_policy(request) if request.method == "PUT" else ""
-    public_access.check_policy(bucket, new_policy)
-    request.backend.update_bucket(bucket, "block", policy=new_policy)
+
+    def decide(current: BucketInfo) -> dict[str, Any]:
+        public_access.check_policy(current, new_policy)
+        return {"policy": new_policy}
+
+    request.backend.change_bucket(request.bucket, decide)
     return S3Response(status=204)
 
 
@@ -95,9 +102,13 @@ def ownership(request: S3Request) -> S3Response:
     if request.method == "PUT":
         root = read(request.document(), "OwnershipControls", "Rule Rule/ObjectOwnership")
         setting = read_ownership(value_at(root, "Rule/ObjectOwnership") or "none")
-    if setting == OWNERSHIPS[0] and bucket.acl:
-        raise S3Error("InvalidBucketAclWithObjectOwnership")
-    request.backend.update_bucket(bucket, "acl", ownership=setting)
+
+    def decide(current: BucketInfo) -> dict[str, Any]:
+        if setting == OWNERSHIPS[0] and current.acl:
+            raise S3Error("InvalidBucketAclWithObjectOwnership")
+        return {"ownership": setting}
+
+    request.backend.change_bucket(request.bucket, decide)
     return S3Response(status=200 if setting else 204)
 
 

@@ -12,10 +12,11 @@ from p2pfs.gateway.buckets.checks import check_bucket_name
 from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
 from p2pfs.gateway.s3.auth import acls
-from p2pfs.gateway.s3.auth.authorization import authorize, authorize_acl
+from p2pfs.gateway.s3.auth.authorization import authorize, authorize_acl, authorize_inputs
 from p2pfs.gateway.s3.handlers.access_control import OWNERSHIP, read_ownership
 from p2pfs.gateway.s3.handlers.put_object import MAX_OBJECT_TAGS
 from p2pfs.gateway.s3.object_responses import requested_version, version_header
+from p2pfs.gateway.s3.object_updates import update_version
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.gateway.s3.xml_documents import MAX_BUCKET_TAGS, read_bucket_configuration, read_tagging, read_versioning
@@ -69,7 +70,7 @@ def _is_idempotent(request: S3Request, requested: BucketInfo) -> bool:
     """Return whether to respond 200 for an existing bucket, as Amazon does in us-east-1. Its settings must match."""
     if request.claim is None or request.claim.region != "us-east-1":
         return False
-    existing = request.backend.bucket(request.bucket)
+    existing = request.node.find_bucket(request.bucket) or requested  # it may have been deleted since
     return (
         existing.acl == requested.acl
         and bool(existing.lock) >= bool(requested.lock) and requested.ownership in ("", existing.ownership)
@@ -85,7 +86,7 @@ def head(request: S3Request) -> S3Response:
 
 def delete(request: S3Request) -> S3Response:
     """Handle DeleteBucket."""
-    request.backend.delete_bucket(request.bucket)
+    request.backend.delete_bucket(request.bucket, lambda: authorize_inputs(request, "DeleteBucket"))
     return S3Response(status=204)
 
 
@@ -102,8 +103,12 @@ def versioning(request: S3Request) -> S3Response:
     if request.method == "GET":
         return xml_response("VersioningConfiguration", [("Status", bucket.versioning or None)])
     status = read_versioning(request.document())
-    checks.check_versioning(bucket, status)
-    backend.update_bucket(bucket, "lock", versioning=status)
+
+    def decide(current: BucketInfo) -> dict[str, Any]:
+        checks.check_versioning(current, status)
+        return {"versioning": status}
+
+    backend.change_bucket(request.bucket, decide)
     return S3Response(status=200)
 
 
@@ -122,7 +127,7 @@ def tagging(request: S3Request) -> S3Response:
     if request.method == "GET":
         return _tags_response(obj.tags, version_header(obj))
     tags = _read_tags(request, MAX_OBJECT_TAGS)
-    backend.update_metadata(request.bucket, obj, lambda it: it.replace(tags=tags))
+    obj = update_version(request, lambda it: it.replace(tags=tags))
     return S3Response(status=200 if request.method == "PUT" else 204, headers=version_header(obj))
 
 

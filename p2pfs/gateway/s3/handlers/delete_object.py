@@ -57,7 +57,8 @@ def delete_many(request: S3Request) -> S3Response:
     except errors.P2pfsError as error:
         if outcomes.keys().isdisjoint(ops):
             raise  # so the client gets a status that it retries
-        outcomes = dict.fromkeys(ops, S3Error("InternalError", str(error))) | outcomes
+        code = "SlowDown" if isinstance(error, errors.Busy) else "InternalError"
+        outcomes = dict.fromkeys(ops, S3Error(code, str(error))) | outcomes
     response = xml_response("DeleteResult", [
         _result(entry, outcomes[index]) for index, entry in enumerate(deletion.objects)
         if not deletion.is_quiet or isinstance(outcomes[index], S3Error)

@@ -2,24 +2,32 @@
 
 Each part has its own ledger row, so it is retained like any other content. Completing an upload copies no data: the
 parts' leaf blocks become the leaves of one file.
+
+The upload's row decides races. An abort deletes it, a completion deletes it in the transaction that writes the object,
+and a part that replaces another rewrites it. Each depends on that row, so of two that exclude each other, one fails.
 """
 
 from __future__ import annotations
 
-import os
 import re
+import secrets
 from collections.abc import Mapping
+from itertools import islice
 from urllib.parse import quote
 
 from werkzeug.http import parse_date
 
+from p2pfs import errors
 from p2pfs.core.buckets import encryption, rows
 from p2pfs.core.buckets.rows import Object, to_objects, upload_id, upload_number
+from p2pfs.core.buckets.transactions import rewrite
+from p2pfs.core.features import Feature
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, RowKey, Txn
 from p2pfs.gateway.buckets import checks, sse, sse_c
+from p2pfs.gateway.buckets.backend import KEY_PAGE
 from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
 from p2pfs.gateway.buckets.object_headers import validators
-from p2pfs.gateway.buckets.preconditions import write_check
+from p2pfs.gateway.buckets.preconditions import WRITE_CONDITIONS, write_check
 from p2pfs.gateway.buckets.sse_c import CustomerKey, check_key, read_key
 from p2pfs.gateway.s3 import object_lock_xml
 from p2pfs.gateway.s3.auth.acls import OWNER
@@ -53,6 +61,7 @@ from p2pfs.gateway.s3.xml_documents import MAX_PARTS, CompletedPart, iso_time, r
 
 MIN_PART_BYTES = 5 * 1024 * 1024
 _RANGE = re.compile("bytes=([0-9]{1,15})-([0-9]{1,15})")
+_PART_ETAG = re.compile("(?:[0-9a-f]{2})+")
 SIZE = "x-amz-mp-object-size"
 INITIATED = "x-amz-if-match-initiated-time"
 REPEATED_HEADERS = {
@@ -67,9 +76,11 @@ def create(request: S3Request) -> S3Response:
     requested = parse_metadata(request, request.headers)
     checks.check_lockable(request.backend.bucket(request.bucket), requested.lock)
     sums = part_checksums.declared(request.headers)
-    number, key = int.from_bytes(os.urandom(7), "big"), new_key(request)
+    key, conditions = new_key(request), _check_conditions(request)
+    last = request.node.rows(allow_stale=True, last_version=[rows.UPLOAD, request.bucket, request.key])
+    number = rows.next_upload_number(last.get("last_version", 0), secrets.randbelow)
     upload = requested.replace(
-        key=request.key, at=request.node.stamp_ms(), id=number, sums=sums,
+        key=request.key, at=request.node.stamp_ms(), id=number, sums=sums, conditions=conditions,
         encryption=sse.new_metadata(request.node, key),
     )
     if request.is_write_once:
@@ -77,13 +88,26 @@ def create(request: S3Request) -> S3Response:
     row_key = _upload_row_key(request, number)
     bucket = rows.bucket_row_key(request.bucket)
     change = Txn(((row_key, upload.value()),), ((bucket, EXISTS), (row_key, ABSENT)))
-    if request.node.change(checks.check_size(change)) == bucket:
+    if (outcome := request.node.change(checks.check_size(change))) == bucket:
         raise S3Error("NoSuchBucket", BucketName=request.bucket)
+    if isinstance(outcome, RowKey):
+        raise errors.Busy("another upload drew the same ID; try again")
     headers = {ALGORITHM: stored_algorithm(sums), TYPE: sums["type"]} if sums else {}
     headers |= sse.response_headers(upload.encryption, key, has_context=True)
     return xml_response("InitiateMultipartUploadResult", [
         ("Bucket", request.bucket), ("Key", request.key), ("UploadId", upload_id(number)),
     ], headers)
+
+
+def _check_conditions(request: S3Request) -> dict[str, str]:
+    """Check the conditions of a new upload, and return them, to be checked again when it is completed.
+
+    Amazon takes them only on completion. minio-go sends them only here, and MinIO checks them.
+    """
+    if check := write_check(request.headers, request.key):
+        request.backend.require(Feature.CONDITIONAL_UPLOADS)
+        check(request.backend.read_rows(request.bucket, RowKey(rows.OBJECT, request.bucket, request.key))[1][0])
+    return {name: request.headers[name] for name in WRITE_CONDITIONS if name in request.headers}
 
 
 def put_part(request: S3Request) -> S3Response:
@@ -154,9 +178,15 @@ def _source_range(headers: Mapping[str, str], length: int) -> range:
 
 def _write_part(request: S3Request, upload: RowKey, part: Object) -> None:
     """Write the part's row, replacing a part with the same number, provided that the upload still exists."""
-    row_key = RowKey(rows.PART, request.bucket, upload_id(upload.version), part.id)
-    if not request.backend.commit(Txn(((row_key, part.value()),), ((upload, EXISTS),))):
-        raise S3Error("NoSuchUpload", UploadId=upload_id(upload.version))
+    row_key = _parts_of(upload)._replace(version=part.id)
+    written = (row_key, part.value())
+
+    def replace() -> tuple[Txn, None]:
+        change = rewrite(upload, _read_upload(request, upload))
+        return change._replace(rows=(written, *change.rows)), None
+
+    if not request.backend.commit(Txn((written,), ((upload, EXISTS), (row_key, ABSENT)))):
+        request.backend.commit_in_turn(upload, replace)
 
 
 def complete(request: S3Request) -> S3Response:
@@ -164,16 +194,19 @@ def complete(request: S3Request) -> S3Response:
     # checksum headers describe the object, not this body
     listed = read_complete(request.document(ignore_prefix=PREFIX))
     try:
-        row_key, upload = _find_upload(request)
-    except S3Error:
-        if (written := _completed_object(request)) is None:
+        return _completed_response(request, _complete(request, listed))
+    except S3Error as error:
+        if error.code != "NoSuchUpload" or (written := _completed_object(request, listed)) is None:
             raise
-        _check_size(request.headers, written.length)
-        part_checksums.verify_retry(request.headers, written)
-        return _completed_response(request, written)
+    _check_size(request.headers, written.length)
+    part_checksums.verify_retry(request.headers, written)
+    return _completed_response(request, written)
+
+
+def _complete(request: S3Request, listed: list[CompletedPart]) -> Object:
+    row_key, upload = _find_upload(request)
     _check_continuation(request, upload)
-    parts = _resolve_parts(listed, {it.id: it for it in _read_parts(request, row_key)})
-    backend, check = request.backend, write_check(request.headers, request.key)
+    parts = _resolve_parts(listed, _read_parts(request, row_key))
     _check_size(request.headers, sum(it.length for it in parts))
     key: sse.Key | None = _optional_key(request, upload)
     if encryption.is_managed(upload.encryption):
@@ -186,21 +219,41 @@ def complete(request: S3Request) -> S3Response:
     composed = request.node.compose([(it.cid, it.size) for it in parts], [it.coding for it in parts], request.bucket)
     new = upload.replace(
         **composed._asdict(), at=request.node.stamp_ms(), etag=multipart_etag([bytes.fromhex(it.etag) for it in parts]),
-        parts=sizes, sums=sums, part_sums=part_sums, upload=row_key.version,
+        parts=sizes, sums=sums, part_sums=part_sums, upload=row_key.version, conditions={},
         encryption={**upload.encryption, "size": sum(it.length for it in parts)} if upload.encryption else {},
     )
     if isinstance(key, sse.ManagedKey):  # the master key may have been rotated since the upload's row was read
         new = sse.with_metadata(request.node, new, sse.ManagedKey(key.key, upload.encryption), new.length)
-    written = backend.put(request.bucket, new, check)
-    _delete_upload(request, row_key)
-    return _completed_response(request, written)
+
+    def check(current: Object | None) -> None:
+        for headers in (upload.conditions, request.headers):
+            if check_headers := write_check(headers, request.key):
+                check_headers(current)
+
+    def end_upload() -> Txn:
+        seq = _read_upload(request, row_key).seq
+        if seq != upload.seq:  # a part may have been replaced
+            composed_parts = [entry._replace(etag=it.etag) for entry, it in zip(listed, parts, strict=True)]
+            _resolve_parts(composed_parts, _read_parts(request, row_key))
+        return Txn(((row_key, None),), ((row_key, seq),))
+
+    written = request.backend.put(request.bucket, new, check, along_with=end_upload)
+    _delete_parts(request, row_key)
+    return written
 
 
-def _completed_object(request: S3Request) -> Object | None:
-    """Return the object that this upload produced, for a client that retries after losing the response."""
-    _, (latest,) = request.backend.read_rows(request.bucket, RowKey(rows.OBJECT, request.bucket, request.key))
-    is_match = latest is not None and latest.upload and upload_id(latest.upload) == request.query["uploadId"]
-    return latest if is_match else None
+def _completed_object(request: S3Request, listed: list[CompletedPart]) -> Object | None:
+    """Return the version that the same request produced, for a client that retries after losing the response."""
+    number, etags = upload_number(request.query["uploadId"]), [it.etag for it in listed]
+    recent = islice(request.backend.history(request.bucket, request.key), KEY_PAGE)
+    written = next((it for it in recent if number and it.upload == number), None)
+    if written is None or not written.etag.endswith(f"-{len(listed)}"):
+        return None
+    if all(etags) and not (
+        all(map(_PART_ETAG.fullmatch, etags)) and written.etag == multipart_etag(list(map(bytes.fromhex, etags)))
+    ):
+        return None
+    return written
 
 
 def _completed_response(request: S3Request, written: Object) -> S3Response:
@@ -223,9 +276,9 @@ def _optional_key(request: S3Request, upload: Object) -> CustomerKey | None:
     return key
 
 
-def _resolve_parts(listed: list[CompletedPart], uploaded: dict[int, Object]) -> list[Object]:
+def _resolve_parts(listed: list[CompletedPart], stored: list[Object]) -> list[Object]:
     """Return the parts that the client lists. Raises S3Error InvalidPart or EntityTooSmall."""
-    resolved = []
+    resolved, uploaded = [], {it.id: it for it in stored}
     for entry in listed:
         part = uploaded.get(entry.number)
         if part is None or entry.etag not in ("", part.etag):
@@ -250,20 +303,22 @@ def abort(request: S3Request) -> S3Response:
         raise invalid_argument(INITIATED, "must be an HTTP date")
     try:
         row_key, upload = _find_upload(request)
+        if initiated not in (None, validators(upload).modified):
+            raise S3Error("PreconditionFailed", Condition=INITIATED)
+        if not request.backend.commit(Txn(((row_key, None),), ((row_key, EXISTS),))):
+            raise _no_such_upload(request)
     except S3Error as error:
+        # With this header, Amazon does not mind that the upload is gone.
         if initiated is None or error.code != "NoSuchUpload":
             raise
-        return S3Response(status=204)
-    if initiated not in (None, validators(upload).modified):
-        raise S3Error("PreconditionFailed", Condition=INITIATED)
-    _delete_upload(request, row_key)
+    else:
+        _delete_parts(request, row_key)
     return S3Response(status=204)
 
 
-def _delete_upload(request: S3Request, row_key: RowKey) -> None:
-    """Delete the upload's row, which makes its parts unreachable, and then delete the parts in batches."""
-    request.node.change(Txn(((row_key, None),)))
-    after = RowKey(rows.PART, request.bucket, upload_id(row_key.version))
+def _delete_parts(request: S3Request, upload: RowKey) -> None:
+    """Delete the parts of an upload whose row is gone, in batches."""
+    after = _parts_of(upload)
     for page in request.node.pages(after, 500, until=after.key + "\0"):
         request.node.change(Txn(tuple((RowKey(*row[:4]), None) for row in page)))
 
@@ -276,7 +331,7 @@ def parts(request: S3Request) -> S3Response:
     key = _optional_key(request, upload)
     after = parse_count(request.query.get("part-number-marker") or "0", "part-number-marker")
     limit = min(parse_count(request.query.get("max-parts") or "1000", "max-parts"), 1000)
-    remaining = [it for it in _read_parts(request, row_key) if it.id > after]
+    remaining = _read_parts(request, row_key, after, limit + 1)
     listed = remaining[:limit]
     return xml_response("ListPartsResult", [
         ("Bucket", request.bucket), ("Key", request.key), ("UploadId", upload_id(row_key.version)),
@@ -303,21 +358,39 @@ def _upload_row_key(request: S3Request, number: int) -> RowKey:
     return RowKey(rows.UPLOAD, request.bucket, request.key, number)
 
 
-def _find_upload(request: S3Request) -> tuple[RowKey, Object]:
-    """Look up the upload that the request names. Raises S3Error NoSuchUpload."""
-    text = request.query.get("uploadId", "")
-    row_key = _upload_row_key(request, upload_number(text))
+def _parts_of(upload: RowKey) -> RowKey:
+    """Return the row key that precedes an upload's parts."""
+    return RowKey(rows.PART, upload.bucket, upload_id(upload.version))
+
+
+def _no_such_upload(request: S3Request) -> S3Error:
+    return S3Error("NoSuchUpload", UploadId=request.query.get("uploadId", ""))
+
+
+def _read_upload(request: S3Request, row_key: RowKey) -> Object:
     _, (upload,) = request.backend.read_rows(request.bucket, row_key)
     if upload is None:
-        raise S3Error("NoSuchUpload", UploadId=text)
+        raise _no_such_upload(request)
+    return upload
+
+
+def _find_upload(request: S3Request) -> tuple[RowKey, Object]:
+    """Look up the upload that the request names. Raises S3Error NoSuchUpload."""
+    row_key = _upload_row_key(request, upload_number(request.query.get("uploadId", "")))
+    upload = _read_upload(request, row_key)
     if request.method != "GET":
         authorize_upload_change(request, upload)
     return row_key, upload.replace(initiator="")  # the completed object does not keep it
 
 
-def _read_parts(request: S3Request, upload: RowKey) -> list[Object]:
-    after = RowKey(rows.PART, request.bucket, upload_id(upload.version))
-    return [it for page in request.node.pages(after, 1000, until=after.key + "\0") for it in to_objects(page)]
+def _read_parts(request: S3Request, upload: RowKey, after: int = 0, limit: int = MAX_PARTS) -> list[Object]:
+    """Return the parts with numbers above `after`. Raises S3Error NoSuchUpload, as they are deleted after that row."""
+    start = _parts_of(upload)._replace(version=after)
+    pages = request.node.pages(start, min(limit, 1001), until=start.key + "\0")
+    found = list(islice((part for page in pages for part in to_objects(page)), limit))
+    if request.node.rows_at([upload], allow_stale=True)[0] is None:
+        raise _no_such_upload(request)
+    return found
 
 
 def _part_number(request: S3Request) -> int:

@@ -5,12 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 from p2pfs.core.buckets import object_lock
-from p2pfs.core.buckets.rows import Object
+from p2pfs.core.buckets.rows import BucketInfo, Object
 from p2pfs.gateway.buckets import checks
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3 import object_lock_xml
 from p2pfs.gateway.s3.auth.authorization import may_bypass_governance
 from p2pfs.gateway.s3.object_responses import requested_version
+from p2pfs.gateway.s3.object_updates import update_version
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
 
@@ -26,7 +27,13 @@ def configuration(request: S3Request) -> S3Response:
             ("ObjectLockEnabled", "Enabled"), ("Rule", [("DefaultRetention", rule)] if rule else None),
         ])
     checks.check_lock(bucket)
-    request.backend.update_bucket(bucket, "versioning", lock=object_lock_xml.read_configuration(request.document()))
+    lock = object_lock_xml.read_configuration(request.document())
+
+    def decide(current: BucketInfo) -> dict[str, Any]:
+        checks.check_lock(current)
+        return {"lock": lock}
+
+    request.backend.change_bucket(request.bucket, decide)
     return S3Response(status=200)
 
 
@@ -48,7 +55,7 @@ def retention(request: S3Request) -> S3Response:
             raise checks.lock_denial("The retention of this version can only be extended", now_ms)
         return current.replace(lock={**_without(current.lock, *object_lock.RETENTION), **requested})
 
-    request.backend.update_metadata(request.bucket, obj, update)
+    update_version(request, update)
     return S3Response(status=200)
 
 
@@ -58,9 +65,7 @@ def legal_hold(request: S3Request) -> S3Response:
     if request.method == "GET":
         return xml_response("LegalHold", [("Status", "ON" if obj.lock.get("hold") else "OFF")])
     hold = object_lock_xml.read_hold(request.document())
-    request.backend.update_metadata(
-        request.bucket, obj, lambda it: it.replace(lock={**_without(it.lock, "hold"), **hold})
-    )
+    update_version(request, lambda it: it.replace(lock={**_without(it.lock, "hold"), **hold}))
     return S3Response(status=200)
 
 

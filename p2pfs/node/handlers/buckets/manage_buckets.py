@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.buckets.names import NAME_RULE, SCHEME, is_bucket_name
-from p2pfs.core.buckets.rows import OBJECT, VERSION, BucketInfo
+from p2pfs.core.buckets.rows import VERSION_KINDS, BucketInfo, bucket_row_key
 from p2pfs.core.buckets.transactions import deletion, write_bucket
-from p2pfs.core.meta.ledger import ABSENT, RowKey
+from p2pfs.core.meta.ledger import ABSENT, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.crypt import segments
@@ -37,19 +38,22 @@ def create(services: Services, session: Session, line: Line) -> None:
 def delete(services: Services, session: Session, line: Line) -> None:
     """DELETEBUCKET: delete an empty bucket."""
     name, _ = _read_request(session)
-    bucket = services.objects.bucket(name)
-    if Right.ADMINISTER not in session.peer.rights and (names := bucket.admin_settings()):
-        raise errors.Forbidden(f"deleting a bucket with settings ({', '.join(names)}) needs the role admin")
-    current, older = services.raft_node.read(lambda it: [it.usage(kind, name).rows for kind in (OBJECT, VERSION)])
-    if current or older:
-        raise errors.Refused(
-            f"the bucket {name} is not empty (objects: {current}; older versions and delete markers: {older}); "
-            f"p2pfs-cli ls --versions {SCHEME}{name} lists them"
-        )
-    change = deletion(name, bucket.seq)
-    if isinstance(orphaned_uploads.apply(services.raft_node, services.proposer, change), RowKey):
-        raise errors.Refused(f"the bucket {name} was changed meanwhile, and is not deleted; try again")
-    _reply(session, bucket)
+
+    def plan() -> tuple[Txn, BucketInfo]:
+        bucket = services.objects.bucket(name)
+        # Unlike an access key with the role store, such a client cannot delete versions.
+        if Right.ADMINISTER not in session.peer.rights and (names := bucket.admin_settings(may_delete_versions=False)):
+            raise errors.Forbidden(f"deleting a bucket with settings ({', '.join(names)}) needs the role admin")
+        current, older = services.raft_node.read(lambda it: [it.usage(kind, name).rows for kind in VERSION_KINDS])
+        if current or older:
+            raise errors.Refused(
+                f"the bucket {name} is not empty (objects: {current}; older versions and delete markers: {older}); "
+                f"p2pfs-cli ls --versions {SCHEME}{name} lists them"
+            )
+        return deletion(name, bucket.seq), bucket
+
+    submit = partial(orphaned_uploads.apply, services.raft_node, services.proposer)
+    _reply(session, services.objects.turns.commit(bucket_row_key(name), plan, submit))
 
 
 def _read_request(session: Session, **options: type) -> tuple[str, dict[str, Any]]:

@@ -50,8 +50,9 @@ def test_an_unknown_field_is_kept_and_hides_no_attribute(name: str, later: objec
 
 @pytest.mark.parametrize(("settings", "for_creator", "for_others"), [
     ({"quota": 0}, [], []),
-    ({"ownership": "o", "versioning": "Enabled", "lock": {"is_on": True}}, [], ["versioning", "ownership", "lock"]),
-    ({"versioning": "Enabled", "lock": {"is_on": True, "later": 1}}, ["versioning", "lock"], ["versioning", "lock"]),
+    ({"ownership": "o", "versioning": "Enabled", "lock": {"is_on": True}}, [], ["ownership", "lock"]),
+    ({"versioning": "Suspended"}, [], []),
+    ({"versioning": "Enabled", "lock": {"is_on": True, "later": 1}}, ["lock"], ["lock"]),
     ({"later": False}, ["later"], ["later"]),
 ])
 def test_settings_that_only_an_admin_may_delete(

@@ -50,6 +50,8 @@ class FakeLedger(NodeClient):
                 rival, self.early_rival = self.early_rival, None
                 rival()
             return {"places": [self._wire(self.table.get(RowKey(*row_key))) for row_key in query["places"]]}
+        if "after" not in query:
+            return {}
         after = [row.to_wire() for row in self.after(RowKey(*query["after"]), query.get("until"))][: query["limit"]]
         self.rows_read += len(after)
         return {"rows": after}
@@ -233,7 +235,7 @@ def test_concurrent_bucket_updates() -> None:
     backend.update_bucket(bucket, tags={"a": "b"})
     assert backend.bucket(NAME) == replace(bucket, seq=3, versioning="Suspended", tags={"a": "b"})
     table.rival = lambda: backend.update_bucket(backend.bucket(NAME), versioning="Enabled")
-    with pytest.raises(S3Error, match="OperationAborted"):
+    with pytest.raises(errors.Busy):
         backend.update_bucket(backend.bucket(NAME), "versioning", lock={"is_on": True})
 
 

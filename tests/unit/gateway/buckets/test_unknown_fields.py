@@ -39,7 +39,7 @@ def test_a_version_keeps_them_when_it_is_replaced_tagged_and_current_again() -> 
     first = backend.object(NAME, "k")
     second = backend.put(NAME, Object("k", 0, 2, 0, cid="d"), None)
     assert ledger.values[NONCURRENT] == STORED and "later" not in ledger.values[CURRENT]
-    backend.update_metadata(NAME, first, lambda it: it.replace(tags={"a": "b"}))
+    backend.update_metadata(NAME, "k", first.version_id, lambda it: it.replace(tags={"a": "b"}))
     backend.delete_version(NAME, "k", second.version_id)
     assert ledger.values[CURRENT] == STORED | {"tags": {"a": "b"}}
 

@@ -146,7 +146,7 @@ def test_concurrent_lock_or_write_is_respected() -> None:
     versions = [ledger.put(key) for key in "abcd"]
 
     def interfere() -> None:
-        ledger.backend.update_metadata("b", versions[0], lambda it: it.replace(lock={"hold": True}))
+        ledger.backend.update_metadata("b", "a", "", lambda it: it.replace(lock={"hold": True}))
         ledger.put("c", etag="new")
 
     ledger.before_change = interfere

@@ -1,0 +1,114 @@
+"""A stand-in for the node, which answers from a real ledger and lets a rival act at any point of a request."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+from p2pfs.core.buckets.rows import BucketInfo, Object
+from p2pfs.core.meta.ledger import Row, RowKey, Txn
+from p2pfs.core.protocol import wire
+from p2pfs.gateway.buckets.backend import Backend
+from p2pfs.gateway.common.node_client import NodeClient, ObjectContent
+from p2pfs.gateway.s3.request import S3Request
+from p2pfs.node.handlers.buckets.ledger_rows import run_queries
+from p2pfs.store.meta.ledger_reader import LedgerReader
+from p2pfs.store.meta.ledger_writer import Ledger
+
+BUCKET = "bucket"
+
+
+class LocalNode(NodeClient):
+    """It has one bucket. With `is_old`, it lacks the queries that came with version 0.4."""
+
+    def __init__(self, folder: Path, is_old: bool = False, **settings: Any) -> None:
+        self.ledger = Ledger(folder / "ledger.sqlite")
+        self.reader = CountingReader(self)
+        self.backend = Backend(self)
+        self.now_ms, self.version = 1000, "0.4.0"
+        self.rival: Callable[[], object] | None = None
+        self.rival_after = 0
+        """The number of lookups, scans and commits after which the rival acts."""
+        self._seq, self._is_old = 0, is_old
+        self.backend.create_bucket(BucketInfo(BUCKET, 0, 1, **settings))
+
+    def close(self) -> None:
+        self.reader.close()
+        self.ledger.close()
+
+    def step(self) -> None:
+        if self.rival is not None:
+            self.rival_after -= 1
+            if self.rival_after < 0:
+                rival, reader, self.rival, self.reader = self.rival, self.reader, None, CountingReader(self)
+                rival()
+                self.reader.close()
+                self.reader = reader
+
+    def rows(self, allow_stale: bool = False, **fields: Any) -> dict[str, Any]:
+        request = {name: it for name, it in fields.items() if not (self._is_old and "version" in name)}
+        response = run_queries(self.reader, json.loads(wire.dump_json(request)))
+        return dict(json.loads(wire.dump_json(response)))
+
+    def change(self, change: Txn) -> int | RowKey:
+        self.step()
+        self._seq += 1
+        rows, [rejection] = self.ledger.decide([Txn.from_wire(json.loads(wire.dump_json(change.to_wire())))], self._seq)
+        with self.ledger.writing(is_synced=False):
+            self.ledger.write_rows(rows)
+        return rejection or self._seq
+
+    def replace_rows(self, rows: Iterable[tuple[RowKey, str]] = ()) -> None:
+        """Make these the only rows in the bucket."""
+        self._seq += 1
+        values = {it.row_key: None for it in self.ledger.all_rows() if it.row_key.bucket} | dict(rows)
+        with self.ledger.writing(is_synced=False):
+            self.ledger.write_rows(Row(row_key, self._seq, value) for row_key, value in values.items())
+
+    def stamp_ms(self) -> int:
+        return self.now_ms
+
+    confirmed_ms = stamp_ms
+
+    def peers(self) -> list[Any]:  # type: ignore[override]
+        return [SimpleNamespace(name="n", state="alive", version=self.version)]
+
+    def compose(self, parts: list[tuple[str, int]], codings: list[str], bucket: str) -> ObjectContent:
+        return ObjectContent("+".join(cid for cid, _ in parts), sum(size for _, size in parts), 1, 1)
+
+    def put(self, key: str = "k", cid: str = "c", **fields: Any) -> Object:
+        return self.backend.put(BUCKET, Object(key, 0, self.now_ms, 0, cid=cid, **fields), None)
+
+    def history(self, key: str = "k") -> list[Object]:
+        return list(self.backend.history(BUCKET, key))
+
+    def request(self, method: str, query: dict[str, str], body: bytes = b"", **headers: str) -> S3Request:
+        """Return an admin's request for the key `k`."""
+        return cast(S3Request, SimpleNamespace(
+            node=self, backend=self.backend, method=method, bucket=BUCKET, key="k", query=query, key_prefix="",
+            headers={name.replace("_", "-"): text for name, text in headers.items()}, is_write_once=False,
+            document=lambda **_: body, address=SimpleNamespace(is_virtual_hosted=False),
+            wsgi=SimpleNamespace(scheme="http"),
+        ))
+
+
+class CountingReader(LedgerReader):
+    """Counts the rows that scans read."""
+
+    def __init__(self, node: LocalNode) -> None:
+        super().__init__(node.ledger.path)
+        self.rows_read = 0
+        self._node = node
+
+    def row(self, row_key: RowKey) -> Any:
+        self._node.step()
+        return super().row(row_key)
+
+    def wire_after(self, row_key: RowKey, limit: int, until: str | None = None) -> list[tuple[Any, ...]]:
+        self._node.step()
+        rows = super().wire_after(row_key, limit, until)
+        self.rows_read += len(rows)
+        return rows
