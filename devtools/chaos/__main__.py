@@ -199,6 +199,7 @@ class Chaos:
             *(worker.outcomes for worker in self._workers),
             self._ledger_clients.outcomes,
             self._objects.outcomes,
+            self._objects.racers.outcomes,
         ):
             for (operation, outcome), count in outcomes.items():
                 row = totals.setdefault(operation, {})

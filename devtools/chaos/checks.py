@@ -152,18 +152,18 @@ class ClusterChecker:
         return [key for key in list(self._keys()) if key.state == "kept"]
 
     def _objects(self, node: Node) -> dict[str, CID]:
-        """Return the CIDs of all objects and versions, by a readable name. Raises P2pfsError."""
+        """Return the CIDs of all objects, versions and parts, by a readable name. Raises P2pfsError."""
         return {name: CID.parse(row["cid"]) for name, row in self._object_rows(node).items()}
 
     def _object_rows(self, node: Node) -> dict[str, dict[str, Any]]:
         objects: dict[str, dict[str, Any]] = {}
         with LedgerClient(str(node.control)) as client:
-            for kind, bucket in itertools.product(("object", "version"), BUCKETS):
+            for kind, bucket in itertools.product(("object", "version", "part"), BUCKETS):
                 row_key = [kind, bucket, "", -(2**63)]
                 while rows := client.rows(after=row_key, limit=PAGE_ROWS)["rows"]:
                     row_key = rows[-1][:4]
                     objects |= {str(row[:4]): json.loads(row[5]) for row in rows}
-        return objects
+        return {name: row for name, row in objects.items() if "cid" in row}  # a delete marker has none
 
     def _maps(self, node: Node) -> set[CID]:
         """Return the stripe maps of all pins and objects. Raises P2pfsError."""

@@ -2,6 +2,7 @@
 
 In PLAIN, clients overwrite, swap, read and delete a few keys, and their history must be linearizable. In LOCKED and
 EXPIRING each version is written once and must survive, because its retention ends, or it expires, only in 30 days.
+In two more buckets, clients race with versions, locks, tags and multipart uploads (`devtools/harness/key_clients.py`).
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import random
 import threading
 import time
 from collections import Counter
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import NamedTuple
@@ -19,12 +21,14 @@ from typing import NamedTuple
 from devtools.chaos.ledger import check_linearizable
 from devtools.chaos.workload import READ_TIMEOUT_S, Fail, piece
 from devtools.chaos.world import ChaosCluster
+from devtools.harness import key_clients
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.linearizability import Operation
 from devtools.harness.s3 import S3Response, make_key
 
-PLAIN, LOCKED, EXPIRING = BUCKETS = ("plain", "locked", "expiring")
-USERS = 3
+PLAIN, LOCKED, EXPIRING = "plain", "locked", "expiring"
+BUCKETS = (PLAIN, LOCKED, EXPIRING, *key_clients.BUCKETS)
+USERS, RACERS = 3, 4
 PAUSE_S = 0.4
 KEYS, NEW_KEY_S = 6, 5.0
 """Keys in use at a time in PLAIN, and how often a new one replaces the oldest. This keeps the linearizability search
@@ -74,6 +78,7 @@ class S3Workload:
         self._values = (f"{seed}.{number}" for number in itertools.count())
         self._guard = threading.Lock()
         self._begin = time.monotonic()
+        self.racers = key_clients.KeyClients()
         self.history: list[Operation] = []
         self.kept: list[RetainedObject] = []
         self.outcomes: Counter[tuple[str, str]] = Counter()
@@ -91,6 +96,7 @@ class S3Workload:
         ]
         if any(response.status != 200 for response in responses):
             raise RuntimeError(f"cannot create the buckets: {[response.outcome for response in responses]}")
+        self.racers.create_buckets(partial(world.s3, first))
         with ThreadPoolExecutor(len(world.nodes)) as threads:
             list(threads.map(lambda node: world.s3(node, "GET", "/"), world.nodes))
         for path in (f"/{LOCKED}/first", f"/{EXPIRING}/first"):  # in case a clock jumps right away
@@ -98,14 +104,17 @@ class S3Workload:
 
     def threads(self, stop: threading.Event) -> list[threading.Thread]:
         """Return the unstarted client threads, which end when `stop` is set."""
-        return [threading.Thread(target=self._run, args=(number, stop)) for number in range(USERS)]
-
-    def _run(self, number: int, stop: threading.Event) -> None:
-        rng, busy = random.Random(f"{self._seed}/s3/{number}"), self._world.new_ledger_user()
-        weights = {
+        user = {
             self._get: 25, self._put: 18, self._swap: 20, self._delete: 7, self._put_kept: 6, self._get_kept: 12,
             self._delete_locked: 12,
         }
+        clients = [user] * USERS + [{self._race: 1}] * RACERS
+        return [threading.Thread(target=self._run, args=(*client, stop)) for client in enumerate(clients)]
+
+    def _run(
+        self, number: int, weights: dict[Callable[[Node, random.Random], None], int], stop: threading.Event
+    ) -> None:
+        rng, busy = random.Random(f"{self._seed}/s3/{number}"), self._world.new_ledger_user()
         try:
             while not stop.wait(rng.uniform(0, PAUSE_S)):
                 with busy:
@@ -183,14 +192,28 @@ class S3Workload:
         if seen.status == 200 and rng.random() < 0.8:
             operation.expected, condition = parse_body(seen.body), {"if-match": seen.headers["etag"]}
         response = self._send(
-            "put if", self._node(rng), "PUT", path, {200, 404, 409, 412}, make_body(operation.value), headers=condition)
-        if response is None or response.status != 409:  # 409 has no effect and reveals nothing about the key
-            self._record(operation, response)
+            "put if", self._node(rng), "PUT", path, {200, 404, 412}, make_body(operation.value), headers=condition)
+        self._record(operation, response)
 
     def _record(self, operation: Operation, response: S3Response | None) -> None:
         if response is not None:
             operation.returned, operation.result = time.monotonic(), response.status < 300
         self.history.append(operation)
+
+    # --- races on one key ------------------------------------------------------------------------------
+
+    def _race(self, node: Node, rng: random.Random) -> None:
+        self.racers.step(partial(self._try, node), rng)
+
+    def _try(
+        self, node: Node, method: str, path: str, body: bytes, query: Mapping[str, str], headers: Mapping[str, str]
+    ) -> S3Response | None:
+        """Return the response, or None if the request failed and may have taken effect."""
+        try:
+            response = self._world.s3(node, method, path, body, query, headers)
+        except (OSError, http.client.HTTPException):
+            return None
+        return None if response.outcome[1] in RETRY_CODES else response
 
     # --- retained versions -----------------------------------------------------------------------------
 
@@ -244,3 +267,7 @@ class S3Workload:
         except TimeoutError as error:
             self._fail("every object can be read at every node", str(error))
         check_linearizable(self.history, "S3 is linearizable", self._world.folder / "s3-history.json", self._fail)
+        if wrong := self.racers.check(partial(self._try, self._world.nodes[0])):
+            evidence = self._world.folder / "s3-races.txt"
+            evidence.write_text("".join(f"{path} {it}\n" for path, requests in wrong.items() for it in requests))
+            self._fail("S3 is linearizable", f"the requests for {', '.join(wrong)} fit no order; see {evidence.name}")

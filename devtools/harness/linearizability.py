@@ -8,11 +8,26 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Protocol
 
 Value = Any
+
+
+class Step(Protocol):
+    """An operation of any model."""
+
+    called: float
+    returned: float
+    result: Value
+
+    @property
+    def is_read(self) -> bool:
+        """Whether it changed nothing, whenever it took effect."""
+
+    def after(self, state: Value) -> tuple[Value, Value]:
+        """Return the next state, which must be hashable, and the result that the operation has in this state."""
 
 
 @dataclass(slots=True)
@@ -27,6 +42,11 @@ class Operation:
     returned: float = math.inf
     """Infinity if it never returned, so that it may or may not take effect."""
     result: Value = None
+
+    @property
+    def is_read(self) -> bool:
+        """See `Step`."""
+        return self.kind == "read"
 
     def after(self, state: Value) -> tuple[Value, Value]:
         """Return the key's next value and the operation's result."""
@@ -44,7 +64,7 @@ def is_linear(history: Iterable[Operation]) -> bool:
         if operation.kind != "read" or operation.returned < math.inf:
             keys[operation.key].append(operation)
     return all(
-        _has_order([one for one in operations if _is_observed(one, operations)]) or _has_order(operations)
+        has_order([one for one in operations if _is_observed(one, operations)]) or has_order(operations)
         for operations in (sorted(operations, key=lambda one: one.called) for operations in keys.values())
     )
 
@@ -57,11 +77,14 @@ def _is_observed(one: Operation, operations: list[Operation]) -> bool:
     )
 
 
-def _has_order(operations: list[Operation]) -> bool:
-    """Search depth-first. A state is the bitset of applied operations and the value, and is visited only once."""
+def has_order(operations: Sequence[Step], initial: Value = None) -> bool:
+    """Return whether operations on one key, sorted by their calls, are linearizable.
+
+    The search is depth-first. A state is the bitset of applied operations and the value, and is visited only once.
+    """
     required = sum(1 << index for index, one in enumerate(operations) if one.returned < math.inf)
     tried: set[tuple[int, Value]] = set()
-    stack: list[tuple[int, Value, int]] = [(0, None, 0)]
+    stack: list[tuple[int, Value, int]] = [(0, initial, 0)]
     while stack:
         done, state, first = stack.pop()
         if done & required == required:
@@ -78,13 +101,18 @@ def _has_order(operations: list[Operation]) -> bool:
                 next_end = min(next_end, one.returned)
                 ready.append(index)
         # Try the operation that returned first, and leave those that never returned for last.
+        successors = []
         for index in sorted(ready, key=lambda index: -operations[index].returned):
             one = operations[index]
             new, result = one.after(state)
             is_known = one.returned < math.inf
             if one.called > next_end or (is_known and result != one.result) or (not is_known and new == state):
                 continue
-            now = (done | 1 << index, new)
+            if one.is_read:  # nothing is lost by placing it at once
+                successors = [(done | 1 << index, new)]
+                break
+            successors.append((done | 1 << index, new))
+        for now in successors:
             if now not in tried:
                 tried.add(now)
                 stack.append((*now, first))
