@@ -13,7 +13,7 @@ import random
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import NamedTuple
@@ -28,7 +28,9 @@ from devtools.harness.s3 import S3Response, make_key
 
 PLAIN, LOCKED, EXPIRING = "plain", "locked", "expiring"
 BUCKETS = (PLAIN, LOCKED, EXPIRING, *key_clients.BUCKETS)
-USERS, RACERS = 3, 4
+USERS = 3
+RACERS = 6
+"""The requests of one race."""
 PAUSE_S = 0.4
 KEYS, NEW_KEY_S = 6, 5.0
 """Keys in use at a time in PLAIN, and how often a new one replaces the oldest. This keeps the linearizability search
@@ -104,17 +106,14 @@ class S3Workload:
 
     def threads(self, stop: threading.Event) -> list[threading.Thread]:
         """Return the unstarted client threads, which end when `stop` is set."""
-        user = {
-            self._get: 25, self._put: 18, self._swap: 20, self._delete: 7, self._put_kept: 6, self._get_kept: 12,
-            self._delete_locked: 12,
-        }
-        clients = [user] * USERS + [{self._race: 1}] * RACERS
-        return [threading.Thread(target=self._run, args=(*client, stop)) for client in enumerate(clients)]
+        return [threading.Thread(target=self._run, args=(number, stop)) for number in range(USERS)]
 
-    def _run(
-        self, number: int, weights: dict[Callable[[Node, random.Random], None], int], stop: threading.Event
-    ) -> None:
+    def _run(self, number: int, stop: threading.Event) -> None:
         rng, busy = random.Random(f"{self._seed}/s3/{number}"), self._world.new_ledger_user()
+        weights = {
+            self._get: 25, self._put: 18, self._swap: 20, self._delete: 7, self._put_kept: 6, self._get_kept: 12,
+            self._delete_locked: 12, self._race: 15,
+        }
         try:
             while not stop.wait(rng.uniform(0, PAUSE_S)):
                 with busy:
@@ -203,7 +202,11 @@ class S3Workload:
     # --- races on one key ------------------------------------------------------------------------------
 
     def _race(self, node: Node, rng: random.Random) -> None:
-        self.racers.step(partial(self._try, node), rng)
+        """Send several requests at once. A burst races as well as more clients would, with less load."""
+        nodes = [node, *(self._node(rng) for _ in range(RACERS - 1))]
+        with ThreadPoolExecutor(RACERS) as threads:
+            list(threads.map(self.racers.step, [partial(self._try, it) for it in nodes],
+                             [random.Random(rng.random()) for _ in nodes]))
 
     def _try(
         self, node: Node, method: str, path: str, body: bytes, query: Mapping[str, str], headers: Mapping[str, str]
