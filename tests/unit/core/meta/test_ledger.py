@@ -5,7 +5,7 @@ import json
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_ROWS, Overlay, Row, RowKey, Txn
+from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_ROWS, Overlay, Row, RowKey, Turn, Txn
 
 A, B = RowKey("object", "photos", "a"), RowKey("object", "photos", "b")
 
@@ -58,3 +58,17 @@ def test_wire_round_trip() -> None:
 def test_malformed_transaction_is_rejected(value: object) -> None:
     with pytest.raises(errors.ProtocolError):
         Txn.from_wire(value)
+
+
+def test_a_row_is_not_first_once_the_batch_has_written_an_earlier_one() -> None:
+    marker, overlay = RowKey("version", "photos", "a", -5), Overlay({}, 7)
+    change = Txn(((marker._replace(version=-6), "{}"),), first=(marker,))
+    assert [overlay.try_apply(change), overlay.try_apply(change)] == [None, marker]
+
+
+def test_the_optional_fields_of_a_transaction_are_validated() -> None:
+    change = Txn((), first=(A,), turn=Turn(3, 40))
+    assert Txn.from_wire(json.loads(json.dumps(change.to_wire()))) == change
+    for field in ({"first": 1}, {"first": [1]}, {"turn": [1]}, {"turn": [1, -1]}, {"turn": ["a", 1]}):
+        with pytest.raises(errors.ProtocolError):
+            Txn.from_wire(change.to_wire() | field)
