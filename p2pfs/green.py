@@ -91,10 +91,13 @@ def _deadline(seconds: float, operation: str) -> Iterator[None]:
         timeout.close()
 
 
-def await_readable(fd: int, seconds: float) -> None:
-    """Wait until a descriptor is readable, or for `seconds`."""
-    with contextlib.suppress(TimeoutError):
+def await_readable(fd: int, seconds: float) -> bool:
+    """Wait until a descriptor is readable, and return False after `seconds`."""
+    try:
         gevent.socket.wait_read(fd, seconds)
+    except TimeoutError:
+        return False
+    return True
 
 
 class Group:

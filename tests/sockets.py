@@ -244,7 +244,7 @@ def running(
     node = node or issue_tls_files(folder / "node")
     context = tls.server_context(*node.files, invited)
     tasks = Tasks()
-    server = Server(tasks.spawn, semaphore, limits, max_connections, refusal)
+    server = Server(tasks.spawn, limits, max_connections, refusal)
     try:
         address = server.listen_tcp("127.0.0.1:0", lambda: context)
         control = str(folder / "control.sock")

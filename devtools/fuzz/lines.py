@@ -75,16 +75,6 @@ class Exchange(NamedTuple):
     received: bytes
 
 
-class _NoWait:
-    """A no-op semaphore, since only one connection is served, synchronously."""
-
-    def acquire(self) -> object:
-        return True
-
-    def release(self) -> object:
-        return None
-
-
 def _handle(session: Session, line: Line) -> None:
     """Handle any verb: read the request up to its outermost END, and reply with its size."""
     size = len(session.body())
@@ -106,7 +96,7 @@ def serve(data: bytes) -> Exchange:
     """Serve one connection. The first byte selects the peer, which sends the remaining bytes."""
     peer = PEERS[data[0] % len(PEERS)] if data else PEERS[0]
     sent = b"".join(data[1:_MAX_SENT].splitlines(keepends=True)[:_MAX_LINES])
-    server = Server(_spawn, lambda count: _NoWait(), _LIMITS)
+    server = Server(_spawn, _LIMITS)
     server.handlers.update(dict.fromkeys(wire.VERBS, _handle))
     ours, theirs = socket.socketpair()
     theirs.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _BUFFER_BYTES)

@@ -16,7 +16,9 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.access_log import ACCESS_LOG
 from p2pfs.gateway.http.proxies import Proxies
 from p2pfs.gateway.http.server import HttpServer, tls_context
+from p2pfs.gateway.http.threads import SPOOL
 from p2pfs.gateway.web.event_stream import FEED
+from p2pfs.pacing.spool import SpoolLimits
 
 if TYPE_CHECKING:
     from p2pfs.gateway.router import Router
@@ -44,6 +46,7 @@ def main() -> None:
         logs.set_up(config["log_level"], config["log_format"])
         ACCESS_LOG.configure(config.get("access_log", ""))
         app.configure(config)
+        SPOOL.limits = SpoolLimits(**config.get("spool", {}))
         server.proxies = Proxies(config.get("trusted_proxies", ()))  # an older node may start a newer process
         if tls is not None:
             try:

@@ -22,6 +22,7 @@ from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.common.response_cache import ResponseCache
 from p2pfs.gateway.common.session_cookie import isolate
 from p2pfs.gateway.http import access_log, metrics
+from p2pfs.gateway.http.server import OVERLOADED, refuse_overload
 from p2pfs.gateway.ipfs import handler as ipfs
 from p2pfs.gateway.share import handler as share
 from p2pfs.gateway.web import assets, dashboard_endpoints, event_stream, health_and_metrics, login
@@ -82,7 +83,7 @@ class Router:
             environ[access_log.DETAILS] = _describe(request)
         start_response = isolate(request, start_response)
         ctx = RequestContext(request, self._node, self.authenticator, GuardedNode)
-        if (cached := self._cache.get(ctx)) is not None:
+        if not environ.get(OVERLOADED) and (cached := self._cache.get(ctx)) is not None:
             environ[metrics.ROUTE_KEY] = cached.route
             start_response(cached.status, cached.headers)
             metrics.record_request(cached.route, "GET", 200, time.monotonic() - started)
@@ -99,6 +100,7 @@ class Router:
     @staticmethod
     def _dispatch(mount: Mount | None, ctx: RequestContext) -> Response:
         try:
+            refuse_overload(ctx.request.environ)
             if mount is None:
                 raise errors.NotFound(f"there is nothing at {ctx.request.path}")
             if mount.required is not None:

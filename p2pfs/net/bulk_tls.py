@@ -85,11 +85,6 @@ class TlsThreads:
         """Return the fastest transport for a socket."""
         return native_transport(sock) or python_transport(sock)
 
-    @property
-    def has_idle(self) -> bool:
-        """Whether `try_run` would make its call now."""
-        return bool(self._idle)
-
     def try_run(self, fn: Callable[..., int], *args: Any) -> int:
         """Return `fn(*args, MAX_JOB_S)` from a thread, or 0 at once if all are busy."""
         if not self._idle:

@@ -148,19 +148,27 @@ class ResponseStream(Iterator[bytes]):
         self._has_started = False
         self._error: BaseException | None = None
         self._is_done = False
+        self._rest: wire.Reply | None = None
+        """What is unread of the current part."""
         self.result = b""
 
     def __next__(self) -> bytes:
+        if (part := self.read(wire.MAX_BLOCK)) is None:
+            raise StopIteration
+        return part
+
+    def read(self, size: int) -> bytes | None:
+        """Return up to `size` bytes of the current or the next part, or None at the end."""
         if self._error is not None:
             raise self._error
         if self._is_done:
-            raise StopIteration
+            return None
         try:
             limits = self._stream.limits
-            reply = _read_reply(
-                self._stream, limits.part_s if self._has_started else _response_timeout_s(self._verb.name, limits)
-            )
-            body = self._stream.read_body(reply.length)
+            wait_s = limits.part_s if self._has_started else _response_timeout_s(self._verb.name, limits)
+            reply = self._rest or _read_reply(self._stream, wait_s)
+            body = self._stream.read_body(reply.length if reply.is_last else min(size, reply.length))
+            self._rest = reply._replace(length=reply.length - len(body)) if len(body) < reply.length else None
         except BaseException as error:
             self._error = error
             self._connection.is_streaming = False
@@ -173,7 +181,7 @@ class ResponseStream(Iterator[bytes]):
             self._is_done = True
             self._connection.is_streaming = False
             self.result = body
-            raise StopIteration
+            return None
         return body
 
     def read_final_error(self) -> errors.P2pfsError | None:

@@ -56,7 +56,7 @@ class Dispatcher:
             self._handle(session, line)
             if not session.has_replied:
                 raise RuntimeError(f"the handler of {verb} sent no response")
-            return not session.unread_bytes
+            return not (session.unread_bytes or session.owed_bytes)
         except errors.P2pfsError as error:
             outcome = error.token
             return self._send_error(session, stream, error, verb)
@@ -74,7 +74,7 @@ class Dispatcher:
     def _send_error(self, session: Session, stream: Stream, error: errors.P2pfsError, verb: str) -> bool:
         """Send an ERR line. Return False if the connection cannot continue afterwards."""
         log.debug("%s from %s: %s: %s", verb, stream.peer_name, error.token, error)
-        if session.has_replied or stream.is_gone:
+        if session.has_replied or session.owed_bytes or stream.is_gone:
             return False
         if isinstance(error, errors.DeadlinePassed) and not session.is_busy:
             return False  # an idle connection, or an incomplete line

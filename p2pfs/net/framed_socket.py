@@ -17,16 +17,19 @@ import select
 import socket
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from p2pfs import errors
 from p2pfs.core.protocol import wire
+from p2pfs.net.socket_sink import SocketSink, limit_unsent
 from p2pfs.net.timeouts import AckTracker, PollPeer, SendTimer, TimeLimits, has_unacked_data, no_poll
 
 if TYPE_CHECKING:
     from p2pfs.net.bulk_tls import TlsThreads, Transport
 
 __all__ = ["Stream", "TimeLimits"]
+
+T = TypeVar("T")
 
 READ_BYTES = 64 * 1024
 """The size of a socket read when looking for a line."""
@@ -88,14 +91,20 @@ class Stream:
                 self._sock.settimeout(seconds)
         return True
 
+    def await_data(self, seconds: float) -> bool:
+        """Wait until the socket is readable, and return False on timeout. What is buffered does not count."""
+        if self.fileno() < 0:
+            return True  # the next read will report it
+        poll = select.poll()
+        poll.register(self.fileno(), select.POLLIN)
+        return bool(poll.poll(1000 * seconds))
+
     def await_ack(self, seconds: float) -> None:
         """Wait up to `seconds` for the first byte of a response.
 
         Raises DeadlinePassed if none arrives and the peer's TCP stack has not acknowledged everything that we sent.
         """
-        poll = select.poll()
-        poll.register(self.fileno(), select.POLLIN)
-        if not poll.poll(1000 * seconds) and has_unacked_data(self._sock):
+        if not self.await_data(seconds) and has_unacked_data(self._sock):
             raise errors.DeadlinePassed(f"{self.peer_name} did not read what was sent to it within {seconds:g} s")
 
     # --- reading -------------------------------------------------------------------------------------
@@ -209,6 +218,39 @@ class Stream:
         self._queue_descriptors(ancillary, flags)
         return count
 
+    def has_line(self) -> bool:
+        """Receive what has arrived, and return whether `read_line` would end without waiting. Raises Unreachable."""
+        while b"\n" not in self._buffer and len(self._buffer) < wire.MAX_LINE:
+            data = self._without_waiting(self._receive)
+            if not data:
+                return data is not None
+            self._buffer += data
+        return True
+
+    def read_arrived(self, view: memoryview) -> int:
+        """Read what has arrived of a body, without waiting, and return its length. Raises Unreachable."""
+        done = min(len(view), len(self._buffer))
+        view[:done] = self._buffer[:done]
+        del self._buffer[:done]
+        while (done := done + self._read_ready(view[done:])) < len(view):
+            count = self._without_waiting(functools.partial(self._read, view[done:]))
+            if count is None:
+                break
+            if not count:
+                self.is_gone = True
+                raise errors.Unreachable(f"{self.peer_name} closed the connection in the middle of a body")
+            done += count
+        return done
+
+    def _without_waiting(self, receive: Callable[[], T]) -> T | None:
+        try:
+            self._sock.settimeout(0)
+            return receive()
+        except (OSError, ValueError) as error:
+            if isinstance(error, BlockingIOError) or type(error).__name__ == "SSLWantReadError":  # without loading ssl
+                return None
+            raise self._translate_error(error, "sent nothing") from None
+
     def read_body(self, length: int) -> bytes:
         """Read and return a body of this length."""
         body = bytearray(length)
@@ -265,6 +307,25 @@ class Stream:
                 while done < len(view):
                     done += self._send_some(functools.partial(self._sock.send, view[done:] if done else view), timer)
                 done -= len(view)
+
+    def offer(self, data: memoryview) -> int:
+        """Send as much as takes no waiting, and return that count. Raises DeadlinePassed, Unreachable."""
+        try:
+            return self._sink.offer(data)
+        except (OSError, ValueError) as error:
+            raise self._send_error(error) from None
+
+    def await_room(self, seconds: float) -> bool:
+        """Wait until `offer` would send something, and return False on timeout. Raises Unreachable."""
+        try:
+            return self._sink.await_room(seconds)
+        except (OSError, ValueError) as error:
+            raise self._send_error(error) from None
+
+    @functools.cached_property
+    def _sink(self) -> SocketSink:
+        limit_unsent(self._sock)
+        return SocketSink(self._sock)
 
     def send_with_descriptors(self, line: bytes, fds: Sequence[int], poll_peer: PollPeer = no_poll) -> None:
         """Like `send`, but pass open files along with the line over a Unix socket."""

@@ -35,6 +35,12 @@ class Session:
         """A description of the request, if its request line does not give one."""
         self.progress: Callable[[], dict[str, Any]] | None = None
         """Returns the request's progress: `bytes`, and `size` if known. If None, `sent_bytes` is used."""
+        self.is_paused: Callable[[], bool] = bool
+        """Returns whether the request is waiting for a slow client."""
+        self.owed_bytes = 0
+        """The unsent length of a body whose line was sent. Nothing else can be sent before it."""
+        self._line = b""
+        """What is unsent of that line."""
         self.traffic = metrics.RequestStats()
         """The traffic counters for this request."""
 
@@ -48,7 +54,7 @@ class Session:
         self.unread_bytes = 0
         self.has_replied = self.is_reversed = False
         self.sent_bytes = 0
-        self.title, self.progress = "", None
+        self.title, self.progress, self.is_paused = "", None, bool
         self.traffic = metrics.RequestStats()  # discards the counts until a request is parsed
 
     def body(self) -> bytes:
@@ -64,16 +70,26 @@ class Session:
         self._stream.read_into(view, is_alone=True)
 
     def next_record(self) -> Line:
-        """Read the next record of a streaming request. Read its body with `record_into` or `record_body`."""
+        """Read the next record of a streaming request. Read its body with `record_arrived` or `record_body`."""
         line = self._stream.read_line(self._stream.limits.record_s)
         if not line:
             raise errors.Unreachable(f"{self._stream.peer_name} disconnected in the middle of a request")
         return wire.parse_record(line)
 
-    def record_into(self, view: memoryview) -> None:
-        """Fill the view from the current record's body."""
-        self.traffic.received_bytes += len(view)
-        self._stream.read_into(view)
+    def has_record(self) -> bool:
+        """Return whether `next_record` would end without waiting."""
+        return self._stream.has_line()
+
+    def record_arrived(self, view: memoryview) -> int:
+        """Read what has arrived of the current record's body, without waiting, and return its length."""
+        count = self._stream.read_arrived(view)
+        self.traffic.received_bytes += count
+        return count
+
+    @property
+    def stream(self) -> Stream:
+        """The connection, for waiting on it."""
+        return self._stream
 
     def record_body(self, record: Line) -> bytes:
         """Read the current record's whole body."""
@@ -101,6 +117,30 @@ class Session:
         self.sent_bytes += size
         self.traffic.sent_bytes += size
         self._stream.send(wire.format_part(size), *pieces)
+
+    def offer(self, data: memoryview) -> int:
+        """Send as much as takes no waiting, as the start of a PART unless a body is owed. Return that count.
+
+        The caller must offer the rest later, and send nothing else meanwhile.
+        """
+        if not self.owed_bytes and data:
+            self.owed_bytes = min(len(data), wire.MAX_PART)
+            self._line = wire.format_part(self.owed_bytes)
+        if self._line:
+            self._line = self._line[self._stream.offer(memoryview(self._line)) :]
+        count = 0 if self._line else self._stream.offer(data[: self.owed_bytes])
+        self.owed_bytes -= count
+        self.sent_bytes += count
+        self.traffic.sent_bytes += count
+        return count
+
+    def await_room(self, seconds: float) -> bool:
+        """Wait until `offer` would send something, and return False on timeout."""
+        return self._stream.await_room(seconds)
+
+    def begin_reply(self, length: int) -> None:
+        """Like `reply`, for a body that follows through `offer`. It must not be empty."""
+        self.has_replied, self.owed_bytes, self._line = True, length, wire.format_ok(length)
 
     def reverse(self) -> Stream:
         """Reverse the roles: return the stream, on which we now send requests and the peer responds."""

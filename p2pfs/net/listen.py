@@ -79,9 +79,17 @@ def listen_unix(path: str, mode: int) -> socket.socket:
 
 
 def peer_uid(sock: socket.socket) -> int:
-    """Return the uid of a Unix socket's peer, as reported by the kernel (SO_PEERCRED, unix(7))."""
-    _, uid, _ = struct.unpack("iII", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("iII")))
-    return int(uid)
+    """Return the uid of a Unix socket's peer."""
+    return _peer_credentials(sock)[1]
+
+
+def peer_pid(sock: socket.socket) -> int:
+    """Return the pid of a Unix socket's peer, or 0 if that is outside of our PID namespace."""
+    return _peer_credentials(sock)[0]
+
+
+def _peer_credentials(sock: socket.socket) -> tuple[int, ...]:
+    return struct.unpack("iII", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("iII")))
 
 
 def _remove_stale(path: str) -> None:

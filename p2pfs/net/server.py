@@ -1,8 +1,7 @@
 """The server side: accepts connections and runs one task for each, which passes its requests to `net/dispatch.py`.
 
 The caller injects how tasks are spawned: greenlets in the daemon, threads in tests. `net/connection_limits.py` limits
-TCP connections. On the control socket, the accept loop acquires a slot before accepting, so excess clients wait in the
-kernel's queue.
+TCP connections. Those of the control socket are shared fairly among processes, so that an operator is always admitted.
 """
 
 from __future__ import annotations
@@ -10,15 +9,18 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
+import resource
 import socket
 import ssl
+import threading
 import time
 from collections.abc import Callable
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 from p2pfs import errors, metrics
 from p2pfs.core.auth import rights
 from p2pfs.core.auth.rights import Right
+from p2pfs.core.fair_share import FairShare
 from p2pfs.core.protocol import wire
 from p2pfs.net import listen, tls
 from p2pfs.net.bulk_tls import TlsThreads
@@ -33,8 +35,13 @@ __all__ = ["Server", "Session"]
 
 log = logging.getLogger(__name__)
 
-CONTROL_SLOTS = 128
+CONTROL_SLOTS = 16384
 """The limit on control socket connections. It is separate, so that an operator can connect when peers fill the node."""
+MIN_CONTROL_SLOTS = 144
+FILES_PER_CONTROL_SLOT = 4
+"""A transfer has its connection, an HTTP client's socket and up to two spool files."""
+MAX_REJECTING = 64
+"""Beyond this many connections that are being told BUSY, further ones are just closed."""
 ACCEPT_PAUSE_S = 0.1
 MAX_ACCEPT_PAUSE_S = 5.0
 REJECT_BUDGET_S = 0.002
@@ -42,17 +49,6 @@ REJECT_BUDGET_S = 0.002
 most a third of a core. Rejecting more slowly would fill the accept queue, where legitimate peers wait too.
 """
 DRAIN_STEP_S = 0.05
-
-
-class Slots(Protocol):
-    """A semaphore that suits the server's kind of task."""
-
-    def acquire(self) -> Any:
-        """Take a slot, waiting until one is free."""
-
-    def release(self) -> Any:
-        """Return a slot."""
-
 
 Spawn = Callable[..., Any]
 Context = Callable[[], ssl.SSLContext]
@@ -71,11 +67,11 @@ class Server:
     """Owns the listeners and the connections accepted from them."""
 
     def __init__(
-        self, spawn: Spawn, semaphore: Callable[[int], Slots], limits: TimeLimits | None = None,
+        self, spawn: Spawn, limits: TimeLimits | None = None,
         max_connections: int = 512, peer_filter: PeerFilter = lambda peer: None, supervise: Spawn | None = None,
         threads: TlsThreads | None = None,
     ) -> None:
-        """`spawn(name, fn, *args)` starts a task, and `semaphore(count)` creates a semaphore for such tasks.
+        """`spawn(name, fn, *args)` starts a task.
 
         `supervise` is like `spawn` but restarts a task that fails. It runs the accept loops. `peer_filter` is called
         before each request, because access can be withdrawn from an open connection. See `close_disallowed`.
@@ -85,7 +81,10 @@ class Server:
         self._supervise = supervise or spawn
         self._limits = limits or TimeLimits()
         self._peer_filter = peer_filter
-        self._control_slots = semaphore(CONTROL_SLOTS)
+        files = resource.getrlimit(resource.RLIMIT_NOFILE)[0] - 2 * max_connections
+        self._control_slots = FairShare(min(CONTROL_SLOTS, max(MIN_CONTROL_SLOTS, files // FILES_PER_CONTROL_SLOT)))
+        self._control_lock = threading.Lock()
+        self._rejecting: set[Stream] = set()
         self._limiter = ConnectionLimiter(max_connections)
         self.set_members = self._limiter.set_members
         self._endpoints: list[_Endpoint] = []
@@ -126,13 +125,21 @@ class Server:
                 self._supervise("accept-tcp", self._accept_tcp, endpoint, endpoint.context)
 
     def _accept_control(self, endpoint: _Endpoint) -> None:
-        while not self._is_draining:
-            self._control_slots.acquire()
-            accepted = self._accept(endpoint)
-            if accepted is None:
-                self._control_slots.release()
-                return
-            self._spawn("control", self._serve_control, accepted[0])
+        while not self._is_draining and (accepted := self._accept(endpoint)) is not None:
+            sock, pid = accepted[0], listen.peer_pid(accepted[0])
+            with self._control_lock:
+                is_admitted = self._control_slots.try_acquire(pid)
+            if is_admitted:
+                self._spawn("control", self._serve_control, sock, pid)
+                continue
+            reason = f"process {pid} has its share of the control socket's connections"
+            self._limiter.record_rejection("control", "the control socket", reason)
+            if len(self._rejecting) < MAX_REJECTING:
+                self._rejecting.add(stream := Stream(sock, f"process {pid}", self._limits))
+                self._spawn("control", self._reject, stream, errors.Busy(reason))
+            else:
+                sock.close()
+            time.sleep(0)
 
     def _accept_tcp(self, endpoint: _Endpoint, context: Context) -> None:
         rejecting_s = 0.0
@@ -175,7 +182,7 @@ class Server:
 
     # --- one connection ------------------------------------------------------------------------------
 
-    def _serve_control(self, sock: socket.socket) -> None:
+    def _serve_control(self, sock: socket.socket, pid: int) -> None:
         try:
             uid = listen.peer_uid(sock)
             is_own = uid in (0, os.geteuid())
@@ -187,7 +194,8 @@ class Server:
             stream = Stream(sock, "a client at the control socket", self._timeouts(peer), takes_descriptors=True)
             self._serve(stream, peer)
         finally:
-            self._control_slots.release()
+            with self._control_lock:
+                self._control_slots.release(pid)
 
     def _timeouts(self, peer: PeerIdentity) -> TimeLimits:
         """Return the peer's timeouts. A user's reader may pause (`cat | less`); a member that does is unhealthy."""
@@ -232,13 +240,13 @@ class Server:
             return "users of the control socket now have a different role"
         return self._peer_filter(peer)
 
-    @staticmethod
-    def _reject(stream: Stream, error: errors.P2pfsError) -> None:
+    def _reject(self, stream: Stream, error: errors.P2pfsError) -> None:
         """Send the error and close the connection."""
         with contextlib.suppress(errors.P2pfsError):
             stream.send(wire.format_error(error))
         stream.linger()
         stream.close()
+        self._rejecting.discard(stream)
 
     def _serve(self, stream: Stream, peer: PeerIdentity) -> None:
         session = Session(stream, peer)

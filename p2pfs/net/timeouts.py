@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _socket
 import fcntl
 import socket
 import struct
@@ -81,10 +82,14 @@ class AckTracker:
         return self._bytes > before
 
 
+def queued_bytes(sock: _socket.socket | socket.socket, request: int) -> int:
+    """Return the length of the socket's queue that this ioctl names. Raises OSError."""
+    return int(_INT.unpack(fcntl.ioctl(sock.fileno(), request, bytes(_INT.size)))[0])
+
+
 def has_unacked_data(sock: socket.socket) -> bool:
     """Return whether any sent data is unacknowledged by TCP. Acknowledged data may still be unread by the peer."""
-    count = fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(_INT.size))
-    return bool(_INT.unpack(count)[0])
+    return bool(queued_bytes(sock, termios.TIOCOUTQ))
 
 
 class SendTimer:

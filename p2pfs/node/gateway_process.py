@@ -22,6 +22,8 @@ from p2pfs import errors, green
 from p2pfs.config import Config
 from p2pfs.net.listen import listen_tcp
 from p2pfs.node.worker import Worker
+from p2pfs.pacing.spool import SpoolLimits
+from p2pfs.store.layout import TEMP
 
 log = logging.getLogger(__name__)
 
@@ -40,6 +42,12 @@ PROGRAM = (
 Section = Literal["gateway", "s3", "website"]
 LISTEN_OPTIONS = {"gateway": "[gateway] listen", "s3": "[s3] listen", "website": "[s3] website_listen"}
 AUDIENCES = {"gateway": "browsers and programs", "s3": "S3 clients", "website": "websites"}
+
+
+def spool_limits(config: Config) -> SpoolLimits:
+    """Return the limits of the spool of the node, and of each gateway's."""
+    directory = str(config.node.data_dir / TEMP)
+    return SpoolLimits(config.node.buffers // 2, directory, config.node.spool, config.storage.reserve_free)
 
 
 class GatewaySupervisor(Worker):
@@ -107,6 +115,7 @@ class GatewaySupervisor(Worker):
             "trusted_proxies": config.gateway.trusted_proxies,
             "tls_cert": str(config.gateway.tls_cert or ""), "tls_key": str(config.gateway.tls_key or ""),
             "log_level": config.log.level, "log_format": config.log.format, "access_log": config.log.access,
+            "spool": spool_limits(config)._asdict(),
         }).encode()
 
     def reload(self, config: Config) -> None:

@@ -25,7 +25,7 @@ from p2pfs.node.disks.block_counter import BlockCounter
 from p2pfs.node.disks.disk_manager import DiskManager, use_disks
 from p2pfs.node.disks.disk_monitor import DiskMonitor, node_weight, warn_of_shared_devices
 from p2pfs.node.disks.metadata_copy_worker import MetadataCopyWorker
-from p2pfs.node.gateway_process import GatewaySupervisor
+from p2pfs.node.gateway_process import GatewaySupervisor, spool_limits
 from p2pfs.node.handlers import verb_table
 from p2pfs.node.keys.access_keys import AccessKeys
 from p2pfs.node.keys.keyring import Keyring
@@ -62,6 +62,7 @@ from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.transfer.small_reads import SmallReader
 from p2pfs.node.transfer.traffic_samples import TrafficLog
 from p2pfs.node.worker import Worker, with_parts
+from p2pfs.pacing.spool import Spool
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.datadir import WITH_DISKS, lock_data_dir, prepare_data_dir
 from p2pfs.store.disks.disk_set import DiskSet
@@ -197,7 +198,7 @@ class Node:
     def _bind(self, tls_threads: TlsThreads) -> Server:
         node = self.config.node
         server = Server(
-            self._connections.spawn, green.Semaphore, max_connections=node.max_connections,
+            self._connections.spawn, max_connections=node.max_connections,
             peer_filter=self._rejection_reason, supervise=self._connections.supervise, threads=tls_threads,
         )
         self.address = server.listen_tcp(node.listen, self.identity.server_context)
@@ -252,6 +253,7 @@ class Node:
             own_buffers=own,
             serve_buffers=BufferPool("serve", config.node.buffers // 4),
             paced_buffers=paced,
+            spool=Spool(spool_limits(config), local.run),
             send_threads=green.NativePool("send", SEND_THREADS),
             cluster=cluster,
             gossip=Gossip(cluster, config.cluster.seeds, self._on_members_changed, self._fail, self._on_revoke),
@@ -381,6 +383,7 @@ class Node:
         self.services.cluster.changed()
         self.services.replicated_catalog.catalog.max_records = config.storage.max_pins
         self.services.local.store.set_limits(config.storage.max_size or None, config.storage.reserve_free)
+        self.services.spool.limits = spool_limits(config)
         use_disks(self.services.local, self._disks, config)
         if self._disks.is_used:
             self.services.raft_node.format_upgraded()

@@ -42,6 +42,7 @@ from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.transfer.small_reads import SmallReader
 from p2pfs.node.transfer.traffic_samples import TrafficLog
 from p2pfs.node.worker import Worker
+from p2pfs.pacing.spool import Spool
 
 
 class ActiveTransfer(NamedTuple):
@@ -69,6 +70,8 @@ class Services:
     """Buffers for serving members. They are never held while waiting for a peer."""
     paced_buffers: BufferPool
     """Buffers for streams that are paced by a client."""
+    spool: Spool
+    """Holds what waits for slow clients."""
     send_threads: green.NativePool
     """Threads that copy into clients' sockets. They never wait, so a busy disk does not delay a send."""
     cluster: Cluster

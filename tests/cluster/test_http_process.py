@@ -9,12 +9,12 @@ import os
 import signal
 import socket
 import ssl
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from devtools.harness.certificates import self_signed
 from devtools.harness.cluster import Cluster, Node, wait_until
 from devtools.harness.processes import MIB, process_tree
 from p2pfs import Client
@@ -24,16 +24,6 @@ BIG = bytes(range(256)) * 4096 * 24
 pytestmark = pytest.mark.trouble
 
 
-def certificate(folder: Path, name: str) -> None:
-    """Write a new self-signed certificate for loopback with the common name `name` to the configured paths."""
-    subprocess.run(
-        ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2",
-         "-subj", f"/CN={name}", "-addext", "subjectAltName=IP:127.0.0.1", "-keyout", "key.pem", "-out", "cert.pem"],
-        cwd=folder, check=True, capture_output=True,
-    )
-    (folder / "key.pem").chmod(0o600)
-
-
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return tmp_path_factory.mktemp("gateway")
@@ -41,7 +31,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def node(folder: Path) -> Iterator[Node]:
-    certificate(folder, "first")
+    self_signed(folder, "first")
     options = {"gateway__tls_cert": str(folder / "cert.pem"), "gateway__tls_key": str(folder / "key.pem")}
     cluster = Cluster(folder, 1, gateway__listen="127.0.0.1:0", gateway__anonymous="read", **options)
     cluster[0].is_warm = False
@@ -107,7 +97,7 @@ def test_a_reload_renews_the_certificate_and_breaks_no_download(node: Node, fold
     running.request("GET", f"/ipfs/{cid}")
     response = running.getresponse()
     head = response.read(MIB)
-    certificate(folder, "second")
+    self_signed(folder, "second")
     node.signal(signal.SIGHUP)
 
     def has_second() -> bool:

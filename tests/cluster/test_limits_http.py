@@ -26,11 +26,12 @@ from p2pfs import Client
 from p2pfs.core.meta.ledger import MAX_KEY_BYTES, MAX_VALUE_BYTES
 from p2pfs.gateway.api.content_routes import MAX_PINS
 from p2pfs.gateway.common import file_response, tar_upload
-from p2pfs.gateway.http import parser, server, streaming
+from p2pfs.gateway.http import parser, server
 from p2pfs.gateway.ipfs import listing
 from p2pfs.gateway.s3 import paging, xml_documents
 from p2pfs.gateway.s3.auth import policies
 from p2pfs.gateway.s3.handlers import put_object
+from p2pfs.pacing import receiving
 from tests.cluster.buckets import rows, serving
 
 DATA = random.Random(1).randbytes(300_000)
@@ -234,8 +235,8 @@ def test_pauses(node: Node, s3: S3Client, gateway: Port) -> None:
         cases += [
             (port, b"", server.IDLE_S, port.head(), DATA),
             (port, port.head()[:9], parser.HEAD_S, port.head()[9:], DATA),
-            (port, put + b"a", parser.BODY_S, b"b", None),
-            (port, port.head(target=f"{folder}/large"), streaming.STALL_S, b"", large),
+            (port, put + b"a", receiving.STALL_S, b"b", None),
+            (port, port.head(target=f"{folder}/large"), 2 * receiving.STALL_S, b"", large),
         ]
     with ThreadPoolExecutor(len(cases)) as threads:
         list(threads.map(lambda case: paused(*case), cases))

@@ -30,7 +30,6 @@ from p2pfs.local_tree import MAX_TREE_DEPTH
 from p2pfs.net import connection_limits, tls
 from p2pfs.net.client_connection import split_address
 from p2pfs.net.framed_socket import TimeLimits
-from p2pfs.net.server import CONTROL_SLOTS
 from p2pfs.node.content import store_records
 from p2pfs.node.handlers import requests
 from p2pfs.node.handlers.peers.blocks import MAX_HAVE_CIDS
@@ -118,12 +117,13 @@ def test_connections_to_the_control_socket(node: Node) -> None:
     with Client(str(node.control)) as client:
         assert client.store(io.BytesIO(LEAF.data)).cid == LEAF.cid
     with contextlib.ExitStack() as stack:
-        socks = [stack.enter_context(socket.socket(socket.AF_UNIX)) for _ in range(CONTROL_SLOTS)]
+        socks = [stack.enter_context(socket.socket(socket.AF_UNIX)) for _ in range(500)]
         for sock in socks:
             sock.connect(str(node.control))
             sock.settimeout(30)
             sock.sendall(message("READS", block_batch.pack_cids([LEAF.cid])))
             assert sock.recv(100).startswith(b"OK")
+        assert node.status()["node"] == node.name
         assert are_open(socks)
 
 

@@ -13,10 +13,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from devtools.harness.certificates import self_signed
 from devtools.harness.cluster import Node
 from p2pfs.gateway.http.threads import THREADS
 from tests.cluster.buckets import serving
-from tests.cluster.test_http_process import certificate
 from tests.cluster.test_s3_socket_uploads import Uploader, checksum
 
 MIB = 2**20
@@ -27,7 +27,7 @@ SIZES = (256 * 1024, 3 * MIB + 1)
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     folder = tmp_path_factory.mktemp("https")
-    certificate(folder, "gateway")
+    self_signed(folder, "gateway")
     options = {"gateway__tls_cert": str(folder / "cert.pem"), "gateway__tls_key": str(folder / "key.pem")}
     with serving(folder, **options) as cluster:
         with connect(cluster[0]) as client:

@@ -23,22 +23,19 @@ class ScriptedNode(NodeClient):
         return self._response
 
 
-def is_admitted(objects: SmallObjects, size: int) -> bool:
-    with objects.admit(size) as is_batched:
-        return is_batched
-
-
 @pytest.mark.parametrize(("response", "limit"), [({"leaf_bytes": MIB}, MIB), ({}, MAX_SMALL)], ids=["new", "older"])
 def test_the_node_sets_the_size_limit(response: dict[str, Any], limit: int) -> None:
     objects = SmallObjects(ScriptedNode(response))
-    assert [is_admitted(objects, size) for size in (0, 1, limit, limit + 1)] == [False, True, True, False]
+    assert [objects.admits(size) for size in (0, 1, limit, limit + 1)] == [False, True, True, False]
 
 
 def test_uploads_beyond_the_memory_limit_are_streamed() -> None:
     objects = SmallObjects(ScriptedNode({"leaf_bytes": MIB}))
     with contextlib.suppress(ConnectionError), contextlib.ExitStack() as uploads:
-        assert all(uploads.enter_context(objects.admit(MIB)) for _ in range(MAX_BUFFERED_BYTES // MIB))
-        assert not is_admitted(objects, MAX_SMALL + 1)
-        assert is_admitted(objects, MAX_SMALL)
+        for _ in range(MAX_BUFFERED_BYTES // MIB):
+            assert objects.admits(MIB)
+            uploads.enter_context(objects.reserved(MIB))
+        assert not objects.admits(MAX_SMALL + 1)
+        assert objects.admits(MAX_SMALL)
         raise ConnectionError
-    assert is_admitted(objects, MIB)
+    assert objects.admits(MIB)

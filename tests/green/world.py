@@ -26,8 +26,10 @@ from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
+from p2pfs.node.transfer.intake import Intake
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.replicate import Replicator
+from p2pfs.pacing.spool import Spool, SpoolLimits
 from p2pfs.store.blocks.store_interface import PutResult
 from p2pfs.store.datadir import prepare_data_dir
 from p2pfs.store.layout import TEMP
@@ -134,6 +136,7 @@ class ScriptedCluster:
         self.local = LocalStore(MemoryStore(), 2)
         self.buffers = BufferPool("test", 16 * MIB)
         self.paced = BufferPool("paced", 4 * MIB)
+        self.spool = Spool(SpoolLimits(), self.local.run)
         self.fetcher = Fetcher(self.local, self.cluster, self.buffers, lambda: replicas)
         self.replicator = Replicator(self.local, self.cluster)
 
@@ -144,6 +147,9 @@ class ScriptedCluster:
         disks: Any = SimpleNamespace(is_used=False, topology=lambda: None, pressures=lambda: None)
         return StripeStore(self.local, disks, self.cluster, self.fetcher, folder)
 
+    def intake(self, ingest: Any = None) -> Intake:
+        return Intake(self.paced, self.spool, ingest)
+
     def owners(self, cid: CID, copies: int = 2) -> list[str]:
         return list(self.cluster.ranks(cid.shard)[:copies])
 
@@ -153,7 +159,7 @@ class ScriptedCluster:
 
     def close(self) -> None:
         self.fetcher.close()
-        assert self.buffers.in_use == self.paced.in_use == 0
+        assert self.buffers.in_use == self.paced.in_use == self.spool.memory_bytes == self.spool.disk_bytes == 0
 
 
 def block_owned_by_others(world: ScriptedCluster) -> tuple[CID, bytes]:

@@ -11,6 +11,7 @@ from typing import Any
 
 from p2pfs import errors, green
 from p2pfs.gateway.http import parser, streaming, server
+from p2pfs.pacing import receiving, sending
 
 MIB = 1024 * 1024
 BLOCK = bytes(range(256)) * 4096
@@ -48,7 +49,8 @@ def application(environ: dict[str, Any], start_response: Any) -> Any:
         text = str(small.getsockname()[1]).encode()
     elif action == "limit":
         name, _, value = number.partition("/")
-        module = next(it for it in (streaming, parser, server) if hasattr(it, name))
+        module, _, name = name.partition(".")
+        module = {"server": server, "sending": sending, "receiving": receiving}[module]
         text = str(getattr(module, name)).encode()
         setattr(module, name, float(value))
     elif action in ("pour", "fail"):

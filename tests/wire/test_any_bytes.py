@@ -16,7 +16,7 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.net.framed_socket import Stream, TimeLimits
 from p2pfs.net.server import Server, Session
 from p2pfs.net.tls import PeerIdentity
-from tests.sockets import read_all, semaphore, spawn
+from tests.sockets import read_all, spawn
 
 PEERS = {
     "member": PeerIdentity("a" * 32, "member", "a test", rights.MEMBER_RIGHTS),
@@ -54,7 +54,7 @@ LIMITS = TimeLimits(linger_s=0.2)
 
 def serve(peer: PeerIdentity, sent: bytes) -> bytes:
     """Send these bytes and EOF to a server, and return everything that it responds."""
-    server = Server(spawn, semaphore, LIMITS)
+    server = Server(spawn, LIMITS)
     server.handlers.update(dict.fromkeys(wire.VERBS, echo))
     ours, theirs = socket.socketpair()
     with ours:

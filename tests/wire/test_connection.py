@@ -33,7 +33,6 @@ from tests.sockets import (
     issue_tls_files,
     read_all,
     running,
-    semaphore,
     spawn,
 )
 
@@ -167,8 +166,7 @@ def test_accept_failures_back_off(
 ) -> None:
     pauses: list[float] = []
     monkeypatch.setattr(server_module.time, "sleep", pauses.append)
-    monkeypatch.setattr(server_module, "CONTROL_SLOTS", 1)  # a failure must not leak a slot
-    server = server_module.Server(spawn, semaphore)
+    server = server_module.Server(spawn)
     server.listen_unix(str(tmp_path / "control.sock"), 0o600)
     endpoint = server._endpoints.pop()
     server._endpoints.append(endpoint._replace(listener=OutOfDescriptors(endpoint.listener, pauses)))  # type: ignore[arg-type]

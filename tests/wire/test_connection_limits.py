@@ -6,6 +6,7 @@ import contextlib
 import os
 import socket
 import ssl
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -26,7 +27,7 @@ from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.connection_limits import ConnectionLimiter, UnauthenticatedClient, host_key
 from p2pfs.net.server import Session
 from p2pfs.net.tls import PeerIdentity
-from tests.sockets import IS_GREEN, RunningServer, Task, TlsFiles, issue_tls_files, read_all, running
+from tests.sockets import IS_GREEN, RunningServer, TlsFiles, issue_tls_files, read_all, running
 
 MEMBER = "a" * 32
 
@@ -220,35 +221,35 @@ def test_message_rate_limit_is_per_member(
         assert len(pauses) == 2, "nor do others, or its own probes, wait"
 
 
-def test_excess_control_clients_queue(
+def test_a_process_at_its_share_of_the_control_socket_locks_out_no_other(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(server_module, "CONTROL_SLOTS", 2)
+    monkeypatch.setattr(server_module, "CONTROL_SLOTS", 9)
     with running(tmp_path, {"STATUS": status}) as node, contextlib.ExitStack() as stack:
-        clients = [stack.enter_context(contextlib.closing(node.local())) for _ in range(6)]
-        for connection in clients[:2]:
-            assert connection.request("STATUS") == b"local"
-        late = Task(clients[2].request, "STATUS")
-        assert len(node.server._sessions) == 2
-        for connection in clients[:2]:
-            connection.close()
-        assert late.result() == b"local"
+        def ask() -> bytes:
+            return stack.enter_context(contextlib.closing(node.local())).request("STATUS")
+
+        assert [ask() for _ in range(8)] == [b"local"] * 8
+        with pytest.raises(errors.Busy, match="has its share"):
+            ask()
+        monkeypatch.setattr(listen_module, "peer_pid", lambda sock: 1)
+        assert ask() == b"local"
 
 
 @pytest.mark.skipif(IS_GREEN, reason="clients are plain processes")
 def test_client_retries_when_control_backlog_is_full(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(server_module, "CONTROL_SLOTS", 1)
     monkeypatch.setattr(listen_module, "BACKLOG", 1)
-    turned_away = []
+    turned_away, accepting = [], threading.Event()
+    monkeypatch.setattr(listen_module, "peer_pid", lambda sock: accepting.wait(60))
 
     def attempt(*args: Any) -> Connection:
         try:
             return connect(*args)
         except errors.TurnedAway as error:
             turned_away.append(error)
-            clients.close()
+            accepting.set()
             raise
 
     monkeypatch.setattr(pool_module, "connect", attempt)

@@ -129,8 +129,8 @@ def test_incomplete_head_times_out(port: int) -> None:
 
 
 @pytest.mark.parametrize(("limit", "request_bytes"), [
-    ("IDLE_S", b""), ("BODY_S", post(b"Content-Length: 9", body=b"abc")),
-    ("STALL_S", b"GET /pour/1000000000 HTTP/1.1\r\nHost: x\r\n\r\n"),
+    ("server.IDLE_S", b""), ("receiving.STALL_S", post(b"Content-Length: 9", body=b"abc")),
+    ("sending.STALL_S", b"GET /pour/1000000000 HTTP/1.1\r\nHost: x\r\n\r\n"),
 ])
 def test_inactive_client_is_disconnected(port: int, limit: str, request_bytes: bytes) -> None:
     def set_limit(value: str) -> str:
@@ -147,16 +147,16 @@ def test_inactive_client_is_disconnected(port: int, limit: str, request_bytes: b
         set_limit(before)
 
 
-def test_excess_connections_wait(port: int) -> None:
+def test_an_excess_connection_replaces_the_oldest_idle_one(port: int) -> None:
     small = int(exchange(port, NEXT.replace(b"/echo", b"/small")).split(b"\r\n\r\n")[1])
-    first, second, third = (socket.create_connection(("127.0.0.1", small), 20) for _ in range(3))
-    with first, second, third:
-        for sock in (first, second, third):
-            sock.sendall(b"GET /echo HTTP/1.1\r\nHost: x\r\n\r\n")
-        assert first.recv(100) and second.recv(100)
-        assert not select.select([third], [], [], 0.2)[0]
-        first.close()
-        assert third.recv(100).startswith(b"HTTP/1.1 200")
+    with contextlib.ExitStack() as stack:
+        socks = [stack.enter_context(socket.create_connection(("127.0.0.1", small), 20)) for _ in range(2)]
+        socks[0].sendall(post(b"Content-Length: 3", b"Expect: 100-continue"))
+        assert socks[0].recv(100).startswith(b"HTTP/1.1 100 ")
+        assert exchange(small, NEXT).startswith(b"HTTP/1.1 200")
+        assert socks[1].recv(100) == b""
+        socks[0].sendall(b"abc")
+        assert socks[0].recv(100).startswith(b"HTTP/1.1 200")
 
 
 def test_a_refused_body_is_not_the_next_request(port: int) -> None:

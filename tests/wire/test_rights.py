@@ -22,7 +22,7 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.net import connection_limits, tls
 from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.server import Server, Session
-from tests.sockets import RunningServer, issue_tls_files, running, semaphore, spawn
+from tests.sockets import RunningServer, issue_tls_files, running, spawn
 from tests.wire.test_any_bytes import ALL, BETWEEN_MEMBERS, READING, STORING
 
 ALLOWED_VERBS = {"read": READING, "store": STORING, "admin": ALL, "": f"{ALL} {BETWEEN_MEMBERS}"}
@@ -148,7 +148,7 @@ def open_folder() -> Iterator[Path]:
 def test_other_users_of_the_control_socket_have_the_rights_configured(
     open_folder: Path, uid: int, role: str, may: int
 ) -> None:
-    server = Server(spawn, semaphore)
+    server = Server(spawn)
     try:
         server.listen_unix(str(open_folder / "control.sock"), 0o666, lambda: role)
         server.start(dict.fromkeys(wire.VERBS, echo_verb))
@@ -165,7 +165,7 @@ def test_role_change_closes_connections_of_other_users(
 ) -> None:
     monkeypatch.setattr("p2pfs.net.listen.peer_uid", lambda sock: uid)
     roles = ["admin"]
-    server = Server(spawn, semaphore)
+    server = Server(spawn)
     path = str(tmp_path / "control.sock")
     server.listen_unix(path, 0o600, lambda: roles[0])
     try:

@@ -27,7 +27,7 @@ from p2pfs.net.client_connection import Connection, connect, split_address
 from p2pfs.net.framed_socket import MAX_DESCRIPTORS, TimeLimits
 from p2pfs.net.server import Server, Session
 from p2pfs.node.handlers.peers import membership
-from tests.sockets import SHORT, RunningServer, Signal, Task, issue_tls_files, read_all, running, semaphore, spawn
+from tests.sockets import SHORT, RunningServer, Signal, Task, issue_tls_files, read_all, running, spawn
 
 BLOCK = CID(0x55, b"\x12\x20" + bytes(32))
 LARGE = os.urandom(wire.MAX_BLOCK)
@@ -479,7 +479,7 @@ def test_a_full_node_lets_the_operator_in(tmp_path: Path) -> None:
 
 
 def test_port_in_use_is_reported(node: RunningServer) -> None:
-    server = Server(spawn, semaphore)
+    server = Server(spawn)
     with pytest.raises(errors.Refused, match=r"the port is in use; is a node running there"):
         server.listen_tcp(node.address, lambda: ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
 
@@ -488,16 +488,16 @@ def test_the_control_socket_has_its_mode_and_replaces_a_dead_one(tmp_path: Path)
     path = tmp_path / "control.sock"
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(path))
-    server = Server(spawn, semaphore)
+    server = Server(spawn)
     server.listen_unix(str(path), 0o660)
     assert stat.S_IMODE(path.stat().st_mode) == 0o660
     with pytest.raises(errors.Refused, match="another node listens there"):
-        Server(spawn, semaphore).listen_unix(str(path), 0o600)
+        Server(spawn).listen_unix(str(path), 0o600)
     server.close()
     assert not path.exists()
     path.write_text("mine")
     with pytest.raises(errors.Refused, match="not a socket"):
-        Server(spawn, semaphore).listen_unix(str(path), 0o600)
+        Server(spawn).listen_unix(str(path), 0o600)
     assert path.read_text() == "mine"
 
 

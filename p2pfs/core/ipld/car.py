@@ -72,6 +72,7 @@ class CarReader:
                 raise errors.Malformed(f"the block at byte {start} of the CAR is not {cid}, which it claims to be")
             if not cid.is_identity:
                 yield cid, block
+            del data, block  # the next frame may take long to arrive
 
     def _read_length(self, section: str, limit: int) -> int | None:
         """Read the next length prefix, or return None at the end of the input."""

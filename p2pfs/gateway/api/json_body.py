@@ -9,21 +9,20 @@ from werkzeug.wrappers import Request
 
 from p2pfs import errors
 from p2pfs.core.json_records import decode
+from p2pfs.gateway.http.gather import gather
 
 MAX_BYTES = 1024 * 1024
 
 
 def read_body(request: Request, body_type: type) -> Any:
     """Read and parse a request's body. Raises UsageError, TooBig or Interrupted."""
-    data = bytearray()
     try:
-        while chunk := request.environ["wsgi.input"].read(64 * 1024):
-            data += chunk
-            if len(data) > MAX_BYTES:
-                raise errors.TooBig(f"a JSON body may have up to {MAX_BYTES} bytes")
+        data = gather(request.environ["wsgi.input"].read, MAX_BYTES + 1)
     except (OSError, ValueError) as error:
         raise errors.Interrupted(f"the body ended early: {error}") from None
-    return parse_body(bytes(data), body_type)
+    if len(data) > MAX_BYTES:
+        raise errors.TooBig(f"a JSON body may have up to {MAX_BYTES} bytes")
+    return parse_body(data, body_type)
 
 
 def parse_body(data: bytes, body_type: type) -> Any:

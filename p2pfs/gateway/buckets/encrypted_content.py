@@ -6,6 +6,7 @@ Nodes store the same as for `p2pfs-cli store --encrypt`: each part of an object 
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Callable, Generator
 
@@ -15,7 +16,8 @@ from p2pfs.crypt import segments
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.crypt.segments import PREFIX_BYTES, SALT_BYTES, Cipher, Segment
 from p2pfs.gateway.common.node_client import ChunkSource
-from p2pfs.gateway.http.threads import compute
+from p2pfs.gateway.http.threads import SPOOL, compute
+from p2pfs.pacing.spool import Backlog
 
 CHUNKER = "fixed-1MiB"
 """Makes each segment a leaf."""
@@ -34,13 +36,13 @@ class Encryptor:
 
     def chunks(self, plain: ChunkSource, keepalive: Callable[[], None]) -> Generator[bytes, None, None]:
         """Yield encrypted segments. A full segment is held back until more data shows that it is not the last."""
-        buffer = bytearray()
-        for chunk in plain(keepalive):
-            buffer += chunk
-            while len(buffer) > (capacity := segments.capacity(self._index)):
-                yield self.encrypt(bytes(memoryview(buffer)[:capacity]), is_last=False)
-                del buffer[:capacity]
-        yield self.encrypt(bytes(buffer), is_last=True)
+        with contextlib.closing(Backlog(SPOOL)) as backlog:
+            for chunk in plain(keepalive):
+                backlog.append(chunk)
+                del chunk  # the next one may take long to arrive
+                while len(backlog) > (capacity := segments.capacity(self._index)):
+                    yield self.encrypt(backlog.take(capacity), is_last=False)
+            yield self.encrypt(backlog.take(len(backlog)), is_last=True)
 
     def encrypt(self, plain: bytes, is_last: bool) -> bytes:
         """Encrypt the next segment."""

@@ -12,7 +12,7 @@ from p2pfs.core.features import Feature
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.protocol import object_batch, wire
 from p2pfs.gateway.common.node_client import LeafRange, NodeClient
-from p2pfs.gateway.http.streaming import DirectRange
+from p2pfs.gateway.http.streaming import NodeRange
 
 MAX_BATCHES_IN_FLIGHT = 4
 READ_BATCH_THRESHOLD = 16
@@ -54,13 +54,10 @@ class ObjectReads:
         if cid.codec != RAW or cid.is_identity or not self._node.supports(Feature.OBJECT_BATCHES):
             return self._node.read(cid, offset, length)
 
-        def pieces() -> Iterator[bytes]:
-            yield from self._node.read(cid, offset, length)
-
         def send_to(client: socket.socket) -> int:
             # A batch waits for no client, so the leaf would be read again for what does not fit in the socket's buffer.
             fits = length < client.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
             sent = self._leaves.submit(((ref, size, offset, length), client), TIMEOUT_S) if fits else 0
             return sent or self._node.send_direct(ref, offset, length, client)
 
-        return DirectRange(pieces(), send_to)
+        return NodeRange(self._node.node_range(ref, offset, length).pieces, send_to)

@@ -12,6 +12,7 @@ from p2pfs.core.features import Feature
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.protocol import block_batch, object_batch, wire
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.pacing.budget import Budget
 
 MAX_BATCHES_IN_FLIGHT = 4
 WRITE_BATCH_THRESHOLD = 16
@@ -19,7 +20,7 @@ WRITE_BATCH_THRESHOLD = 16
 MEDIUM_BATCH_THRESHOLD = 6
 """The threshold for objects over `wire.MAX_SMALL`. They have their own batches, so they do not delay small ones."""
 MAX_BUFFERED_BYTES = 12 * 1024 * 1024
-"""The total size of such objects in memory. Further ones are streamed to the node, so no upload waits for another."""
+"""While such objects of this total size are being written, further ones are streamed to the node."""
 TIMEOUT_S = 60.0
 
 
@@ -46,21 +47,25 @@ class SmallObjects:
         self._medium_writes: Batcher[tuple[Txn | str, bytes], SmallWriteResult] = Batcher(
             group, "write", self._write_batch, wire.MAX_BLOCK, MAX_BATCHES_IN_FLIGHT, _weight, MEDIUM_BATCH_THRESHOLD
         )
-        self._buffered_bytes = 0
+        self._budget = Budget(MAX_BUFFERED_BYTES // wire.MAX_SMALL, MAX_BUFFERED_BYTES)
+
+    def admits(self, size: int) -> bool:
+        """Return whether content of this size should be read as a whole and passed to `write`."""
+        if size <= wire.MAX_SMALL:
+            return size > 0
+        return size <= wire.MAX_BLOCK and size <= self._node.leaf_bytes() and self._budget.has_room(size)
 
     @contextlib.contextmanager
-    def admit(self, size: int) -> Iterator[bool]:
-        """Yield whether content of this size may be read into memory and passed to `write` during the `with` block."""
+    def reserved(self, size: int) -> Iterator[None]:
+        """Wait until content that has arrived may be in memory during the `with` block."""
         if size <= wire.MAX_SMALL:
-            yield size > 0
-        elif size > wire.MAX_BLOCK or size > min(self._node.leaf_bytes(), MAX_BUFFERED_BYTES - self._buffered_bytes):
-            yield False
-        else:
-            self._buffered_bytes += size
-            try:
-                yield True
-            finally:
-                self._buffered_bytes -= size
+            yield
+            return
+        self._budget.acquire(size)
+        try:
+            yield
+        finally:
+            self._budget.release(size)
 
     def write(self, bucket: str, content: bytes, change: Txn | None) -> SmallWriteResult:
         """Store the content, then commit `change`. The node adds the CID to its first row; the caller sets the size."""

@@ -14,7 +14,6 @@ from p2pfs import errors
 from p2pfs.client import Client
 from p2pfs.client.answers import Imported, PinRow, Restored
 from p2pfs.client.argument_checks import Ref
-from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
 from p2pfs.client.upload.receipts import Stored
 from p2pfs.core.auth.tokens import Token
@@ -33,7 +32,7 @@ from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.gateway.common.master_keys import MasterKeyCache
 from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
 from p2pfs.gateway.http.parser import RawBody
-from p2pfs.gateway.http.streaming import ClientGone, DirectRange, Read
+from p2pfs.gateway.http.streaming import ClientGone, NextSize, NodeRange, Pieces, Read
 
 MAX_IDLE = 64
 """The maximum number of idle connections to the node that are kept between requests."""
@@ -131,10 +130,20 @@ class NodeClient(Client):
         """Like `Client.read`, but a small file that was just resolved is served from the cache."""
         data = self._file_cache.get(str(ref))
         if data is None and length is not None:
-            return DirectRange(super().read(ref, offset, length), partial(self.send_direct, str(ref), offset, length))
+            return self.node_range(str(ref), offset, length)
         if data is None:
             return super().read(ref, offset, length)
         return iter([data[offset : None if length is None else offset + length]])
+
+    def node_range(self, ref: str, offset: int, length: int) -> NodeRange:
+        """Like `read`, but always from the node."""
+        pieces = partial(self._pieces, "READ", (ref, offset, length), None)
+        return NodeRange(pieces, partial(self.send_direct, ref, offset, length))
+
+    def _pieces(self, verb: str, args: tuple[Any, ...], body: bytes | None, next_size: NextSize) -> Pieces:
+        with self._calls.pool.connection(self._deadline()) as connection:
+            response = connection.stream(verb, *args, body=body)
+            yield from iter(lambda: response.read(next_size()), None)
 
     def reader(self, resolved: Resolved) -> Read:
         """Return a function that reads ranges of a file's plaintext."""
@@ -144,16 +153,15 @@ class NodeClient(Client):
 
     def read_plain(self, content: EncryptedContent, offset: int, length: int) -> Iterator[bytes]:
         """Like `read` for encrypted content, which the node decrypts unless it is too old. Raises Corrupt."""
-        def request(verb: str, *fds: int) -> ResponseStream[bytes, bytes]:
-            body = wire.dump_json(content.to_wire())
-            return self._calls.stream(self._deadline(), verb, offset, length, body=body, fds=fds)
-
-        def send_to(client: socket.socket) -> int:
-            return _sent(wire.decode_body(DirectSendResult, request("POURPLAIN", client.fileno()).end))
-
         if not self.supports(Feature.DECRYPTION):
             return map(bytes, content.decrypt(partial(self.read, content.cid), offset, offset + length))
-        return DirectRange(request("READPLAIN"), send_to)
+        body = wire.dump_json(content.to_wire())
+
+        def send_to(client: socket.socket) -> int:
+            parts = self._calls.stream(self._deadline(), "POURPLAIN", offset, length, body=body, fds=(client.fileno(),))
+            return _sent(wire.decode_body(DirectSendResult, parts.end))
+
+        return NodeRange(partial(self._pieces, "READPLAIN", (offset, length), body), send_to)
 
     def supports(self, feature: Feature) -> bool:
         """Return False if the node lacks a feature of this process, as between an upgrade and the node's restart."""
@@ -175,7 +183,7 @@ class NodeClient(Client):
             )
 
     def send_direct(self, ref: str, offset: int, length: int, client: socket.socket) -> int:
-        """Let the node write to the client's socket for as long as the client keeps up. Return the bytes sent."""
+        """Let the node write to the client's socket. Return the bytes sent, which may be fewer with an old node."""
         return _sent(self._calls.parts(
             self._deadline(), DirectSendResult, "POUR", ref, offset, length, fds=(client.fileno(),)
         ).end)
@@ -420,5 +428,6 @@ def _send(out: RequestStream, source: ChunkSource, is_file: bool = True) -> dict
     with closing(source(out.keepalive)) as chunks:
         for chunk in chunks:
             out.record("PART", body=chunk)
+            del chunk  # the next one may take long to arrive
     out.record("END")
     return out.end()

@@ -6,9 +6,10 @@ arrives.
 
 from __future__ import annotations
 
+import functools
 import tarfile
-from collections.abc import Callable
-from typing import Any, cast
+from collections.abc import Callable, Iterator
+from typing import IO, Any, cast
 
 from werkzeug.wrappers import Request
 
@@ -17,12 +18,12 @@ from p2pfs.client.rpc.request_stream import RequestStream
 from p2pfs.client.upload.receipts import Stored
 from p2pfs.client.upload.send import SMALL_BYTES
 from p2pfs.core.json_records import decode
-from p2pfs.core.protocol import wire
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.upload_body import Upload
 
 MAX_DEPTH = 512
-DRAIN_BYTES = 64 * 1024
+CHUNK_BYTES = 128 * 1024
+"""Files are forwarded in pieces of this size, which is what a slow client costs in memory."""
 
 
 def store_folder(request: Request, node: NodeClient, name: str, role: str) -> Stored:
@@ -34,7 +35,7 @@ def store_folder(request: Request, node: NodeClient, name: str, role: str) -> St
 
 def store_tar(upload: Upload, node: NodeClient, options: dict[str, Any]) -> Stored:
     """Store a tar as a directory, with these options of STORE. Raises like `store_folder`."""
-    with node.open_store(options) as out:
+    with node.open_store(options) as out, upload.keeping_alive(out.keepalive):
         out.record("DIR", b"-")
         converter = _TarConverter(out)
         read_tar(upload, converter.add)
@@ -51,8 +52,13 @@ def read_tar(upload: Upload, add: Callable[[tarfile.TarFile, tarfile.TarInfo], N
                 add(tar, entry)
     except (tarfile.TarError, UnicodeError, EOFError, ValueError, OverflowError) as error:
         raise errors.UsageError(f"the body is not a complete tar archive: {error}") from None
-    while upload.read(DRAIN_BYTES):
+    while upload.read(CHUNK_BYTES):
         pass  # drain the padding after the archive, which also detects a disconnect
+
+
+def file_chunks(file: IO[bytes]) -> Iterator[bytes]:
+    """Yield the content of an entry."""
+    return iter(functools.partial(file.read, CHUNK_BYTES), b"")
 
 
 def entry_segments(entry: tarfile.TarInfo) -> list[str]:
@@ -102,7 +108,7 @@ class _TarConverter:
             self._out.buffer_record("SMALL", name, body=file.read())
             return
         self._out.record("FILE", name)
-        while chunk := file.read(wire.MAX_PART):
+        for chunk in file_chunks(file):
             self._out.record("PART", body=chunk)
         self._out.record("END")
 

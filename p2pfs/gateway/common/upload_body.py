@@ -5,8 +5,8 @@ from __future__ import annotations
 import base64
 import binascii
 import contextlib
+import functools
 import hashlib
-import io
 import re
 import time
 from collections.abc import Callable, Generator, Iterator
@@ -14,18 +14,18 @@ from typing import Any
 
 from werkzeug.wrappers import Request
 
-from p2pfs import errors, green
+from p2pfs import errors
 from p2pfs.core.protocol import wire
 from p2pfs.gateway.common.error_status import ConditionFailed
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.conditional import Validators, failed_precondition
+from p2pfs.gateway.http.gather import gather
 from p2pfs.gateway.http.parser import Body
 
 CHUNK_BYTES = 256 * 1024
 """Data of at least this size is worth its own record and is forwarded without copying."""
-BUFFER_WAIT_S = 5.0
+BUFFER_WAIT_S = 1.0
 """Smaller reads are buffered for this long before they are forwarded."""
-KEEPALIVE_S = 5.0
 DIGEST = re.compile(r"(?:^|[,\s])sha-256=:([0-9A-Za-z+/]{43}=):", re.IGNORECASE)
 """Matches the SHA-256 entry in `Content-Digest` and `Repr-Digest` (RFC 9530)."""
 
@@ -76,44 +76,21 @@ class Upload:
             if not data and len(chunk) >= CHUNK_BYTES:
                 return chunk
             data += chunk
+            del chunk
         return bytes(data)
 
-    def read_all(self) -> bytes:
-        """Read a small body completely. Raises the same errors as `read`."""
-        content = io.BytesIO()  # a list of tiny pieces would take many times their size
-        while piece := self._read_checked(self._content.read, wire.MAX_PART):
-            content.write(piece)
-        return content.getvalue()
+    def read_all(self, on_arrival: Callable[[], object] = bool) -> bytes:
+        """Read a body of up to one block with `gather`. Raises the same errors as `read`, and Busy."""
+        return gather(functools.partial(self._read_checked, self._content.read), wire.MAX_BLOCK + 1, on_arrival)
+
+    def keeping_alive(self, keepalive: Callable[[], None]) -> contextlib.AbstractContextManager[None]:
+        """In the `with` block, a read that waits for the client calls `keepalive` every few seconds."""
+        return self._input.calling_while_idle(keepalive)
 
     def chunks(self, keepalive: Callable[[], None]) -> Generator[bytes, None, None]:
-        """Yield the body as it arrives, calling the keep-alive `keepalive` every KEEPALIVE_S while idle. Raises like
-        `read`.
-        """
-        group = green.Group("upload")
-        reader = group.spawn("body", self._try_read)
-        try:
-            while True:
-                reader.join(KEEPALIVE_S)
-                if not reader.dead:
-                    keepalive()
-                    continue
-                chunk = reader.value
-                if isinstance(chunk, errors.P2pfsError):
-                    raise chunk
-                if not chunk:
-                    return
-                reader = group.spawn("body", self._try_read)  # read the next piece while this one is sent
-                yield chunk
-        finally:
-            if not reader.dead:
-                group.close()
-                self._input.abandon()
-
-    def _try_read(self) -> bytes | errors.P2pfsError:
-        try:
-            return self.read(wire.MAX_PART)
-        except errors.P2pfsError as error:
-            return error
+        """Yield the body as it arrives, calling `keepalive` while it does not. Raises like `read`."""
+        with self.keeping_alive(keepalive):
+            yield from iter(functools.partial(self.read, wire.MAX_PART), b"")
 
     def _finish(self) -> None:
         if self._expected_sha256 is not None and (actual := self._digest.hexdigest()) != self._expected_sha256:

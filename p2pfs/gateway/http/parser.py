@@ -7,19 +7,24 @@ import re
 import socket
 import ssl
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
-from p2pfs.gateway.http.threads import tls_threads
-from p2pfs.net.bulk_tls import Transport
-from p2pfs.net.framed_socket import THREAD_BYTES
+from p2pfs.gateway.http.threads import hash_pool
+from p2pfs.net.bulk_tls import Transport, native_transport, python_transport
+from p2pfs.net.framed_socket import RECORD_BYTES, THREAD_BYTES
+from p2pfs.pacing.patience import CHECK_S
+from p2pfs.pacing.receiving import Inflow
 
 HEAD_S = 20.0
 """The timeout for receiving the whole request head."""
-BODY_S = 60.0
-"""The timeout for each read of the body."""
+GATHER_S = 0.05
+"""How long a read of the body waits for all that was asked for. After that, WAKE_BYTES are enough."""
+WAKE_BYTES = 64 * 1024
+TLS_HELD_BYTES = 2 * RECORD_BYTES + 1024
+"""OpenSSL may have taken this much from the socket: a decrypted record, and most of the next."""
 MAX_HEAD_BYTES = 64 * 1024
 MAX_TARGET_BYTES = 8192
 MAX_FIELDS = 100
@@ -134,6 +139,9 @@ class RequestReader:
         self._buffer = bytearray()
         """Bytes that were received but not yet consumed."""
         self._transport: Transport | None = None
+        self._inflow = Inflow(sock)
+        self.on_idle: Callable[[], object] = bool
+        """Is called every few seconds while a body is waited for."""
 
     def wait(self, seconds: float) -> bool:
         """Wait for data. Return False if the client closed the connection."""
@@ -162,31 +170,47 @@ class RequestReader:
             raise ValueError(f"the header is too long: over {MAX_HEAD_BYTES} bytes")
         data = bytes(buffer[: match.end()])
         del buffer[: match.end()]
-        self._sock.settimeout(BODY_S)
+        self._inflow.restart()
         return parse_head(data)
 
     def read(self, size: int) -> bytes:
-        """Read up to `size` bytes. Raises ConnectionError at EOF."""
+        """Read up to `size` bytes, all of which the client has promised. Raises ConnectionError at EOF."""
         if buffer := self._buffer:
             chunk = bytes(buffer[:size])
             del buffer[:size]
-        else:
-            self._sock.settimeout(BODY_S)
-            chunk = self._sock.recv(size)
-            if chunk and size - len(chunk) >= THREAD_BYTES and self.plain_fd is None:
-                chunk = self._with_more_records(chunk, size)
-        if not chunk:
-            raise ConnectionError("the client disconnected while sending the body")
+            return chunk
+        due = size if self.plain_fd is not None else size - TLS_HELD_BYTES
+        if due > RECORD_BYTES and self._inflow.queued_bytes() < due and not self._inflow.wait(due, GATHER_S):
+            self._await_bytes(min(due, WAKE_BYTES))
+        while not (chunk := self._receive(size)):
+            self._await_bytes(1)
+        self._inflow.count(len(chunk))
         return chunk
 
+    def _await_bytes(self, size: int) -> None:
+        self.on_idle()
+        while not self._inflow.wait(size, CHECK_S):
+            self.on_idle()
+
+    def _receive(self, size: int) -> bytes:
+        """Return what has arrived, which may be nothing."""
+        self._sock.settimeout(0)
+        try:
+            chunk = self._sock.recv(size)
+        except (BlockingIOError, ssl.SSLWantReadError):
+            return b""
+        if not chunk:
+            raise ConnectionError("the client disconnected while sending the body")
+        return chunk if len(chunk) == size or self.plain_fd is not None else self._with_more_records(chunk, size)
+
     def _with_more_records(self, first: bytes, size: int) -> bytes:
-        """Add what a thread can decrypt within a short time. `recv` returns only one record of 16 KiB."""
-        threads = tls_threads()
-        if not threads.has_idle:  # clearing a buffer for each record would take longer than decrypting it
+        """Add the other TLS records that have arrived. `recv` returns only one, of at most 16 KiB."""
+        if not (queued := self._inflow.queued_bytes()):
             return first
-        self._transport = self._transport or threads.transport(self._sock)
-        with memoryview(bytearray(size - len(first))) as view:
-            return first + view[: threads.try_run(self._transport.receive, view)]
+        self._transport = self._transport or native_transport(self._sock) or python_transport(self._sock)
+        with memoryview(bytearray(min(size - len(first), 2 * queued))) as view:
+            receive = self._transport.receive
+            return first + view[: hash_pool().run(receive, view, 0.0) if queued >= THREAD_BYTES else receive(view, 0.0)]
 
     def line(self) -> bytes:
         """Read a line without its CRLF. Raises ValueError if it is too long or ends in a bare LF (RFC 9112, 7.1)."""
@@ -211,6 +235,7 @@ class RequestReader:
 
     def send_continue(self) -> None:
         """Send the interim response to `Expect: 100-continue`."""
+        self._sock.settimeout(HEAD_S)
         self._sock.sendall(b"HTTP/1.1 100 Continue\r\n\r\n")
 
 
@@ -265,6 +290,20 @@ class Body:
             elif self._reader.line():
                 raise ValueError("a chunk of the body exceeds its declared size")
         return chunk
+
+    @contextlib.contextmanager
+    def calling_while_idle(self, on_idle: Callable[[], object]) -> Iterator[None]:
+        """In the `with` block, a read that waits for the client calls `on_idle` every few seconds."""
+        def call() -> None:
+            self._is_abandoned = True  # if it raises, the read ends at an unknown position
+            on_idle()
+            self._is_abandoned = False
+
+        self._reader.on_idle = call
+        try:
+            yield
+        finally:
+            self._reader.on_idle = bool
 
     @property
     def can_hand_over(self) -> bool:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import itertools
 import logging
 import re
 import socket
@@ -23,13 +24,16 @@ from urllib.parse import quote, unquote_to_bytes
 
 from werkzeug.http import http_date
 
-from p2pfs import green
+from p2pfs import errors, green
 from p2pfs.core.auth import share_links
+from p2pfs.core.fair_share import FairShare
 from p2pfs.gateway.http import metrics
 from p2pfs.gateway.http.access_log import ACCESS_LOG
 from p2pfs.gateway.http.parser import READ_BYTES, Body, Head, RequestReader, TargetTooLong
 from p2pfs.gateway.http.proxies import Proxies
 from p2pfs.gateway.http.streaming import RangeBody, send
+from p2pfs.net.connection_limits import host_key
+from p2pfs.net.socket_sink import limit_unsent
 
 log = logging.getLogger(__name__)
 
@@ -38,7 +42,14 @@ IDLE_S = 75.0
 HANDSHAKE_S = 10.0
 GRACE_S = 10.0
 """How long in-flight requests may run on when the node stops."""
-MAX_CONNECTIONS = 4096
+MAX_REQUESTS = 4096
+"""The number of requests in progress, which the clients' addresses share fairly. Further ones get 503."""
+MAX_CONNECTIONS = 8192
+"""At this number, the connection that has waited longest for a request is closed."""
+KEEPALIVE = {socket.TCP_KEEPIDLE: 60, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 6}
+"""TCP's probes find a client that has vanished long before its pause would count as a stall."""
+OVERLOADED = "p2pfs.overloaded"
+"""The WSGI environ key for whether the request has to be refused. See `refuse_overload`."""
 LINGER_S = 2.0
 """How long incoming data is discarded before closing, so that the client can still read the response."""
 ACCEPT_PAUSE_S = 0.1
@@ -51,6 +62,13 @@ _NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 
 Headers = list[tuple[str, str]]
 Application = Callable[[dict[str, Any], Callable[..., Any]], Iterable[bytes]]
+_party = functools.lru_cache(1024)(host_key)
+
+
+def refuse_overload(environ: dict[str, Any]) -> None:
+    """Raise Busy if the client has its share of requests. An application calls this first, and responds with 503."""
+    if environ.get(OVERLOADED):
+        raise errors.Busy("too many requests are in progress, and this address has its share of them")
 
 
 class HttpServer:
@@ -58,14 +76,19 @@ class HttpServer:
 
     def __init__(self, listener: socket.socket, application: Application, tls: ssl.SSLContext | None = None) -> None:
         self.application = application
-        self.idle: set[socket.socket] = set()
-        """The connections that have no request in flight."""
+        self.idle: dict[socket.socket, None] = {}
+        """The connections that have no request in flight, oldest first."""
+        self.requests = FairShare(MAX_REQUESTS)
         self.is_draining = False
         self.proxies = Proxies()
         self._listener = listener
         self._tls = tls
         self._group = green.Group("http")
         self._slots = green.Semaphore(MAX_CONNECTIONS)
+        limit_unsent(listener)
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option, value in KEEPALIVE.items():
+            listener.setsockopt(socket.IPPROTO_TCP, option, value)
         host, port = listener.getsockname()[:2]
         self.environ = {
             "SERVER_NAME": host, "SERVER_PORT": str(port), "SCRIPT_NAME": "", "wsgi.version": (1, 0),
@@ -81,16 +104,25 @@ class HttpServer:
 
     def _accept(self) -> None:
         while True:
-            self._slots.acquire()
             try:
                 sock, address = self._listener.accept()
             except OSError as error:
-                self._slots.release()
                 log.warning("cannot accept a connection: %s", error)
+                self._close_idle(1)
                 green.sleep(ACCEPT_PAUSE_S)
                 continue
+            while self._slots.locked():
+                self._close_idle(1)
+                self._slots.wait(ACCEPT_PAUSE_S)
+            self._slots.acquire()
             self._group.spawn("connection", self._serve, sock, address)
             green.sleep(0)  # give existing connections priority over new ones
+
+    def _close_idle(self, count: int) -> None:
+        for sock in list(itertools.islice(self.idle, count)):
+            del self.idle[sock]
+            with contextlib.suppress(OSError):
+                sock.shutdown(socket.SHUT_RDWR)
 
     def _serve(self, sock: socket.socket, address: Any) -> None:
         try:
@@ -109,9 +141,7 @@ class HttpServer:
         self.is_draining = True
         self._accepting.kill()
         self._listener.close()
-        for sock in list(self.idle):
-            with contextlib.suppress(OSError):
-                sock.shutdown(socket.SHUT_RDWR)
+        self._close_idle(len(self.idle))
         self._group.join(GRACE_S)
         self._group.close()
 
@@ -133,11 +163,11 @@ class HttpConnection:
 
     def _await_request(self) -> bool:
         idle = self._server.idle
-        idle.add(self._sock)
+        idle[self._sock] = None
         try:
             return not self._server.is_draining and self._reader.wait(IDLE_S)
         finally:
-            idle.discard(self._sock)
+            idle.pop(self._sock, None)
 
     def _handle_request(self) -> bool:
         """Handle one request. Return False if the connection must be closed."""
@@ -159,6 +189,9 @@ class HttpConnection:
             return False
         writer = ResponseWriter(self._sock, head, body)
         environ = self._environ(head, body)
+        party = _party(environ["REMOTE_ADDR"] or self._client)
+        is_refused = environ[OVERLOADED] = not self._server.requests.try_acquire(party)
+        writer.must_close |= is_refused
         try:
             writer.write(self._server.application(environ, writer.start))
         except BaseException as error:
@@ -166,6 +199,8 @@ class HttpConnection:
             if not isinstance(error, Exception):
                 raise
         finally:
+            if not is_refused:
+                self._server.requests.release(party)
             metrics.record_sent(environ, writer.sent)
             log.debug("%s: %s", self._client, writer)
             if ACCESS_LOG.is_on:
@@ -295,7 +330,10 @@ class ResponseWriter:
             with contextlib.suppress(OSError):
                 self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # close with RST
         else:
-            log.error("%s failed", self, exc_info=error)
+            if isinstance(error, green.GreenletExit):
+                log.info("%s: ended by the shutdown", self)
+            else:
+                log.error("%s failed", self, exc_info=error)
             self.start("500 Internal Server Error", [("Content-Length", "0")])
             with contextlib.suppress(OSError):
                 self._send(b"")

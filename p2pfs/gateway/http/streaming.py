@@ -1,48 +1,46 @@
-"""Streams response bodies with backpressure. A client is disconnected when it stalls, not because it is slow.
+"""Streams response bodies at the client's pace.
 
-A slow client holds neither a block in memory nor a stream from the node. In each turn it gets what fits in its socket
-buffer, and the rest is requested when the socket is writable again. Memory use therefore depends on the number of
-concurrent turns, not on the number of clients.
+For a file, the node keeps what a slow client has not taken yet. Without TLS it writes to the client's socket itself.
+With TLS this process reads from the node only what fits into that socket.
 """
 
 from __future__ import annotations
 
-import math
+import contextlib
 import socket
 import ssl
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 
 from p2pfs import errors, green
-from p2pfs.net.partial_send import is_writable, send_partial
+from p2pfs.core.protocol.wire import MAX_PART
+from p2pfs.gateway.http.threads import SPOOL
+from p2pfs.net.socket_sink import SocketSink
+from p2pfs.pacing import sending
+from p2pfs.pacing.sending import Chunks, Content, PacedSender
 
-STALL_S = 60.0
-"""A client that accepts no data for this long is disconnected."""
-MAX_STREAMS = 32
-"""The maximum number of concurrent streams from the node."""
-FIRST_WINDOW_BYTES = 16 * 1024 * 1024
-MIN_WINDOW_BYTES = 1024 * 1024
-MAX_WINDOW_BYTES = 128 * 1024 * 1024
-"""Limits on the bytes requested from the node per turn: fewer for slow clients, which may not accept them all."""
+MAX_GENERATING = 32
+"""The number of pieces that are generated at once. Each may be as large as a block."""
+MIN_PIECE_BYTES = 4096
 
 Read = Callable[[int, int], Iterator[bytes]]
 """Takes an offset and a length, and yields the bytes of that range."""
+NextSize = Callable[[], int]
+"""Returns how long the next piece may be. It may wait."""
+Pieces = Generator[bytes, None, None]
 
-_stream_slots = green.Semaphore(MAX_STREAMS)
+_generating = green.Semaphore(MAX_GENERATING)
 
 
 def send(sock: socket.socket, data: bytes | bytearray | memoryview, has_more: bool = False) -> None:
-    """Send all of `data`. Raises OSError if the client accepts nothing for STALL_S.
+    """Send all of `data`. Raises OSError if the client accepts nothing for `sending.STALL_S`.
 
     With `has_more`, the kernel may hold the data back and send it together with the next write.
     """
     flags = socket.MSG_MORE if has_more and not isinstance(sock, ssl.SSLSocket) else 0
-    if send_partial(sock, data, STALL_S, math.inf, flags) < len(data):
-        raise TimeoutError("the client stopped reading")
-
-
-def _await_writable(sock: socket.socket) -> None:
-    if not is_writable(sock, STALL_S):
-        raise TimeoutError("the client stopped reading")
+    view = memoryview(data)
+    sock.settimeout(sending.STALL_S)  # for each wait, unlike in `sendall`
+    while view:
+        view = view[sock.send(view, flags) :]
 
 
 class ClientGone(ConnectionError):
@@ -53,18 +51,18 @@ class ClientGone(ConnectionError):
         self.sent = sent
 
 
-class DirectRange(Iterator[bytes]):
+class NodeRange(Iterator[bytes]):
     """A byte range of a file, which can be iterated here or written directly to the client's socket by the node."""
 
-    def __init__(self, pieces: Iterator[bytes], send_to: Callable[[socket.socket], int]) -> None:
-        """`send_to` returns the bytes that the client accepted before pausing. Raises like `send_partial`, and
-        P2pfsError.
-        """
-        self._pieces = pieces
+    def __init__(self, pieces: Callable[[NextSize], Pieces], send_to: Callable[[socket.socket], int]) -> None:
+        """`send_to` returns the bytes that it has sent, which may be fewer than all. Raises OSError, P2pfsError."""
+        self.pieces = pieces
         self.send_to = send_to
+        self._iterator: Pieces | None = None
 
     def __next__(self) -> bytes:
-        return next(self._pieces)
+        self._iterator = self._iterator or self.pieces(lambda: MAX_PART)
+        return next(self._iterator)
 
 
 class RangeBody:
@@ -89,41 +87,45 @@ class RangeBody:
 
     def send_to(self, sock: socket.socket) -> int:
         """Send the body and return its length. Raises OSError if the client is gone, and P2pfsError."""
-        window = FIRST_WINDOW_BYTES
-        while self._offset < self._end:
-            before = self._offset
-            with _stream_slots:
-                is_done = self._send_window(sock, min(window, self._end - self._offset))
-            window = min(4 * window, MAX_WINDOW_BYTES) if is_done else max(MIN_WINDOW_BYTES, self._offset - before)
-            if self._offset < self._end:
-                _await_writable(sock)
+        while self.length:
+            pieces = self._read(self._offset, self.length)
+            if not isinstance(pieces, NodeRange):
+                self._send_pieces(sock, pieces)
+            elif isinstance(sock, ssl.SSLSocket):  # only this process has the TLS state
+                with contextlib.closing(pieces.pieces(lambda: self._await_room(sock))) as fitting:
+                    self._send_pieces(sock, fitting)
+            else:
+                self._let_node_send(sock, pieces)
         return self.sent
 
     def _advance(self, sent: int) -> None:
         self._offset += sent
         self.sent += sent
 
-    def _send_window(self, sock: socket.socket, length: int) -> bool:
-        """Request `length` bytes and send them. Return False if the client was too slow to accept them all."""
-        pieces, remaining = self._read(self._offset, length), length
-        # only this process has the TLS state
-        if isinstance(pieces, DirectRange) and not isinstance(sock, ssl.SSLSocket):
-            try:
-                sent = pieces.send_to(sock)
-            except ClientGone as error:
-                self._advance(error.sent)
-                raise
-            self._advance(sent)
-            return sent == length
+    def _await_room(self, sock: socket.socket) -> int:
+        sink = SocketSink(sock)
+        if self.length and (room := sink.room()) < min(self.length, MIN_PIECE_BYTES):
+            PacedSender(sink, SPOOL).await_room()
+            room = sink.room()
+        return max(room, 1) if self.length else 1
+
+    def _send_pieces(self, sock: socket.socket, pieces: Iterator[bytes]) -> None:
+        length = self.length
         for piece in pieces:
-            sent = send_partial(sock, piece)
-            self._advance(sent)
-            remaining -= sent
-            if sent < len(piece):
-                return False
-        if remaining:
-            raise errors.ProtocolError(f"{length} bytes were requested, {length - remaining} received")
-        return True
+            send(sock, piece)
+            self._advance(len(piece))
+            del piece  # the next one may wait long for the client
+        if self.length:
+            raise errors.ProtocolError(f"{length} bytes were requested, {length - self.length} received")
+
+    def _let_node_send(self, sock: socket.socket, pieces: NodeRange) -> None:
+        try:
+            self._advance(pieces.send_to(sock))
+        except ClientGone as error:
+            self._advance(error.sent)
+            raise
+        if self.length:
+            PacedSender(SocketSink(sock), SPOOL).await_room()
 
     def __iter__(self) -> Iterator[bytes]:
         """Yield the body, for WSGI servers and tests that do not call `send_to`."""
@@ -131,7 +133,7 @@ class RangeBody:
 
 
 PieceFactory = Callable[[], bytes]
-"""Generates a piece of a body. It is called again when a slow client resumes, so that nothing has to be buffered."""
+"""Generates a piece of a body. It is called again if the spool could not keep the piece for a slow client."""
 
 
 class CompositeBody(RangeBody):
@@ -160,16 +162,17 @@ class CompositeBody(RangeBody):
         return self.sent
 
     def _send_generated(self, sock: socket.socket, make: PieceFactory) -> int:
-        sent, length = 0, -1
-        while sent != length:
-            _await_writable(sock)
-            with _stream_slots:
+        def read(offset: int) -> Chunks:
+            with _generating:
                 data = make()
-                if self._is_chunked and data:
-                    data = b"%x\r\n%b\r\n" % (len(data), data)
-                length = len(data)
-                sent += send_partial(sock, memoryview(data)[sent:])
-        return sent
+            if self._is_chunked and data:
+                data = b"%x\r\n%b\r\n" % (len(data), data)
+            content.length = len(data)
+            yield memoryview(data)[offset:]
+
+        content, sender = Content(read), PacedSender(SocketSink(sock), SPOOL)
+        sender.send(content)
+        return sender.sent
 
     def __iter__(self) -> Iterator[bytes]:
         for piece in self._pieces:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import ParamSpec, TypeVar
 
 from p2pfs import green
-from p2pfs.net.bulk_tls import TlsThreads
+from p2pfs.pacing.spool import Spool, SpoolLimits
 
 THREADS = min(16, max(4, os.cpu_count() or 1))
 IN_THREAD_BYTES = 512 * 1024
@@ -17,15 +17,13 @@ T = TypeVar("T")
 
 
 @functools.cache
-def tls_threads() -> TlsThreads:
-    """Return the threads that wait for clients, starting them on first use."""
-    return TlsThreads(green.NativePool("tls", THREADS).run, THREADS)
-
-
-@functools.cache
 def hash_pool() -> green.NativePool:
-    """Return the threads that only compute, starting them on first use."""
+    """Return the threads, starting them on first use. They never wait for a client."""
     return green.NativePool("hash", THREADS)
+
+
+SPOOL = Spool(SpoolLimits(), lambda *job: hash_pool().run(*job))
+"""Holds what waits for this process's slow clients."""
 
 
 def compute(size: int, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:

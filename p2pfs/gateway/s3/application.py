@@ -12,6 +12,7 @@ from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.error_codes import NODE_ERROR_CODES, S3Error
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http import access_log, metrics
+from p2pfs.gateway.http.server import refuse_overload
 from p2pfs.gateway.s3 import access_log_fields, minio_endpoints, routing, xml_documents
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
 from p2pfs.gateway.s3.auth import authorization
@@ -42,7 +43,7 @@ class S3Application:
         """Handle one request, add the common response headers and record metrics."""
         started = time.monotonic()
         request = S3Request(environ, self._node, self._backend, self._access_keys, self._domains)
-        response = self._respond(request)
+        response = self._respond(request, environ)
         response.headers["x-amz-request-id"] = request.id
         response.headers.setdefault("Server", "p2pfs")
         response.headers.update(cors.headers(request))
@@ -52,8 +53,9 @@ class S3Application:
         metrics.record_request(ROUTE, request.method, response.status_code, time.monotonic() - started)
         return response(environ, start_response)
 
-    def _respond(self, request: S3Request) -> S3Response:
+    def _respond(self, request: S3Request, environ: dict[str, Any]) -> S3Response:
         try:
+            refuse_overload(environ)
             if request.path.startswith(minio_endpoints.PREFIX) and (response := self._minio.respond(request)):
                 return response
             return _handle(request)

@@ -16,7 +16,7 @@ from p2pfs.gateway.buckets.error_codes import ERROR_CODES, NODE_ERROR_CODES, S3E
 from p2pfs.gateway.common import html_template
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http import access_log, metrics
-from p2pfs.gateway.http.server import FIELDS
+from p2pfs.gateway.http.server import FIELDS, refuse_overload
 from p2pfs.gateway.s3.addressing import S3Address, decode_key
 from p2pfs.gateway.s3.handlers import cors
 from p2pfs.gateway.s3.request import AccessKeyCache, S3Request
@@ -54,6 +54,7 @@ class WebsiteApplication:
         request.claim, request.address = None, S3Address()
         request.headers = {name: value for name, value in request.headers.items() if name in VISITOR_HEADERS}
         try:
+            refuse_overload(environ)
             response = self._respond(request, environ)
         except errors.P2pfsError as error:
             response = _error_page(request, _to_s3_error(request, error))

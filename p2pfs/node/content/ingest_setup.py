@@ -18,6 +18,7 @@ from p2pfs.node.services import Services
 from p2pfs.node.stripes.coded_ingest import CodedIngest
 from p2pfs.node.transfer.block_leases import interval_s
 from p2pfs.node.transfer.ingest import Ingest
+from p2pfs.node.transfer.intake import Intake
 from p2pfs.node.transfer.progress import report_progress
 
 MAX_CLOCK_SKEW_S = 60
@@ -50,6 +51,14 @@ def new_ingest(services: Services, options: dict[str, Any], policy: Redundancy |
     may_code = may_code_now(services)
     services.stripes.here.record_parity()
     return CodedIngest(services.stripes, policy, services.config.cluster.write_quorum, may_code, **arguments)
+
+
+def new_intake(services: Services, session: Session) -> Intake:
+    """Create the reading side of a client's upload. Raises Busy if the node is overloaded."""
+    services.paced_buffers.refuse_overload()
+    intake = Intake(services.paced_buffers.share_for(session.quota_key), services.spool)
+    session.is_paused = lambda: intake.is_waiting
+    return intake
 
 
 @contextlib.contextmanager

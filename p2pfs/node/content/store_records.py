@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import io
 import os
 import stat
 from collections.abc import Callable
@@ -15,9 +14,10 @@ from p2pfs.core.ipld.unixfs import encode_attributes
 from p2pfs.core.protocol.wire import Line
 from p2pfs.local_tree import ReadFailed, stat_attributes
 from p2pfs.net.server import Session
-from p2pfs.node.transfer.buffers import Buffers
+from p2pfs.node.content.record_source import PartReader, next_record
 from p2pfs.node.transfer.chunking import add_descriptor, add_live_descriptor, add_stream
 from p2pfs.node.transfer.ingest import Ingest, PendingDirectory
+from p2pfs.node.transfer.intake import BytesSource, Intake
 from p2pfs.node.transfer.leaf_ingest import FileIngest
 from p2pfs.node.transfer.socket_source import SocketSource
 
@@ -29,10 +29,10 @@ NON_ENTRY_RECORDS = ("PART", "LIVE", "META")
 class RecordParser:
     """Reads the root entry of a STORE: a file, a directory tree or a symlink."""
 
-    def __init__(self, session: Session, ingest: Ingest, paced: Buffers, wants_sha256: bool) -> None:
+    def __init__(self, session: Session, ingest: Ingest, intake: Intake, wants_sha256: bool) -> None:
         self._session = session
         self._ingest = ingest
-        self._paced = paced
+        self._intake = intake
         self._wants_sha256 = wants_sha256
         self._root: list[tuple[DagLink, str | None]] = []
         self._folders: list[PendingDirectory] = []
@@ -47,7 +47,7 @@ class RecordParser:
     def read(self) -> tuple[DagLink, str | None]:
         """Return the root's link and, for a file, its plain SHA-256. Re-raises the error of any entry."""
         while True:
-            record = self._session.next_record()
+            record = next_record(self._session, self._intake)
             self._ingest.check()
             self._is_dropped = False
             self._handle(record)
@@ -99,7 +99,7 @@ class RecordParser:
     def _file(self, name: bytes, attributes: bytes) -> None:
         file = self._new_file(attributes)
         parts = PartReader(self._session)
-        add_stream(file, parts.read_into, self._paced)
+        add_stream(file, parts, self._intake)
         if parts.is_dropped:
             self._is_dropped = True
             file.wait()
@@ -112,7 +112,7 @@ class RecordParser:
             self._ingest.small_file(data, self._link_callback(name), attributes)
             return
         file = self._new_file(attributes)
-        add_stream(file, io.BytesIO(data).readinto, self._paced)
+        add_stream(file, BytesSource(data), self._intake)
         self._finish(name, file)
 
     def _socket(self, record: Line, attributes: bytes) -> None:
@@ -121,7 +121,7 @@ class RecordParser:
         fd = self._session.take_descriptor(stat.S_ISSOCK, "a connection")
         try:
             with contextlib.closing(SocketSource(self._ingest, fd, head, size, algorithms.split(","))) as source:
-                add_stream(file, source.read_into, self._paced)
+                add_stream(file, source, self._intake)
         finally:
             os.close(fd)
         self._session.traffic.received_bytes += size - len(head)
@@ -176,34 +176,3 @@ def _attributes(mode: int | None, seconds: int, nanoseconds: int) -> bytes:
     if nanoseconds >= 1_000_000_000:
         raise errors.ProtocolError(f"{nanoseconds} nanoseconds are more than a second")
     return encode_attributes(mode, (seconds, nanoseconds))
-
-
-class PartReader:
-    """Reads a file's PART records, up to its END, as a byte stream."""
-
-    def __init__(self, session: Session) -> None:
-        self._session = session
-        self._remaining = 0
-        self._is_eof = False
-        self.is_dropped = False
-
-    def read_into(self, view: memoryview) -> int:
-        """Read into `view` and return the number of bytes read, or 0 at the end of the file."""
-        if not self._remaining and not self._next():
-            return 0
-        count = min(len(view), self._remaining)
-        self._session.record_into(view[:count])
-        self._remaining -= count
-        return count
-
-    def _next(self) -> bool:
-        while not self._is_eof and not self._remaining:
-            record = self._session.next_record()
-            if record.verb.name in ("END", "DROP"):
-                self._is_eof = True
-                self.is_dropped = record.verb.name == "DROP"
-            elif record.verb.name == "PART":
-                self._remaining = record.length
-            else:
-                raise errors.ProtocolError(f"{record.verb.name} is not allowed inside a file")
-        return not self._is_eof

@@ -4,25 +4,31 @@ from __future__ import annotations
 
 import socket
 import time
-from collections.abc import Iterable
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from stat import S_ISSOCK
 from typing import Any
 
-from p2pfs import green
+from p2pfs import errors, green
 from p2pfs.core.protocol import wire
 from p2pfs.crypt.encrypted_content import Decryption, EncryptedContent
-from p2pfs.net.partial_send import send_partial_in
 from p2pfs.net.server import Session
+from p2pfs.net.socket_sink import SocketSink
 from p2pfs.node.repair.audit_report import AuditRequest
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.progress import Work, report_progress
+from p2pfs.node.transfer.read_ahead import ReadAhead
 from p2pfs.node.transfer.reader import Chunks
+from p2pfs.pacing.sending import Content, PacedSender
+from p2pfs.pacing.spool import Backlog
 
 AUDIT_POLL_S = 0.2
 FLUSH_INTERVAL_S = 0.5
 """How often a long-running request sends a part to show that it is making progress."""
 FLUSH_BYTES = 64 * 1024
+
+Read = Callable[[int, ReadAhead], Chunks]
+"""Yields content from an offset. It is called again each time that a slow client has caught up."""
 
 
 class AuditWaiter(Work):
@@ -52,11 +58,15 @@ class AuditWaiter(Work):
         }
 
 
-def plaintext(services: Services, session: Session, content: EncryptedContent, start: int, stop: int) -> Chunks:
+def plaintext(
+    services: Services, session: Session, content: EncryptedContent, start: int, stop: int,
+    ahead: ReadAhead | None = None,
+) -> Chunks:
     """Yield a range of the plaintext. Each chunk is authenticated, and valid until the next. Raises Corrupt."""
+    ahead = ahead or services.reader.read_ahead(session.quota_key)
+
     def read(offset: int, length: int) -> Chunks:
-        chunks = services.reader.stream(content.cid, offset, offset + length, session.quota_key)
-        return reads.enter_context(closing(chunks))
+        return reads.enter_context(closing(services.reader.stream(content.cid, offset, offset + length, ahead)))
 
     def run(job: Decryption, out: memoryview) -> memoryview:
         # A small segment takes less time than starting a job.
@@ -81,31 +91,63 @@ def send_rows(session: Session, rows: Iterable[dict[str, Any]]) -> None:
         session.part(b"".join(pending))
 
 
-def send_parts(session: Session, chunks: Iterable[memoryview]) -> int:
-    """Send chunks as parts, and return their total length."""
-    sent = 0
-    for chunk in chunks:
-        for start in range(0, len(chunk), wire.MAX_PART):
-            session.part(chunk[start : start + wire.MAX_PART])
-        sent += len(chunk)
-    return sent
+class _Blocks(Content):
+    """Content that is read from blocks."""
+
+    def __init__(self, services: Services, session: Session, read: Read, length: int | None) -> None:
+        self._ahead = ahead = services.reader.read_ahead(session.quota_key)
+        super().__init__(lambda offset: read(offset, ahead), length)
+
+    def is_contended(self) -> bool:
+        """See `Content.is_contended`."""
+        return self._ahead.buffers.is_contended()
+
+    def stop_prefetch(self) -> bool:
+        """See `Content.stop_prefetch`."""
+        return self._ahead.stop()
 
 
-def send_directly(services: Services, session: Session, chunks: Chunks, length: int) -> None:
+def send_parts(services: Services, session: Session, read: Read, length: int | None = None) -> int:
+    """Send content as parts at the client's pace, and return its length. With `length`, the end takes no read."""
+    sender = PacedSender(session, services.spool)
+    with _stall_as_error(session):
+        sender.send(_Blocks(services, session, read, length))
+    return sender.sent
+
+
+def reply_paced(services: Services, session: Session, make: Callable[[memoryview], bytes]) -> None:
+    """Respond with a body that may be large. `make` builds it with the help of a buffer, which is then given back."""
+    with closing(Backlog(services.spool)) as backlog:
+        with services.paced_buffers.share_for(session.quota_key).buffer() as scratch:
+            backlog.append(make(scratch))
+        if len(backlog) <= wire.MAX_SMALL:
+            session.reply(backlog.take(wire.MAX_SMALL))
+            return
+        session.begin_reply(len(backlog))
+        with _stall_as_error(session):
+            PacedSender(session, services.spool).drain(backlog)
+
+
+@contextmanager
+def _stall_as_error(session: Session) -> Iterator[None]:
+    try:
+        yield
+    except TimeoutError:
+        session.stream.is_gone = True
+        raise errors.DeadlinePassed(f"{session.stream.peer_name} did not read what was sent to it in time") from None
+
+
+def send_directly(services: Services, session: Session, read: Read, length: int) -> None:
     """Write `length` bytes to the socket that came with the request, and respond as POUR does."""
-    sent, is_gone, work = 0, False, Work()
+    is_gone, work = False, Work()
     # Close the socket before responding: the gateway can only reset the connection if it holds the last descriptor.
-    with socket.socket(fileno=session.take_descriptor(S_ISSOCK, "a connection")) as client, closing(chunks), \
-            report_progress(session, lambda: {"bytes": sent, "size": length}, work.fail):
-        for chunk in chunks:
-            work.check()
+    with socket.socket(fileno=session.take_descriptor(S_ISSOCK, "a connection")) as client:
+        sender = PacedSender(SocketSink(client, services.send_threads.run), services.spool, work.check)
+        session.is_paused = lambda: sender.is_waiting
+        with report_progress(session, lambda: {"bytes": sender.sent, "size": length}, work.fail):
             try:
-                accepted = send_partial_in(services.send_threads.run, client, chunk)
+                sender.send(_Blocks(services, session, read, length))
             except OSError:
                 is_gone = True
-                break
-            sent += accepted
-            if accepted < len(chunk):
-                break
-    session.traffic.sent_bytes += sent
-    session.reply(wire.dump_json({"sent": sent, "is_gone": is_gone}))
+    session.traffic.sent_bytes += sender.sent
+    session.reply(wire.dump_json({"sent": sender.sent, "is_gone": is_gone}))

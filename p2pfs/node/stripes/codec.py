@@ -52,6 +52,11 @@ class ParityAccumulator:
         """Return the parity blocks, once all leaves were added."""
         return [buffer[: self._length] for buffer in self._buffers]
 
+    def restore(self) -> list[memoryview]:
+        """After `recycle`, take buffers again, and return the views into which the caller copies the `blocks`."""
+        self._buffers = [_zeroed_buffer() for _ in range(self._policy.parity)]
+        return self.blocks()
+
     def recycle(self) -> None:
         """Let other stripes use the buffers. Nothing may read the blocks any more."""
         _spare.extend((buffer, self._length) for buffer in self._buffers)

@@ -13,6 +13,7 @@ from p2pfs import errors, green
 from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.grouping import Grouping
@@ -35,6 +36,7 @@ from p2pfs.node.transfer.block_leases import POLL_S
 from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.node.transfer.replicate import Replicas
+from p2pfs.pacing.spool import Backlog, Spool
 from p2pfs.store.blocks.direct_io import new_buffer
 from p2pfs.store.blocks.io_jobs import IngestedLeaf, LeafData, hash_leaves
 
@@ -43,6 +45,8 @@ MAX_SEEN_LEAVES = 65536
 MAX_SURVIVALS = 256
 STALE_S = 5.0
 """After a disk turned out to be full, no stripe is opened for this long, unless the view of the members changes."""
+PARK_AFTER_S = 0.1
+"""Parity stays in memory for this long after a leaf."""
 CONCURRENT_READS = 6
 """How many leaves that are already stored are read back at once."""
 
@@ -70,6 +74,11 @@ class CodedIngest(Ingest):
         self._first: tuple[Multihash, memoryview] | None = None
         """The first leaf, until a second one shows that the content is large enough for a stripe."""
         self._open: list[OpenStripe] = []
+        self._parked: Backlog | None = None
+        """While the client pauses: the data of the first leaf, or the parity of the open stripes."""
+        self._parked_first: Multihash | None = None
+        self._unparking = green.Semaphore(1)
+        self._last_leaf_at = 0.0
         self._unjudged: set[OpenStripe] = set()
         self._map = stripe_map.MapBuilder()
         self._reads = green.Semaphore(CONCURRENT_READS)
@@ -153,6 +162,7 @@ class CodedIngest(Ingest):
     def flush(self) -> None:
         """See `Ingest.flush`."""
         self.join()
+        self._unpark()
         if self._first is not None:
             self._replicate_leaf(*self._first)
 
@@ -206,6 +216,8 @@ class CodedIngest(Ingest):
     def _add_leaves(self, leaves: list[tuple[Multihash, memoryview]]) -> None:
         if not leaves:
             return
+        self._unpark()
+        self._last_leaf_at = time.monotonic()
         self._coded_leaves += len(leaves)
         if self._coded_leaves == 1:
             self._first = leaves[0][0], memoryview(bytes(leaves[0][1]))
@@ -226,14 +238,14 @@ class CodedIngest(Ingest):
 
     def _choose_stripe(self, topology: Topology, size: int) -> OpenStripe | None:
         """Return an open stripe for a leaf of this size, or None if the leaf must get replicas for now."""
-        budget = self._stripes.open_stripes
-        index = self._grouping.choose([max(it.sizes) for it in self._open], size, not budget.locked())
+        index = self._grouping.choose([max(it.sizes) for it in self._open], size, self._stripes.may_open)
         if index is not None:
             return self._open[index]
-        if budget.locked() or not self._may_open(topology, size) or not budget.acquire(blocking=False):
+        if not self._stripes.may_open or not self._may_open(topology, size):
             return None
         self._open.append(OpenStripe(self._exchange, topology, self._policy, self._record_write))
         self._unjudged.add(self._open[-1])
+        self._stripes.open_stripes.add(self._open[-1])
         return self._open[-1]
 
     def _may_open(self, topology: Topology, size: int) -> bool:
@@ -259,11 +271,43 @@ class CodedIngest(Ingest):
                 self._unjudged.remove(stripe)
                 self._complete(stripe)
 
+    # --- pauses --------------------------------------------------------------------------------------
+
+    def park(self, spool: Spool) -> float | None:
+        """See `Ingest.park`."""
+        if len(self._group) or time.monotonic() - self._last_leaf_at < PARK_AFTER_S:
+            return PARK_AFTER_S
+        self.check()  # after a failure, a stripe may lack its parity
+        if self._parked is None and (self._first or self._open):
+            self._parked = Backlog(spool)
+            for stripe in self._open:
+                for block in stripe.parity.blocks():
+                    self._parked.append(block)
+                stripe.parity.recycle()
+                self._stripes.open_stripes.discard(stripe)
+            if self._first is not None:
+                self._parked.append(self._first[1])
+                self._parked_first, self._first = self._first[0], None
+        return None
+
+    def _unpark(self) -> None:
+        with self._unparking:
+            if self._parked is None:
+                return
+            self._stripes.open_stripes.update(self._open)  # even beyond the limit, because they must be completed
+            for stripe in self._open:
+                for block in stripe.parity.restore():
+                    self._parked.read_into(block)
+            if self._parked_first is not None:
+                self._first = self._parked_first, memoryview(self._parked.take(MAX_BLOCK))
+            self._parked.close()
+            self._parked = self._parked_first = None
+
     # --- stripes and the map -------------------------------------------------------------------------
 
     def _seal(self, stripe: OpenStripe) -> None:
         self._open.remove(stripe)
-        self._stripes.open_stripes.release()
+        self._stripes.open_stripes.discard(stripe)
 
     def _complete(self, sealed: OpenStripe) -> None:
         """Add a written stripe to the map. If it is not durable enough, its leaves get replicas until its repair."""
@@ -324,6 +368,7 @@ class CodedIngest(Ingest):
         for leaf in self._reuse.take_waiting():
             self._in_background(functools.partial(self._read_back, leaf))
         self.join()
+        self._unpark()
         self._is_finished = True
         if self._first is not None:
             self._replicate_leaf(*self._first)
@@ -373,5 +418,7 @@ class CodedIngest(Ingest):
         """See `Ingest.close`."""
         self._lease_worker.close()
         super().close()
+        if self._parked is not None:
+            self._parked.close()
         for stripe in list(self._open):
             self._seal(stripe)

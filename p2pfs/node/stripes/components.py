@@ -5,13 +5,14 @@ from __future__ import annotations
 import contextlib
 from pathlib import Path
 
-from p2pfs import errors, green
+from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.stripes import stripe_map
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.stripes.block_exchange import StripeExchange
 from p2pfs.node.stripes.local_stripes import LocalStripes
 from p2pfs.node.stripes.map_loader import MapLoader
+from p2pfs.node.stripes.open_stripe import OpenStripe
 from p2pfs.node.stripes.reader import StripeReader
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
@@ -19,7 +20,10 @@ from p2pfs.store.blocks.stripe_index import StripeIndexLost
 from p2pfs.store.disks.disk_set import DiskSet
 
 MAX_OPEN_STRIPES = 32
-"""Stripes that wait for more leaves, in all stores of a node. Each holds m buffers. Further stores write replicas."""
+"""Stripes that wait for more leaves, in all stores of a node. Each holds m buffers. Further stores write replicas.
+
+The stripes of a paused upload do not count, because their parity is in the spool.
+"""
 
 
 class StripeStore:
@@ -31,7 +35,13 @@ class StripeStore:
         self.exchange = StripeExchange(self.here, cluster)
         self.loader = MapLoader(self.here, fetcher)
         self.reader = fetcher.stripes = StripeReader(self.exchange, self.loader)
-        self.open_stripes = green.Semaphore(MAX_OPEN_STRIPES)
+        self.open_stripes: set[OpenStripe] = set()
+        """Those whose parity is in memory."""
+
+    @property
+    def may_open(self) -> bool:
+        """Whether there is memory for another open stripe."""
+        return len(self.open_stripes) < MAX_OPEN_STRIPES
 
     def add_unpinned_map(self, cid: CID, data: bytes) -> None:
         """Make the stripes of a map block known before the audit sees its pin, for reads and for reuse."""

@@ -5,7 +5,7 @@ keep slow clients from stalling other work (docs/RUNTIME.md):
 
 - `own` is for work at this node's own pace, which may wait for peers while it holds a buffer.
 - `serve` is for requests from peers, which only ever wait for the local disk.
-- `paced` is for streams paced by a client, which hold a buffer for as long as the client pauses.
+- `paced` is for clients' streams, which give their buffers back when the client pauses (`p2pfs/pacing/`).
 
 The audit, the scrub and branch reads have a few buffers of their own. A reader that delivers in order waits for a
 buffer only while it holds none. A hedged request is skipped if no buffer is free. A buffer must not be returned while a
@@ -17,7 +17,6 @@ from __future__ import annotations
 import collections
 import contextlib
 import mmap
-import sys
 import time
 import weakref
 from collections.abc import Callable, Iterator
@@ -27,9 +26,10 @@ from p2pfs.core.protocol import wire
 from p2pfs.store.blocks import direct_io
 
 SMALL = wire.MAX_SMALL
-"""Blocks up to this size need no pool buffer. They are ordinary bytes, limited by a `BufferBudget`."""
-RECLAIM_INTERVAL_S = 1.0
-"""How often a waiter asks the holders to release buffers that they can spare."""
+"""Blocks up to this size need no pool buffer. They are ordinary bytes, limited by a `Budget`."""
+CHECK_S = 1.0
+OVERLOAD_S = 10.0
+"""While a caller has been waiting for a buffer for this long, `refuse_overload` turns new requests away."""
 
 
 Check = Callable[[], None]
@@ -47,6 +47,10 @@ class Buffers:
 
     def release(self, view: memoryview) -> None:
         """Return a buffer. The caller must not use it, or any slice of it, afterwards."""
+        raise NotImplementedError
+
+    def is_contended(self) -> bool:
+        """Return whether a caller is waiting for a buffer."""
         raise NotImplementedError
 
     def try_acquire(self) -> memoryview | None:
@@ -71,12 +75,14 @@ class FifoBuffers(Buffers):
 
     def __init__(self, limit: int) -> None:
         self._available = limit
-        self._waiters: collections.deque[green.Event] = collections.deque()
+        self._waiters: collections.OrderedDict[green.Event, float] = collections.OrderedDict()
+        """When each waiter began to wait."""
         self._last_release = 0.0
         """When a buffer was last released, on the monotonic clock."""
 
-    def _reclaim(self) -> None:
-        """Called periodically on the hub while a caller is waiting. Must not block."""
+    def is_contended(self) -> bool:
+        """See `Buffers.is_contended`."""
+        return bool(self._waiters)
 
     def _acquire_slot(self, wait_s: float, check: Check) -> bool:
         """Acquire a slot, waiting for one if necessary. Returns False on timeout."""
@@ -87,28 +93,25 @@ class FifoBuffers(Buffers):
 
     def _wait(self, wait_s: float, check: Check) -> bool:
         waiter = green.Event()
-        self._waiters.append(waiter)
-        start = time.monotonic()
+        start = self._waiters[waiter] = time.monotonic()
         try:
             while not waiter.is_set() and (left_s := max(start, self._last_release) + wait_s - time.monotonic()) > 0:
                 check()
-                self._reclaim()
-                waiter.wait(min(left_s, RECLAIM_INTERVAL_S))
+                waiter.wait(min(left_s, CHECK_S))
             return waiter.is_set()
         except BaseException:
             if waiter.is_set():
                 self._release_slot()
             raise
         finally:
-            if not waiter.is_set():
-                self._waiters.remove(waiter)
+            self._waiters.pop(waiter, None)
 
     def _release_slot(self) -> None:
         # Hand the slot directly to the longest waiter. Otherwise the releasing greenlet could take it again before the
         # waiter runs, and a slow reader could hold all buffers forever.
         self._last_release = time.monotonic()
         if self._waiters:
-            self._waiters.popleft().set()
+            self._waiters.popitem(last=False)[0].set()
         else:
             self._available += 1
 
@@ -129,8 +132,6 @@ class BufferPool(FifoBuffers):
         self._extra = 0
         self._free: list[mmap.mmap] = []
         self._shares: weakref.WeakValueDictionary[str, PoolShare] = weakref.WeakValueDictionary()
-        self.on_pressure: Callable[[Buffers], None] | None = None
-        """Called on the hub with the portion or pool that a caller is waiting for. Must not block."""
 
     def grow(self, extra: int) -> None:
         """Allow `extra` more buffers than the pool was created with. It never shrinks."""
@@ -161,9 +162,10 @@ class BufferPool(FifoBuffers):
             self._release_slot()
             raise errors.Busy(f"no memory for one of {self.count} {self.name} buffers: {error.strerror}") from error
 
-    def _reclaim(self) -> None:
-        if self.on_pressure:
-            self.on_pressure(self)
+    def refuse_overload(self) -> None:
+        """Raise Busy if the queue is so long that a new request should not join it."""
+        if self._waiters and time.monotonic() - next(iter(self._waiters.values())) > OVERLOAD_S:
+            raise errors.Busy(f"the node is overloaded: requests wait over {OVERLOAD_S:g} s for its buffers")
 
     def release(self, view: memoryview) -> None:
         """See `Buffers.release`."""
@@ -202,53 +204,11 @@ class PoolShare(FifoBuffers):
             self._release_slot()
             raise
 
-    def _reclaim(self) -> None:
-        if self._pool.on_pressure:
-            self._pool.on_pressure(self)
+    def is_contended(self) -> bool:
+        """See `Buffers.is_contended`."""
+        return super().is_contended() or self._pool.is_contended()
 
     def release(self, view: memoryview) -> None:
         """See `Buffers.release`."""
         self._pool.release(view)
         self._release_slot()
-
-
-class BufferBudget:
-    """Limits the number and total size of items in flight, in FIFO order. A single item may exceed the size limit."""
-
-    def __init__(self, count: int, size: int) -> None:
-        self._count = count
-        self._size = size
-        self._max_size = size
-        self._waiters: collections.deque[tuple[int, green.Event]] = collections.deque()
-
-    def acquire(self, size: int) -> None:
-        """Wait for capacity and reserve it. There is no timeout, because every holder has its own deadline."""
-        waiter = size, green.Event()
-        self._waiters.append(waiter)
-        self._admit()
-        try:
-            waiter[1].wait()
-        except BaseException:
-            if waiter[1].is_set():
-                self.release(size)
-            else:
-                self._waiters.remove(waiter)
-            raise
-
-    def _admit(self) -> None:
-        while self._waiters and self._count and (self._waiters[0][0] <= self._size or self._size == self._max_size):
-            size, waiter = self._waiters.popleft()
-            self._count -= 1
-            self._size -= size
-            waiter.set()
-
-    def lift_limits(self) -> None:
-        """Lift the limits permanently, to wake waiters that have something else to do, such as handling a failure."""
-        self._count = self._size = self._max_size = sys.maxsize
-        self._admit()
-
-    def release(self, size: int) -> None:
-        """Release the capacity that `acquire` reserved."""
-        self._count += 1
-        self._size += size
-        self._admit()

@@ -13,7 +13,9 @@ from p2pfs.core.ipld.directory import quote_name
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.local_tree import ReadFailed, has_unsized_content, is_unchanged, read_stable
 from p2pfs.node.transfer.buffers import Buffers
+from p2pfs.node.transfer.intake import Intake, Source
 from p2pfs.node.transfer.leaf_ingest import FileIngest
+from p2pfs.pacing.spool import Backlog
 from p2pfs.sparse import hole_bytes
 from p2pfs.store.blocks.io_jobs import read_cuts
 
@@ -133,50 +135,76 @@ def _add_by_content(file: FileIngest, fd: int, size: int) -> None:
             offset += length
 
 
-def add_stream(file: FileIngest, read: Callable[[memoryview], int], paced: Buffers) -> None:
-    """Add all leaves of a stream. `read` fills part of a view and returns the byte count, or 0 at the end.
+def add_stream(file: FileIngest, source: Source, intake: Intake) -> None:
+    """Add all leaves of a stream.
 
-    Incoming data accumulates in a buffer from `paced`. Only a complete leaf takes one of the ingest's buffers.
+    Data gathers in one of the intake's buffers, and moves to a backlog when the client pauses. Only a complete leaf
+    takes one of the ingest's buffers.
     """
-    ingest = file.ingest
-    chunker = Chunker(ingest.profile)
-
-    def cuts(window: memoryview, is_end: bool) -> list[int]:
-        return (
-            chunker.split(window, is_end)
-            if ingest.profile.is_fixed
-            else ingest.local.run(chunker.split, window, is_end)
-        )
-
-    # A batch takes its leaves in full buffers, so half of the pool holds as many as all of it otherwise would.
-    is_packed = ingest.buffers_per_batch > 1 and ingest.profile.is_fixed
-    window_bytes = chunker.window_bytes * (MAX_BLOCK // chunker.window_bytes if is_packed else 1)
-    share = ingest.buffers.share_for("packed")
-    view = paced.acquire()
-    try:
-        filled, is_end = 0, False
-        while not is_end or filled:
-            while not is_end and filled < window_bytes:
-                count = read(view[filled:window_bytes])
-                filled += count
-                is_end = count == 0
-            done, lengths = 0, cuts(view[:filled], is_end)
-            if is_packed and len(lengths) > 1:
-                ingest.check()
-                full, view, filled = view, share.acquire(check=ingest.check), 0  # the pools swap buffers
-                file.add_packed(share, full, lengths)
-                continue
-            for length in lengths:
-                leaf = ingest.buffer()
-                if length == filled:
-                    leaf, view = view, leaf  # the pools swap buffers, which avoids a copy
-                else:
-                    leaf[:length] = view[done : done + length]
-                file.add(leaf, length)
-                done += length
-            view[: filled - done] = view[done:filled]
-            filled -= done
-    finally:
-        paced.release(view)
+    cutter = _StreamCutter(file, intake.buffers)
+    with intake.backlog() as backlog:
+        while True:
+            cutter.add_arrived(source, intake, backlog)
+            if source.is_eof:
+                break
+            intake.wait(source, cutter.chunker.window_bytes - len(backlog))
     if not file.size:
-        file.add(ingest.buffer(), 0)
+        file.add(file.ingest.buffer(), 0)
+
+
+class _StreamCutter:
+    """Cuts the leaves of a stream out of a buffer."""
+
+    def __init__(self, file: FileIngest, paced: Buffers) -> None:
+        self._file = file
+        self._paced = paced
+        self._ingest = ingest = file.ingest
+        self.chunker = Chunker(ingest.profile)
+        # A batch takes its leaves in full buffers, so half of the pool holds as many as all of it otherwise would.
+        self._is_packed = ingest.buffers_per_batch > 1 and ingest.profile.is_fixed
+        leaves = MAX_BLOCK // self.chunker.window_bytes if self._is_packed else 1
+        self._window_bytes = leaves * self.chunker.window_bytes
+        self._view = memoryview(b"")
+
+    def add_arrived(self, source: Source, intake: Intake, backlog: Backlog) -> None:
+        """Add leaves until the stream pauses or ends, or it is another's turn. The backlog has the start of a leaf."""
+        self._view = self._paced.acquire(check=self._ingest.check)
+        try:
+            filled = len(backlog)  # its bytes are fetched only once they make a leaf
+            while True:
+                filled += intake.fill(source, self._view[filled : self._window_bytes])
+                if filled < self.chunker.window_bytes and not source.is_eof:
+                    backlog.append(self._view[len(backlog) : filled])
+                    return
+                backlog.read_into(self._view[: len(backlog)])
+                is_paused = filled < self._window_bytes
+                while filled >= (1 if source.is_eof else self.chunker.window_bytes):
+                    filled = self._cut(filled, source.is_eof)
+                if source.is_eof or is_paused or self._paced.is_contended():
+                    backlog.append(self._view[:filled])
+                    return
+        finally:
+            self._paced.release(self._view)
+
+    def _cut(self, filled: int, is_end: bool) -> int:
+        """Add the leaves at the start of the buffer, move the rest there, and return its length."""
+        ingest, split = self._ingest, self.chunker.split
+        window = self._view[:filled]
+        lengths = split(window, is_end) if ingest.profile.is_fixed else ingest.local.run(split, window, is_end)
+        if self._is_packed and len(lengths) > 1 and sum(lengths) == filled:
+            ingest.check()
+            share = ingest.buffers.share_for("packed")
+            full, self._view = self._view, share.acquire(check=ingest.check)  # the pools swap buffers
+            self._file.add_packed(share, full, lengths)
+            return 0
+        done = 0
+        for length in lengths:
+            leaf = ingest.buffer()
+            if length == filled:
+                leaf, self._view = self._view, leaf  # the pools swap buffers, which avoids a copy
+            else:
+                leaf[:length] = window[done : done + length]
+            self._file.add(leaf, length)
+            done += length
+        self._view[: filled - done] = window[done:]
+        return filled - done

@@ -25,6 +25,7 @@ from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.progress import Work
 from p2pfs.node.transfer.replicate import DedupPredictor, Replicas, Replicator
 from p2pfs.node.transfer.small_writes import SmallBlock, SmallWriteBatcher
+from p2pfs.pacing.spool import Spool
 from p2pfs.store.blocks.io_jobs import IngestedLeaf, LeafData
 
 MAX_ROLLBACK_BLOCKS = 65536
@@ -114,6 +115,13 @@ class Ingest(Work):
     def flush(self) -> None:
         """Like `join`, and afterwards every block that was added can be read."""
         self.join()
+
+    def park(self, spool: Spool) -> float | None:
+        """The client is pausing: move what waits for its next leaves to the spool. Raises Busy.
+
+        Returns the seconds after which to call this again, if that cannot be done yet.
+        """
+        return None
 
     # --- blocks --------------------------------------------------------------------------------------
 

@@ -14,6 +14,8 @@ from p2pfs.core.protocol import wire
 from p2pfs.net.server import Session
 
 PROGRESS_S = 0.5
+PAUSED_PROGRESS_S = 7.0
+"""The interval while a slow client is waited for. A sender gives up on a node that is silent for 10 s."""
 FINAL_PART_TIMEOUT_S = 10.0
 
 
@@ -46,7 +48,7 @@ def report_progress(
 
     def report() -> None:
         try:
-            while not stop.wait(PROGRESS_S):
+            while not stop.wait(PAUSED_PROGRESS_S if session.is_paused() else PROGRESS_S):
                 session.part(wire.dump_json(snapshot()))
         except errors.P2pfsError as error:
             on_disconnect("progress", error)

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import collections
-import math
-from collections.abc import Iterable
 from typing import NamedTuple
 
 from p2pfs import green
 from p2pfs.core.ipld.cid import CID
 from p2pfs.node.transfer.buffers import Buffers
 
-PAUSE_S = 1.0
-"""A reader that pauses for this long releases its prefetched blocks, if others are waiting for buffers."""
+GROWTH = 2
+"""The window starts with one block, and grows by this many with each block that is consumed."""
 
 
 class Wanted(NamedTuple):
@@ -31,27 +29,28 @@ class Prefetch(NamedTuple):
 
 
 class ReadAhead:
-    """The blocks that were prefetched for one reader, and those still to fetch."""
+    """The blocks that were prefetched for one reader. It serves one read at a time.
 
-    def __init__(self, blocks: Iterable[Wanted], buffers: Buffers) -> None:
+    The window starts small, so that little is fetched for a client who turns out to be slow.
+    """
+
+    def __init__(self, buffers: Buffers) -> None:
         self.buffers = buffers
-        self._source = iter(blocks)
-        self._refetch: list[Wanted] = []
         self.window: collections.deque[tuple[Wanted, Prefetch]] = collections.deque()
-        self.paused_at = math.inf
-        """When the reader was given the block that it is still processing."""
+        self.size = 1
+        """How many blocks may be in the window."""
+        self._is_stopped = False
 
-    def next(self) -> Wanted | None:
-        """Return the next block to fetch, or None at the end."""
-        return self._refetch.pop() if self._refetch else next(self._source, None)
+    def start(self) -> None:
+        """Begin a read."""
+        self.size, self._is_stopped = 1, False
 
-    def shed(self, now: float) -> list[Prefetch]:
-        """If the reader is paused, remove and return all blocks but its current one. They are fetched again later."""
-        if now - self.paused_at < PAUSE_S:
-            return []
-        shed = []
-        while len(self.window) > 1:
-            wanted, prefetch = self.window.pop()
-            self._refetch.append(wanted)
-            shed.append(prefetch)
-        return shed
+    def grow(self, limit: int) -> None:
+        """Record that a block was consumed."""
+        if not self._is_stopped:
+            self.size = min(limit, self.size + GROWTH)
+
+    def stop(self) -> bool:
+        """Prefetch nothing more in this read. Return whether there are blocks after the current one."""
+        self.size, self._is_stopped = 1, True
+        return len(self.window) > 1

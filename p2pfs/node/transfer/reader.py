@@ -10,14 +10,13 @@ import collections
 import contextlib
 import functools
 import itertools
-import math
 import os
 import time
 from collections.abc import Generator, Iterable, Iterator
 from typing import Any
 
 from p2pfs import errors, green, metrics
-from p2pfs.core.ipld import car, dag
+from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import hash_zeros
 from p2pfs.node.transfer.blocks_in_flight import read_window
@@ -68,8 +67,6 @@ class Reader:
         self._paced = paced
         self._verifier = PairVerifier(local)
         self._group = green.Group("read")
-        self._readers: set[ReadAhead] = set()
-        paced.on_pressure = self._shed
 
     def block(self, cid: CID, view: memoryview) -> int:
         """Like `Fetcher.block`, and counted as a client read in the metrics."""
@@ -80,16 +77,22 @@ class Reader:
 
     # --- in order ------------------------------------------------------------------------------------
 
-    def in_order(self, cids: Iterable[CID], client_key: str | None = None) -> Iterator[tuple[CID, memoryview]]:
+    def read_ahead(self, client_key: str | None = None) -> ReadAhead:
+        """Return a window for a client's reads. `client_key` is passed to `BufferPool.share_for`."""
+        return ReadAhead(self._paced.share_for(client_key))
+
+    def in_order(
+        self, cids: Iterable[CID], ahead: ReadAhead | None = None
+    ) -> Generator[tuple[CID, memoryview], None, None]:
         """Yield the verified blocks of these CIDs in order. Each view is valid until the next one is requested.
 
-        `client_key` is passed to `BufferPool.of`.
+        A caller that has to wait for a client closes the generator, which frees its buffers.
         """
-        ahead = ReadAhead(self._with_holders(cids), self._paced.share_for(client_key))
-        self._readers.add(ahead)
+        ahead, source = ahead or self.read_ahead(), self._with_holders(cids)
+        ahead.start()
         try:
             while True:
-                self._fill(ahead)
+                self._fill(ahead, source)
                 if not ahead.window:
                     return
                 wanted, prefetch = ahead.window[0]
@@ -98,14 +101,13 @@ class Reader:
                 if isinstance(outcome, BaseException):
                     raise outcome
                 with prefetch.view[:outcome] as data:
-                    ahead.paused_at = time.monotonic()
                     yield wanted.cid, data
-                    ahead.paused_at = math.inf
                 ahead.window.popleft()
                 ahead.buffers.release(prefetch.view)
+                ahead.grow(read_window(READ_AHEAD, self._local.disks))
         finally:
-            self._readers.discard(ahead)
-            self._release(ahead.buffers, [prefetch for _, prefetch in ahead.window])
+            while ahead.window:
+                self._release(ahead.buffers, ahead.window.popleft()[1])
 
     def _with_holders(self, cids: Iterable[CID]) -> Iterator[Wanted]:
         source, stripes = iter(cids), self._fetcher.stripes
@@ -114,16 +116,12 @@ class Reader:
             holders = stripes.holders(leaves) if stripes and len(leaves) > 1 else {}
             yield from (Wanted(cid, holders.get(cid.multihash)) for cid in batch)
 
-    def _fill(self, ahead: ReadAhead) -> None:
-        size = read_window(READ_AHEAD, self._local.disks)
-        if len(ahead.window) > size - PREFETCH_GROUP:
+    def _fill(self, ahead: ReadAhead, source: Iterator[Wanted]) -> None:
+        if ahead.window and len(ahead.window) > ahead.size - PREFETCH_GROUP:
             return
-        while len(ahead.window) < size:
-            view = ahead.buffers.try_acquire() if ahead.window else ahead.buffers.acquire()
-            if view is None:
-                return
+        while len(ahead.window) < ahead.size and (view := self._next_buffer(ahead)) is not None:
             try:
-                wanted = ahead.next()
+                wanted = next(source, None)
             except BaseException:
                 ahead.buffers.release(view)
                 raise
@@ -134,15 +132,14 @@ class Reader:
             self._group.spawn("read-ahead", self._fetch, wanted, prefetch)
             ahead.window.append((wanted, prefetch))
 
-    def _shed(self, contended: Buffers) -> None:
-        """Free buffers for a waiter: paused readers that hold buffers of `contended` keep only one each."""
-        for ahead in self._readers:
-            if contended is ahead.buffers or contended is self._paced:
-                self._release(ahead.buffers, ahead.shed(time.monotonic()))
+    @staticmethod
+    def _next_buffer(ahead: ReadAhead) -> memoryview | None:
+        return ahead.buffers.try_acquire() if ahead.window else ahead.buffers.acquire()
 
-    def _release(self, buffers: Buffers, blocks: list[Prefetch]) -> None:
-        for prefetch in blocks:
-            # The fetch may still be writing into the buffer, so it can be reused only after the fetch is done.
+    def _release(self, buffers: Buffers, prefetch: Prefetch) -> None:
+        if prefetch.done.is_set():
+            buffers.release(prefetch.view)
+        else:  # the fetch is still writing into the buffer
             self._group.spawn("release", self._release_when_done, buffers, prefetch)
 
     def _fetch(self, wanted: Wanted, prefetch: Prefetch) -> None:
@@ -183,7 +180,7 @@ class Reader:
             raise errors.UsageError(f"{cid} is a directory; name a file inside it, or get the whole directory")
         return dag.file_size(cid, block)
 
-    def stream(self, cid: CID, start: int, stop: int, client_key: str | None = None) -> Chunks:
+    def stream(self, cid: CID, start: int, stop: int, ahead: ReadAhead | None = None) -> Chunks:
         """Yield the bytes of a file in the range [`start`, `stop`), reading only the blocks that overlap it."""
         spans: collections.deque[dag.Span] = collections.deque()
 
@@ -192,8 +189,9 @@ class Reader:
                 spans.append(span)
                 yield span.cid
 
-        for _, block in self.in_order(leaves(), client_key):
-            yield dag.span_payload(spans.popleft(), block)
+        with contextlib.closing(self.in_order(leaves(), ahead)) as blocks:
+            for _, block in blocks:
+                yield dag.span_payload(spans.popleft(), block)
 
     def fetch_into(self, cid: CID, fd: int, transfer: FileDownload) -> None:
         """Make the file open at `fd` identical to a stored file.
@@ -324,17 +322,13 @@ class Reader:
         """Return the total bytes of the distinct leaves below a root, roughly the size of a directory's files."""
         return sum(node.size for node in self.walk(root) if not node.is_branch)
 
+    def block_cids(self, root: CID) -> Iterator[CID]:
+        """Like `walk`, without reading a root that is a leaf."""
+        return (node.cid for node in dag.walk(self._fetcher.branch, root))
+
     def walk(self, root: CID) -> Iterator[dag.WalkedBlock]:
         """Yield every block below a root once, depth first."""
         return dag.walk(self._fetcher.branch, root, self.file_size(root) if root.is_leaf else 0)
-
-    def export(self, root: CID, client_key: str | None = None) -> Iterator[bytes | memoryview]:
-        """Yield a CARv1 of every block below a root, each once, depth first."""
-        yield car.header([root])
-        cids = (node.cid for node in dag.walk(self._fetcher.branch, root))
-        for cid, block in self.in_order(cids, client_key):
-            yield car.frame(cid, block)
-            yield block
 
     def close(self) -> None:
         """Cancel all running prefetches."""

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import block_batch
-from p2pfs.node.transfer.buffers import BufferBudget
+from p2pfs.pacing.budget import Budget
 
 MAX_SMALL_IN_FLIGHT = 512
 MAX_SMALL_IN_FLIGHT_BYTES = 4 * 1024 * 1024
@@ -40,7 +40,7 @@ class SmallWriteBatcher:
         replicate: Callable[[Sequence[SmallBlock]], Sequence[CID]]
     ) -> None:
         """`replicate` replicates a batch or raises. It is still called for later batches after an error."""
-        self.budget = BufferBudget(MAX_SMALL_IN_FLIGHT, MAX_SMALL_IN_FLIGHT_BYTES)
+        self.budget = Budget(MAX_SMALL_IN_FLIGHT, MAX_SMALL_IN_FLIGHT_BYTES)
         self._spawn = spawn
         self._replicate = replicate
         self._waiting: collections.deque[SmallBlock] = collections.deque()

@@ -5,16 +5,13 @@ from __future__ import annotations
 import _socket
 import contextlib
 import socket
-import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
-from p2pfs import errors, green
+from p2pfs import errors
 from p2pfs.core.checksums import HASHES, Hash
 from p2pfs.node.transfer.ingest import Ingest
+from p2pfs.pacing.receiving import Inflow
 
-STALL_S = 60.0
-"""A client that sends nothing for this long has failed, as in the gateway."""
-CHECK_S = 1.0
 WAKE_BYTES = 256 * 1024
 """The hub waits until this much has arrived, so that a slow client costs few jobs."""
 
@@ -32,36 +29,32 @@ class SocketSource:
         # On first use, an algorithm may import its library, which would stall the hub.
         self._hashes: dict[str, Hash] = ingest.local.run(lambda: {name: HASHES[name]() for name in algorithms})
         self._sock = _socket.socket(fileno=fd)  # not gevent's, which belongs to the hub
-        self._is_drained = False
+        self._inflow = Inflow(self._sock)
 
     @property
     def checksums(self) -> dict[str, str]:
         """The digests of the bytes so far, in hexadecimal."""
         return {name: it.digest().hex() for name, it in self._hashes.items()}
 
-    def read_into(self, view: memoryview) -> int:
-        """Read into `view` and return the count, or 0 at the end. Raises Interrupted, and the ingest's errors."""
-        deadline = time.monotonic() + STALL_S
-        try:
-            while self._remaining:
-                with view[: self._remaining] as wanted:
-                    if self._is_drained:
-                        self._await_data(len(wanted))
-                    self._ingest.check()
-                    count = self._ingest.local.run(self._receive, wanted)
-                    self._is_drained = count < len(wanted)
-                if count:
-                    self._remaining -= count
-                    return count
-                if time.monotonic() > deadline:
-                    raise TimeoutError("timed out")
-        except OSError as error:
-            raise errors.Interrupted(f"the body ended early, nothing was stored: {error}") from None
-        return 0
+    @property
+    def is_eof(self) -> bool:
+        """See `Source.is_eof`."""
+        return not self._remaining
 
-    def _await_data(self, size: int) -> None:
-        self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, min(size, WAKE_BYTES))
-        green.await_readable(self._sock.fileno(), CHECK_S)
+    def read_arrived(self, view: memoryview) -> int:
+        """See `Source.read_arrived`. Raises Interrupted, and the ingest's errors."""
+        self._ingest.check()
+        with view[: self._remaining] as wanted, _as_interrupted():
+            count = self._ingest.local.run(self._receive, wanted)
+        if count:
+            self._remaining -= count
+            self._inflow.count(count)
+        return count
+
+    def wait(self, size: int, seconds: float) -> bool:
+        """See `Source.wait`. Raises Interrupted."""
+        with _as_interrupted():
+            return self._inflow.wait(min(size, self._remaining, WAKE_BYTES), seconds)
 
     def _receive(self, view: memoryview) -> int:
         """Read and hash what is available. Runs in a native thread."""
@@ -81,7 +74,13 @@ class SocketSource:
             hashed = done
 
     def close(self) -> None:
-        """Leave the connection as it was, for the gateway's next request."""
-        with contextlib.suppress(OSError):
-            self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
+        """Leave the connection open, for the gateway's next request."""
         self._sock.detach()
+
+
+@contextlib.contextmanager
+def _as_interrupted() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise errors.Interrupted(f"the body ended early, nothing was stored: {error}") from None

@@ -108,7 +108,7 @@ class CommitHarness:
     @contextlib.contextmanager
     def ingest(self, **options: Any) -> Iterator[Any]:
         ingest = new_ingest(self.services, options)
-        with run_ingest(cast(Any, SimpleNamespace(part=lambda *_: None)), ingest):
+        with run_ingest(cast(Any, SimpleNamespace(part=lambda *_: None, is_paused=bool)), ingest):
             yield ingest
 
 

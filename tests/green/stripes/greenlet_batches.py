@@ -20,13 +20,16 @@ from p2pfs.core.ipld.sha256 import sha256
 from p2pfs.core.protocol import block_batch, stripe_messages
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.node.handlers.peers.blocks import place_batch
-from p2pfs.node.stripes import block_exchange, codec
+from p2pfs.node.stripes import block_exchange, codec, coded_ingest
 from p2pfs.node.stripes.coded_ingest import CodedIngest
 from p2pfs.node.transfer import chunking, leaf_ingest
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.chunking import add_stream
+from p2pfs.node.transfer.intake import BytesSource
 from p2pfs.node.transfer.leaf_ingest import FileIngest
+from p2pfs.pacing.spool import SpoolLimits
 from tests.green.stripes.greenlet_coded_ingest import LEAF_BYTES, Site, cid_of
+from tests.green.trickle import Trickle
 from tests.green.world import MIB
 
 FIXED = profile().with_chunk(LEAF_BYTES)
@@ -51,7 +54,7 @@ class BatchSite(Site):
         with closing(self.ingest()) as ingest, green.deadline(LONG_S, "the upload"):
             file = FileIngest(ingest, wants_sha256=True)
             try:
-                add_stream(file, io.BytesIO(content).readinto, self.paced)
+                add_stream(file, BytesSource(content), self.intake())
                 assert file.finish()[1] == sha256(content).hexdigest()
                 ingest.renew(lambda cid: None)
             except errors.NoSpace:
@@ -229,7 +232,7 @@ def test_an_upload_that_is_cancelled_returns_its_buffers(three: BatchSite, count
     three.peers["n0"].hangs = True
     three.peers["n0"].was_called.clear()
     with closing(three.ingest()) as ingest:
-        add_stream(FileIngest(ingest, True), io.BytesIO(b"".join(new_leaves(count))).readinto, three.paced)
+        add_stream(FileIngest(ingest, True), BytesSource(b"".join(new_leaves(count))), three.intake())
         assert count < 8 or three.peers["n0"].was_called.wait(LONG_S)
     assert three.buffers.in_use == 0
 
@@ -239,7 +242,7 @@ def test_places_stores_the_right_blocks_beside_a_wrong_one(three: BatchSite) -> 
     body, replies = first + bytes(LEAF_BYTES) + third, []
     listed = stripe_messages.format_blocks((cid_of(it), LEAF_BYTES) for it in (first, second, third))
     services = SimpleNamespace(local=three.local, serve_buffers=three.buffers, stripes=three.stripes)
-    session = SimpleNamespace(quota_key=None, body_into=io.BytesIO(body).readinto, reply=replies.append)
+    session = SimpleNamespace(quota_key=None, body_into=BytesSource(body).read_arrived, reply=replies.append)
     place_batch(services, session, SimpleNamespace(args=[listed], length=len(body)))
     assert [type(it) for it in block_batch.parse_outcomes(replies[0], 3)] == [int, errors.Corrupt, int]
     assert [three.local.store.has(cid_of(it).multihash) for it in (first, second, third)] == [True, False, True]
@@ -249,3 +252,26 @@ def test_places_stores_the_right_blocks_beside_a_wrong_one(three: BatchSite) -> 
 def test_malformed_lists_of_blocks(text: str) -> None:
     with pytest.raises(errors.ProtocolError):
         stripe_messages.parse_blocks(text.replace("X", str(cid_of(b"x"))), 1)
+
+
+@pytest.mark.parametrize("leaves", [0.5, 1, 1.5, 2, 3.5, 7])
+@pytest.mark.parametrize("memory", [0, MIB], ids=["disk", "memory"])
+def test_a_paused_upload_holds_no_buffer_and_no_open_stripe(three, tmp_path, monkeypatch, leaves, memory):
+    monkeypatch.setattr(coded_ingest, "PARK_AFTER_S", 0.01)
+    monkeypatch.setattr(leaf_ingest, "MAX_BATCH_WAIT_S", 0.01)
+    three.spool.limits = SpoolLimits(memory, str(tmp_path), 64 * MIB)
+    content, held = random.randbytes(int(leaves * LEAF_BYTES)), []
+
+    def on_pause():
+        in_memory = ingest._first, *(block for stripe in ingest._open for block in stripe.parity.blocks())
+        held.append(three.buffers.in_use + three.paced.in_use + len(three.stripes.open_stripes) + any(in_memory))
+
+    with closing(three.ingest()) as ingest, green.deadline(LONG_S, "the upload"):
+        file = FileIngest(ingest, wants_sha256=True)
+        add_stream(file, Trickle(content, LEAF_BYTES // 8, on_pause), three.intake(ingest))
+        assert file.finish()[1] == sha256(content).hexdigest()
+        ingest.renew(lambda cid: None)
+    assert set(held) == {0}
+    assert not ingest.is_pending
+    if leaves >= 2:
+        assert len(three.verified_stripes(ingest)) == -(-int(leaves) // 2)

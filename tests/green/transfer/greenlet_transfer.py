@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import hashlib
-import io
 import mmap
 import os
 import random
@@ -13,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import pytest
 
@@ -22,13 +21,15 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.import_profile import Profile
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.node.content.ingest_setup import new_ingest
-from p2pfs.node.transfer import download_flusher, read_ahead
+from p2pfs.node.transfer import buffers, download_flusher
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.chunking import add_descriptor, add_stream
 from p2pfs.node.transfer.ingest import Ingest
+from p2pfs.node.transfer.intake import BytesSource
 from p2pfs.node.transfer.leaf_ingest import FileIngest
 from p2pfs.node.transfer.reader import FileDownload, Reader
 from p2pfs.node.transfer.replicate import MAX_HAVE_MISSES
+from tests.green.trickle import Trickle
 from tests.green.world import ScriptedCluster, block_owned_by_others, ignore_token
 from tests.unit.core.dags import BlockDict, add_file
 
@@ -122,26 +123,12 @@ def ingest(world: ScriptedCluster, profile: Profile = FIXED) -> Ingest:
     return Ingest(world.local, world.replicator, world.buffers, profile, 2, lambda: 2)
 
 
-def feed(data: bytes) -> Any:
-    """Return a `read` function for `add_stream` that delivers pieces of random sizes."""
-    position = 0
-
-    def read(view: memoryview) -> int:
-        nonlocal position
-        count = min(len(view), random.randrange(1, 700), len(data) - position)
-        view[:count] = data[position : position + count]
-        position += count
-        return count
-
-    return read
-
-
 @pytest.mark.parametrize("size", [0, 1, 1023, 1024, 1025, 10_000, 300_000])
 def test_a_stream_becomes_leaves_in_order_on_two_nodes_each(world: ScriptedCluster, size: int) -> None:
     data = random.randbytes(size)
     work = ingest(world)
     file = FileIngest(work, wants_sha256=True)
-    add_stream(file, feed(data), world.paced)
+    add_stream(file, Trickle(data), world.intake())
     link, _ = file.finish()
     work.join()
     assert link.size == size
@@ -161,7 +148,7 @@ def test_fastcdc_cid_is_same_for_descriptor_and_stream(
     file, stream = FileIngest(work, wants_sha256=True), FileIngest(work, wants_sha256=True)
     with path.open("rb") as opened:
         add_descriptor(file, opened.fileno(), b"file")
-    add_stream(stream, io.BytesIO(data).readinto, world.paced)
+    add_stream(stream, BytesSource(data), world.intake())
     sha256 = hashlib.sha256(data).hexdigest()
     assert file.finish() == stream.finish() == (expected, sha256)
     work.join()
@@ -225,7 +212,7 @@ def test_bucket_stores_share_have_statistics(
     for _ in range(MAX_HAVE_MISSES * len(world.peers)):  # each block goes to at least one peer
         with closing(new_ingest(services, options)) as work:
             file = FileIngest(work, wants_sha256=False)
-            add_stream(file, io.BytesIO(random.randbytes(100_000)).readinto, world.paced)
+            add_stream(file, BytesSource(random.randbytes(100_000)), world.intake())
             file.finish()
             work.join()
     assert all(map(world.replicator.bucket_predictor.should_query, world.peers)) != is_shared
@@ -306,7 +293,7 @@ def test_failed_store_frees_buffers_and_rolls_back(world: ScriptedCluster) -> No
     file = FileIngest(work, wants_sha256=True)
 
     def run() -> None:
-        add_stream(file, feed(random.randbytes(200_000)), world.paced)
+        add_stream(file, Trickle(random.randbytes(200_000)), world.intake())
         file.finish()
 
     with pytest.raises(errors.NoSpace):
@@ -384,26 +371,6 @@ def test_client_gets_at_most_half_of_pool() -> None:
     assert pool.in_use == 0
 
 
-def test_paused_reader_releases_read_ahead_and_resumes(
-    world: ScriptedCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(read_ahead, "PAUSE_S", 0.0)
-    paced = BufferPool("paced", 8 * MIB)
-    reader = Reader(world.local, world.fetcher, world.buffers, paced)
-    blocks = [random.randbytes(1000) for _ in range(20)]
-    cids = [CID(RAW, multihash(SHA2_256, data)) for data in blocks]
-    for cid, data in zip(cids, blocks, strict=True):
-        world.local.put(cid.multihash, memoryview(data))
-    paused = reader.in_order(cids)
-    first = next(paused)
-    assert paced.in_use == 4
-    assert [bytes(block) for _, block in reader.in_order(cids)] == blocks  # waits for buffers, and gets some
-    assert bytes(first[1]) == blocks[0]
-    assert [bytes(block) for _, block in paused] == blocks[1:]
-    assert paced.in_use == 0
-    reader.close()
-
-
 @pytest.fixture
 def shared(world: ScriptedCluster) -> Iterator[tuple[Reader, list[CID]]]:
     """A reader with four buffers, at most two per client, and twenty local blocks."""
@@ -422,7 +389,7 @@ def test_readers_of_one_client_share_buffers(shared: tuple[Reader, list[CID]]) -
     order: list[str] = []
 
     def read(name: str) -> None:
-        for _ in reader.in_order(cids, "x"):
+        for _ in reader.in_order(cids, reader.read_ahead("x")):
             order.append(name)
             green.sleep(0)
 
@@ -435,18 +402,29 @@ def test_readers_of_one_client_share_buffers(shared: tuple[Reader, list[CID]]) -
     assert order.index("second") < len(cids)
 
 
-def test_paused_reader_yields_to_same_client(
-    shared: tuple[Reader, list[CID]], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(read_ahead, "PAUSE_S", 0.0)
+def test_read_ahead_starts_small_and_can_be_stopped(shared: tuple[Reader, list[CID]]) -> None:
     reader, cids = shared
-    paused, other = reader.in_order(cids, "x"), reader.in_order(cids, "y")
-    next(paused), next(other)
-    with green.deadline(5, "reading beside one that pauses"):
-        assert [cid for cid, _ in reader.in_order(cids, "x")] == cids
-        assert reader._paced.in_use == 3, "another party has what it had"
-        assert [cid for cid, _ in paused] == cids[1:]
-    assert len(list(other)) == len(cids) - 1
+    ahead = reader.read_ahead()
+    blocks = reader.in_order(cids, ahead)
+    assert (next(blocks)[0], reader._paced.in_use) == (cids[0], 1)
+    assert (next(blocks)[0], reader._paced.in_use) == (cids[1], 3)
+    assert [(ahead.stop(), next(blocks)[0]) for _ in range(2)] == [(True, cids[2]), (True, cids[3])]
+    assert (ahead.stop(), reader._paced.in_use) == (False, 1)
+    blocks.close()
+    assert [cid for cid, _ in reader.in_order(cids, ahead)] == cids
+
+
+def test_a_long_queue_for_buffers_is_overload(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(buffers, "OVERLOAD_S", 0.0)
+    pool, waiters = BufferPool("test", 4 * MIB), green.Group("test")
+    with pool.buffer(), pool.buffer():
+        pool.refuse_overload()
+        waiters.spawn("waiter", lambda: pool.release(pool.acquire()))
+        green.sleep(0)
+        with pytest.raises(errors.Busy, match="overloaded"):
+            pool.refuse_overload()
+    assert waiters.join(30)
+    pool.refuse_overload()
 
 
 def test_failing_source_leaks_no_buffer(world: ScriptedCluster) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import functools
 from collections.abc import Mapping
 from urllib.parse import parse_qsl
 
@@ -55,9 +57,10 @@ def put(request: S3Request) -> S3Response:
     if check is not None:
         check(backend.read_rows(request.bucket, RowKey(rows.OBJECT, request.bucket, request.key))[1][0])
     content = None
-    with backend.small_objects.admit(_batched_size(payload, key)) as is_batched:
-        if is_batched:
-            content = Upload(request.body, content=payload).read_all()
+    with contextlib.ExitStack() as memory:
+        if backend.small_objects.admits(size := _batched_size(payload, key)):
+            reserve = functools.partial(memory.enter_context, backend.small_objects.reserved(size))
+            content = Upload(request.body, content=payload).read_all(reserve)
             obj = _with_checksums(template.replace(size=len(content)), payload)
             if key is not None:
                 obj = sse.with_metadata(request.node, obj, key, len(content))

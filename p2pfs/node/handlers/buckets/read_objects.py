@@ -37,6 +37,8 @@ def objects(services: Services, session: Session, line: Line) -> None:
         raise errors.ProtocolError("OBJECTS requires a bucket, a key, and whether to include the content") from None
     if len(lookups) > MAX_OBJECTS:
         raise errors.TooBig(f"{len(lookups)} objects were requested; the limit is {MAX_OBJECTS} per request")
+    if any(is_wanted for _, is_wanted in lookups):
+        services.paced_buffers.refuse_overload()  # later, the gateway could only cut its response off
     services.proposer.refresh()
     by_key = services.raft_node.read(lambda reader: reader.rows_at(row_key for row_key, _ in lookups))
     rows = [by_key.get(row_key) for row_key, _ in lookups]

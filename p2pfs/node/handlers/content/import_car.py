@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from typing import Any
 
 from p2pfs import errors
@@ -14,10 +15,10 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.net.server import Session
-from p2pfs.node.content.ingest_setup import coding_fields, new_ingest, new_pin, run_ingest
+from p2pfs.node.content.ingest_setup import coding_fields, new_ingest, new_intake, new_pin, run_ingest
+from p2pfs.node.content.record_source import PartReader
 from p2pfs.node.content.redundancy_policy import requested_policy
 from p2pfs.node.content.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
-from p2pfs.node.content.store_records import PartReader
 from p2pfs.node.handlers.requests import check_pin_name, effective_rights, read_options
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.ingest import Ingest
@@ -30,11 +31,11 @@ def import_car(services: Services, session: Session, line: Line) -> None:
     check_pin_name(services, session.title)
     services.replicated_catalog.check_space()
     policy = requested_policy(services, options)
-    parts = PartReader(session)
-    reader = car.CarReader(lambda count: _read_exactly(parts, count))
+    intake = new_intake(services, session)
+    reader = car.CarReader(functools.partial(intake.read, PartReader(session)))
     if policy.is_coded and not reader.roots:  # no pin would refer to the stripes
         policy = Redundancy.of_replicas(policy.replicas)
-    ingest = new_ingest(services, options, policy)
+    ingest = intake.ingest = new_ingest(services, options, policy)
     with run_ingest(session, ingest):
         is_hash_checked = False
         for cid, data in reader:
@@ -46,6 +47,7 @@ def import_car(services: Services, session: Session, line: Line) -> None:
                 ingest.add_branches([Block(cid, data)])
             else:
                 _replicate_block(ingest, cid, data)
+            del data  # the next block may take long to arrive
         ingest.flush()
         received = ingest.blocks
         pinned = [_pin_for_root(services, ingest, root, options) for root in reader.roots]
@@ -70,17 +72,6 @@ def _check_hash_support(services: Services, cid: CID) -> None:
             raise errors.Refused(
                 f"{peer.member.name} is of an older version, which does not know the hash of {cid}; update it first"
             ) from None
-
-
-def _read_exactly(parts: PartReader, count: int) -> bytes:
-    data = bytearray(count)
-    done = 0
-    while done < count:
-        got = parts.read_into(memoryview(data)[done:])
-        if not got:
-            break
-        done += got
-    return bytes(data[:done])
 
 
 def _replicate_block(ingest: Ingest, cid: CID, data: bytes) -> None:

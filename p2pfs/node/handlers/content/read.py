@@ -8,18 +8,22 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import closing
+from functools import cache, partial
 
 from p2pfs import errors
 from p2pfs.core.buckets.encryption import is_managed
+from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.crypt.encrypted_content import EncryptedContent, Headers
 from p2pfs.net.server import Session
 from p2pfs.node.buckets.encryption import content_of
 from p2pfs.node.handlers.requests import find, find_plain
-from p2pfs.node.handlers.responses import plaintext, send_directly, send_parts
+from p2pfs.node.handlers.responses import Read, plaintext, reply_paced, send_directly, send_parts
 from p2pfs.node.services import Services
+from p2pfs.node.transfer.car_export import CarExport
 from p2pfs.node.transfer.progress import report_progress
+from p2pfs.node.transfer.read_ahead import ReadAhead
 from p2pfs.node.transfer.reader import Chunks, FileDownload
 
 _headers: Headers = {}
@@ -30,23 +34,31 @@ def read(services: Services, session: Session, line: Line) -> None:
     resolved = find_plain(services, line)
     _, offset, length = line.args
     stop = sys.maxsize if length is None else offset + length
-    if resolved.cid.is_leaf:  # only reading it gives its size
-        with services.paced_buffers.share_for(session.quota_key).buffer() as view:
-            size = services.reader.block(resolved.cid, view)
-            sent = send_parts(session, [view[:size][offset:stop]])
+    size = None if resolved.cid.is_leaf else services.reader.file_size(resolved.cid)
+
+    def leaf(sent: int, ahead: ReadAhead) -> Chunks:
+        nonlocal size  # only reading a leaf gives its size
+        with closing(services.reader.in_order([resolved.cid], ahead)) as blocks:
+            for _, data in blocks:
+                size = len(data)
+                yield data[offset + sent : stop]
+
+    if size is None:
+        sent = send_parts(services, session, leaf)
     else:
-        size = services.reader.file_size(resolved.cid)
-        chunks = services.reader.stream(resolved.cid, min(offset, size), min(stop, size), session.quota_key)
-        sent = send_parts(session, chunks)
+        start, stop = min(offset, size), min(stop, size)
+        sent = send_parts(services, session, partial(_range, services, resolved.cid, start, stop), stop - start)
     session.reply(wire.dump_json({"cid": str(resolved.cid), "size": size, "sent": sent}))
+
+
+def _range(services: Services, cid: CID, start: int, stop: int, sent: int, ahead: ReadAhead) -> Chunks:
+    return services.reader.stream(cid, start + sent, stop, ahead)
 
 
 def read_batch(services: Services, session: Session, line: Line) -> None:
     """READS: return single-block small files from any node, except those that `SmallReader.read` omits."""
     cids = block_batch.unpack_cids(session.body(), block_batch.MAX_BLOCKS_PER_BATCH)
-    # The buffer is scratch space for disk reads, and also accounts for the memory that a slow reader ties up.
-    with services.paced_buffers.share_for(session.quota_key).buffer() as scratch:
-        session.reply(block_batch.pack(services.small_reader.read(cids, scratch)))
+    reply_paced(services, session, lambda scratch: block_batch.pack(services.small_reader.read(cids, scratch)))
 
 
 def fetch(services: Services, session: Session, line: Line) -> None:
@@ -63,44 +75,37 @@ def fetch(services: Services, session: Session, line: Line) -> None:
 
 
 def stream_to_socket(services: Services, session: Session, line: Line) -> None:
-    """POUR: write a byte range of a file directly to an HTTP client's socket, for as long as the client keeps up.
+    """POUR: write a byte range of a file directly to an HTTP client's socket, bypassing the gateway process.
 
-    The data bypasses the gateway process, which requests again whatever a slow client has not accepted. The response is
-    `{sent, is_gone}`; `sent` is less than requested if the client was slow or disconnected.
+    The response is `{sent, is_gone}`.
     """
     _, offset, length = line.args
+    resolve = cache(lambda: find_plain(services, line).cid)  # it may raise only after the descriptor was taken
 
-    def chunks() -> Chunks:
-        yield from services.reader.stream(find_plain(services, line).cid, offset, offset + length, session.quota_key)
+    def chunks(sent: int, ahead: ReadAhead) -> Chunks:
+        return _range(services, resolve(), offset, offset + length, sent, ahead)
 
-    send_directly(services, session, chunks(), length)
+    send_directly(services, session, chunks, length)
 
 
 def block(services: Services, session: Session, line: Line) -> None:
     """BLOCK: return a verified block from any node."""
-    with services.paced_buffers.share_for(session.quota_key).buffer() as view:
-        length = services.reader.block(line.args[0], view)
-        with view[:length] as data:
-            session.reply(data)
+    reply_paced(services, session, lambda view: bytes(view[: services.reader.block(line.args[0], view)]))
 
 
 def export(services: Services, session: Session, line: Line) -> None:
     """EXPORT: stream a DAG as a CAR file."""
     resolved = find_plain(services, line, allows_sse_c=True)
-    pending: list[bytes] = []
-    blocks = -1
-    for chunk in services.reader.export(resolved.cid, session.quota_key):
-        # Send a header or frame prefix in the same part as the block that follows it.
-        if isinstance(chunk, bytes):
-            pending.append(chunk)
-            blocks += 1
-            continue
-        for start in range(0, max(1, len(chunk)), wire.MAX_PART - 256):
-            session.part(b"".join(pending), chunk[start : start + wire.MAX_PART - 256])
-            pending = []
-    if pending:
-        session.part(b"".join(pending))
-    end = {"cid": str(resolved.cid), "blocks": max(blocks, 0), "encrypted": resolved.encrypted is not None}
+    car = CarExport(services.reader, resolved.cid)
+
+    def chunks(sent: int, ahead: ReadAhead) -> Chunks:
+        with closing(car.read(sent, ahead)) as pieces:
+            for piece in pieces:
+                yield piece
+                car.release(session.sent_bytes)
+
+    send_parts(services, session, chunks)
+    end = {"cid": str(resolved.cid), "blocks": car.blocks, "encrypted": resolved.encrypted is not None}
     session.reply(wire.dump_json(end))
 
 
@@ -116,18 +121,22 @@ def object_key(services: Services, session: Session, line: Line) -> None:
 
 def read_plain(services: Services, session: Session, line: Line) -> None:
     """READPLAIN: like READ, for the plaintext of encrypted content."""
-    with closing(_requested(services, session, line, session.body())) as chunks:
-        sent = send_parts(session, chunks)
+    sent = send_parts(services, session, _plain_reader(services, session, line), line.args[1])
     session.reply(wire.dump_json({"sent": sent}))
 
 
 def send_plain_directly(services: Services, session: Session, line: Line) -> None:
     """POURPLAIN: like POUR, for the plaintext of encrypted content."""
-    send_directly(services, session, _requested(services, session, line, session.body()), line.args[1])
+    send_directly(services, session, _plain_reader(services, session, line), line.args[1])
 
 
-def _requested(services: Services, session: Session, line: Line, body: bytes) -> Chunks:
-    # As a generator, it raises only after `send_directly` has taken the descriptor.
-    content, (offset, length) = EncryptedContent.from_wire(wire.parse_json(body, dict), _headers), line.args
-    session.title = str(content.cid)
-    yield from plaintext(services, session, content, offset, offset + length)
+def _plain_reader(services: Services, session: Session, line: Line) -> Read:
+    body, (offset, length) = session.body(), line.args
+
+    @cache  # it may raise only after `send_directly` has taken the descriptor
+    def parse() -> EncryptedContent:
+        content = EncryptedContent.from_wire(wire.parse_json(body, dict), _headers)
+        session.title = str(content.cid)
+        return content
+
+    return lambda sent, ahead: plaintext(services, session, parse(), offset + sent, offset + length, ahead)

@@ -34,12 +34,14 @@ def stat_object(services: Services, session: Session, line: Line) -> None:
 
 def resolve_ref(services: Services, session: Session, line: Line) -> None:
     """RESOLVE: resolve a REF, reading only the blocks along its path. A small file's content is sent inline."""
+    services.paced_buffers.refuse_overload()  # a gateway resolves before it starts its response
     resolved = find_plain(services, line)
     if resolved.cid.codec == RAW:
         with services.paced_buffers.share_for(session.quota_key).buffer() as view:
             size = services.reader.block(resolved.cid, view)
-            if size <= wire.MAX_SMALL:
-                session.part(view[:size])
+            small = bytes(view[:size]) if size <= wire.MAX_SMALL else None
+        if small is not None:
+            session.part(small)
         entry: dict[str, Any] = {"type": "file", "size": size}
     else:
         entry = services.reader.entry(resolved.cid)

@@ -11,7 +11,14 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.net.server import Session
 from p2pfs.node.content.bucket_parity import bucket_policy
-from p2pfs.node.content.ingest_setup import coding_fields, new_ingest, new_pin, run_ingest, written_replicas
+from p2pfs.node.content.ingest_setup import (
+    coding_fields,
+    new_ingest,
+    new_intake,
+    new_pin,
+    run_ingest,
+    written_replicas,
+)
 from p2pfs.node.content.replicate_and_pin import publish_pins, renew_leases
 from p2pfs.node.content.store_records import RecordParser
 from p2pfs.node.handlers.requests import check_pin_name, effective_rights, read_options
@@ -26,11 +33,11 @@ def store(services: Services, session: Session, line: Line) -> None:
     session.title = options.get("name", "")
     check_pin_name(services, session.title)
     services.replicated_catalog.check_space()
-    ingest = new_ingest(services, options, _policy_of_bucket(services, options))
+    intake = new_intake(services, session)
+    ingest = intake.ingest = new_ingest(services, options, _policy_of_bucket(services, options))
     with run_ingest(session, ingest):
         _preload_previous_version(services, options.get("name", ""))
-        paced = services.paced_buffers.share_for(session.quota_key)
-        parser = RecordParser(session, ingest, paced, options.get("sha256", True))
+        parser = RecordParser(session, ingest, intake, options.get("sha256", True))
         link, sha256 = parser.read()
         ingest.join()
         renew_leases(services, ingest)

@@ -1,0 +1,1 @@
+"""Transfers at a client's pace that hold nothing scarce while they wait, for the node and its gateways."""

@@ -1,0 +1,118 @@
+"""Sends content to a client at its pace. While the client is waited for, only a backlog is held."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable, Generator
+from typing import Protocol
+
+from p2pfs import errors
+from p2pfs.pacing.patience import CHECK_S, Patience
+from p2pfs.pacing.spool import Backlog, Spool
+
+STALL_S = 1200.0
+"""A client that accepts nothing for this long is disconnected.
+
+A reader at 1 KB/s needs about that long to free enough of the sockets' buffers for us to notice.
+"""
+
+Chunks = Generator[bytes | memoryview, None, None]
+
+
+class Sink(Protocol):
+    """The way to a client."""
+
+    def offer(self, data: memoryview) -> int:
+        """Send as much as takes no waiting, and return that count."""
+
+    def await_room(self, seconds: float) -> bool:
+        """Wait until `offer` would send something. Return False on timeout."""
+
+
+class Content:
+    """Bytes that can be read again from any offset. Reading them may hold buffers."""
+
+    def __init__(self, read: Callable[[int], Chunks], length: int | None = None) -> None:
+        """`read(offset)` yields the rest in chunks, each valid until the next."""
+        self.read = read
+        self.length = length
+
+    def is_contended(self) -> bool:
+        """Return whether others wait for the buffers that reading holds."""
+        return False
+
+    def stop_prefetch(self) -> bool:
+        """Fetch no further ahead in this `read`. Return whether a chunk after the current one is on its way."""
+        return False
+
+
+class PacedSender:
+    """Sends to one client. Its methods raise TimeoutError after STALL_S, and the errors of the sink and the content."""
+
+    def __init__(self, sink: Sink, spool: Spool, check: Callable[[], None] = lambda: None) -> None:
+        """`check` is called while the client is waited for, and may raise."""
+        self.sent = 0
+        self.is_waiting = False
+        """Whether the client is slow, and being served from a backlog."""
+        self._sink = sink
+        self._spool = spool
+        self._check = check
+        self._patience = Patience()
+
+    def send(self, content: Content) -> None:
+        """Send all of the content."""
+        start = self.sent
+        while True:
+            with contextlib.closing(Backlog(self._spool, is_cache=True)) as backlog:
+                if self._send_until_slow(content, self.sent - start, backlog):
+                    return
+                try:
+                    self.drain(backlog)
+                except errors.Busy:  # it was lost, so the rest is read again
+                    self.await_room()
+            if self.sent - start == content.length:
+                return
+
+    def _send_until_slow(self, content: Content, offset: int, backlog: Backlog) -> bool:
+        """Return True at the end. Otherwise, what was read but not sent is in the backlog, unless that is lost."""
+        with contextlib.closing(content.read(offset)) as chunks:
+            for chunk in chunks:
+                self._check()
+                if rest := self._send_promptly(memoryview(chunk), content):
+                    with contextlib.suppress(errors.P2pfsError):  # the next read meets the error again
+                        backlog.append(rest)
+                        while content.stop_prefetch() and (further := next(chunks, None)) is not None:
+                            backlog.append(further)
+                    return False
+        return True
+
+    def _send_promptly(self, data: memoryview, content: Content) -> memoryview:
+        self._patience.renew()
+        while data:
+            count = self._sink.offer(data)
+            self.sent += count
+            data = data[count:]
+            if data and not self._patience.wait(self._sink.await_room, content.is_contended):
+                break
+        return data
+
+    def drain(self, backlog: Backlog) -> None:
+        """Send all of a backlog. Raises Busy if it is lost."""
+        while backlog:
+            self.await_room()
+            count = self._sink.offer(backlog.peek())
+            self.sent += count
+            backlog.consume(count)
+
+    def await_room(self) -> None:
+        """Wait until the client takes more."""
+        start, self.is_waiting = time.monotonic(), True
+        try:
+            while not self._sink.await_room(min(CHECK_S, STALL_S)):
+                self._check()
+                if time.monotonic() - start >= STALL_S:
+                    raise TimeoutError("the client stopped reading")
+        finally:
+            self.is_waiting = False
+        self._patience.record_wait(time.monotonic() - start)
