@@ -112,6 +112,19 @@ def test_long_keys_and_much_metadata_fit_into_messages(client: S3Client) -> None
         assert response.texts("}Key") == keys
 
 
+def test_a_new_upload_takes_conditions(client: S3Client) -> None:
+    def start() -> s3.S3Response:
+        return client("POST", "/bucket/once", b"", {"uploads": ""}, {"If-None-Match": "*"})
+
+    upload = {"uploadId": start().texts("UploadId")[0]}
+    etag = client("PUT", "/bucket/once", b"late", upload | {"partNumber": "1"}).headers["ETag"]
+    assert client("PUT", "/bucket/once", b"first").status == 200
+    body = f"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>"
+    completed = client("POST", "/bucket/once", f"{body}</CompleteMultipartUpload>".encode(), upload)
+    assert completed.outcome == start().outcome == (412, "PreconditionFailed")
+    assert client("DELETE", "/bucket/once", query=upload).status == client("DELETE", "/bucket/once").status == 204
+
+
 def test_conditions_have_one_winner(client: S3Client) -> None:
     new = {"If-None-Match": "*"}
     with ThreadPoolExecutor(6) as threads:

@@ -195,7 +195,7 @@ OPERATIONS = (
               object_lock.legal_hold, (*_VERSION, *_BODY)),
 
     Operation("CreateMultipartUpload", "POST", OBJECT, "uploads", STORE, "PutObject", multipart.create,
-              (*_NEW_OBJECT, *_amz("checksum-algorithm checksum-type"))),
+              (*_NEW_OBJECT, *_CONDITIONS, *_amz("checksum-algorithm checksum-type"))),
     Operation("UploadPart", "PUT", OBJECT, "uploadId", STORE, "PutObject", multipart.put_part, (*_PART, *_BODY)),
     Operation("UploadPartCopy", "PUT", OBJECT, "uploadId", STORE, "PutObject", multipart.put_part,
               (*_PART, *_SOURCE, *_amz("copy-source-range"))),
