@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, Literal, NamedTuple
 
 from p2pfs import errors
@@ -95,6 +95,10 @@ class RedundancySetting(NamedTuple):
     """Also convert the existing objects, in the background."""
 
 
+_Planned = tuple[list[str], dict[str, Any]]
+"""What a change would lose, and the new settings."""
+
+
 def _read(call: ApiCall) -> BucketInfo:
     """Read the bucket in the path. One that the caller may not see is reported like a missing one."""
     name = call.path_arg
@@ -145,31 +149,43 @@ def _delete(call: ApiCall) -> BucketChange:
     return BucketChange(details, lost, call.is_dry_run)
 
 
-def _update(call: ApiCall, bucket: BucketInfo, lost: Sequence[str], *depends_on: str, **settings: Any) -> BucketChange:
-    """Change settings, unless this is a dry run. Fails if one of `depends_on` has changed since `bucket` was read."""
-    checks.check_size(write_bucket(bucket.replace(**settings)))  # so that a dry run fails too
-    if not call.is_dry_run:
-        Backend(call.ctx.node).update_bucket(bucket, *depends_on, **settings)
-    return BucketChange(describe(call.ctx, _read(call)), list(lost), call.is_dry_run)
+def _update(plan: Callable[[ApiCall, BucketInfo], _Planned]) -> Callable[[ApiCall], BucketChange]:
+    """Make a handler that changes settings as `plan` says, except in a dry run. It plans again if they change."""
+    def handle(call: ApiCall) -> BucketChange:
+        lost: list[str] = []
+
+        def decide(bucket: BucketInfo) -> dict[str, Any]:
+            lost[:], settings = plan(call, bucket)
+            checks.check_size(write_bucket(bucket.replace(**settings)))  # so that a dry run fails too
+            return settings
+
+        bucket = _read(call)
+        if call.is_dry_run:
+            decide(bucket)
+        else:
+            Backend(call.ctx.node).change_bucket(bucket.name, decide)
+        return BucketChange(describe(call.ctx, _read(call)), lost, call.is_dry_run)
+
+    return handle
 
 
-def _set_quota(call: ApiCall) -> BucketChange:
-    bucket = _read(call)
+@_update
+def _set_quota(call: ApiCall, bucket: BucketInfo) -> _Planned:
     used = describe(call.ctx, bucket).bytes
     lost = [f"The bucket already holds {format_size(used)}. That stays, but uploads will be refused."]
-    return _update(call, bucket, lost if 0 < call.body.bytes <= used else [], quota=call.body.bytes)
+    return lost if 0 < call.body.bytes <= used else [], {"quota": call.body.bytes}
 
 
-def _set_versioning(call: ApiCall) -> BucketChange:
-    bucket, status = _read(call), call.body.status.capitalize()
+@_update
+def _set_versioning(call: ApiCall, bucket: BucketInfo) -> _Planned:
+    status = call.body.status.capitalize()
     checks.check_versioning(bucket, status)
     lost = ["Objects written from now on will be overwritten and deleted permanently. Existing versions stay."]
-    return _update(call, bucket, lost if (bucket.versioning, status) == ("Enabled", "Suspended") else [], "lock",
-                   versioning=status)
+    return lost if (bucket.versioning, status) == ("Enabled", "Suspended") else [], {"versioning": status}
 
 
-def _set_lock(call: ApiCall) -> BucketChange:
-    bucket = _read(call)
+@_update
+def _set_lock(call: ApiCall, bucket: BucketInfo) -> _Planned:
     checks.check_lock(bucket)
     retention = [(name.capitalize(), value) for name, value in call.body._asdict().items() if value is not None]
     lock = object_lock_xml.read_configuration(document("ObjectLockConfiguration", [
@@ -183,11 +199,12 @@ def _set_lock(call: ApiCall) -> BucketChange:
         lost.append(f"{who} will be able to remove a new version during its first {period}.")
     elif "mode" in bucket.lock:
         lost.append("New versions will no longer be locked by default.")
-    return _update(call, bucket, lost, "versioning", lock=lock)
+    return lost, {"lock": lock}
 
 
-def _set_access(call: ApiCall) -> BucketChange:
-    bucket, lost = _read(call), []
+@_update
+def _set_access(call: ApiCall, bucket: BucketInfo) -> _Planned:
+    lost = []
     policy = public_policy(bucket.name) if call.body.access == "public" else ""
     public_access.check_policy(bucket, policy)
     if policy and bucket.block.get("RestrictPublicBuckets"):
@@ -203,7 +220,7 @@ def _set_access(call: ApiCall) -> BucketChange:
         lost.append(f"Anyone who can reach the S3 endpoint will be able to download every object in {bucket.name}.")
     elif public_access.is_public(bucket):
         lost.append("Public URLs will stop working, except for objects that have a public ACL of their own.")
-    return _update(call, bucket, lost, "block", "policy", "acl", policy=policy, acl="")
+    return lost, {"policy": policy, "acl": ""}
 
 
 def _set_redundancy(call: ApiCall) -> BucketChange:
@@ -233,23 +250,24 @@ def _set_encryption(call: ApiCall) -> BucketChange:
     return BucketChange(describe(call.ctx, _read(call)), lost, call.is_dry_run)
 
 
-def _put_rule(call: ApiCall) -> BucketChange:
-    bucket = _read(call)
+@_update
+def _put_rule(call: ApiCall, bucket: BucketInfo) -> _Planned:
     rules = lifecycle_rules.with_rule(bucket.lifecycle, call.body)
     if call.body.is_filtered:
         require(Feature.LIFECYCLE_FILTERS, call.ctx.node.peers())
     lost = lifecycle_rules.losses(call.body, bucket.versioning == "Enabled")
     if len(rules) == len(bucket.lifecycle):
         lost.append(f"This replaces the rule {call.body.id}.")
-    return _update(call, bucket, lost, "lifecycle", lifecycle=rules)
+    return lost, {"lifecycle": rules}
 
 
-def _delete_rule(call: ApiCall) -> BucketChange:
-    bucket, rule_id = _read(call), call.query["id"]
+@_update
+def _delete_rule(call: ApiCall, bucket: BucketInfo) -> _Planned:
+    rule_id = call.query["id"]
     rules = [it for it in bucket.lifecycle if it["id"] != rule_id]
     if len(rules) == len(bucket.lifecycle):
         raise errors.NotFound(f"{bucket.name} has no lifecycle rule {rule_id[:255]!r}")
-    return _update(call, bucket, [f"The rule {rule_id} will be removed."], "lifecycle", lifecycle=rules)
+    return [f"The rule {rule_id} will be removed."], {"lifecycle": rules}
 
 
 def _change(

@@ -146,17 +146,9 @@ class Backend:
 
         self._policy_cache.put(name, self.commit_in_turn(bucket_row_key(name), plan).policy, ttl_s=POLICY_TTL_S)
 
-    def update_bucket(self, bucket: BucketInfo, *depends_on: str, **settings: Any) -> None:
-        """Update some of a bucket's settings, preserving concurrent updates to the others. Raises S3Error.
-
-        Raises Busy if one of the settings `depends_on` has changed since `bucket` was read.
-        """
-        def decide(current: BucketInfo) -> dict[str, Any]:
-            if any(getattr(current, name) != getattr(bucket, name) for name in depends_on):
-                raise errors.Busy(f"the settings of {bucket.name} were changed meanwhile; try again")
-            return settings
-
-        self.change_bucket(bucket.name, decide)
+    def update_bucket(self, bucket: BucketInfo, **settings: Any) -> None:
+        """Like `change_bucket`, for settings that depend on no other."""
+        self.change_bucket(bucket.name, lambda _: settings)
 
     def wait_for_caches(self) -> None:
         """Wait until no gateway has bucket settings cached that were replaced before this call."""

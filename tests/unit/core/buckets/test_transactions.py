@@ -235,8 +235,8 @@ def test_concurrent_bucket_updates() -> None:
     backend.update_bucket(bucket, tags={"a": "b"})
     assert backend.bucket(NAME) == replace(bucket, seq=3, versioning="Suspended", tags={"a": "b"})
     table.rival = lambda: backend.update_bucket(backend.bucket(NAME), versioning="Enabled")
-    with pytest.raises(errors.Busy):
-        backend.update_bucket(backend.bucket(NAME), "versioning", lock={"is_on": True})
+    backend.change_bucket(NAME, lambda it: {"tags": {"saw": it.versioning}})
+    assert backend.bucket(NAME).tags == {"saw": "Enabled"}
 
 
 @pytest.mark.parametrize("name", [name for it in Feature for name in it.adds if name.islower()])
