@@ -13,7 +13,7 @@ ENVIRONMENTS = ROOT / ".peers"
 CONDA_PACKAGES = {
     "caddy": "caddy", "docker-compose": "docker-compose", "garage": "garage", "helm": "kubernetes-helm",
     "mc": "minio-client", "minio": "minio-server", "node": "nodejs", "npm": "nodejs", "rclone": "rclone",
-    "tofu": "opentofu", "weed": "seaweedfs",
+    "s5cmd": "s5cmd", "tofu": "opentofu", "weed": "seaweedfs",
 }
 """The conda-forge package of each program. Other programs are in Debian packages of their own name."""
 
