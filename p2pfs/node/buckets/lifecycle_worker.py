@@ -169,8 +169,8 @@ class LifecycleWorker(Worker):
                 rule["abort_days"] for rule in rules
                 if rule.get("abort_days") and row.row_key.key.startswith(rule["prefix"])
             ), default=ABORT_DAYS)
-            if due_ms(_dated(row).at, days) <= now_ms:
-                self._proposer.commit(Txn(((row.row_key, None),), ((row.row_key, row.seq),)))
+            abort = Txn(((row.row_key, None),), ((row.row_key, row.seq),))
+            if due_ms(_dated(row).at, days) <= now_ms and isinstance(self._proposer.commit(abort), int):
                 count += 1
             else:
                 active.add(upload_id(row.row_key.version))
