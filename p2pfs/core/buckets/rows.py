@@ -136,7 +136,9 @@ class BucketInfo(_Record):
     website: dict[str, Any] = field(default_factory=dict)
     """The static website configuration."""
     notifications: list[dict[str, Any]] = field(default_factory=list)
-    """The event notification rules."""
+    """The event notification rules. Their filters are decoded, so that every version matches them alike."""
+    notification_spellings: dict[str, str] = field(default_factory=dict)
+    """The encoded filters as they were written. Only GET reads them."""
 
     @property
     def row_key(self) -> RowKey:

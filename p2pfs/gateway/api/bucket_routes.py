@@ -35,6 +35,7 @@ _SETTING_NAMES = {
     "versioning": "versioning", "lock": "Object Lock", "quota": "quota", "lifecycle": "lifecycle rules",
     "policy": "policy", "acl": "ACL", "block": "public access block", "ownership": "ownership controls",
     "cors": "CORS rules", "tags": "tags", "encryption": "default encryption", "website": "website configuration",
+    "notification_spellings": "notification filters",
 }
 """Any other setting is shown by the name of its field."""
 

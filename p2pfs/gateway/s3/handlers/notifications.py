@@ -20,11 +20,6 @@ from p2pfs.gateway.s3.xml_documents import read, value_at
 SKIP_VALIDATION = "x-amz-skip-destination-validation"
 MC_DEFAULT = {"s3:ObjectCreated:*", "s3:ObjectRemoved:*", "s3:ObjectAccessed:*"}
 """What `mc event add` sends without `--event`. Only this set may name reads, which are never reported."""
-SPELLINGS = "notification_spellings"
-"""The field of a bucket's row with the filters as they were written, for those that were encoded. Only GET reads it.
-
-The rules hold the decoded text, which every version matches alike. Older versions would reject a new field there.
-"""
 _FILTER_NAMES = ("prefix", "suffix")
 _FILTER = "Filter/S3Key/FilterRule"
 _ELEMENTS = " ".join(
@@ -39,7 +34,7 @@ def configuration(request: S3Request) -> S3Response:
     """Handle GetBucketNotificationConfiguration and PutBucketNotificationConfiguration."""
     bucket = request.backend.bucket(request.bucket)
     if request.method == "GET":
-        rules = [as_written(Rule(**it), bucket.unknown.get(SPELLINGS)) for it in bucket.notifications]
+        rules = [as_written(Rule(**it), bucket.notification_spellings) for it in bucket.notifications]
         return xml_response("NotificationConfiguration", list(map(_element, rules)))
     if request.headers.get(SKIP_VALIDATION, "false").lower() not in ("true", "false"):
         raise _invalid(f"{SKIP_VALIDATION} must be true or false", SKIP_VALIDATION, request.headers[SKIP_VALIDATION])
@@ -47,11 +42,8 @@ def configuration(request: S3Request) -> S3Response:
     if rules:
         request.backend.require(Feature.NOTIFICATIONS)  # older members have no webhooks either
         _check_targets(rules, request.node.rows(webhooks=True, allow_stale=True).get("webhooks", ()))
-    settings: dict[str, Any] = {"notifications": [decoded(rule)._asdict() for rule in rules]}
-    if (written := spellings(rules)) != bucket.unknown.get(SPELLINGS, {}):
-        settings["unknown"] = {name: it for name, it in bucket.unknown.items() if name != SPELLINGS}
-        settings["unknown"] |= {SPELLINGS: written} if written else {}
-    request.backend.update_bucket(bucket, *settings.keys() & {"unknown"}, **settings)
+    stored = [decoded(rule)._asdict() for rule in rules]
+    request.backend.update_bucket(bucket, notifications=stored, notification_spellings=spellings(rules))
     return S3Response(status=200)
 
 
@@ -66,7 +58,7 @@ def decoded(rule: Rule) -> Rule:
 
 
 def spellings(rules: list[Rule]) -> dict[str, str]:
-    """Return the value of SPELLINGS."""
+    """Return the value of `BucketInfo.notification_spellings`."""
     return {
         f"{name} {rule.id}": getattr(rule, name) for rule in rules for name in _FILTER_NAMES
         if getattr(rule, name) != getattr(decoded(rule), name)
@@ -74,7 +66,7 @@ def spellings(rules: list[Rule]) -> dict[str, str]:
 
 
 def as_written(rule: Rule, known: object) -> Rule:
-    """Undo `decoded`, given SPELLINGS. Even without them, the result means the same if it is put again."""
+    """Undo `decoded`, given the `spellings`. Even without them, the result means the same if it is put again."""
     def spell(name: str, literal: str) -> str:
         candidates = (known.get(f"{name} {rule.id}") if isinstance(known, dict) else None, literal)
         fitting = (it for it in candidates if isinstance(it, str) and unquote_plus(it) == literal)
