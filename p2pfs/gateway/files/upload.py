@@ -14,7 +14,6 @@ from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.rows import Object
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.directory import check_name
-from p2pfs.core.protocol import wire
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.checks import check_key
@@ -22,7 +21,7 @@ from p2pfs.gateway.buckets.header_text import check_value
 from p2pfs.gateway.common.error_status import ConditionFailed
 from p2pfs.gateway.common.file_names import type_by_name
 from p2pfs.gateway.common.node_client import ChunkSource, NodeClient
-from p2pfs.gateway.common.tar_upload import entry_segments, read_tar, store_tar
+from p2pfs.gateway.common.tar_upload import entry_segments, file_chunks, read_tar, store_tar
 from p2pfs.gateway.common.upload_body import Upload, check_plain_body, expected_sha256
 from p2pfs.gateway.files import lookup
 from p2pfs.gateway.files.file_rows import BY_CID, UNKNOWN_TYPES, is_folder, name_in, pin_name
@@ -65,9 +64,9 @@ def upload(request: Request, node: NodeClient, path: str, role: str, may_replace
         if not entry.isreg() or (file := tar.extractfile(entry)) is None:
             raise errors.UsageError(f"{entry.name[:200]!r} is not a file, so it cannot be an object")
 
-        def chunks(_: Callable[[], None]) -> Generator[bytes, None, None]:
-            while chunk := file.read(wire.MAX_PART):
-                yield chunk
+        def chunks(keepalive: Callable[[], None]) -> Generator[bytes, None, None]:
+            with body.keeping_alive(keepalive):
+                yield from file_chunks(file)
 
         size += _put_object(node, backend, bucket, key, chunks, "", may_replace).length
         files += 1
@@ -84,6 +83,7 @@ def store_content(node: NodeClient, backend: Backend, bucket: str, source: Chunk
         for chunk in source(keepalive):
             md5.update(chunk)
             yield chunk
+            del chunk  # the next one may take long to arrive
 
     stored = sse.store(node, bucket, chunks, template, sse.new_key(node, backend.cached_bucket(bucket), {}))
     return stored.replace(etag=md5.hexdigest(), at=node.stamp_ms())
