@@ -455,6 +455,11 @@ def on_signal(signum: int, fn: Callable[[], None]) -> None:
     gevent.hub.signal(signum, fn)
 
 
+def watch_children() -> None:
+    """Call this before spawning a process. gevent would start watching only afterwards, and miss an early exit."""
+    gevent.get_hub().loop.install_sigchld()
+
+
 def dump() -> str:
     """Return a readable dump of all greenlets and native threads, for SIGUSR1."""
     return "\n".join(gevent.util.format_run_info())  # type: ignore[func-returns-value, arg-type]  # wrong in the stubs

@@ -156,6 +156,7 @@ class _Child:
         read_fd, write_fd = os.pipe()
         package = str(Path(__file__).resolve().parents[2])
         argv = [sys.executable, "-P", "-X", "utf8", "-c", PROGRAM, package]
+        green.watch_children()
         try:
             # Avoid fork: the child would inherit locks held by other threads, and run Python before exec.
             self._pid: int | None = os.posix_spawn(sys.executable, argv, os.environ, file_actions=[
