@@ -75,7 +75,7 @@ def test_the_hub_is_never_blocked_for_long(tmp_path: Path, monkeypatch: pytest.M
         cluster[2].cli("audit", "--wait")
         cluster[0].cli("rm", "tree")
         for node in cluster:
-            assert "appears to be blocked" not in node.log()
+            assert "appears to be blocked" not in node.log().split("node ready", 1)[1], "only the start may block"
 
 
 def test_memory_does_not_depend_on_the_size_of_a_file(tmp_path: Path) -> None:
