@@ -130,7 +130,7 @@ def test_protocol_timeouts() -> None:
 
 # --- docs/LIMITS.md ----------------------------------------------------------------------------------
 
-UNITS = {"": 1, "B": 1, "KiB": 1024, "MiB": 1024 * 1024, "s": 1, "ms": 1}
+UNITS = {"": 1, "B": 1, "KiB": 1024, "MiB": 1024**2, "GiB": 1024**3, "s": 1, "ms": 1}
 
 
 def limit_rows() -> list[list[str]]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from datetime import UTC, datetime
 from typing import NamedTuple
 
@@ -15,6 +16,7 @@ from p2pfs.gateway.http.parser import Body, Head, RequestReader
 from p2pfs.gateway.ipfs import content_path, format_negotiation
 from p2pfs.gateway.ipfs.content_path import ContentPath
 from p2pfs.gateway.ipfs.entity_bytes import EntityBytes
+from p2pfs.pacing.receiving import Inflow
 
 SIZE = 1000
 """The size of the file that ranges refer to."""
@@ -35,6 +37,9 @@ class _Socket:
     def settimeout(self, seconds: float) -> None:
         pass
 
+    def fileno(self) -> int:
+        return -1
+
     def sendall(self, data: bytes) -> None:
         pass
 
@@ -44,6 +49,13 @@ class _Socket:
         return self._data[begin : self._offset]
 
 
+class _Arrived(Inflow):
+    """All input has arrived, so nothing is waited for."""
+
+    def queued_bytes(self) -> int:
+        return sys.maxsize
+
+
 def parse_requests(data: bytes) -> Requests:
     """Parse requests until EOF or an error. Raises ProtocolError if the first one is malformed."""
     return Requests(data, _requests(data, len(data)))
@@ -51,6 +63,7 @@ def parse_requests(data: bytes) -> Requests:
 
 def _requests(data: bytes, piece_bytes: int) -> list[tuple[Head, bytes]]:
     reader = RequestReader(_Socket(data, piece_bytes))  # type: ignore[arg-type]
+    reader._inflow = _Arrived(reader._sock)
     read: list[tuple[Head, bytes]] = []
     try:
         while reader.wait(1.0):

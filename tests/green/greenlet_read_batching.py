@@ -11,7 +11,7 @@ import pytest
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.gateway.buckets.read_batching import ObjectReads
-from p2pfs.gateway.http.streaming import DirectRange, RangeBody
+from p2pfs.gateway.http.streaming import NodeRange, RangeBody
 
 REF = str(CID(RAW, multihash(SHA2_256, b"leaf")))
 SIZE = 100_000
@@ -35,7 +35,8 @@ def test_requests_for_two_reads(case: str, expected: list[str]) -> None:
         return SIZE
 
     node: Any = SimpleNamespace(
-        send_leaves=send_leaves, send_direct=pour, read=lambda *_: DirectRange(iter(()), pour),
+        send_leaves=send_leaves, send_direct=pour, read=lambda *_: NodeRange(None, pour),
+        node_range=lambda *_: NodeRange(None, pour),
         supports=lambda feature: case != "older node",
     )
     reads = ObjectReads(node)

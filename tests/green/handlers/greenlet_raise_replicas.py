@@ -48,6 +48,7 @@ class RaiseHarness:
 
     def raise_all(self) -> None:
         session = SimpleNamespace(body=lambda: b"{}", part=self.part, reply=lambda body: setattr(self, "reply", body))
+        session.is_paused = bool
         raise_replicas(cast(Any, self.services), cast(Any, session), cast(Any, None))
 
 

@@ -29,10 +29,12 @@ AUDIT BUCKET DIGESTS DISCARD DRAIN EXPLAIN EXPORT FETCH FORGET GC GET GETS GRANT
 LIST MEMBERS METRICS PEERS PIN PING PINGREQ PINS PUT PUTS READ READS RESTORE REVOKE SCRUB STAT STATUS STORE UNPIN
 """
 FIRST_SETTINGS = "unknown name seq at versioning tags lifecycle quota acl policy block ownership cors lock"
+DISPLAY_ONLY = "notification_spellings"
+"""Older nodes may ignore or drop these settings."""
 
 
 def test_every_later_verb_and_bucket_setting_has_one_row():
-    listed = [*FIRST_VERBS.split(), *FIRST_SETTINGS.split(), *(name for it in Feature for name in it.adds)]
+    listed = [*f"{FIRST_VERBS} {FIRST_SETTINGS} {DISPLAY_ONLY}".split(), *(name for it in Feature for name in it.adds)]
     assert sorted(listed) == sorted([*wire.VERBS, *(it.name for it in dataclasses.fields(BucketInfo))])
 
 

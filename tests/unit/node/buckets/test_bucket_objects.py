@@ -13,7 +13,8 @@ from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn
 from p2pfs.node.buckets.bucket_objects import Objects
 
 
-def test_a_default_that_is_set_just_before_the_commit_keeps_plaintext_out() -> None:
+@pytest.mark.parametrize("keys", ["a", "ab"])
+def test_a_default_that_is_set_just_before_the_commit_keeps_plaintext_out(keys: str) -> None:
     row_key = RowKey(BUCKET, "", "vault")
     reader = Mock(rows_at=lambda _: {}, after=lambda *_: [])
     reader.row.return_value = Row(row_key, 1, "{}")
@@ -22,6 +23,7 @@ def test_a_default_that_is_set_just_before_the_commit_keeps_plaintext_out() -> N
         reader.row.return_value = Row(row_key, 2, '{"encryption": {"sse": "AES256"}}')
         return [next((key for key, seq in it.seen if seq not in (ABSENT, EXISTS, 2)), 3) for it in changes]
 
-    objects = Objects(Mock(read=lambda function: function(reader)), Mock(commit_all=commit_all), lambda: 1)
+    proposer = Mock(commit_all=commit_all, commit=lambda change: commit_all([change])[0])
+    objects = Objects(Mock(read=lambda function: function(reader)), proposer, lambda: 1)
     with pytest.raises(errors.Refused, match="only encrypted objects"):
-        objects.put("vault", [Object("key", 0, 0, 0, "bafkqaaa")])
+        objects.put("vault", [Object(key, 0, 0, 0, "bafkqaaa") for key in keys])
