@@ -178,7 +178,7 @@ class _Child:
 
     def is_running(self) -> bool:
         """Return whether the process is running. If it has exited, reap it and close its pipe."""
-        if self._pid is not None and os.waitpid(self._pid, os.WNOHANG) != (0, 0):
+        if self._pid is not None and _has_exited(self._pid):
             self._pid = None
             self.close_pipe()
         return self._pid is not None
@@ -197,3 +197,10 @@ class _Child:
             if time.monotonic() > deadline and self._pid is not None:
                 os.kill(self._pid, signal.SIGKILL)  # the child is not reaped yet, so its PID cannot have been reused
             green.sleep(0.02)
+
+
+def _has_exited(pid: int) -> bool:
+    try:
+        return os.waitpid(pid, os.WNOHANG) != (0, 0)
+    except ChildProcessError:  # the event loop has reaped it
+        return True
