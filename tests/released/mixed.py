@@ -59,12 +59,13 @@ class MixedCluster(Cluster):
         return {voter.partition("/")[0] for voter in json.loads(self._request(node, "FOUND"))["voters"]}
 
     def leader(self) -> Node:
-        """Wait for a leader and return it. Only the leader responds to NEWEST."""
+        """Wait for a leader and return it. Old nodes respond to NEWEST only as the leader; new ones relay it."""
         def find() -> Node | None:
             for node in self.running():
                 with contextlib.suppress(errors.Unreachable):
                     self._request(node, "NEWEST", 0)
-                    return node
+                    if "p2pfs_raft_is_leader 0" not in node.cli("metrics").stdout:
+                        return node
             return None
 
         leader: Node = wait_until(find, WAIT_S, "a leader")
