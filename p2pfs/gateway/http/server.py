@@ -122,7 +122,7 @@ class HttpServer:
         for sock in list(itertools.islice(self.idle, count)):
             del self.idle[sock]
             with contextlib.suppress(OSError):
-                sock.shutdown(socket.SHUT_RDWR)
+                socket.socket.shutdown(sock, socket.SHUT_RDWR)  # SSLSocket's own would drop TLS under its reader
 
     def _serve(self, sock: socket.socket, address: Any) -> None:
         try:
