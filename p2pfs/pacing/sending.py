@@ -8,7 +8,7 @@ from collections.abc import Callable, Generator
 from typing import Protocol
 
 from p2pfs import errors
-from p2pfs.pacing.patience import CHECK_S, Patience
+from p2pfs.pacing.hold_timeout import CHECK_S, HoldTimeout
 from p2pfs.pacing.spool import Backlog, Spool
 
 STALL_S = 1200.0
@@ -58,7 +58,7 @@ class PacedSender:
         self._sink = sink
         self._spool = spool
         self._check = check
-        self._patience = Patience()
+        self._hold_timeout = HoldTimeout()
 
     def send(self, content: Content) -> None:
         """Send all of the content."""
@@ -88,12 +88,12 @@ class PacedSender:
         return True
 
     def _send_promptly(self, data: memoryview, content: Content) -> memoryview:
-        self._patience.renew()
+        self._hold_timeout.renew()
         while data:
             count = self._sink.offer(data)
             self.sent += count
             data = data[count:]
-            if data and not self._patience.wait(self._sink.await_room, content.is_contended):
+            if data and not self._hold_timeout.wait(self._sink.await_room, content.is_contended):
                 break
         return data
 
@@ -115,4 +115,4 @@ class PacedSender:
                     raise TimeoutError("the client stopped reading")
         finally:
             self.is_waiting = False
-        self._patience.record_wait(time.monotonic() - start)
+        self._hold_timeout.record_wait(time.monotonic() - start)

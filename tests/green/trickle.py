@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from p2pfs import green
 from p2pfs.node.transfer.intake import BytesSource
-from p2pfs.pacing.patience import CHECK_S, STEP_S
+from p2pfs.pacing.hold_timeout import CHECK_S, STEP_S
 
 
 class Trickle(BytesSource):

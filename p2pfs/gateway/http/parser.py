@@ -15,7 +15,7 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 from p2pfs.gateway.http.threads import hash_pool
 from p2pfs.net.bulk_tls import Transport, native_transport, python_transport
 from p2pfs.net.framed_socket import RECORD_BYTES, THREAD_BYTES
-from p2pfs.pacing.patience import CHECK_S
+from p2pfs.pacing.hold_timeout import CHECK_S
 from p2pfs.pacing.receiving import Inflow
 
 HEAD_S = 20.0

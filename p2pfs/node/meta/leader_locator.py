@@ -19,7 +19,7 @@ LOCATE_S = 0.3
 POLL_S = 0.1
 RECHECK_S = 0.5
 """How often the way is checked while there is a detour."""
-PATIENCE_S = 1.5
+DETOUR_AFTER_S = 1.5
 """A voter that still hears from the leader after this long shows that the leader has not just died."""
 SEARCH_S = 4.0
 """How long a search goes on without success. A request that still waits starts the next one."""
@@ -62,7 +62,7 @@ class LeaderLocator:
         leader = _leader_among(responses)
         if relays and not leader and raft.leader and not raft_node.detours:
             # A detour abandons the requests in flight, so first rule out that the leader is dead or only slow.
-            if waited_s < PATIENCE_S:
+            if waited_s < DETOUR_AFTER_S:
                 return False
             leader = _leader_among(self._checks.query_all(relays.values(), {}, QUERY_TIMEOUT_S))
         if leader:

@@ -10,7 +10,7 @@ from typing import Protocol
 
 from p2pfs.node.transfer.buffers import Buffers
 from p2pfs.node.transfer.ingest import Ingest
-from p2pfs.pacing.patience import CHECK_S, Patience
+from p2pfs.pacing.hold_timeout import CHECK_S, HoldTimeout
 from p2pfs.pacing.spool import Backlog, Spool
 
 SCRATCH_BYTES = 256 * 1024
@@ -58,7 +58,7 @@ class Intake:
         """Is parked while the client pauses."""
         self.is_waiting = False
         self._spool = spool
-        self._patience = Patience()
+        self._hold_timeout = HoldTimeout()
 
     @contextlib.contextmanager
     def backlog(self) -> Iterator[Backlog]:
@@ -69,9 +69,10 @@ class Intake:
     def fill(self, source: Source, view: memoryview) -> int:
         """Read into a buffer for as long as the client keeps up, and return the count."""
         done = 0
-        self._patience.renew()
+        self._hold_timeout.renew()
         while (done := done + source.read_arrived(view[done:])) < len(view) and not source.is_eof:
-            if not self._patience.wait(functools.partial(source.wait, len(view) - done), self.buffers.is_contended):
+            await_rest = functools.partial(source.wait, len(view) - done)
+            if not self._hold_timeout.wait(await_rest, self.buffers.is_contended):
                 break
         return done
 
@@ -84,7 +85,7 @@ class Intake:
                     self.ingest.check()
         finally:
             self.is_waiting = False
-        self._patience.record_wait(time.monotonic() - start)
+        self._hold_timeout.record_wait(time.monotonic() - start)
 
     def read(self, source: Source, size: int) -> bytes:
         """Read up to a block's size. The result is shorter than `size` only at the end."""

@@ -9,7 +9,7 @@ from typing import Any, cast
 import pytest
 
 from p2pfs import green
-from p2pfs.node.meta.leader_locator import PATIENCE_S, LeaderLocator
+from p2pfs.node.meta.leader_locator import DETOUR_AFTER_S, LeaderLocator
 
 LEADER = {"voter": "a/1", "leader": "a/1", "level": [1]}
 RELAY = {"voter": "b/1", "leader": "a/1", "level": None, "can_relay": True}
@@ -20,10 +20,10 @@ OLDER = {"voter": "c/1", "leader": "a/1", "level": None}
     pytest.param("", [], 0, {"b": RELAY, "c": OLDER}, {}, ["b"], id="voter without a leader"),
     pytest.param("", [], 0, {"a": LEADER, "b": RELAY}, {}, ["a"], id="voter that only the leader cannot reach"),
     pytest.param("a/1", [], 0, {"b": RELAY}, {}, [], id="leader may have died just now"),
-    pytest.param("a/1", [], PATIENCE_S, {"b": RELAY}, {"a": LEADER}, [], id="leader is slow"),
-    pytest.param("a/1", [], PATIENCE_S, {"b": RELAY}, {}, ["b"], id="cut off"),
-    pytest.param("a/1", ["b"], PATIENCE_S, {"a": LEADER, "b": RELAY}, {}, [], id="link is back"),
-    pytest.param("a/1", ["b"], PATIENCE_S, {"b": RELAY | {"can_relay": False}}, {}, [], id="relay is cut off too"),
+    pytest.param("a/1", [], DETOUR_AFTER_S, {"b": RELAY}, {"a": LEADER}, [], id="leader is slow"),
+    pytest.param("a/1", [], DETOUR_AFTER_S, {"b": RELAY}, {}, ["b"], id="cut off"),
+    pytest.param("a/1", ["b"], DETOUR_AFTER_S, {"a": LEADER, "b": RELAY}, {}, [], id="link is back"),
+    pytest.param("a/1", ["b"], DETOUR_AFTER_S, {"b": RELAY | {"can_relay": False}}, {}, [], id="relay is cut off too"),
 ])
 def test_detours(
     known: str, detours: list[str], waited_s: float, quick: dict[str, Any], slow: dict[str, Any], expected: list[str]

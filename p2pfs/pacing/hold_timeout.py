@@ -13,7 +13,7 @@ CHECK_S = 5.0
 """How often a transfer that holds no buffer checks whether it should still wait."""
 
 
-class Patience:
+class HoldTimeout:
     """The waiting time that one client has left for the current block."""
 
     def __init__(self) -> None:
