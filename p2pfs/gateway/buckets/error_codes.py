@@ -63,10 +63,8 @@ ERROR_CODES: dict[str, ErrorCode] = {
     "InvalidBucketState": ErrorCode(409, "The bucket is not in a state that allows this"),
     "NoSuchObjectLockConfiguration": ErrorCode(404, "The object has no such lock"),
     # conditions and ranges
-    "ConditionalRequestConflict": ErrorCode(409, "Another request wrote the same key concurrently: try again"),
     "InvalidRange": ErrorCode(416, "The requested range is not satisfiable"),
     "NotModified": ErrorCode(304, "Not modified"),
-    "OperationAborted": ErrorCode(409, "A conflicting operation is in progress: try again"),
     "PreconditionFailed": ErrorCode(412, "A precondition of the request failed"),
     # request headers and body
     "BadRequest": ErrorCode(400, "The request is incomplete"),

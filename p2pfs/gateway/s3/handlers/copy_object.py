@@ -141,7 +141,7 @@ def copy(request: S3Request) -> S3Response:
     rewraps = encryption.is_managed(obj.encryption) and isinstance(key, sse.ManagedKey)
     copies_data = (bool(obj.encryption) or key is not None) and not rewraps
     template = parse_metadata(request, headers)
-    new = obj.as_copy(template.lock, template.acl).replace(upload=0, storage=template.storage)
+    new = obj.as_copy(template.lock, template.acl).replace(storage=template.storage)
     if replaces_meta:
         new = new.replace(headers=template.headers, meta=template.meta)
     else:
