@@ -125,7 +125,7 @@ def test_web_explains_missing_gateway(node: Node, tmp_path: Path) -> None:
             assert cluster[0].cli("token", "--role=read").stdout.startswith("p2pfs-token-")
 
 
-def test_paused_client_releases_stream_and_resumes(node: Node, tmp_path: Path) -> None:
+def test_paused_client_releases_buffers_and_resumes(node: Node, tmp_path: Path) -> None:
     data = bytes(range(256)) * 4096 * 24
     (tmp_path / "big.bin").write_bytes(data)
     url, token = new_token(node)["url"], new_token(node)["token"]
@@ -135,7 +135,8 @@ def test_paused_client_releases_stream_and_resumes(node: Node, tmp_path: Path) -
         slow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024 * 1024)
         slow.connect((urlsplit(url).hostname, urlsplit(url).port))
         slow.sendall(f"GET /ipfs/{cid} HTTP/1.0\r\nAuthorization: Bearer {token}\r\n\r\n".encode())
-        wait_until(client.transfers, 20, "the node sends")
-        wait_until(lambda: not client.transfers(), 20, "the node has no stream for who takes nothing")
+        wait_until(lambda: any(it.kind == "get" and it.bytes for it in client.transfers()), 20, "the node sends")
+        wait_until(lambda: not client.status().buffers_in_use, 20, "the node has no buffer for who takes nothing")
+        assert [0 < it.bytes < len(data) for it in client.transfers() if it.name == str(cid)] == [True]
         with slow.makefile("rb") as result:
             assert result.read().partition(b"\r\n\r\n")[2] == data
