@@ -10,7 +10,7 @@ from typing import Any
 
 from devtools.harness.cluster import CONFIG, NODE, Cluster, Node, free_port, wait_until
 from devtools.harness.s3 import S3Client, make_key
-from p2pfs import errors
+from p2pfs import Client, errors
 from p2pfs.net import tls
 from p2pfs.net.client_connection import connect
 from tests.sockets import issue_tls_files
@@ -64,8 +64,9 @@ class MixedCluster(Cluster):
             for node in self.running():
                 with contextlib.suppress(errors.Unreachable):
                     self._request(node, "NEWEST", 0)
-                    if "p2pfs_raft_is_leader 0" not in node.cli("metrics").stdout:
-                        return node
+                    with Client(str(node.control)) as client:
+                        if "p2pfs_raft_is_leader 0" not in client.metrics():
+                            return node
             return None
 
         leader: Node = wait_until(find, WAIT_S, "a leader")
