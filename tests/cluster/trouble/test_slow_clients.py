@@ -262,14 +262,20 @@ def test_an_address_at_its_share_of_requests_is_told_to_slow_down(site: Site) ->
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
 
     def start(source: str) -> Transfer:
-        transfer = site.s3("PUT", "/bucket/tiny", b"ab", {"expect": "100-continue"}, source=source)
+        transfer = site.s3("PUT", "/bucket/tiny", bytes(100), {"expect": "100-continue"}, source=source)
         transfer.move(1)
         return transfer
 
     share = next(held for held in itertools.count() if held >= FACTOR * (MAX_REQUESTS - held))
-    admitted = [start("127.0.0.2") for _ in range(share)]
+    admitted = []
+    for number in range(1, share + 1):
+        admitted.append(start("127.0.0.2"))
+        for transfer in admitted if number % 400 == 0 else ():  # or the first would stall before the last has begun
+            transfer.move(1)
     site.check_others_are_served()
     refused = start("127.0.0.2").response()
     assert (refused.status, refused.headers["Retry-After"], b"SlowDown" in refused.read()) == (503, "1", True)
+    for transfer in admitted:
+        transfer.move(100)
     for transfer in admitted:
         transfer.finish()
