@@ -227,8 +227,11 @@ class DiskSet:
         return [it for it in self._known() if it.id not in readable and it.mode != DRAINED]
 
     def topology(self) -> object:
-        """Return a value that changes whenever blocks may have to move between the disks."""
-        return self._placement.candidates, self.contents(), self.active_count()
+        """Return a value that changes whenever blocks may have to move between the disks.
+
+        Placements compare by identity, so a change shows even if it was undone before the caller looks again.
+        """
+        return self._placement, self.contents(), self.active_count()
 
     def pressures(self) -> object:
         """Return a value that changes when blocks may have to make room on a disk, or may return to it."""

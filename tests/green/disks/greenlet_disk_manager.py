@@ -74,3 +74,20 @@ def test_a_write_with_too_few_copies_is_unchecked_until_the_pin_of_its_long_stor
     assert is_unchecked()
     site.pins_seen_at = time.monotonic() + COMMIT_S
     assert not is_unchecked()
+
+
+def test_a_drain_ends_although_it_was_cancelled_between_two_checks(site):
+    machine, manager, path = site.machine, site.manager, str(site.machine.paths[0])
+    manager._audit.disks_changed, manager._members = lambda: None, 3
+    blocks = machine.put(16)
+    machine.disks.drain(path)
+    manager._notice_changes()
+    machine.disks.drain(path, cancel=True)
+    while manager.pending_shards:  # this pass finds nothing to move
+        manager._rebalance_some()
+    machine.disks.drain(path)
+    manager._notice_changes()
+    while not manager._rebalance_some():
+        pass
+    assert machine.states() == ["drained", "ok"]
+    machine.assert_readable(blocks)
