@@ -41,7 +41,7 @@ BULK_TIMEOUT_S = 15.0
 """Timeout for the first byte of a HAVE, PUT or GET response. The peer waits at most for a buffer and its disk."""
 AVOID_S = 5.0
 """How long bulk work prefers other members after a connection failure or timeout. The period doubles with each failure
-until a block transfer succeeds.
+until a block transfer succeeds. It ends early if the member was down, and answers a probe again.
 """
 MAX_AVOID_S = 60.0
 ERROR_TTL_S = 60.0
@@ -86,6 +86,8 @@ class PeerClient:
         self.in_flight = 0
         self.avoid_until = 0.0
         self._avoid_s = AVOID_S
+        self._is_down = False
+        """Whether the last request in the `probe` pool failed."""
         self._lost_hedges = 0
         self.last_error = ""
         self._error_at = -math.inf
@@ -159,12 +161,16 @@ class PeerClient:
         once on a new one.
         """
         try:
-            return self._call_with_retry(pool, use, wait_s)
+            result = self._call_with_retry(pool, use, wait_s)
         except errors.UnknownVerb:
             raise  # an older version, not a failure
         except (errors.Unreachable, errors.DeadlinePassed, errors.IdentityRefused, errors.ProtocolError) as error:
+            self._is_down |= pool == "probe"
             self.avoid(str(error))
             raise
+        if self._is_down and pool == "probe":  # it is back, and stores that passed it over would need repair
+            self._is_down, self.avoid_until = False, 0.0
+        return result
 
     def _call_with_retry(self, pool: str, use: Callable[[Connection], T], wait_s: float = 10.0) -> T:
         try:

@@ -135,6 +135,22 @@ def test_failure_on_fresh_connection_avoids_peer() -> None:
     assert peer.is_avoided
 
 
+@pytest.mark.parametrize(("failing", "is_avoided"), [(["bulk", "probe"], False), (["bulk"], True)])
+def test_a_probe_ends_the_avoidance_only_of_a_member_that_was_down(failing: list[str], is_avoided: bool) -> None:
+    peer = PeerClient(Member("n", "n", ("127.0.0.1:1",)), Caller("me", "me", "0"), cast("Any", None), green.Group("x"))
+    peer._pools = {name: ConnectionPool(FakeDialer().open, 1) for name in ("bulk", "probe")}
+
+    def hang_up(connection: Any) -> Any:
+        connection.is_dead = True
+        return connection.ask()
+
+    for pool in failing:
+        with pytest.raises(errors.Unreachable):
+            peer.call(pool, hang_up)
+    peer.call("probe", lambda connection: cast("Any", connection).ask())
+    assert peer.is_avoided == is_avoided
+
+
 # --- streamed responses ------------------------------------------------------------------------------
 
 class ScriptedPool:
