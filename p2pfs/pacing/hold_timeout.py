@@ -9,8 +9,8 @@ HOLD_S = 0.02
 """The longest wait for each block. A slower client is served through a backlog, which costs a copy."""
 STEP_S = 0.005
 """The longest wait for each block while others need the buffer."""
-CHECK_S = 5.0
-"""How often a transfer that holds no buffer checks whether it should still wait."""
+CHECK_S = 15.0
+"""How often a transfer that holds no buffer checks whether it should still wait. Thousands of them may do so."""
 
 
 class HoldTimeout:

@@ -16,13 +16,12 @@ from p2pfs.gateway.http.threads import hash_pool
 from p2pfs.net.bulk_tls import Transport, native_transport, python_transport
 from p2pfs.net.framed_socket import RECORD_BYTES, THREAD_BYTES
 from p2pfs.pacing.hold_timeout import CHECK_S
-from p2pfs.pacing.receiving import Inflow
+from p2pfs.pacing.receiving import WAKE_BYTES, Inflow
 
 HEAD_S = 20.0
 """The timeout for receiving the whole request head."""
 GATHER_S = 0.05
 """How long a read of the body waits for all that was asked for. After that, WAKE_BYTES are enough."""
-WAKE_BYTES = 64 * 1024
 TLS_HELD_BYTES = 2 * RECORD_BYTES + 1024
 """OpenSSL may have taken this much from the socket: a decrypted record, and most of the next."""
 MAX_HEAD_BYTES = 64 * 1024

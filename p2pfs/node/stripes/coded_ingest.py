@@ -32,8 +32,7 @@ from p2pfs.node.stripes.batch_write import write_batch
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.stripes.open_stripe import OpenStripe, Reserved
 from p2pfs.node.stripes.reuse import StripeReuse
-from p2pfs.node.transfer.block_leases import POLL_S
-from p2pfs.node.transfer.buffers import SMALL
+from p2pfs.node.transfer.buffers import CHECK_S, SMALL
 from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.node.transfer.replicate import Replicas
 from p2pfs.pacing.spool import Backlog, Spool
@@ -66,7 +65,6 @@ class CodedIngest(Ingest):
         self._policy = policy
         self._losses = min(policy.parity, write_quorum - 1)
         self._may_code = may_code
-        self._renew_s: Callable[[], float] = ingest["renew_s"]
         self._seen: collections.OrderedDict[Multihash, None] = collections.OrderedDict()
         self._reuse = StripeReuse(self._is_usable)
         self._grouping = Grouping()
@@ -87,13 +85,11 @@ class CodedIngest(Ingest):
         self._is_finished = False
         self._stale: tuple[Topology | None, float] = None, 0.0
         """A view of the members that lacks a full disk, and until when it is distrusted."""
-        self._started = self._renewed = time.monotonic()
         self._first_topology = self._exchange.topology()
         self._judged: tuple[Topology | None, Survival, bool] = None, Survival(0, 0, 0), False
         self._survivals: dict[tuple[frozenset[Location], ...], Survival] = {}
         """The failures that a stripe survives in that topology, by its locations. Small clusters have few of these."""
-        self._lease_worker = green.Group("stripe-leases")
-        self._lease_worker.loop("renew", self._renew_when_due)
+        self._renewal.on_round = self._renew_stripes
 
     # --- what the members allow ----------------------------------------------------------------------
 
@@ -173,7 +169,7 @@ class CodedIngest(Ingest):
             finally:
                 self._reads.release()
 
-        while not self._reads.acquire(timeout=POLL_S):
+        while not self._reads.acquire(timeout=CHECK_S):
             self.check()
         self.spawn("stored-leaf", run)
 
@@ -376,14 +372,12 @@ class CodedIngest(Ingest):
             for stripe in short:
                 self._seal(stripe)
             self._write([], short)
-        self._lease_worker.close()
         self._finish_map()
 
     def _finish_map(self) -> None:
         root, blocks = self._map.finish()
         self._store_map(blocks)
-        is_long = time.monotonic() - self._started > self._renew_s()
-        if is_long or self._exchange.topology() != self._first_topology:
+        if self._renewal.is_long or self._exchange.topology() != self._first_topology:
             self._replicate_weak_stripes()
         self.coding = Coding(self._policy, root, self.is_pending)
 
@@ -399,13 +393,10 @@ class CodedIngest(Ingest):
                 located = self._exchange.locate(topology, stripes, "renew")
                 yield from ((topology, stripe, located.of(stripe)) for stripe in stripes)
 
-    def _renew_when_due(self) -> float:
-        if time.monotonic() >= self._renewed + self._renew_s():
-            self._renewed = time.monotonic()
-            self._exchange.ask([(id, it) for stripe in self._open for it, id in stripe.members.items() if id], "renew")
-            with contextlib.suppress(errors.NotFound):  # a map block that is still being written
-                collections.deque(self._renewed_stripes(), maxlen=0)
-        return min(POLL_S, self._renew_s())
+    def _renew_stripes(self) -> None:
+        self._exchange.ask([(id, it) for stripe in self._open for it, id in stripe.members.items() if id], "renew")
+        with contextlib.suppress(errors.P2pfsError):  # a map block may still be being written; the end checks again
+            collections.deque(self._renewed_stripes(), maxlen=0)
 
     def _replicate_weak_stripes(self) -> None:
         """Check all stripes again, because members may have failed since. Raises NotFound if one cannot be read."""
@@ -416,7 +407,6 @@ class CodedIngest(Ingest):
 
     def close(self) -> None:
         """See `Ingest.close`."""
-        self._lease_worker.close()
         super().close()
         if self._parked is not None:
             self._parked.close()

@@ -31,7 +31,7 @@ during the store, as long as it is at least four times this.
 """
 MIN_INTERVAL_S = 0.25
 POLL_S = 1.0
-"""How quickly a shortened grace period takes effect."""
+"""A shortened grace period takes effect within this time, or within a quarter of the leases' age if that is longer."""
 
 
 def interval_s(grace_s: float) -> float:
@@ -56,6 +56,8 @@ class LeaseRenewal:
         self._fail = fail
         self._rows = tempfile.SpooledTemporaryFile(MEMORY_BYTES, dir=str(temp_dir) if temp_dir else None)  # noqa: SIM115  # closed by `close`
         self._size = 0
+        self.on_round: Callable[[], object] = bool
+        """Renews the store's other leases, each time that these are due."""
         self._unresponsive: set[str] = set()
         """Members that did not respond in this round. They are skipped until the next round."""
         self.started = self._renewed = time.monotonic()
@@ -76,14 +78,20 @@ class LeaseRenewal:
         self._size += RECORD_BYTES
 
     def _step(self) -> float:
-        left_s = self._renewed + self._interval_s() - time.monotonic()
-        if left_s > 0:
-            return min(left_s, POLL_S)
+        age_s = time.monotonic() - self._renewed
+        if (left_s := self._interval_s() - age_s) > 0:
+            return min(left_s, max(POLL_S, age_s / 4))
         try:
             self.renew()
+            self.on_round()
         except errors.P2pfsError as error:
             self._fail("renew", error)
         return 0.0
+
+    @property
+    def is_long(self) -> bool:
+        """Whether the store has run for longer than the renewal interval."""
+        return time.monotonic() - self.started > self._interval_s()
 
     def finish(self, quorum: int, repair: Callable[[CID], None], is_due: bool = False) -> int | None:
         """Before pinning, renew once more if `is_due`, if the store took long, or if the placement changed.
@@ -92,8 +100,7 @@ class LeaseRenewal:
         among the other blocks, or None if no renewal was needed. Raises TooFewNodes if a block has no reachable
         replica.
         """
-        is_long = time.monotonic() - self.started > self._interval_s()
-        is_due |= is_long or self._cluster.order(0) != self._order
+        is_due |= self.is_long or self._cluster.order(0) != self._order
         self._group.close()
         if not is_due or not self._size:
             return None

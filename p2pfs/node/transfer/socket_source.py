@@ -10,10 +10,7 @@ from collections.abc import Iterator, Sequence
 from p2pfs import errors
 from p2pfs.core.checksums import HASHES, Hash
 from p2pfs.node.transfer.ingest import Ingest
-from p2pfs.pacing.receiving import Inflow
-
-WAKE_BYTES = 256 * 1024
-"""The hub waits until this much has arrived, so that a slow client costs few jobs."""
+from p2pfs.pacing.receiving import WAKE_BYTES, Inflow
 
 
 class SocketSource:
