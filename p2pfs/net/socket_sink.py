@@ -45,14 +45,21 @@ class SocketSink:
         # Linux calls a socket writable once a third of its buffer is free. Not all of that is for payload.
         size = self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) * 3 // 4
         free = size - queued_bytes(self._sock, termios.TIOCOUTQ)
-        return max(0, min(free, MAX_UNSENT_BYTES * 7 // 8 - queued_bytes(self._sock, SIOCOUTQNSD)))
+        return max(0, min(free, MAX_UNSENT_BYTES * 7 // 8 - self.unsent_bytes()))
+
+    def unsent_bytes(self) -> int:
+        """Return how many bytes a TCP socket holds that the peer has had no room for yet."""
+        return queued_bytes(self._sock, SIOCOUTQNSD)
 
     def offer(self, data: memoryview) -> int:
         """Send as much as takes no waiting, and return that count."""
         self._sock.settimeout(TLS_SEND_S)  # a socket with a timeout has a non-blocking descriptor
         if hasattr(self._sock, "_sslobj"):
             # OpenSSL must be given the same bytes until it has sent them all, so it gets only what fits.
-            return self._sock.send(data[:room]) if (room := self.room()) else 0
+            if room := self.room():
+                return self._sock.send(data[:room])
+            self._sock.getpeername()  # raises after a reset, which leaves the socket writable and its queue full
+            return 0
         if self._run is None or len(data) < MIN_THREAD_BYTES:
             return _write(self._sock.fileno(), data)
         return self._run(_write, self._sock.fileno(), data)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import socket
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 
@@ -82,3 +82,18 @@ def test_a_closed_peer_is_an_error(ends, thread):
     ends[1].close()
     with pytest.raises(BrokenPipeError):
         sender_for(ends[0], thread).send(Blocks())
+
+
+def test_a_tls_peer_that_resets_a_full_socket_is_an_error(thread):
+    class LikeTls(socket.socket):
+        _sslobj = None
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, LikeTls() as ours, green.deadline(10, "the test"):
+        ours.connect(listener.getsockname())
+        with listener.accept()[0]:
+            ours.settimeout(0.2)
+            with suppress(TimeoutError):
+                while True:
+                    ours.send(DATA)
+        with pytest.raises(OSError, match="not connected"):
+            sender_for(ours, thread).send(Blocks())
