@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from p2pfs import errors, metrics
+from p2pfs import errors, green, metrics
 from p2pfs.core.ipld.cid import CID, DAG_JSON, RAW
 from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
@@ -41,10 +41,10 @@ class Site(ScriptedCluster):
         super().__init__(size)
         self.stripes = self.stripe_store(folder)
 
-    def ingest(self, policy: Redundancy = POLICY) -> CodedIngest:
+    def ingest(self, policy: Redundancy = POLICY, renew_s: float = 600.0) -> CodedIngest:
         return CodedIngest(
             self.stripes, policy, 2, True, local=self.local, replicator=self.replicator, buffers=self.buffers,
-            profile=profile(), replicas=3, quorum=lambda: 2, renew_s=lambda: 600.0,
+            profile=profile(), replicas=3, quorum=lambda: 2, renew_s=lambda: renew_s,
         )
 
     def store(self, leaves: list[bytes]) -> CodedIngest:
@@ -92,6 +92,24 @@ def test_every_block_of_a_stripe_is_stored_once_on_a_member_of_its_own(site: Sit
     assert (ingest.survival.nodes, ingest.new_blocks, ingest.coding.is_pending) == (2, 10, False)
     assert len(site.holders(ingest.coding.map.multihash)) == 7
     assert has_feature(tmp_path, WITH_PARITY)
+
+
+def test_a_long_store_renews_the_leases_of_its_full_and_open_stripes(site: Site) -> None:
+    renewed: set[bytes] = set()
+    for peer in site.peers.values():
+        def have(mode, cids, have=peer.have):
+            renewed.update(it.multihash for it in cids if mode == "renew")
+            return have(mode, cids)
+
+        peer.have = have
+    with closing(site.ingest(renew_s=0.01)) as ingest, green.deadline(30, "the renewal"):
+        for data in new_leaves(6):
+            ingest.add_block(cid_of(data), memoryview(data))
+        written = {block for peer in site.peers.values() for block in peer.blocks}
+        assert len(written) >= 6
+        renewed.clear()
+        while not written <= renewed:
+            green.sleep(0.01)
 
 
 def test_reads_decode_only_after_a_loss_and_survive_any_two(site: Site) -> None:
