@@ -15,7 +15,7 @@ from p2pfs import green, logs
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.access_log import ACCESS_LOG
 from p2pfs.gateway.http.proxies import Proxies
-from p2pfs.gateway.http.server import HttpServer, tls_context
+from p2pfs.gateway.http.server import MAX_REQUESTS, HttpServer, tls_context
 from p2pfs.gateway.http.threads import SPOOL
 from p2pfs.gateway.web.event_stream import FEED
 from p2pfs.pacing.spool import SpoolLimits
@@ -40,7 +40,7 @@ def main() -> None:
     tls = tls_context() if config["tls_cert"] else None
     node = NodeClient(config["control"])
     app = _create_app(config["section"], node)
-    server = HttpServer(socket.socket(fileno=LISTENER_FD), app, tls)
+    server = HttpServer(socket.socket(fileno=LISTENER_FD), app, tls, config.get("requests", MAX_REQUESTS))
 
     def configure(config: dict[str, Any]) -> None:
         logs.set_up(config["log_level"], config["log_format"])

@@ -54,6 +54,12 @@ Spawn = Callable[..., Any]
 Context = Callable[[], ssl.SSLContext]
 
 
+def control_slots(max_connections: int) -> int:
+    """Return the number of control socket connections for which this process may open enough files."""
+    files = resource.getrlimit(resource.RLIMIT_NOFILE)[0] - 2 * max_connections
+    return min(CONTROL_SLOTS, max(MIN_CONTROL_SLOTS, files // FILES_PER_CONTROL_SLOT))
+
+
 class _Endpoint(NamedTuple):
     """A listening socket and its configuration."""
 
@@ -81,8 +87,7 @@ class Server:
         self._supervise = supervise or spawn
         self._limits = limits or TimeLimits()
         self._peer_filter = peer_filter
-        files = resource.getrlimit(resource.RLIMIT_NOFILE)[0] - 2 * max_connections
-        self._control_slots = FairShare(min(CONTROL_SLOTS, max(MIN_CONTROL_SLOTS, files // FILES_PER_CONTROL_SLOT)))
+        self._control_slots = FairShare(control_slots(max_connections))
         self._control_lock = threading.Lock()
         self._rejecting: set[Stream] = set()
         self._limiter = ConnectionLimiter(max_connections)

@@ -21,6 +21,7 @@ from typing import Literal
 from p2pfs import errors, green
 from p2pfs.config import Config
 from p2pfs.net.listen import listen_tcp
+from p2pfs.net.server import control_slots
 from p2pfs.node.worker import Worker
 from p2pfs.pacing.spool import SpoolLimits
 from p2pfs.store.layout import TEMP
@@ -116,6 +117,8 @@ class GatewaySupervisor(Worker):
             "tls_cert": str(config.gateway.tls_cert or ""), "tls_key": str(config.gateway.tls_key or ""),
             "log_level": config.log.level, "log_format": config.log.format, "access_log": config.log.access,
             "spool": spool_limits(config)._asdict(),
+            # The requests must run out before the control connections, which are not shared by the clients' addresses.
+            "requests": control_slots(config.node.max_connections) // 2,
         }).encode()
 
     def reload(self, config: Config) -> None:

@@ -15,9 +15,12 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.cluster import wait_until
+
 MIB = 1024 * 1024
 BLOCK = bytes(range(256)) * 4096
 NEXT = b"GET /echo HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
+FIN_WAIT1 = "04"
 EMPTY_SHA256 = hashlib.sha256().hexdigest().encode()
 
 
@@ -145,6 +148,21 @@ def test_inactive_client_is_disconnected(port: int, limit: str, request_bytes: b
             assert end.poll(20_000), "the server closes"
     finally:
         set_limit(before)
+
+
+def test_a_connection_stays_open_while_the_end_of_its_response_is_unsent(port: int) -> None:
+    """The kernel would soon give up on a closed socket whose reader pauses."""
+    def server_inode(client_port: int) -> list[str]:
+        rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+        return [it[9] for it in rows if it[1:4] == [f"0100007F:{port:04X}", f"0100007F:{client_port:04X}", FIN_WAIT1]]
+
+    with socket.socket() as sock:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        sock.connect(("127.0.0.1", port))
+        sock.sendall(NEXT.replace(b"/echo", b"/pour/40000"))
+        assert wait_until(lambda: server_inode(sock.getsockname()[1]), 20, "the response has ended") != ["0"]
+        with sock.makefile("rb") as response:
+            assert response.read().endswith(BLOCK[:40000])
 
 
 def test_an_excess_connection_replaces_the_oldest_idle_one(port: int) -> None:

@@ -33,7 +33,8 @@ from p2pfs.gateway.http.parser import READ_BYTES, Body, Head, RequestReader, Tar
 from p2pfs.gateway.http.proxies import Proxies
 from p2pfs.gateway.http.streaming import RangeBody, send
 from p2pfs.net.connection_limits import host_key
-from p2pfs.net.socket_sink import limit_unsent
+from p2pfs.net.socket_sink import SocketSink, limit_unsent
+from p2pfs.pacing import sending
 
 log = logging.getLogger(__name__)
 
@@ -74,11 +75,14 @@ def refuse_overload(environ: dict[str, Any]) -> None:
 class HttpServer:
     """Serves a WSGI application on a listening socket."""
 
-    def __init__(self, listener: socket.socket, application: Application, tls: ssl.SSLContext | None = None) -> None:
+    def __init__(
+        self, listener: socket.socket, application: Application, tls: ssl.SSLContext | None = None,
+        max_requests: int = MAX_REQUESTS,
+    ) -> None:
         self.application = application
         self.idle: dict[socket.socket, None] = {}
         """The connections that have no request in flight, oldest first."""
-        self.requests = FairShare(MAX_REQUESTS)
+        self.requests = FairShare(min(MAX_REQUESTS, max_requests))
         self.is_draining = False
         self.proxies = Proxies()
         self._listener = listener
@@ -154,18 +158,23 @@ class HttpConnection:
         self._sock = sock
         self._reader = RequestReader(sock)
         self._client = address[0] if address else ""
+        self._is_cut_off = False
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def run(self) -> None:
         """Serve requests until the connection ends. Raises OSError."""
-        while self._await_request() and self._handle_request():
-            pass
+        with contextlib.suppress(TimeoutError):
+            while self._while_idle(self._reader.wait, IDLE_S) and self._handle_request():
+                pass
+        # The kernel soon gives up on a slow reader of a closed socket.
+        if not self._is_cut_off and SocketSink(self._sock).unsent_bytes():
+            self._while_idle(self._linger, sending.STALL_S)
 
-    def _await_request(self) -> bool:
+    def _while_idle(self, wait: Callable[[float], object], seconds: float) -> bool:
         idle = self._server.idle
         idle[self._sock] = None
         try:
-            return not self._server.is_draining and self._reader.wait(IDLE_S)
+            return not self._server.is_draining and bool(wait(seconds))
         finally:
             idle.pop(self._sock, None)
 
@@ -185,7 +194,7 @@ class HttpConnection:
                 self._server.environ, self._client, started, status=int(status[:3]), error="MalformedRequest"
             )
             send(self._sock, _ERROR_TEMPLATE.format(status, len(str(error)) + 1, error).encode("ascii", "replace"))
-            self._linger()
+            self._linger(LINGER_S)
             return False
         writer = ResponseWriter(self._sock, head, body)
         environ = self._environ(head, body)
@@ -196,6 +205,7 @@ class HttpConnection:
             writer.write(self._server.application(environ, writer.start))
         except BaseException as error:
             writer.fail(error)
+            self._is_cut_off = writer.is_cut_off
             if not isinstance(error, Exception):
                 raise
         finally:
@@ -212,7 +222,7 @@ class HttpConnection:
                 body.read()
                 return True
         if not body.can_drain:
-            self._linger()
+            self._linger(LINGER_S)
         return False
 
     def _environ(self, head: Head, body: Body) -> dict[str, Any]:
@@ -230,8 +240,8 @@ class HttpConnection:
                 environ[key] = value
         return environ
 
-    def _linger(self) -> None:
-        deadline = time.monotonic() + LINGER_S
+    def _linger(self, seconds: float) -> None:
+        deadline = time.monotonic() + seconds
         with contextlib.suppress(OSError, ValueError):
             self._sock.shutdown(socket.SHUT_WR)
             while (left_s := deadline - time.monotonic()) > 0:
@@ -255,7 +265,7 @@ class ResponseWriter:
         self.sent = 0
         """The number of bytes sent so far."""
         self._head_bytes = 0
-        self._is_cut_off = False
+        self.is_cut_off = False
 
     def start(self, status: str, headers: Headers, exc_info: Any = None) -> None:
         """Prepare the status line and headers. This is WSGI's `start_response`."""
@@ -313,7 +323,7 @@ class ResponseWriter:
         """Return the fields of the access log that describe the response."""
         return {
             "status": int(self._status[:3] or 0), "bytes_out": self.sent - self._head_bytes,
-            "aborted": self._is_cut_off or None,
+            "aborted": self.is_cut_off or None,
         }
 
     def __str__(self) -> str:
@@ -325,7 +335,7 @@ class ResponseWriter:
         """Respond with 500, or reset the connection if the response has started, so that it cannot look complete."""
         self.must_close = True
         if self._has_started:
-            self._is_cut_off = True
+            self.is_cut_off = True
             log.info("%s: a response was cut off: %s", self, error)
             with contextlib.suppress(OSError):
                 self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # close with RST
