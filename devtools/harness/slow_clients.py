@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import http.client
 import socket
+import socketserver
 import ssl
 import threading
 import time
@@ -101,3 +102,32 @@ def trickling(transfers: list[Transfer], bytes_per_s: int) -> Iterator[None]:
     finally:
         stop.set()
         thread.join()
+
+
+@contextlib.contextmanager
+def slow_relay(address: str, bytes_per_s: int) -> Iterator[str]:
+    """Yield an address whose connections are carried to `address` at this rate, each and in each direction."""
+    host, port = address.rsplit(":", 1)
+
+    def carry(source: socket.socket, target: socket.socket) -> None:
+        with contextlib.suppress(OSError):
+            while data := source.recv(bytes_per_s // TICKS_PER_S):
+                target.sendall(data)
+                time.sleep(len(data) / bytes_per_s)
+            target.shutdown(socket.SHUT_WR)
+
+    class Relay(socketserver.BaseRequestHandler):
+        def handle(self) -> None:
+            with socket.create_connection((host, int(port))) as target:
+                (back := threading.Thread(target=carry, args=(target, self.request))).start()
+                carry(self.request, target)
+                back.join()
+
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Relay) as server:
+        server.daemon_threads = True
+        server.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)  # or it would acknowledge all at once
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            yield f"127.0.0.1:{server.server_address[1]}"
+        finally:
+            server.shutdown()

@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     import ssl
 
 CONNECT_TIMEOUT_S = 10.0
-PROGRESS_TIMEOUT_S = 10.0
+PROGRESS_TIMEOUT_S = 20.0
+"""TLS shows progress only for a whole record, which takes 17 s at 1 KB/s."""
 MAX_IDLE_S = 240.0
 """Connections idle for longer are not reused, because the node closes them after 300 s."""
 RETRY_DELAY_S = 0.25
@@ -62,6 +63,7 @@ class ClientTimeouts(TimeLimits):
     """The protocol's timeouts, capped by the deadline of the operation that is using the connection."""
 
     deadline = Deadline(None)
+    bytes_per_s = 900.0  # leaves room for the overhead of TLS at 1 KB/s
 
     @property
     def control_answer_s(self) -> float:
