@@ -169,6 +169,7 @@ SENT_BYTES = _request_metric(
     lambda stats: stats.sent_bytes,
 )
 GREENLET_FAILURES = _counter("greenlet_failures", "Uncaught exceptions in greenlets and worker steps")
+SPOOL_LOSSES = _counter("spool_losses", "Times that the node had no room for the data of a slow transfer")
 HUB_DELAY = Histogram((0.001, 0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5))
 HUB_DELAY_SECONDS = DerivedMetric(
     MetricInfo("p2pfs_hub_delay_seconds", "histogram", (), "Event loop delay, sampled twice a second"),

@@ -51,7 +51,9 @@ LAYERS = {
     "green": Layer({"errors", "metrics"}, "green is the seam to gevent and knows nothing of what runs on it"),
     "patched": Layer(set(), "patched comes before all else"),
     "batcher": Layer({"errors", "green"}, "batcher knows how questions wait, and not what they are"),
-    "pacing": Layer({"errors", "green", "net", "pacing"}, "pacing knows clients' sockets, and not what they carry"),
+    "pacing": Layer(
+        {"errors", "green", "metrics", "net", "pacing"}, "pacing knows clients' sockets, and not what they carry"
+    ),
     "local_tree": Layer(LEAVES | {"core"}, "local_tree walks local files, with or without a node"),
     "compute_cid": Layer(LEAVES | {"core", "local_tree"}, "compute_cid needs no node"),
     "crypt": Layer({"errors", "core", "crypt"}, "crypt is formats and keys: bytes in, bytes out"),

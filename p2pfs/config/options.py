@@ -120,7 +120,8 @@ class NodeSection:
     spool: int = _option(
         value_types.size("0"), "8GiB",
         """Space in data_dir for data that waits for slow clients, for the node and for each gateway. A slow transfer
-        takes about 1 MiB. The files are encrypted, and take at most half of what is free above reserve_free.""",
+        takes about 1 MiB. The files are encrypted. Each process takes at most half of what is free above
+        reserve_free.""",
         reloadable=True,
     )
     # On two cores, 4, 8 and 16 threads perform alike; 3 are a tenth slower.

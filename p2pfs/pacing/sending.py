@@ -55,6 +55,7 @@ class PacedSender:
         self.sent = 0
         self.is_waiting = False
         """Whether the client is slow, and being served from a backlog."""
+        self.has_waited = False
         self._sink = sink
         self._spool = spool
         self._check = check
@@ -68,7 +69,7 @@ class PacedSender:
                 if self._send_until_slow(content, self.sent - start, backlog):
                     return
                 try:
-                    self.drain(backlog)
+                    self._drain(backlog)
                 except errors.Busy:  # it was lost, so the rest is read again
                     self.await_room()
             if self.sent - start == content.length:
@@ -97,7 +98,7 @@ class PacedSender:
                 break
         return data
 
-    def drain(self, backlog: Backlog) -> None:
+    def _drain(self, backlog: Backlog) -> None:
         """Send all of a backlog. Raises Busy if it is lost."""
         while backlog:
             self.await_room()
@@ -107,7 +108,7 @@ class PacedSender:
 
     def await_room(self) -> None:
         """Wait until the client takes more."""
-        start, self.is_waiting = time.monotonic(), True
+        start, self.is_waiting, self.has_waited = time.monotonic(), True, True
         try:
             while not self._sink.await_room(min(CHECK_S, STALL_S)):
                 self._check()

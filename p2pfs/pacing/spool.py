@@ -11,13 +11,14 @@ import contextlib
 import logging
 import os
 import tempfile
+import time
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from p2pfs import errors, green
+from p2pfs import errors, green, metrics
 
 log = logging.getLogger(__name__)
 
@@ -26,6 +27,7 @@ RECORD_BYTES = 64 * 1024
 TAG_BYTES = 16
 COALESCE_BYTES = 4096
 """Smaller pieces are joined, because each costs memory of its own."""
+WARNING_INTERVAL_S = 60.0
 
 
 class SpoolLimits(NamedTuple):
@@ -47,6 +49,7 @@ class Spool:
         self.memory_bytes = 0
         self.disk_bytes = 0
         self._in_memory: dict[Backlog, None] = {}  # oldest first
+        self._quiet_until = 0.0
 
     def _trim(self) -> None:
         while self.memory_bytes > self.limits.memory and self._in_memory:
@@ -56,6 +59,13 @@ class Spool:
             except (OSError, errors.NoSpace) as error:
                 victim = oldest if oldest.is_cache else next((it for it in self._in_memory if it.is_cache), oldest)
                 victim._lose(error)
+                self._report_loss(error)
+
+    def _report_loss(self, reason: Exception) -> None:
+        metrics.SPOOL_LOSSES.inc()
+        if time.monotonic() >= self._quiet_until:
+            self._quiet_until = time.monotonic() + WARNING_INTERVAL_S
+            log.warning("slow uploads may be refused, and slow downloads read their blocks again: %s", reason)
 
 
 class Backlog:

@@ -9,6 +9,8 @@ from contextlib import ExitStack, closing, contextmanager
 from stat import S_ISSOCK
 from typing import Any
 
+from xxhash import xxh3_64_intdigest
+
 from p2pfs import errors, green
 from p2pfs.core.protocol import wire
 from p2pfs.crypt.encrypted_content import Decryption, EncryptedContent
@@ -18,9 +20,7 @@ from p2pfs.node.repair.audit_report import AuditRequest
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.progress import Work, report_progress
 from p2pfs.node.transfer.read_ahead import ReadAhead
-from p2pfs.node.transfer.reader import Chunks
-from p2pfs.pacing.sending import Content, PacedSender
-from p2pfs.pacing.spool import Backlog
+from p2pfs.pacing.sending import Chunks, Content, PacedSender
 
 AUDIT_POLL_S = 0.2
 FLUSH_INTERVAL_S = 0.5
@@ -112,20 +112,37 @@ def send_parts(services: Services, session: Session, read: Read, length: int | N
     sender = PacedSender(session, services.spool)
     with _stall_as_error(session):
         sender.send(_Blocks(services, session, read, length))
+        if sender.has_waited:  # the final line would get less time than the content
+            sender.await_room()
     return sender.sent
 
 
 def reply_paced(services: Services, session: Session, make: Callable[[memoryview], bytes]) -> None:
-    """Respond with a body that may be large. `make` builds it with the help of a buffer, which is then given back."""
-    with closing(Backlog(services.spool)) as backlog:
+    """Respond with a body that may be large. `make` builds it with the help of a buffer, which is then given back.
+
+    It is called again if the spool could not keep the body for a slow client.
+    """
+    def build() -> bytes:
         with services.paced_buffers.share_for(session.quota_key).buffer() as scratch:
-            backlog.append(make(scratch))
-        if len(backlog) <= wire.MAX_SMALL:
-            session.reply(backlog.take(wire.MAX_SMALL))
-            return
-        session.begin_reply(len(backlog))
-        with _stall_as_error(session):
-            PacedSender(session, services.spool).drain(backlog)
+            return make(scratch)
+
+    unsent = [build()]
+    if (length := len(unsent[0])) <= wire.MAX_SMALL:
+        session.reply(unsent.pop())
+        return
+    checksum = xxh3_64_intdigest(unsent[0])
+
+    def read(offset: int) -> Chunks:
+        if unsent:
+            yield unsent.pop()
+        elif xxh3_64_intdigest(body := build()) == checksum:
+            yield memoryview(body)[offset:]
+        else:
+            raise errors.Busy("the response could not be kept for a slow client; try again")
+
+    session.begin_reply(length)
+    with _stall_as_error(session):
+        PacedSender(session, services.spool).send(Content(read, length))
 
 
 @contextmanager

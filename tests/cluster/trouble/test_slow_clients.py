@@ -9,10 +9,13 @@ import io
 import itertools
 import os
 import random
+import re
 import resource
+import socket
 import ssl
 import tarfile
 import threading
+import time
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -23,7 +26,7 @@ from devtools.harness.certificates import self_signed
 from devtools.harness.cluster import Cluster, free_port, wait_until
 from devtools.harness.processes import process_tree
 from devtools.harness.s3 import S3Client, make_key
-from devtools.harness.slow_clients import Transfer
+from devtools.harness.slow_clients import Transfer, slow_relay, trickling
 from p2pfs import Client
 from p2pfs.core.fair_share import FACTOR
 from p2pfs.gateway.http.server import MAX_REQUESTS
@@ -153,7 +156,8 @@ def test_paused_uploads(site: Site) -> None:
     wait_until(lambda: not site.spooled(), 60, "the spool is empty")
 
 
-def test_paused_downloads(site: Site) -> None:
+@pytest.mark.parametrize("end", [Transfer.finish, Transfer.close])
+def test_paused_downloads(site: Site, end) -> None:
     archives = {}
     for kind in ("car", "tar"):
         archives[kind] = site.http("GET", f"/ipfs/{site.cid}?format={kind}", b"").response().read()
@@ -174,8 +178,8 @@ def test_paused_downloads(site: Site) -> None:
         files = site.spooled()
         assert files and not any(MARK in it for it in files)
     for transfer in downloads:
-        transfer.finish()
-    wait_until(lambda: not site.spooled(), 60, "the spool is empty")
+        end(transfer)
+    wait_until(lambda: not site.spooled() and not site.client.transfers(), 60, "nothing is left of them")
 
 
 class PausingFile(io.BytesIO):
@@ -240,10 +244,15 @@ def test_without_a_spool_downloads_go_on_and_uploads_are_told_to_slow_down(site:
     try:
         downloads = [site.s3("GET", "/bucket/secret", SECRET) for _ in range(20)]
         uploads = [site.s3("PUT", f"/bucket/lost{number}", DATA[: 2 * MIB]) for number in range(20)]
+        leaf, raw = site.client.store(io.BytesIO(DATA[:MIB])).cid, socket.socket(socket.AF_UNIX)
+        raw.connect(str(site.node.control))
+        raw.sendall(f"BLOCK {leaf}\n".encode())
         for transfer in (*downloads, *uploads):
             transfer.move(MIB - 1000)
         site.check_others_are_served()
         assert not site.spooled()
+        with raw, raw.makefile("rb") as reply:
+            assert (reply.readline(), reply.read(MIB) == DATA[:MIB]) == (b"OK %d\r\n" % MIB, True)
         for transfer in downloads:
             transfer.finish()
         outcomes = set()
@@ -253,8 +262,43 @@ def test_without_a_spool_downloads_go_on_and_uploads_are_told_to_slow_down(site:
             outcomes.add((response.status, b"<Code>SlowDown<" in response.read()))
             assert response.status != 200 or site.read(f"s3://bucket/lost{number}") == DATA[: 2 * MIB]
         assert outcomes == {(200, False), (503, True)}
+        assert re.search(r"^p2pfs_spool_losses_total [1-9]", site.client.metrics(), re.MULTILINE)
     finally:
         set_spool("8GiB")
+
+
+def test_an_address_locks_nobody_out_if_the_node_may_open_few_files(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 1, s3__website_domains="sites.test")
+    cluster[0].options |= {it: f"127.0.0.1:{free_port()}" for it in LISTENERS}
+    cluster[0].prefix = ["prlimit", "--nofile=1600"]  # enough for 144 control connections
+    with cluster, contextlib.ExitStack() as stack:
+        site, statuses = Site(cluster, None, stack), set()
+        for _ in range(150):
+            statuses.add(site.s3("GET", "/bucket/data", DATA, source="127.0.0.2").response().status)
+        assert statuses == {200, 503}
+        site.check_others_are_served()
+
+
+@pytest.mark.slow
+def test_transfers_at_the_minimum_rate_are_not_cut(site: Site) -> None:
+    node, seconds = site.node, 100
+    small, tls_dir = DATA[: 1000 * seconds], node.folder / "steady"
+    node.cli("grant", "--role=store", f"--output={tls_dir}", "steady")
+    cid = site.client.store(io.BytesIO(small), name="small").cid
+    transfers = [
+        site.s3("GET", "/bucket/data", DATA), site.http("GET", f"/ipfs/{site.cid}", DATA),
+        site.s3("PUT", "/bucket/steady", DATA), site.s3("PUT", "/bucket/steady-sse", SECRET, SSE),
+        site.http("PUT", "/api/v1/files/steady", DATA),
+    ]
+    with trickling(transfers, 1000), slow_relay(node.address, 1000) as address, ThreadPoolExecutor() as threads, \
+            Client(address, tls_dir=tls_dir) as remote:
+        stored = threads.submit(remote.store, io.BytesIO(small), name="remote")
+        read = threads.submit(lambda: b"".join(remote.read("small")))
+        time.sleep(seconds)
+        assert (stored.result().cid, read.result()) == (cid, small)
+    for transfer in transfers:
+        transfer.finish()
+    assert [site.read(it) for it in ("s3://bucket/steady", "s3://bucket/steady-sse", "steady")] == [DATA, SECRET, DATA]
 
 
 @pytest.mark.slow
