@@ -6,6 +6,7 @@ Progress is sent as a PART every half second, which also detects a client that h
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -15,7 +16,9 @@ from p2pfs.net.server import Session
 
 PROGRESS_S = 0.5
 PAUSED_PROGRESS_S = 7.0
-"""The interval while a slow client is waited for. A sender gives up on a node that is silent for 10 s."""
+"""The interval while a slow client is waited for. A blocked sender may give up on a node that is silent for 10 s."""
+UNCHANGED_PROGRESS_S = 25.0
+"""The same while there is nothing new. The client is not blocked then, and waits for 60 s."""
 FINAL_PART_TIMEOUT_S = 10.0
 
 
@@ -47,9 +50,12 @@ def report_progress(
     session.progress = snapshot
 
     def report() -> None:
+        sent, due = None, 0.0
         try:
             while not stop.wait(PAUSED_PROGRESS_S if session.is_paused() else PROGRESS_S):
-                session.part(wire.dump_json(snapshot()))
+                if (current := snapshot()) != sent or not session.is_paused() or time.monotonic() >= due:
+                    session.part(wire.dump_json(current))
+                    sent, due = current, time.monotonic() + UNCHANGED_PROGRESS_S
         except errors.P2pfsError as error:
             on_disconnect("progress", error)
 
