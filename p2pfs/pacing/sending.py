@@ -69,7 +69,7 @@ class PacedSender:
                 if self._send_until_slow(content, self.sent - start, backlog):
                     return
                 try:
-                    self._drain(backlog)
+                    self.drain(backlog)
                 except errors.Busy:  # it was lost, so the rest is read again
                     self.await_room()
             if self.sent - start == content.length:
@@ -98,7 +98,7 @@ class PacedSender:
                 break
         return data
 
-    def _drain(self, backlog: Backlog) -> None:
+    def drain(self, backlog: Backlog) -> None:
         """Send all of a backlog. Raises Busy if it is lost."""
         while backlog:
             self.await_room()

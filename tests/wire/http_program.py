@@ -6,11 +6,12 @@ import hashlib
 import resource
 import signal
 import socket
+import tempfile
 from collections.abc import Iterator
 from typing import Any
 
 from p2pfs import errors, green
-from p2pfs.gateway.http import parser, streaming, server
+from p2pfs.gateway.http import parser, streaming, server, threads
 from p2pfs.pacing import receiving, sending
 
 MIB = 1024 * 1024
@@ -45,6 +46,8 @@ def application(environ: dict[str, Any], start_response: Any) -> Any:
         text = f"{environ['HTTP_HOST']} {environ['RAW_URI']}".encode()
     elif action == "memory":
         text = str(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024).encode()
+    elif action == "document":
+        text = BLOCK + number.encode()
     elif action == "small":
         text = str(small.getsockname()[1]).encode()
     elif action == "limit":
@@ -69,6 +72,7 @@ def application(environ: dict[str, Any], start_response: Any) -> Any:
 
 
 parser.HEAD_S = 1.0
+threads.SPOOL.limits = threads.SPOOL.limits._replace(memory=8 * MIB, directory=tempfile.gettempdir(), disk=1024 * MIB)
 listener = socket.create_server(("127.0.0.1", 0), backlog=1024)
 http_server = server.HttpServer(listener, application)
 http_server.start()

@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from devtools.harness.cluster import wait_until
+from devtools.harness.slow_clients import Transfer
 
 MIB = 1024 * 1024
 BLOCK = bytes(range(256)) * 4096
@@ -234,3 +235,16 @@ def test_slow_clients_cost_no_memory_and_hold_up_nobody(port: int) -> None:
     finally:
         for sock in slow:
             sock.close()
+
+
+def test_documents_for_slow_clients_wait_in_the_spool(port: int) -> None:
+    before = int(exchange(port, NEXT.replace(b"/echo", b"/memory")).split(b"\r\n\r\n")[1])
+    with contextlib.ExitStack() as stack:
+        transfers = []
+        for number in range(150):
+            transfer = Transfer(port, "GET", f"/document/{number}", {}, BLOCK + b"%d" % number)
+            transfers.append(stack.enter_context(contextlib.closing(transfer)))
+            transfer.move(1)
+        assert int(exchange(port, NEXT.replace(b"/echo", b"/memory")).split(b"\r\n\r\n")[1]) - before < 48 * MIB
+        for transfer in transfers:
+            transfer.finish()

@@ -29,12 +29,16 @@ from p2pfs.core.auth import share_links
 from p2pfs.core.fair_share import FairShare
 from p2pfs.gateway.http import metrics
 from p2pfs.gateway.http.access_log import ACCESS_LOG
+from p2pfs.gateway.http.gather import SMALL_BYTES
 from p2pfs.gateway.http.parser import READ_BYTES, Body, Head, RequestReader, TargetTooLong
 from p2pfs.gateway.http.proxies import Proxies
 from p2pfs.gateway.http.streaming import RangeBody, send
+from p2pfs.gateway.http.threads import SPOOL
 from p2pfs.net.connection_limits import host_key
 from p2pfs.net.socket_sink import SocketSink, limit_unsent
 from p2pfs.pacing import sending
+from p2pfs.pacing.sending import PacedSender
+from p2pfs.pacing.spool import Backlog
 
 log = logging.getLogger(__name__)
 
@@ -290,7 +294,21 @@ class ResponseWriter:
         self._pending_head = "\r\n".join([*lines, "\r\n"]).encode("latin-1")
 
     def write(self, result: Iterable[bytes]) -> None:
-        """Send the application's response. Raises OSError and whatever the application raises."""
+        """Send the application's response. Raises OSError, Busy and whatever the application raises."""
+        rest = self._write_or_begin(result)
+        del result  # or a document would stay in memory beside its backlog
+        if rest:
+            sender = PacedSender(SocketSink(self._sock), SPOOL)
+            with contextlib.closing(Backlog(SPOOL)) as backlog:
+                backlog.append(rest)
+                del rest
+                try:
+                    sender.drain(backlog)
+                finally:
+                    self.sent += sender.sent
+
+    def _write_or_begin(self, result: Iterable[bytes]) -> memoryview | None:
+        """Send the response, but of a large document only what takes no waiting, and return the rest of that."""
         try:
             if isinstance(result, RangeBody) and self._has_body:
                 self._send(b"", has_more=self._length != "0")
@@ -298,18 +316,23 @@ class ResponseWriter:
                     result.send_to(self._sock)
                 finally:
                     self.sent += result.sent
-            else:
-                self._write_chunks(result if self._has_body else ())
+                return None
+            return self._write_chunks(result if self._has_body else ())
         finally:
             if (close := getattr(result, "close", None)) is not None:
                 close()
 
-    def _write_chunks(self, chunks: Iterable[bytes]) -> None:
+    def _write_chunks(self, chunks: Iterable[bytes]) -> memoryview | None:
         for chunk in chunks:
+            if len(chunk) > SMALL_BYTES and self._length == str(len(chunk)):
+                self._send(b"", has_more=True)
+                self.sent += (count := SocketSink(self._sock).offer(memoryview(chunk)))
+                return memoryview(chunk)[count:]
             if chunk:
                 self._send(b"%x\r\n%b\r\n" % (len(chunk), chunk) if self._is_chunked else chunk)
         if self._is_chunked or self._pending_head:
             self._send(b"0\r\n\r\n" if self._is_chunked else b"")
+        return None
 
     def _send(self, data: bytes, has_more: bool = False) -> None:
         """Send data. Pending headers go out in the same write."""
