@@ -18,7 +18,7 @@ PROGRESS_S = 0.5
 PAUSED_PROGRESS_S = 7.0
 """The interval while a slow client is waited for. A blocked sender may give up on a node that is silent for 10 s."""
 UNCHANGED_PROGRESS_S = 25.0
-"""The same while there is nothing new. The client is not blocked then, and waits for 60 s."""
+"""The same for a local client while there is nothing new. Unlike one on a slow line, it is not blocked then."""
 FINAL_PART_TIMEOUT_S = 10.0
 
 
@@ -53,7 +53,8 @@ def report_progress(
         sent, due = None, 0.0
         try:
             while not stop.wait(PAUSED_PROGRESS_S if session.is_paused() else PROGRESS_S):
-                if (current := snapshot()) != sent or not session.is_paused() or time.monotonic() >= due:
+                is_idle = session.is_paused() and session.peer.kind == "local" and time.monotonic() < due
+                if (current := snapshot()) != sent or not is_idle:
                     session.part(wire.dump_json(current))
                     sent, due = current, time.monotonic() + UNCHANGED_PROGRESS_S
         except errors.P2pfsError as error:
