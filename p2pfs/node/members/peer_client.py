@@ -84,7 +84,7 @@ class PeerClient:
         self._shown: dict[Feature, tuple[bool, int]] = {}
         """Whether it has the features that its version leaves open, and in which incarnation that showed."""
         self.in_flight = 0
-        self.avoid_until = 0.0
+        self.avoid_until = self._penalized_until = 0.0
         self._avoid_s = AVOID_S
         self._is_down = False
         """Whether the last request in the `probe` pool failed."""
@@ -169,7 +169,7 @@ class PeerClient:
             self.avoid(str(error))
             raise
         if self._is_down and pool == "probe":  # it is back, and stores that passed it over would need repair
-            self._is_down, self.avoid_until = False, 0.0
+            self._is_down, self.avoid_until, self._avoid_s = False, self._penalized_until, AVOID_S
         return result
 
     def _call_with_retry(self, pool: str, use: Callable[[Connection], T], wait_s: float = 10.0) -> T:
@@ -293,7 +293,7 @@ class PeerClient:
 
     def penalize(self, reason: str) -> None:
         """Avoid the peer for the maximum period, because it misbehaved rather than being slow."""
-        self.avoid_until = time.monotonic() + MAX_AVOID_S
+        self.avoid_until = self._penalized_until = time.monotonic() + MAX_AVOID_S
         self._record_error(reason)
 
     def _record_error(self, reason: str) -> None:

@@ -135,8 +135,10 @@ def test_failure_on_fresh_connection_avoids_peer() -> None:
     assert peer.is_avoided
 
 
-@pytest.mark.parametrize(("failing", "is_avoided"), [(["bulk", "probe"], False), (["bulk"], True)])
-def test_a_probe_ends_the_avoidance_only_of_a_member_that_was_down(failing: list[str], is_avoided: bool) -> None:
+@pytest.mark.parametrize(("failing", "has_lied", "is_avoided"), [
+    (["bulk", "probe"], False, False), (["bulk"], False, True), (["probe"], True, True),
+])
+def test_a_probe_ends_the_avoidance_only_of_a_member_that_was_down(failing, has_lied, is_avoided) -> None:
     peer = PeerClient(Member("n", "n", ("127.0.0.1:1",)), Caller("me", "me", "0"), cast("Any", None), green.Group("x"))
     peer._pools = {name: ConnectionPool(FakeDialer().open, 1) for name in ("bulk", "probe")}
 
@@ -144,6 +146,8 @@ def test_a_probe_ends_the_avoidance_only_of_a_member_that_was_down(failing: list
         connection.is_dead = True
         return connection.ask()
 
+    if has_lied:
+        peer.penalize("sent wrong bytes")
     for pool in failing:
         with pytest.raises(errors.Unreachable):
             peer.call(pool, hang_up)
