@@ -118,7 +118,7 @@ class GatewaySupervisor(Worker):
             "log_level": config.log.level, "log_format": config.log.format, "access_log": config.log.access,
             "spool": spool_limits(config)._asdict(),
             # The requests must run out before the control connections, which are not shared by the clients' addresses.
-            "requests": control_slots(config.node.max_connections) // 2,
+            "requests": control_slots(config.node.max_connections) // len(LISTEN_OPTIONS),
         }).encode()
 
     def reload(self, config: Config) -> None:

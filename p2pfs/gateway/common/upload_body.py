@@ -84,7 +84,7 @@ class Upload:
         return gather(functools.partial(self._read_checked, self._content.read), wire.MAX_BLOCK + 1, on_arrival)
 
     def keeping_alive(self, keepalive: Callable[[], None]) -> contextlib.AbstractContextManager[None]:
-        """In the `with` block, a read that waits for the client calls `keepalive` every few seconds."""
+        """In the `with` block, a read that waits for the client calls `keepalive` periodically."""
         return self._input.calling_while_idle(keepalive)
 
     def chunks(self, keepalive: Callable[[], None]) -> Generator[bytes, None, None]:

@@ -140,7 +140,7 @@ class RequestReader:
         self._transport: Transport | None = None
         self._inflow = Inflow(sock)
         self.on_idle: Callable[[], object] = bool
-        """Is called every few seconds while a body is waited for."""
+        """Is called periodically while a body is waited for."""
 
     def wait(self, seconds: float) -> bool:
         """Wait for data. Return False if the client closed the connection."""
@@ -292,7 +292,7 @@ class Body:
 
     @contextlib.contextmanager
     def calling_while_idle(self, on_idle: Callable[[], object]) -> Iterator[None]:
-        """In the `with` block, a read that waits for the client calls `on_idle` every few seconds."""
+        """In the `with` block, a read that waits for the client calls `on_idle` periodically."""
         def call() -> None:
             self._is_abandoned = True  # if it raises, the read ends at an unknown position
             on_idle()

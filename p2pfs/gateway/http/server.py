@@ -37,6 +37,7 @@ from p2pfs.gateway.http.threads import SPOOL
 from p2pfs.net.connection_limits import host_key
 from p2pfs.net.socket_sink import SocketSink, limit_unsent
 from p2pfs.pacing import sending
+from p2pfs.pacing.hold_timeout import HOLD_S
 from p2pfs.pacing.sending import PacedSender
 from p2pfs.pacing.spool import Backlog
 
@@ -308,7 +309,7 @@ class ResponseWriter:
                     self.sent += sender.sent
 
     def _write_or_begin(self, result: Iterable[bytes]) -> memoryview | None:
-        """Send the response, but of a large document only what takes no waiting, and return the rest of that."""
+        """Send the response, but return the rest of a large document if the client is slow."""
         try:
             if isinstance(result, RangeBody) and self._has_body:
                 self._send(b"", has_more=self._length != "0")
@@ -326,13 +327,19 @@ class ResponseWriter:
         for chunk in chunks:
             if len(chunk) > SMALL_BYTES and self._length == str(len(chunk)):
                 self._send(b"", has_more=True)
-                self.sent += (count := SocketSink(self._sock).offer(memoryview(chunk)))
-                return memoryview(chunk)[count:]
+                return self._send_while_fast(memoryview(chunk))
             if chunk:
                 self._send(b"%x\r\n%b\r\n" % (len(chunk), chunk) if self._is_chunked else chunk)
         if self._is_chunked or self._pending_head:
             self._send(b"0\r\n\r\n" if self._is_chunked else b"")
         return None
+
+    def _send_while_fast(self, rest: memoryview) -> memoryview:
+        sink = SocketSink(self._sock)
+        while True:
+            self.sent += (count := sink.offer(rest))
+            if not (rest := rest[count:]) or not sink.await_room(HOLD_S):
+                return rest
 
     def _send(self, data: bytes, has_more: bool = False) -> None:
         """Send data. Pending headers go out in the same write."""
