@@ -51,6 +51,12 @@ def spool_limits(config: Config) -> SpoolLimits:
     return SpoolLimits(config.node.buffers // 2, directory, config.node.spool, config.storage.reserve_free)
 
 
+def _max_requests(config: Config) -> int:
+    """The requests must run out before the control connections, which are not shared by the clients' addresses."""
+    listening = sum(map(bool, (config.gateway.listen, config.s3.listen, config.s3.website_listen)))
+    return control_slots(config.node.max_connections) // max(2, listening)
+
+
 class GatewaySupervisor(Worker):
     """One gateway: owns its listening socket, and starts and stops the process that serves it."""
 
@@ -117,8 +123,7 @@ class GatewaySupervisor(Worker):
             "tls_cert": str(config.gateway.tls_cert or ""), "tls_key": str(config.gateway.tls_key or ""),
             "log_level": config.log.level, "log_format": config.log.format, "access_log": config.log.access,
             "spool": spool_limits(config)._asdict(),
-            # The requests must run out before the control connections, which are not shared by the clients' addresses.
-            "requests": control_slots(config.node.max_connections) // len(LISTEN_OPTIONS),
+            "requests": _max_requests(config),
         }).encode()
 
     def reload(self, config: Config) -> None:
