@@ -16,7 +16,7 @@ STALL_S = 60.0
 """The pause that any client may make. Each MIN_BYTES_PER_S bytes that it has sent earn it another second."""
 MAX_STALL_S = 1200.0
 WAKE_BYTES = 256 * 1024
-"""How much the kernel gathers for a slow client. A wake-up costs as much CPU time as 100 KiB of data."""
+"""How much the kernel gathers for a slow client, so that it causes few wake-ups."""
 
 
 class Inflow:

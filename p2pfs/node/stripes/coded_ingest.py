@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import functools
+import logging
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
@@ -38,6 +39,8 @@ from p2pfs.node.transfer.replicate import Replicas
 from p2pfs.pacing.spool import Backlog, Spool
 from p2pfs.store.blocks.direct_io import new_buffer
 from p2pfs.store.blocks.io_jobs import IngestedLeaf, LeafData, hash_leaves
+
+log = logging.getLogger(__name__)
 
 MAX_SEEN_LEAVES = 65536
 """A leaf that repeats after more leaves than this may end up in two stripes."""
@@ -395,8 +398,11 @@ class CodedIngest(Ingest):
 
     def _renew_stripes(self) -> None:
         self._exchange.ask([(id, it) for stripe in self._open for it, id in stripe.members.items() if id], "renew")
-        with contextlib.suppress(errors.P2pfsError):  # a map block may still be being written; the end checks again
-            collections.deque(self._renewed_stripes(), maxlen=0)
+        try:
+            with contextlib.suppress(errors.NotFound):  # a map block that is still being written
+                collections.deque(self._renewed_stripes(), maxlen=0)
+        except errors.P2pfsError as error:  # the next round tries again, and the end of the store checks every stripe
+            log.warning("cannot renew the leases of a store's stripes: %s", error)
 
     def _replicate_weak_stripes(self) -> None:
         """Check all stripes again, because members may have failed since. Raises NotFound if one cannot be read."""

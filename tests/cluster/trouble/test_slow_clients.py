@@ -28,8 +28,10 @@ from devtools.harness.processes import process_tree
 from devtools.harness.s3 import S3Client, make_key
 from devtools.harness.slow_clients import Transfer, slow_relay, trickling
 from p2pfs import Client
+from p2pfs.config import Config
 from p2pfs.core.fair_share import FACTOR
 from p2pfs.gateway.http.server import MAX_REQUESTS
+from p2pfs.net.server import control_slots
 
 MIB = 2**20
 EACH = 3
@@ -310,7 +312,8 @@ def test_an_address_at_its_share_of_requests_is_told_to_slow_down(site: Site) ->
         transfer.move(1)
         return transfer
 
-    share = next(held for held in itertools.count() if held >= FACTOR * (MAX_REQUESTS - held))
+    limit = min(MAX_REQUESTS, control_slots(Config().node.max_connections) // len(LISTENERS))
+    share = next(held for held in itertools.count() if held >= FACTOR * (limit - held))
     admitted = []
     for number in range(1, share + 1):
         admitted.append(start("127.0.0.2"))
