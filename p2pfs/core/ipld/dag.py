@@ -63,7 +63,7 @@ def kind(cid: CID, block: Buffer) -> str:
     """Return "file", "directory" or "symlink"."""
     if branch.is_plain(cid):
         return "file"
-    return branch.kind(cid, branch.parse(cid, block)[1])
+    return branch.kind(cid, _parse(cid, block)[1])
 
 
 def describe(cid: CID, block: Buffer) -> dict[str, Any]:
@@ -90,7 +90,7 @@ def file_size(cid: CID, block: Buffer) -> int:
     """Return a file's size in bytes. Raises UsageError if it is not a file."""
     if branch.is_plain(cid):
         return len(block)
-    links, node = branch.parse(cid, block)
+    links, node = _parse(cid, block)
     branch.expect_kind(cid, node, "file")
     return branch.file_size(cid, links, node)
 
@@ -117,9 +117,9 @@ def span_payload(span: Span, block: Buffer) -> memoryview:
 _parse_cached = functools.lru_cache(PARSE_CACHE_SIZE)(branch.parse)
 
 
-def _parse(cid: CID, block: bytes) -> tuple[list[PBLink], UnixFs]:
+def _parse(cid: CID, block: Buffer) -> tuple[list[PBLink], UnixFs]:
     # Consecutive range reads revisit the same branches, and parsing a thousand links takes 5 ms.
-    return (_parse_cached if len(block) <= MAX_CACHED_BYTES else branch.parse)(cid, block)
+    return _parse_cached(cid, bytes(block)) if len(block) <= MAX_CACHED_BYTES else branch.parse(cid, block)
 
 
 def spans(load: BlockLoader, root: CID, start: int, stop: int) -> Iterator[Span]:

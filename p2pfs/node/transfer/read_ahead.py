@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from p2pfs import green
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.node.transfer.buffers import Buffers
 
 GROWTH = 2
@@ -39,6 +40,8 @@ class ReadAhead:
         self.window: collections.deque[tuple[Wanted, Prefetch]] = collections.deque()
         self.size = 1
         """How many blocks may be in the window."""
+        self.holders: dict[Multihash, str | None] = {}
+        """The result of the last lookup, which outlasts a read because a slow client causes one for each block."""
         self._is_stopped = False
 
     def start(self) -> None:

@@ -88,7 +88,8 @@ class Reader:
 
         A caller that has to wait for a client closes the generator, which frees its buffers.
         """
-        ahead, source = ahead or self.read_ahead(), self._with_holders(cids)
+        ahead = ahead or self.read_ahead()
+        source = self._with_holders(cids, ahead)
         ahead.start()
         try:
             while True:
@@ -109,12 +110,16 @@ class Reader:
             while ahead.window:
                 self._release(ahead.buffers, ahead.window.popleft()[1])
 
-    def _with_holders(self, cids: Iterable[CID]) -> Iterator[Wanted]:
+    def _with_holders(self, cids: Iterable[CID], ahead: ReadAhead) -> Iterator[Wanted]:
         source, stripes = iter(cids), self._fetcher.stripes
-        while batch := list(itertools.islice(source, LOOKUP_BLOCKS)):
-            leaves = [cid.multihash for cid in batch if cid.is_leaf and not cid.is_identity]
-            holders = stripes.holders(leaves) if stripes and len(leaves) > 1 else {}
-            yield from (Wanted(cid, holders.get(cid.multihash)) for cid in batch)
+        for first in source:
+            batch = [first]
+            if first.multihash not in ahead.holders:
+                batch += itertools.islice(source, LOOKUP_BLOCKS - 1)
+                leaves = [cid.multihash for cid in batch if cid.is_leaf and not cid.is_identity]
+                found = stripes.holders(leaves) if stripes and len(leaves) > 1 else {}
+                ahead.holders = {leaf: found.get(leaf) for leaf in leaves}
+            yield from (Wanted(cid, ahead.holders.get(cid.multihash)) for cid in batch)
 
     def _fill(self, ahead: ReadAhead, source: Iterator[Wanted]) -> None:
         if ahead.window and len(ahead.window) > ahead.size - PREFETCH_GROUP:
