@@ -13,6 +13,14 @@ CHECK_S = 15.0
 """How often a transfer that holds no buffer checks whether it should still wait. Thousands of them may do so."""
 
 
+def coalesced(seconds: float) -> float:
+    """Shorten a long timeout so that it ends at a whole second, together with those of other transfers.
+
+    A wake-up that comes alone finds the processor's caches cold, and costs several times as much.
+    """
+    return seconds - (time.monotonic() + seconds) % 1 if seconds > 2 else seconds
+
+
 class HoldTimeout:
     """The waiting time that one client has left for the current block."""
 

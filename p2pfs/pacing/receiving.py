@@ -15,7 +15,7 @@ MIN_BYTES_PER_S = 1000
 STALL_S = 60.0
 """The pause that any client may make. Each MIN_BYTES_PER_S bytes that it has sent earn it another second."""
 MAX_STALL_S = 1200.0
-WAKE_BYTES = 256 * 1024
+WAKE_BYTES = 512 * 1024
 """How much the kernel gathers for a slow client, so that it causes few wake-ups."""
 
 

@@ -8,8 +8,8 @@ from collections.abc import Callable, Generator
 from typing import Protocol
 
 from p2pfs import errors
-from p2pfs.pacing.hold_timeout import CHECK_S, HoldTimeout
-from p2pfs.pacing.spool import Backlog, Spool
+from p2pfs.pacing.hold_timeout import CHECK_S, HoldTimeout, coalesced
+from p2pfs.pacing.spool import RECORD_BYTES, Backlog, Spool
 
 STALL_S = 1200.0
 """A client that accepts nothing for this long is disconnected.
@@ -50,7 +50,7 @@ class Content:
 class PacedSender:
     """Sends to one client. Its methods raise TimeoutError after STALL_S, and the errors of the sink and the content."""
 
-    def __init__(self, sink: Sink, spool: Spool, check: Callable[[], None] = lambda: None) -> None:
+    def __init__(self, sink: Sink, spool: Spool, check: Callable[[], None] | None = None) -> None:
         """`check` is called while the client is waited for, and may raise."""
         self.sent = 0
         self.is_waiting = False
@@ -79,7 +79,8 @@ class PacedSender:
         """Return True at the end. Otherwise, what was read but not sent is in the backlog, unless that is lost."""
         with contextlib.closing(content.read(offset)) as chunks:
             for chunk in chunks:
-                self._check()
+                if self._check:
+                    self._check()
                 if rest := self._send_promptly(memoryview(chunk), content):
                     with contextlib.suppress(errors.P2pfsError):  # the next read meets the error again
                         backlog.append(rest)
@@ -100,9 +101,11 @@ class PacedSender:
 
     def drain(self, backlog: Backlog) -> None:
         """Send all of a backlog. Raises Busy if it is lost."""
+        count = 0
         while backlog:
             self.await_room()
-            count = self._sink.offer(backlog.peek())
+            # Expect a little more room than last time: each read from the spool's disk takes a job.
+            count = self._sink.offer(backlog.peek(count + RECORD_BYTES))
             self.sent += count
             backlog.consume(count)
 
@@ -110,8 +113,9 @@ class PacedSender:
         """Wait until the client takes more."""
         start, self.is_waiting, self.has_waited = time.monotonic(), True, True
         try:
-            while not self._sink.await_room(min(CHECK_S, STALL_S)):
-                self._check()
+            while not self._sink.await_room(min(coalesced(CHECK_S), STALL_S) if self._check else STALL_S):
+                if self._check:
+                    self._check()
                 if time.monotonic() - start >= STALL_S:
                     raise TimeoutError("the client stopped reading")
         finally:

@@ -26,7 +26,7 @@ class Trickle(BytesSource):
         if seconds <= STEP_S:
             return self._random.random() < 0.2
         if self._on_pause is not None:
-            if seconds < CHECK_S:
+            if seconds < CHECK_S - 1:  # long timeouts end at a whole second
                 green.sleep(seconds)
                 return False
             self._on_pause()

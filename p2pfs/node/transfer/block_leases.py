@@ -18,6 +18,7 @@ from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import HAVE_BATCH
 from p2pfs.node.transfer.have_queries import query_have
 from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.pacing.hold_timeout import coalesced
 
 RECORD_BYTES = 1 + 2 + max(DIGEST_SIZES.values())
 """Bytes per block record: its kind and its zero-padded multihash. That is 0.0064 % of a 1 MiB leaf."""
@@ -80,7 +81,7 @@ class LeaseRenewal:
     def _step(self) -> float:
         age_s = time.monotonic() - self._renewed
         if (left_s := self._interval_s() - age_s) > 0:
-            return min(left_s, max(POLL_S, age_s / 4))
+            return min(left_s, max(POLL_S, coalesced(age_s / 4)))
         try:
             self.renew()
             self.on_round()

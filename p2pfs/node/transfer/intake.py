@@ -10,7 +10,7 @@ from typing import Protocol
 
 from p2pfs.node.transfer.buffers import Buffers
 from p2pfs.node.transfer.ingest import Ingest
-from p2pfs.pacing.hold_timeout import CHECK_S, HoldTimeout
+from p2pfs.pacing.hold_timeout import CHECK_S, HoldTimeout, coalesced
 from p2pfs.pacing.spool import Backlog, Spool
 
 SCRATCH_BYTES = 256 * 1024
@@ -80,7 +80,7 @@ class Intake:
         """Wait until more has arrived, ideally `size` bytes. The caller must hold no buffer."""
         start, self.is_waiting = time.monotonic(), True
         try:
-            while not source.wait(size, (self.ingest and self.ingest.park(self._spool)) or CHECK_S):
+            while not source.wait(size, (self.ingest and self.ingest.park(self._spool)) or coalesced(CHECK_S)):
                 if self.ingest is not None:
                     self.ingest.check()
         finally:

@@ -13,6 +13,7 @@ from typing import Any
 from p2pfs import errors, green
 from p2pfs.core.protocol import wire
 from p2pfs.net.server import Session
+from p2pfs.pacing.hold_timeout import coalesced
 
 PROGRESS_S = 0.5
 PAUSED_PROGRESS_S = 7.0
@@ -52,7 +53,7 @@ def report_progress(
     def report() -> None:
         sent, due = None, 0.0
         try:
-            while not stop.wait(PAUSED_PROGRESS_S if session.is_paused() else PROGRESS_S):
+            while not stop.wait(coalesced(PAUSED_PROGRESS_S) if session.is_paused() else PROGRESS_S):
                 is_idle = session.is_paused() and session.peer.kind == "local" and time.monotonic() < due
                 if (current := snapshot()) != sent or not is_idle:
                     session.part(wire.dump_json(current))
