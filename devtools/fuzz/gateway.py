@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from datetime import UTC, datetime
 from typing import NamedTuple
 
@@ -11,8 +10,9 @@ from p2pfs.gateway.api import json_body, lifecycle_rules
 from p2pfs.gateway.common import file_names, file_response
 from p2pfs.gateway.files.cursors import decode_cursor
 from p2pfs.gateway.http import conditional, proxies
+from p2pfs.gateway.http.body import Body
 from p2pfs.gateway.http.conditional import ByteRange
-from p2pfs.gateway.http.parser import Body, Head, RequestReader
+from p2pfs.gateway.http.parser import Head, RequestReader
 from p2pfs.gateway.ipfs import content_path, format_negotiation
 from p2pfs.gateway.ipfs.content_path import ContentPath
 from p2pfs.gateway.ipfs.entity_bytes import EntityBytes
@@ -33,6 +33,7 @@ class _Socket:
     def __init__(self, data: bytes, max_recv: int) -> None:
         self._data = data
         self._offset, self._max_recv = 0, max_recv
+        self._is_paused = False
 
     def settimeout(self, seconds: float) -> None:
         pass
@@ -48,12 +49,23 @@ class _Socket:
         self._offset += min(size, self._max_recv)
         return self._data[begin : self._offset]
 
+    def recv_into(self, view: memoryview) -> int:
+        self._is_paused = not self._is_paused  # so that every read of a body is interrupted once
+        if self._is_paused:
+            raise BlockingIOError
+        data = self.recv(len(view))
+        view[: len(data)] = data
+        return len(data)
+
 
 class _Arrived(Inflow):
     """All input has arrived, so nothing is waited for."""
 
     def queued_bytes(self) -> int:
-        return sys.maxsize
+        return 0
+
+    def wait(self, size: int, seconds: float) -> bool:
+        return True
 
 
 def parse_requests(data: bytes) -> Requests:

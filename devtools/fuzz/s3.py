@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import base64
-import io
 from collections.abc import Callable
 from datetime import UTC, datetime
 
+from devtools.harness.arrived_body import ArrivedBody
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3 import (
@@ -20,7 +20,7 @@ from p2pfs.gateway.s3 import (
 )
 from p2pfs.gateway.s3.auth import policies
 from p2pfs.gateway.s3.handlers import bucket_encryption, copy_object, cors, notifications, post_object
-from p2pfs.gateway.s3.payload import Payload
+from p2pfs.gateway.s3.payload import Payload, take_arrived
 from p2pfs.gateway.s3.website_config import read_website
 
 NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
@@ -68,8 +68,8 @@ def check_claim(claim: signing.SignatureClaim | None) -> None:
 def parse_body(data: bytes) -> tuple[Payload, int]:
     """Decode a body that follows its headers and an empty line. Return the payload and its length."""
     head, _, body = data.partition(b"\n\n")
-    payload = Payload(io.BytesIO(body), _headers(head.decode("latin-1").split("\n")), KEY, ["MD5"])
-    return payload, sum(len(piece) for piece in iter(lambda: payload.read(1000), b""))
+    payload = Payload(ArrivedBody(body), _headers(head.decode("latin-1").split("\n")), KEY, ["MD5"])
+    return payload, sum(len(piece) for piece in iter(lambda: take_arrived(payload, 1000), b""))
 
 
 def check_body(parsed: tuple[Payload, int]) -> None:
@@ -86,10 +86,10 @@ def parse_document(data: bytes) -> object:
 
 def parse_form(data: bytes) -> int:
     """The fields of a form with the boundary `x`, its policy, and the length of its file."""
-    form = form_parser.Form(io.BytesIO(data), "multipart/form-data; boundary=x")
+    form = form_parser.Form(ArrivedBody(data), "multipart/form-data; boundary=x")
     if "policy" in form.fields:
         post_object.check_policy(form.fields["policy"], form.fields, NOW)
-    return sum(len(piece) for piece in iter(lambda: form.read(1000), b""))
+    return sum(len(piece) for piece in iter(lambda: take_arrived(form, 1000), b""))
 
 
 def parse_policy(data: bytes) -> object:

@@ -16,7 +16,7 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.access_log import ACCESS_LOG
 from p2pfs.gateway.http.proxies import Proxies
 from p2pfs.gateway.http.server import MAX_REQUESTS, HttpServer, tls_context
-from p2pfs.gateway.http.threads import SPOOL
+from p2pfs.gateway.http.threads import BODY_THREADS, SPOOL
 from p2pfs.gateway.web.event_stream import FEED
 from p2pfs.pacing.spool import SpoolLimits
 
@@ -38,7 +38,7 @@ def main() -> None:
     if config is None:
         sys.exit(0)  # the node exited before sending the configuration
     tls = tls_context() if config["tls_cert"] else None
-    node = NodeClient(config["control"])
+    node = NodeClient(config["control"], BODY_THREADS)
     app = _create_app(config["section"], node)
     server = HttpServer(socket.socket(fileno=LISTENER_FD), app, tls, config.get("requests", MAX_REQUESTS))
 

@@ -1,4 +1,4 @@
-"""Encrypts and decrypts large bodies in native threads, so that TLS is not limited to the hub's core.
+"""Moves large bodies in native threads, so that TLS and the kernel's copies are not limited to the hub's core.
 
 A thread moves as much of a body as it can within a short time. The connection's greenlet then does the rest as usual,
 with its timeouts. So slow peers tie up no threads.
@@ -6,6 +6,7 @@ with its timeouts. So slow peers tie up no threads.
 
 from __future__ import annotations
 
+import _socket
 import functools
 import ssl
 import time
@@ -18,10 +19,12 @@ except ImportError:  # it is compiled on installation, if a C compiler and OpenS
     _bulk_tls = None  # type: ignore[assignment]
 
 MAX_JOB_S = 0.05
+BRIEF_JOB_S = 0.003
+"""Long enough for a process on this machine to copy a block, of which its socket holds only a fifth."""
 
 
 class Transport(NamedTuple):
-    """Blocking calls on one TLS connection. Each stops waiting after the given seconds, and returns a count.
+    """Blocking calls on one connection. Each stops waiting after the given seconds, and returns a count.
 
     They raise ConnectionError if the connection is broken. OpenSSL then forbids any further read or write.
     """
@@ -41,40 +44,64 @@ def native_transport(sock: Any) -> Transport | None:
 
 def python_transport(sock: Any) -> Transport:
     """Like `native_transport`, but it takes the GIL once for each record that it receives."""
-    tls, plain = sock._sslobj, sock._sock
+    tls = sock._sslobj
+    return _transport(
+        lambda view, deadline: _move(sock._sock, lambda rest: tls.read(len(rest), rest), view, deadline),
+        lambda view, deadline: _move(sock._sock, tls.write, view, deadline),
+    )
 
-    def move(step: Callable[[memoryview], int], view: memoryview, deadline: float) -> int:
-        done = 0
+
+def plain_transport(sock: Any) -> Transport:
+    """Return the transport for one of gevent's sockets without TLS. A greenlet may use its other direction meanwhile.
+    """
+    def move(step: Callable[[_socket.socket, memoryview], int], view: memoryview, deadline: float) -> int:
+        own = _socket.socket(family, _socket.SOCK_STREAM, 0, fd)  # a timeout on `sock` would block the hub
         try:
-            plain.settimeout(max(0.0, deadline - time.monotonic()))  # makes `ssl` itself wait, without gevent
-            while done < len(view) and (count := step(view[done:])):
-                done += count
-                if time.monotonic() > deadline:
-                    plain.settimeout(0.0)
-        except (TimeoutError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
-            return done
-        except OSError as error:
-            raise ConnectionError(error.strerror) from None
+            return _move(own, functools.partial(step, own), view, deadline)
         finally:
-            plain.settimeout(0.0)
-        return done
+            own.detach()
 
-    def receive(view: memoryview, seconds: float) -> int:
-        return move(lambda rest: tls.read(len(rest), rest), view, time.monotonic() + seconds)
+    family, fd = sock.family, sock.fileno()
+    return _transport(functools.partial(move, _socket.socket.recv_into), functools.partial(move, _socket.socket.send))
 
+
+def _transport(read: Callable[[memoryview, float], int], write: Callable[[memoryview, float], int]) -> Transport:
+    """`read` and `write` move a view until a deadline."""
     def send(pieces: list[bytes | memoryview], seconds: float) -> int:
         deadline, done = time.monotonic() + seconds, 0
         for piece in pieces:
-            done += (count := move(tls.write, memoryview(piece), deadline))
+            done += (count := write(memoryview(piece), deadline))
             if count < len(piece):
                 break
         return done
 
-    return Transport(receive, send)
+    return Transport(lambda view, seconds: read(view, time.monotonic() + seconds), send)
 
 
-class TlsThreads:
-    """The threads that the connections of a node share."""
+def _move(sock: _socket.socket, step: Callable[[memoryview], int], view: memoryview, deadline: float) -> int:
+    done = 0
+    try:
+        sock.settimeout(max(0.0, deadline - time.monotonic()))  # makes `step` itself wait, without gevent
+        while done < len(view) and (count := step(view[done:])):
+            done += count
+            if time.monotonic() > deadline:
+                sock.settimeout(0.0)
+    except (TimeoutError, BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        return done
+    except OSError as error:
+        raise ConnectionError(error.strerror) from None
+    finally:
+        sock.settimeout(0.0)
+    return done
+
+
+def fastest_transport(sock: Any) -> Transport:
+    """Return the best transport for one of gevent's sockets."""
+    return (native_transport(sock) or python_transport(sock)) if hasattr(sock, "_sslobj") else plain_transport(sock)
+
+
+class BodyThreads:
+    """The threads that the connections of a process share."""
 
     def __init__(self, run: Callable[..., int], count: int) -> None:
         """`run(fn, *args)` calls `fn` in one of `count` threads, and does not return or raise before it has ended."""
@@ -83,14 +110,14 @@ class TlsThreads:
 
     def transport(self, sock: Any) -> Transport:
         """Return the fastest transport for a socket."""
-        return native_transport(sock) or python_transport(sock)
+        return fastest_transport(sock)
 
-    def try_run(self, fn: Callable[..., int], *args: Any) -> int:
-        """Return `fn(*args, MAX_JOB_S)` from a thread, or 0 at once if all are busy."""
+    def try_run(self, fn: Callable[..., int], *args: Any, is_brief: bool = False) -> int:
+        """Return `fn(*args, seconds)` from a thread, or 0 at once if all are busy."""
         if not self._idle:
             return 0
         self._idle -= 1
         try:
-            return self._run(fn, *args, MAX_JOB_S)
+            return self._run(fn, *args, BRIEF_JOB_S if is_brief else MAX_JOB_S)
         finally:
             self._idle += 1

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors
@@ -16,7 +16,7 @@ from p2pfs.net.timeouts import PollPeer, no_poll
 if TYPE_CHECKING:
     import ssl
 
-    from p2pfs.net.bulk_tls import TlsThreads
+    from p2pfs.net.bulk_tls import BodyThreads
     from p2pfs.net.tls import PeerFilter
 
 Buffer = bytes | memoryview
@@ -148,27 +148,42 @@ class ResponseStream(Iterator[bytes]):
         self._has_started = False
         self._error: BaseException | None = None
         self._is_done = False
-        self._rest: wire.Reply | None = None
-        """What is unread of the current part."""
+        self._unread = 0
         self.result = b""
 
     def __next__(self) -> bytes:
-        if (part := self.read(wire.MAX_BLOCK)) is None:
+        if (length := self.await_part()) is None:
             raise StopIteration
-        return part
+        self.read_into(part := memoryview(bytearray(length)))
+        return bytes(part)
 
-    def read(self, size: int) -> bytes | None:
-        """Return up to `size` bytes of the current or the next part, or None at the end."""
+    def await_part(self) -> int | None:
+        """Return how much is unread of the current part, or else of the next one. Return None at the end."""
         if self._error is not None:
             raise self._error
-        if self._is_done:
-            return None
+        if not self._unread and not self._is_done:
+            self._guarded(self._read_line)
+        return None if self._is_done else self._unread
+
+    def read_into(self, view: memoryview) -> None:
+        """Fill a view that is at most as long as `await_part` has said."""
+        self._unread -= len(view)
+        self._guarded(self._stream.read_into, view)
+
+    def _read_line(self) -> None:
+        limits = self._stream.limits
+        wait_s = limits.part_s if self._has_started else _response_timeout_s(self._verb.name, limits)
+        reply = _read_reply(self._stream, wait_s)
+        self._has_started = True
+        if reply.is_last:
+            self.result = self._stream.read_body(reply.length)
+            self._is_done, self._connection.is_streaming = True, False
+        else:
+            self._unread = reply.length
+
+    def _guarded(self, read: Callable[..., None], *args: Any) -> None:
         try:
-            limits = self._stream.limits
-            wait_s = limits.part_s if self._has_started else _response_timeout_s(self._verb.name, limits)
-            reply = self._rest or _read_reply(self._stream, wait_s)
-            body = self._stream.read_body(reply.length if reply.is_last else min(size, reply.length))
-            self._rest = reply._replace(length=reply.length - len(body)) if len(body) < reply.length else None
+            read(*args)
         except BaseException as error:
             self._error = error
             self._connection.is_streaming = False
@@ -176,13 +191,6 @@ class ResponseStream(Iterator[bytes]):
             # Any error during a streaming request leaves the connection out of sync.
             self._connection.is_broken |= self._verb.streams_in
             raise
-        self._has_started = True
-        if reply.is_last:
-            self._is_done = True
-            self._connection.is_streaming = False
-            self.result = body
-            return None
-        return body
 
     def read_final_error(self) -> errors.P2pfsError | None:
         """After a failed `send_record`, return the error that the peer sent before closing, if any.
@@ -246,7 +254,7 @@ def split_address(address: str) -> tuple[str, int]:
 def connect(
     address: str, context: ssl.SSLContext | None, deadline_s: float, expect_id: str | None,
     limits: TimeLimits | None = None, name: str | None = None, peer_filter: PeerFilter | None = None,
-    handshake_s: float | None = None, threads: TlsThreads | None = None,
+    handshake_s: float | None = None, threads: BodyThreads | None = None,
 ) -> Connection:
     """Connect to HOST:PORT over TLS or, without a `context`, to the Unix socket at that path.
 
@@ -258,7 +266,7 @@ def connect(
     the server does not know `name`.
     """
     if context is None:
-        return Connection(Stream(_connect_unix(address, deadline_s), address, limits))
+        return Connection(Stream(_connect_unix(address, deadline_s), address, limits, threads=threads))
     from p2pfs.net import tls  # imported late, so that control socket clients do not load ssl
 
     tls_sock = tls.connect(_connect_tcp(address, deadline_s), context, address, handshake_s or deadline_s, name)

@@ -2,7 +2,7 @@
 
 Bodies are read from the socket directly into the caller's buffer. One greenlet may read while another writes, but two
 may not read or write at once. Native threads must not share a TLS stream, because OpenSSL's object has no lock. So a
-body is given to a thread (`bulk_tls.py`) only if the caller says that it `is_alone` on the connection.
+body is given to a thread (`bulk_tls.py`) only without TLS, or if the caller says that it `is_alone` on the connection.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from p2pfs.net.socket_sink import SocketSink, limit_unsent
 from p2pfs.net.timeouts import AckTracker, PollPeer, SendTimer, TimeLimits, has_unacked_data, no_poll
 
 if TYPE_CHECKING:
-    from p2pfs.net.bulk_tls import TlsThreads, Transport
+    from p2pfs.net.bulk_tls import BodyThreads, Transport
 
 __all__ = ["Stream", "TimeLimits"]
 
@@ -37,6 +37,8 @@ COALESCE_BYTES = 64 * 1024
 """A line and its body are sent in one call if they total at most this many bytes."""
 THREAD_BYTES = 128 * 1024
 """A smaller body takes less time than its handover to a thread."""
+PLAIN_THREAD_BYTES = 640 * 1024
+"""The same without TLS."""
 RECORD_BYTES = 16 * 1024
 """The largest payload of a TLS record."""
 PROGRESS_CHECK_S = 1.0
@@ -45,6 +47,7 @@ MAX_DESCRIPTORS = 200
 """The limit on received descriptors that are waiting for their lines. Exceeding it ends the connection."""
 _FD_BYTES = array.array("i").itemsize
 _ANCILLARY_BYTES = socket.CMSG_SPACE(MAX_DESCRIPTORS * _FD_BYTES)
+_TRUNCATED = int(socket.MSG_CTRUNC)  # arithmetic with an enum takes microseconds
 _SKIP_BYTES = 256 * 1024
 
 
@@ -53,11 +56,12 @@ class Stream:
 
     def __init__(
         self, sock: socket.socket, peer_name: str, limits: TimeLimits | None = None, takes_descriptors: bool = False,
-        threads: TlsThreads | None = None,
+        threads: BodyThreads | None = None,
     ) -> None:
-        """`threads` requires one of gevent's TLS sockets."""
+        """`threads` requires one of gevent's sockets."""
         self._sock = sock
-        self._bulk: tuple[TlsThreads, Transport] | None = (threads, threads.transport(sock)) if threads else None
+        self._threads = threads
+        self._bulk = threads.transport(sock) if threads else None
         self._buffer = bytearray()
         self._descriptors: collections.deque[int] = collections.deque()
         self._takes_descriptors = takes_descriptors
@@ -173,8 +177,8 @@ class Stream:
         if done:
             view[:done] = self._buffer[:done]
             del self._buffer[:done]
-        if is_alone and self._bulk and size - done >= THREAD_BYTES:
-            done += self._in_thread(self._bulk[0], self._bulk[1].receive, view[done:])
+        if bulk := self._bulk_for(size - done, is_alone):
+            done += self._in_thread(bulk.receive, view[done:])
         if done == size:
             return
         limits = self.limits
@@ -232,6 +236,8 @@ class Stream:
         done = min(len(view), len(self._buffer))
         view[:done] = self._buffer[:done]
         del self._buffer[:done]
+        if bulk := self._bulk_for(len(view) - done):
+            done += self._in_thread(bulk.receive, view[done:], is_brief=True)
         while (done := done + self._read_ready(view[done:])) < len(view):
             count = self._without_waiting(functools.partial(self._read, view[done:]))
             if count is None:
@@ -273,7 +279,7 @@ class Stream:
                 fds = array.array("i")
                 fds.frombytes(data[: len(data) - len(data) % _FD_BYTES])
                 self._descriptors.extend(fds)
-        if len(self._descriptors) > MAX_DESCRIPTORS or flags & socket.MSG_CTRUNC:
+        if len(self._descriptors) > MAX_DESCRIPTORS or flags & _TRUNCATED:
             raise errors.ProtocolError(
                 f"{self.peer_name} sent more descriptors than may wait ({MAX_DESCRIPTORS}), or than this process may "
                 "open (LimitNOFILE)"
@@ -297,8 +303,8 @@ class Stream:
         size = len(line) + sum(map(len, bodies))
         pieces = _pieces(line, bodies) if size > COALESCE_BYTES else [b"".join((line, *bodies))]
         done = 0
-        if is_alone and self._bulk and size >= THREAD_BYTES:
-            done = self._in_thread(self._bulk[0], self._bulk[1].send, pieces)
+        if bulk := self._bulk_for(size, is_alone):
+            done = self._in_thread(bulk.send, pieces)
             if done == size:
                 return
         timer = SendTimer(self._sock, self.limits, size, poll_peer)
@@ -310,6 +316,8 @@ class Stream:
 
     def offer(self, data: memoryview) -> int:
         """Send as much as takes no waiting, and return that count. Raises DeadlinePassed, Unreachable."""
+        if (bulk := self._bulk_for(len(data))) and (count := self._in_thread(bulk.send, [data], is_brief=True)):
+            return count
         try:
             return self._sink.offer(data)
         except (OSError, ValueError) as error:
@@ -355,14 +363,20 @@ class Stream:
         self.is_gone = True
         return self._translate_error(error, "did not read what was sent to it in time")
 
-    def _in_thread(self, threads: TlsThreads, call: Callable[..., int], *args: Any) -> int:
-        if self.fileno() < 0:  # OpenSSL's descriptor may belong to another file by now
+    def _bulk_for(self, size: int, is_alone: bool = False) -> Transport | None:
+        is_worthwhile = is_alone and size >= THREAD_BYTES if self._is_nonblocking_tls else size >= PLAIN_THREAD_BYTES
+        return self._bulk if is_worthwhile else None
+
+    def _in_thread(self, call: Callable[[Any, float], int], data: object, is_brief: bool = False) -> int:
+        if self._threads is None or self.fileno() < 0:  # the transport's descriptor may belong to another file by now
             return 0
         try:
             with self._sock.makefile("rb", buffering=0):  # whoever closes the socket meanwhile, its descriptor stays
-                return threads.try_run(call, *args)
+                return self._threads.try_run(call, data, is_brief=is_brief)
         except ConnectionError as error:
-            self.close()
+            self.is_gone = True
+            if self._is_nonblocking_tls:  # without TLS, the peer's last words can still be read
+                self.close()
             raise errors.Unreachable(f"a body ended early: the connection to {self.peer_name} broke: {error}") from None
 
     # --- errors and closing --------------------------------------------------------------------------

@@ -23,7 +23,7 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.core.fair_share import FairShare
 from p2pfs.core.protocol import wire
 from p2pfs.net import listen, tls
-from p2pfs.net.bulk_tls import TlsThreads
+from p2pfs.net.bulk_tls import BodyThreads
 from p2pfs.net.client_connection import Connection
 from p2pfs.net.connection_limits import ConnectionLimiter, UnauthenticatedClient
 from p2pfs.net.dispatch import Dispatcher, Handler
@@ -75,7 +75,7 @@ class Server:
     def __init__(
         self, spawn: Spawn, limits: TimeLimits | None = None,
         max_connections: int = 512, peer_filter: PeerFilter = lambda peer: None, supervise: Spawn | None = None,
-        threads: TlsThreads | None = None,
+        threads: BodyThreads | None = None,
     ) -> None:
         """`spawn(name, fn, *args)` starts a task.
 
@@ -196,8 +196,8 @@ class Server:
                 None, "local", f"the control socket, user {uid}", rights.ROLES[role] | Right.LOCAL,
                 "" if is_own else role,
             )
-            stream = Stream(sock, "a client at the control socket", self._timeouts(peer), takes_descriptors=True)
-            self._serve(stream, peer)
+            name = "a client at the control socket"
+            self._serve(Stream(sock, name, self._timeouts(peer), takes_descriptors=True, threads=self._threads), peer)
         finally:
             with self._control_lock:
                 self._control_slots.release(pid)

@@ -10,9 +10,9 @@ from collections.abc import Callable
 
 from p2pfs.net.timeouts import queued_bytes
 
-MAX_UNSENT_BYTES = 1024 * 1024
-"""The limit on unsent bytes in a client's socket. It is writable again when half of them have left."""
-MIN_THREAD_BYTES = 128 * 1024
+MAX_UNSENT_BYTES = 1280 * 1024
+"""The limit on unsent bytes in a client's socket, with room for a leaf. It is writable again when half have left."""
+MIN_THREAD_BYTES = 512 * 1024
 """Less is sent in the time that a thread would take to wake up."""
 TLS_SEND_S = 60.0
 """The timeout for bytes that should have fitted, but did not because the kernel lacks memory."""

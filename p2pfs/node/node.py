@@ -14,7 +14,7 @@ from p2pfs.core.advice import KIT_ADVICE
 from p2pfs.core.swim.member import Member, default_zone
 from p2pfs.core.swim.membership import MemberChange, Membership, SwimTiming
 from p2pfs.core.swim.revocation import Revocations
-from p2pfs.net.bulk_tls import TlsThreads
+from p2pfs.net.bulk_tls import BodyThreads
 from p2pfs.net.server import Server
 from p2pfs.net.tls import PeerIdentity
 from p2pfs.node.buckets.bucket_objects import Objects
@@ -125,7 +125,7 @@ class Node:
         caller = Caller(self.identity.id, self.config.node.name, new_instance(started))
         self._revoked = self._load_revoked()
         self._tls_pool = green.NativePool("tls", TLS_THREADS)
-        tls_threads = TlsThreads(self._tls_pool.run, TLS_THREADS)
+        tls_threads = BodyThreads(self._tls_pool.run, TLS_THREADS)
         peers = Peers(caller, self.identity.client_context, self._rejection_reason, tls_threads)
         self._server = self._bind(tls_threads)
         me = Member(
@@ -195,7 +195,7 @@ class Node:
             catalog.set_meta(INCOMPLETE_KEY, "yes")
         return catalog
 
-    def _bind(self, tls_threads: TlsThreads) -> Server:
+    def _bind(self, tls_threads: BodyThreads) -> Server:
         node = self.config.node
         server = Server(
             self._connections.spawn, max_connections=node.max_connections,

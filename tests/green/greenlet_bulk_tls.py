@@ -17,7 +17,7 @@ import pytest
 
 from p2pfs import errors, green
 from p2pfs.net import bulk_tls, tls
-from p2pfs.net.bulk_tls import TlsThreads, Transport
+from p2pfs.net.bulk_tls import BodyThreads, Transport
 from p2pfs.net.framed_socket import THREAD_BYTES, Stream
 from tests.sockets import issue_tls_files
 
@@ -83,7 +83,7 @@ class Link:
         self.sock.close()
 
 
-class Threads(TlsThreads):
+class Threads(BodyThreads):
     """One thread with a chosen transport, which records the count of each job."""
 
     def __init__(self, pool: green.NativePool, transport: Callable[..., Transport]) -> None:

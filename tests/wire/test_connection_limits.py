@@ -244,9 +244,9 @@ def test_client_retries_when_control_backlog_is_full(
     turned_away, accepting = [], threading.Event()
     monkeypatch.setattr(listen_module, "peer_pid", lambda sock: accepting.wait(60))
 
-    def attempt(*args: Any) -> Connection:
+    def attempt(*args: Any, **more: Any) -> Connection:
         try:
-            return connect(*args)
+            return connect(*args, **more)
         except errors.TurnedAway as error:
             turned_away.append(error)
             accepting.set()

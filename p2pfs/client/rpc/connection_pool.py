@@ -19,6 +19,8 @@ from p2pfs.net.framed_socket import TimeLimits
 if TYPE_CHECKING:
     import ssl
 
+    from p2pfs.net.bulk_tls import BodyThreads
+
 CONNECT_TIMEOUT_S = 10.0
 PROGRESS_TIMEOUT_S = 20.0
 """TLS shows progress only for a whole record, which takes 17 s at 1 KB/s."""
@@ -127,6 +129,7 @@ class Pool:
         self.address = address
         self.is_local = is_socket_path(address)
         self.max_idle = MAX_IDLE
+        self.threads: BodyThreads | None = None
         self._tls_dir = tls_dir
         if not self.is_local and tls_dir is None:
             raise errors.UsageError(
@@ -226,7 +229,8 @@ class Pool:
         end = time.monotonic() + deadline.remaining_s()
         while True:
             try:
-                return connect(self.address, self._tls(), deadline.wait_s(CONNECT_TIMEOUT_S), None, timeouts)
+                wait_s = deadline.wait_s(CONNECT_TIMEOUT_S)
+                return connect(self.address, self._tls(), wait_s, None, timeouts, threads=self.threads)
             except errors.TurnedAway:
                 pause_s = deadline.wait_s(RETRY_DELAY_S)
                 if time.monotonic() > end:

@@ -60,4 +60,4 @@ class ObjectReads:
             sent = self._leaves.submit(((ref, size, offset, length), client), TIMEOUT_S) if fits else 0
             return sent or self._node.send_direct(ref, offset, length, client)
 
-        return NodeRange(self._node.node_range(ref, offset, length).pieces, send_to)
+        return NodeRange(self._node.node_range(ref, offset, length).request, send_to)

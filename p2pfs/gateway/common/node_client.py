@@ -5,8 +5,8 @@ from __future__ import annotations
 import itertools
 import socket
 import time
-from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import AbstractContextManager, closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, closing, contextmanager
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -31,8 +31,11 @@ from p2pfs.core.status import dashboard_stats
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.gateway.common.master_keys import MasterKeyCache
 from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
-from p2pfs.gateway.http.parser import RawBody
-from p2pfs.gateway.http.streaming import ClientGone, NextSize, NodeRange, Pieces, Read
+from p2pfs.gateway.http.body import RawBody
+from p2pfs.gateway.http.streaming import ClientGone, NodeRange, Read
+from p2pfs.net.bulk_tls import BodyThreads
+from p2pfs.net.client_connection import ResponseStream
+from p2pfs.pacing.sending import Chunks
 
 MAX_IDLE = 64
 """The maximum number of idle connections to the node that are kept between requests."""
@@ -87,15 +90,19 @@ class Page(NamedTuple):
 
 LeafRange = tuple[str, int, int, int]
 """The CID and size of a raw leaf, and an offset and a length within it."""
-ChunkSource = Callable[[Callable[[], None]], Generator[bytes, None, None]]
-"""Yields content as it arrives. While it waits it calls the given keep-alive, since the node drops a silent upload."""
+ChunkSource = Callable[[Callable[[], None]], Chunks]
+"""Yields content as it arrives, each chunk valid until the next.
+
+While it waits it calls the given keep-alive, since the node drops a silent upload.
+"""
 
 
 class NodeClient(Client):
     """A client that all greenlets can share. It raises only P2pfsError."""
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, address: str, threads: BodyThreads | None = None) -> None:
         super().__init__(address)
+        self._calls.pool.threads = threads
         self._calls.pool.max_idle = MAX_IDLE
         self._path_cache: TtlCache[Resolved] = TtlCache(MAX_CACHED_PATHS)
         self._file_cache: TtlCache[bytes] = TtlCache(FILE_CACHE_BYTES)
@@ -137,13 +144,13 @@ class NodeClient(Client):
 
     def node_range(self, ref: str, offset: int, length: int) -> NodeRange:
         """Like `read`, but always from the node."""
-        pieces = partial(self._pieces, "READ", (ref, offset, length), None)
-        return NodeRange(pieces, partial(self.send_direct, ref, offset, length))
+        request = partial(self._stream, "READ", ref, offset, length)
+        return NodeRange(request, partial(self.send_direct, ref, offset, length))
 
-    def _pieces(self, verb: str, args: tuple[Any, ...], body: bytes | None, next_size: NextSize) -> Pieces:
+    @contextmanager
+    def _stream(self, verb: str, *args: Any, body: bytes | None = None) -> Iterator[ResponseStream]:
         with self._calls.pool.connection(self._deadline()) as connection:
-            response = connection.stream(verb, *args, body=body)
-            yield from iter(lambda: response.read(next_size()), None)
+            yield connection.stream(verb, *args, body=body)
 
     def reader(self, resolved: Resolved) -> Read:
         """Return a function that reads ranges of a file's plaintext."""
@@ -161,7 +168,7 @@ class NodeClient(Client):
             parts = self._calls.stream(self._deadline(), "POURPLAIN", offset, length, body=body, fds=(client.fileno(),))
             return _sent(wire.decode_body(DirectSendResult, parts.end))
 
-        return NodeRange(partial(self._pieces, "READPLAIN", (offset, length), body), send_to)
+        return NodeRange(partial(self._stream, "READPLAIN", offset, length, body=body), send_to)
 
     def supports(self, feature: Feature) -> bool:
         """Return False if the node lacks a feature of this process, as between an upgrade and the node's restart."""
@@ -427,7 +434,8 @@ def _send(out: RequestStream, source: ChunkSource, is_file: bool = True) -> dict
         out.record("FILE", b"-")
     with closing(source(out.keepalive)) as chunks:
         for chunk in chunks:
-            out.record("PART", body=chunk)
+            for start in range(0, len(chunk), wire.MAX_PART):
+                out.record("PART", body=chunk[start : start + wire.MAX_PART])
             del chunk  # the next one may take long to arrive
     out.record("END")
     return out.end()

@@ -5,12 +5,9 @@ from __future__ import annotations
 import base64
 import binascii
 import contextlib
-import functools
 import hashlib
 import re
-import time
-from collections.abc import Callable, Generator, Iterator
-from typing import Any
+from collections.abc import Callable, Iterator
 
 from werkzeug.wrappers import Request
 
@@ -18,14 +15,12 @@ from p2pfs import errors
 from p2pfs.core.protocol import wire
 from p2pfs.gateway.common.error_status import ConditionFailed
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.http.body import Body, Decoder
 from p2pfs.gateway.http.conditional import Validators, failed_precondition
 from p2pfs.gateway.http.gather import gather
-from p2pfs.gateway.http.parser import Body
+from p2pfs.gateway.http.threads import compute
+from p2pfs.pacing.sending import Chunks
 
-CHUNK_BYTES = 256 * 1024
-"""Data of at least this size is worth its own record and is forwarded without copying."""
-BUFFER_WAIT_S = 1.0
-"""Smaller reads are buffered for this long before they are forwarded."""
 DIGEST = re.compile(r"(?:^|[,\s])sha-256=:([0-9A-Za-z+/]{43}=):", re.IGNORECASE)
 """Matches the SHA-256 entry in `Content-Digest` and `Repr-Digest` (RFC 9530)."""
 
@@ -40,7 +35,8 @@ class Upload:
     """
 
     def __init__(
-        self, body: Body, sha256: str | None = None, check: Callable[[], None] = lambda: None, content: Any = None
+        self, body: Body, sha256: str | None = None, check: Callable[[], None] = lambda: None,
+        content: Decoder | None = None,
     ) -> None:
         """`check` runs at EOF and raises if a precondition fails. `content` decodes the body if it has extra framing.
         """
@@ -52,45 +48,44 @@ class Upload:
 
     def read(self, size: int) -> bytes:
         """Read up to `size` bytes; b"" at EOF. Raises Interrupted on a disconnect and Corrupt on a SHA-256 mismatch."""
-        return self._read_checked(self._read_buffered, size)
+        with self._piece(size) as data:
+            return bytes(data)
 
-    def _read_checked(self, read: Callable[[int], bytes], size: int) -> bytes:
+    @contextlib.contextmanager
+    def _piece(self, size: int) -> Iterator[memoryview]:
         try:
-            data = read(size)
+            with self._input.piece(size, self._content) as data:
+                if self._expected_sha256 is not None:
+                    compute(len(data), self._digest.update, data)
+                if not data:
+                    self._finish()
+                yield data
         except (OSError, ValueError) as error:
             self._input.abandon()
             raise errors.Interrupted(f"the body ended early, nothing was stored: {error}") from None
-        if self._expected_sha256 is not None:
-            self._digest.update(data)
-        if not data:
-            self._finish()
-        return data
-
-    def _read_buffered(self, size: int) -> bytes:
-        data = bytearray()
-        deadline = time.monotonic() + BUFFER_WAIT_S
-        while len(data) < min(size, CHUNK_BYTES) and time.monotonic() < deadline:
-            chunk: bytes = self._content.read(size - len(data))
-            if not chunk:
-                break
-            if not data and len(chunk) >= CHUNK_BYTES:
-                return chunk
-            data += chunk
-            del chunk
-        return bytes(data)
 
     def read_all(self, on_arrival: Callable[[], object] = bool) -> bytes:
         """Read a body of up to one block with `gather`. Raises the same errors as `read`, and Busy."""
-        return gather(functools.partial(self._read_checked, self._content.read), wire.MAX_BLOCK + 1, on_arrival)
+        return gather(self.read, wire.MAX_BLOCK + 1, on_arrival)
 
     def keeping_alive(self, keepalive: Callable[[], None]) -> contextlib.AbstractContextManager[None]:
         """In the `with` block, a read that waits for the client calls `keepalive` periodically."""
         return self._input.calling_while_idle(keepalive)
 
-    def chunks(self, keepalive: Callable[[], None]) -> Generator[bytes, None, None]:
-        """Yield the body as it arrives, calling `keepalive` while it does not. Raises like `read`."""
+    def chunks(self, keepalive: Callable[[], None]) -> Chunks:
+        """Yield the body as it arrives, calling `keepalive` while it does not. Raises like `read`.
+
+        The chunks of a fast client end where leaves do, so that the node has nothing to keep between them.
+        """
+        offset = 0
         with self.keeping_alive(keepalive):
-            yield from iter(functools.partial(self.read, wire.MAX_PART), b"")
+            while True:
+                with self._piece(wire.MAX_BLOCK - offset % wire.MAX_BLOCK) as data:
+                    if not data:
+                        return
+                    offset += len(data)
+                    yield data
+                del data  # the next one may take long to arrive
 
     def _finish(self) -> None:
         if self._expected_sha256 is not None and (actual := self._digest.hexdigest()) != self._expected_sha256:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import tarfile
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from typing import NamedTuple
 
 from werkzeug.wrappers import Request
@@ -25,6 +25,8 @@ from p2pfs.gateway.common.tar_upload import entry_segments, file_chunks, read_ta
 from p2pfs.gateway.common.upload_body import Upload, check_plain_body, expected_sha256
 from p2pfs.gateway.files import lookup
 from p2pfs.gateway.files.file_rows import BY_CID, UNKNOWN_TYPES, is_folder, name_in, pin_name
+from p2pfs.gateway.http.threads import compute
+from p2pfs.pacing.sending import Chunks
 
 
 class Uploaded(NamedTuple):
@@ -64,7 +66,7 @@ def upload(request: Request, node: NodeClient, path: str, role: str, may_replace
         if not entry.isreg() or (file := tar.extractfile(entry)) is None:
             raise errors.UsageError(f"{entry.name[:200]!r} is not a file, so it cannot be an object")
 
-        def chunks(keepalive: Callable[[], None]) -> Generator[bytes, None, None]:
+        def chunks(keepalive: Callable[[], None]) -> Chunks:
             with body.keeping_alive(keepalive):
                 yield from file_chunks(file)
 
@@ -79,9 +81,9 @@ def store_content(node: NodeClient, backend: Backend, bucket: str, source: Chunk
     """Store an object's content, encrypted if that is the bucket's default. Return `template` with that content."""
     md5 = hashlib.md5(usedforsecurity=False)
 
-    def chunks(keepalive: Callable[[], None]) -> Generator[bytes, None, None]:
+    def chunks(keepalive: Callable[[], None]) -> Chunks:
         for chunk in source(keepalive):
-            md5.update(chunk)
+            compute(len(chunk), md5.update, chunk)
             yield chunk
             del chunk  # the next one may take long to arrive
 

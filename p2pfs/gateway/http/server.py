@@ -29,8 +29,9 @@ from p2pfs.core.auth import share_links
 from p2pfs.core.fair_share import FairShare
 from p2pfs.gateway.http import metrics
 from p2pfs.gateway.http.access_log import ACCESS_LOG
+from p2pfs.gateway.http.body import Body
 from p2pfs.gateway.http.gather import SMALL_BYTES
-from p2pfs.gateway.http.parser import READ_BYTES, Body, Head, RequestReader, TargetTooLong
+from p2pfs.gateway.http.parser import READ_BYTES, Head, RequestReader, TargetTooLong
 from p2pfs.gateway.http.proxies import Proxies
 from p2pfs.gateway.http.streaming import RangeBody, send
 from p2pfs.gateway.http.threads import SPOOL

@@ -9,24 +9,25 @@ from __future__ import annotations
 import contextlib
 import socket
 import ssl
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator
 
 from p2pfs import errors, green
-from p2pfs.core.protocol.wire import MAX_PART
-from p2pfs.gateway.http.threads import SPOOL
+from p2pfs.gateway.http.scratch import scratch
+from p2pfs.gateway.http.threads import SPOOL, compute
+from p2pfs.net.bulk_tls import python_transport
+from p2pfs.net.client_connection import ResponseStream
+from p2pfs.net.framed_socket import RECORD_BYTES
 from p2pfs.net.socket_sink import SocketSink
 from p2pfs.pacing import sending
 from p2pfs.pacing.sending import Chunks, Content, PacedSender
 
 MAX_GENERATING = 32
 """The number of pieces that are generated at once. Each may be as large as a block."""
-MIN_PIECE_BYTES = 4096
 
 Read = Callable[[int, int], Iterator[bytes]]
 """Takes an offset and a length, and yields the bytes of that range."""
-NextSize = Callable[[], int]
-"""Returns how long the next piece may be. It may wait."""
-Pieces = Generator[bytes, None, None]
+Request = Callable[[], contextlib.AbstractContextManager[ResponseStream]]
+"""Asks the node for a range, which it sends in parts."""
 
 _generating = green.Semaphore(MAX_GENERATING)
 
@@ -36,11 +37,21 @@ def send(sock: socket.socket, data: bytes | bytearray | memoryview, has_more: bo
 
     With `has_more`, the kernel may hold the data back and send it together with the next write.
     """
-    flags = socket.MSG_MORE if has_more and not isinstance(sock, ssl.SSLSocket) else 0
-    view = memoryview(data)
+    is_tls, view = isinstance(sock, ssl.SSLSocket), memoryview(data)
+    if is_tls and len(view) > RECORD_BYTES:
+        view = view[compute(len(view), _send_records, sock, view) :]
     sock.settimeout(sending.STALL_S)  # for each wait, unlike in `sendall`
     while view:
-        view = view[sock.send(view, flags) :]
+        view = view[sock.send(view, socket.MSG_MORE if has_more and not is_tls else 0) :]
+
+
+def _send_records(sock: socket.socket, view: memoryview) -> int:
+    """Encrypt and send what takes no waiting. Any thread may call this."""
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)  # or each record is a packet, and wakes the client
+    try:
+        return python_transport(sock).send([view], 0.0)
+    finally:
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 0)
 
 
 class ClientGone(ConnectionError):
@@ -54,15 +65,31 @@ class ClientGone(ConnectionError):
 class NodeRange(Iterator[bytes]):
     """A byte range of a file, which can be iterated here or written directly to the client's socket by the node."""
 
-    def __init__(self, pieces: Callable[[NextSize], Pieces], send_to: Callable[[socket.socket], int]) -> None:
+    def __init__(self, request: Request, send_to: Callable[[socket.socket], int]) -> None:
         """`send_to` returns the bytes that it has sent, which may be fewer than all. Raises OSError, P2pfsError."""
-        self.pieces = pieces
+        self.request = request
         self.send_to = send_to
-        self._iterator: Pieces | None = None
+        self._iterator = _parts(request)
 
     def __next__(self) -> bytes:
-        self._iterator = self._iterator or self.pieces(lambda: MAX_PART)
         return next(self._iterator)
+
+
+def _parts(request: Request) -> Iterator[bytes]:
+    with request() as response:
+        yield from response
+
+
+def _fitting_pieces(request: Request, sink: SocketSink) -> Chunks:
+    """Yield the range in pieces that the sink takes without waiting."""
+    with request() as response:
+        while (unread := response.await_part()) is not None:
+            if (room := sink.room()) < unread:
+                PacedSender(sink, SPOOL).await_room()
+                room = max(1, sink.room())
+            with scratch(min(unread, room)) as piece, piece:  # released, so that the next wait holds no memory
+                response.read_into(piece)
+                yield piece
 
 
 class RangeBody:
@@ -92,7 +119,7 @@ class RangeBody:
             if not isinstance(pieces, NodeRange):
                 self._send_pieces(sock, pieces)
             elif isinstance(sock, ssl.SSLSocket):  # only this process has the TLS state
-                with contextlib.closing(pieces.pieces(lambda: self._await_room(sock))) as fitting:
+                with contextlib.closing(_fitting_pieces(pieces.request, SocketSink(sock))) as fitting:
                     self._send_pieces(sock, fitting)
             else:
                 self._let_node_send(sock, pieces)
@@ -102,14 +129,7 @@ class RangeBody:
         self._offset += sent
         self.sent += sent
 
-    def _await_room(self, sock: socket.socket) -> int:
-        sink = SocketSink(sock)
-        if self.length and (room := sink.room()) < min(self.length, MIN_PIECE_BYTES):
-            PacedSender(sink, SPOOL).await_room()
-            room = sink.room()
-        return max(room, 1) if self.length else 1
-
-    def _send_pieces(self, sock: socket.socket, pieces: Iterator[bytes]) -> None:
+    def _send_pieces(self, sock: socket.socket, pieces: Iterator[bytes | memoryview]) -> None:
         length = self.length
         for piece in pieces:
             send(sock, piece)

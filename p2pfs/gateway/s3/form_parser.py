@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Protocol
+
 from werkzeug.exceptions import RequestEntityTooLarge
 from werkzeug.http import parse_options_header
 from werkzeug.sansio.multipart import Data, Epilogue, Event, Field, File, MultipartDecoder, NeedData
 
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3 import inputs
-from p2pfs.gateway.s3.payload import BodyReader
+from p2pfs.gateway.s3.payload import BodyReader, take_arrived
 
 MAX_FIELDS = 100
 MAX_FIELD_BYTES = 20 * 1024
@@ -16,10 +19,17 @@ MAX_FIELD_BYTES = 20 * 1024
 _CHUNK_BYTES = 32 * 1024
 
 
+class FormBody(BodyReader, Protocol):
+    """A body that can also be waited for."""
+
+    def read(self, size: int, /) -> bytes:
+        """Wait for up to `size` bytes. Returns b"" at EOF."""
+
+
 class Form:
     """One `multipart/form-data` body. Raises S3Error MalformedPOSTRequest."""
 
-    def __init__(self, source: BodyReader, content_type: str) -> None:
+    def __init__(self, source: FormBody, content_type: str) -> None:
         kind, options = parse_options_header(content_type)
         if kind != "multipart/form-data" or not options.get("boundary"):
             raise S3Error("PreconditionFailed", "Bucket POST must be of the enclosure-type multipart/form-data")
@@ -33,20 +43,21 @@ class Form:
         self.filename = ""
         self._read_fields()
 
-    def read(self, size: int) -> bytes:
-        """Read up to `size` bytes of the file. Returns b"" at its end."""
+    def read_arrived(self, view: memoryview) -> int:
+        """Read from the file, as `Decoder.read_arrived` does."""
         while self._has_more and not self._buffer:
-            event = self._next_event()
+            event = self._next_event(lambda size: take_arrived(self._source, size))
             if not isinstance(event, Data):
                 raise S3Error("MalformedPOSTRequest")
             self._buffer, self._has_more = event.data, event.more_data
-        chunk, self._buffer = self._buffer[:size], self._buffer[size:]
-        return chunk
+        count = min(len(view), len(self._buffer))
+        view[:count], self._buffer = self._buffer[:count], self._buffer[count:]
+        return count
 
     def _read_fields(self) -> None:
         size, name, chunks = 0, "", list[bytes]()
         while True:
-            event = self._next_event()
+            event = self._next_event(self._source.read)
             if isinstance(event, Epilogue):
                 raise S3Error("InvalidArgument", "POST requires exactly one file upload per request",
                               ArgumentName="file", ArgumentValue="0")
@@ -64,10 +75,10 @@ class Form:
         if isinstance(event, File):
             self.filename = event.filename.replace("\\", "/").rpartition("/")[2]
 
-    def _next_event(self) -> Event:
+    def _next_event(self, read: Callable[[int], bytes]) -> Event:
         try:
             while isinstance(event := self._decoder.next_event(), NeedData):
-                self._decoder.receive_data(self._source.read(_CHUNK_BYTES) or None)
+                self._decoder.receive_data(read(_CHUNK_BYTES) or None)
         except (ValueError, RequestEntityTooLarge) as error:
             raise S3Error("MalformedPOSTRequest", f"The body is not a form with a file: {error}") from None
         return event

@@ -18,7 +18,6 @@ from typing import NamedTuple, Protocol
 
 from p2pfs.core.checksums import Hash
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.http.threads import compute
 from p2pfs.gateway.s3.checksums import ALGORITHMS, Algorithm, requested_algorithm
 from p2pfs.gateway.s3.signing import UNSIGNED_PAYLOAD, SigningKey
 
@@ -39,12 +38,18 @@ _CHECKSUM_HEADERS = frozenset(algorithm.header for algorithm in ALGORITHMS.value
 class BodyReader(Protocol):
     """A stream that ends where the request body ends."""
 
-    def read(self, size: int, /) -> bytes:
-        """Read up to `size` bytes. Returns b"" at EOF."""
+    def read_arrived(self, view: memoryview, /) -> int:
+        """See `Decoder.read_arrived` in `gateway/http/body.py`."""
+
+
+def take_arrived(source: BodyReader, size: int) -> bytes:
+    """Return the bytes of one call of `read_arrived`."""
+    view = memoryview(bytearray(size))
+    return bytes(view[: source.read_arrived(view)])
 
 
 class Payload:
-    """A stream of the decoded content. The final read succeeds only after everything has been verified."""
+    """A `Decoder` of the content. It reports the end only after everything has been verified."""
 
     def __init__(self, source: BodyReader, headers: Mapping[str, str], key: SigningKey | None = None,
                  extra: Collection[str] = ()) -> None:
@@ -91,24 +96,24 @@ class Payload:
         """Return whether the content is exactly this body, so that `verify` can replace reading it."""
         return isinstance(self._decoder, _PlainDecoder) and self._decoder.source is body
 
-    def read(self, size: int) -> bytes:
-        """Read up to `size` bytes of content. Returns b"" at EOF. Raises S3Error."""
-        if self._is_verified or size <= 0:
-            return b""
-        count = size if self._remaining is None else min(size, self._remaining)
-        data = self._decoder.read(count) if count else b""
-        compute(len(data), self._hash, data)
-        if self._remaining is not None:
-            if count and not data:
-                raise S3Error("IncompleteBody", f"The body ended {self._remaining} bytes early")
-            self._remaining -= len(data)
-        if self._remaining == 0 or not data:
-            self.verify({name: hasher.digest() for name, hasher in self._hashes.items()})
-        return data
+    @property
+    def expected_bytes(self) -> int:
+        """See `Decoder.expected_bytes`."""
+        return self._remaining or 0
 
-    def _hash(self, data: bytes) -> None:
-        for hasher in self._hashes.values():
-            hasher.update(data)
+    def read_arrived(self, view: memoryview) -> int:
+        """See `Decoder.read_arrived`. Raises S3Error."""
+        if self._remaining != 0 and (count := self._decoder.read_arrived(view[: self._remaining])):
+            for hasher in self._hashes.values():
+                hasher.update(view[:count])
+            if self._remaining is not None:
+                self._remaining -= count
+            return count
+        if self._remaining:
+            raise S3Error("IncompleteBody", f"The body ended {self._remaining} bytes early")
+        if not self._is_verified:
+            self.verify({name: hasher.digest() for name, hasher in self._hashes.items()})
+        return 0
 
     def verify(self, digests: Mapping[str, bytes]) -> None:
         """Compare the digests of the whole content with those that the client sent. Raises S3Error."""
@@ -229,12 +234,12 @@ def _parse_length(headers: Mapping[str, str], name: str) -> int | None:
     return int(text)
 
 
-# --- framing decoders: `read` returns the content, then `end` returns the trailer ----------------------------------
+# --- framing decoders: `read_arrived` returns the content, then `end` returns the trailer --------------------------
 
 class _PlainDecoder:
     def __init__(self, source: BodyReader) -> None:
         self.source = source
-        self.read = source.read
+        self.read_arrived = source.read_arrived
 
     def end(self) -> dict[str, str]:
         return {}
@@ -253,30 +258,32 @@ class _ChunkDecoder:
         """The signature of the previous chunk."""
         self._remaining = 0
         """The bytes remaining in the current chunk."""
+        self._is_in_chunk = False
+        """Whether the next line is the empty one that ends a chunk."""
         self._is_done = False
         """Whether the final, empty chunk has been read."""
         self._claimed = ""
         self._sha256 = hashlib.sha256()
 
-    def read(self, size: int) -> bytes:
-        """Read from the current chunk, verifying its signature before returning its last bytes. Returns b"" at EOF."""
+    def read_arrived(self, view: memoryview) -> int:
+        """Read from the current chunk. Its signature is verified before the next one begins."""
         if not self._remaining and not self._next_chunk():
-            return b""
-        data = self._read_some(min(size, self._remaining))
-        self._remaining -= len(data)
+            return 0
+        view = view[: self._remaining]
+        if count := min(len(view), len(self._buffer)):
+            view[:count], self._buffer = self._buffer[:count], self._buffer[count:]
+        elif not (count := self._source.read_arrived(view)):
+            raise S3Error("IncompleteBody", "The body ended within a chunk")
+        self._remaining -= count
         if self._key:
-            self._sha256.update(data)
-        if not self._remaining:
-            if self._read_line():
-                raise S3Error("InvalidRequest", "A chunk of the body exceeds its declared size")
-            self._verify()
-        return data
+            self._sha256.update(view[:count])
+        return count
 
     def end(self) -> dict[str, str]:
         """Read the trailer after the content. Raises S3Error if there is more content."""
         if self._remaining or self._next_chunk():
             raise S3Error("IncompleteBody", "The body is longer than x-amz-decoded-content-length")
-        while len(self._buffer) <= MAX_TRAILER_BYTES and (more := self._source.read(_READ_AHEAD_BYTES)):
+        while len(self._buffer) <= MAX_TRAILER_BYTES and (more := take_arrived(self._source, _READ_AHEAD_BYTES)):
             self._buffer += more
         if len(self._buffer) > MAX_TRAILER_BYTES:
             raise S3Error("MalformedTrailerError", f"The trailer is longer than {MAX_TRAILER_BYTES} bytes")
@@ -291,10 +298,15 @@ class _ChunkDecoder:
         """Read the next chunk header and return the chunk's length."""
         if self._is_done:
             return 0
+        if self._is_in_chunk:
+            if self._read_line():
+                raise S3Error("InvalidRequest", "A chunk of the body exceeds its declared size")
+            self._verify()
+            self._is_in_chunk = False
         match = _CHUNK.fullmatch(self._read_line())
         if match is None or bool(self._key) != bool(match[2]):
             raise S3Error("InvalidRequest", "The body is not chunked as x-amz-content-sha256 declares")
-        self._remaining = int(match[1], 16)
+        self._remaining, self._is_in_chunk = int(match[1], 16), True
         self._claimed = (match[2] or b"").decode()
         self._sha256 = hashlib.sha256()
         if not self._remaining:
@@ -307,16 +319,9 @@ class _ChunkDecoder:
             _compare(self._claimed, self._key.chunk(self._signature, self._sha256.hexdigest()))
             self._signature = self._claimed
 
-    def _read_some(self, size: int) -> bytes:
-        data, self._buffer = self._buffer[:size], self._buffer[size:]
-        data = data or self._source.read(size)
-        if not data:
-            raise S3Error("IncompleteBody", "The body ended within a chunk")
-        return data
-
     def _read_line(self) -> bytes:
         while b"\n" not in self._buffer:
-            more = self._source.read(_READ_AHEAD_BYTES) if len(self._buffer) <= MAX_LINE_BYTES else b""
+            more = take_arrived(self._source, _READ_AHEAD_BYTES) if len(self._buffer) <= MAX_LINE_BYTES else b""
             if not more:
                 raise S3Error("IncompleteBody", "The body ended between two chunks, or is not chunked")
             self._buffer += more

@@ -17,8 +17,8 @@ from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.ttl_cache import TtlCache
+from p2pfs.gateway.http.body import Body
 from p2pfs.gateway.http.gather import gather
-from p2pfs.gateway.http.parser import Body
 from p2pfs.gateway.http.server import FIELDS
 from p2pfs.gateway.s3 import inputs
 from p2pfs.gateway.s3.addressing import S3Address, parse_address
@@ -220,7 +220,8 @@ class S3Request:
 
     def _read_document(self, ignore_prefix: str) -> bytes:
         headers = {name: value for name, value in self.headers.items() if not name.startswith(ignore_prefix)}
-        document = gather(Payload(self.body, headers, self._identity[1]).read, MAX_BYTES + 1)
+        payload = Payload(self.body, headers, self._identity[1])
+        document = gather(lambda size: self.body.read(size, payload), MAX_BYTES + 1)
         if len(document) > MAX_BYTES:
             raise S3Error("MalformedXML", f"The document is longer than {MAX_BYTES} bytes")
         return document

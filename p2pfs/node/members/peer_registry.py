@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from p2pfs import errors, green
 from p2pfs.core.swim.membership import Member
-from p2pfs.net.bulk_tls import TlsThreads
+from p2pfs.net.bulk_tls import BodyThreads
 from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.tls import PeerFilter
 from p2pfs.node.members.handshake import Caller, Hello, hello
@@ -19,7 +19,7 @@ class Peers:
 
     def __init__(
         self, caller: Caller, context: Callable[[], ssl.SSLContext], check_peer: PeerFilter = lambda remote: None,
-        threads: TlsThreads | None = None,
+        threads: BodyThreads | None = None,
     ) -> None:
         self.caller = caller
         self._context = context

@@ -91,15 +91,15 @@ class _LimitedReader:
         self._limits = limits
         self._size = 0
 
-    def read(self, size: int) -> bytes:
-        chunk = self._form.read(size)
-        self._size += len(chunk)
+    def read_arrived(self, view: memoryview) -> int:
+        count = self._form.read_arrived(view)
+        self._size += count
         if self._size > self._limits.max_bytes:
             raise S3Error("EntityTooLarge", MaxSizeAllowed=str(self._limits.max_bytes))
-        if not chunk and self._size < self._limits.min_bytes:
+        if not count and self._size < self._limits.min_bytes:
             raise S3Error("EntityTooSmall", f"The file has {self._size} bytes; the minimum is {self._limits.min_bytes}",
                           MinSizeAllowed=str(self._limits.min_bytes))
-        return chunk
+        return count
 
 
 def check_policy(text: str, fields: Mapping[str, str], now: datetime) -> SizeLimits:

@@ -7,7 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from p2pfs.gateway.http.parser import Body, Head, RequestReader
+from p2pfs.gateway.http.body import Body
+from p2pfs.gateway.http.parser import Head, RequestReader
 from p2pfs.gateway.http.server import ResponseWriter
 
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import hashlib
-import io
 import zlib
 from datetime import UTC, datetime
 
@@ -12,9 +12,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from devtools.harness.arrived_body import ArrivedBody
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.checksums import encode
-from p2pfs.gateway.s3.payload import MAX_TRAILER_BYTES, Payload, stored_encoding
+from p2pfs.gateway.s3.payload import MAX_TRAILER_BYTES, Payload, stored_encoding, take_arrived
 from p2pfs.gateway.s3.signing import SigningKey, parse_signature
 
 DATA = b"some content, " * 10
@@ -22,19 +23,28 @@ CRC32 = encode(zlib.crc32(DATA).to_bytes(4, "big"))
 UNSIGNED, SIGNED = "STREAMING-UNSIGNED-PAYLOAD-TRAILER", "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"
 
 
-class ShortReader(io.BytesIO):
-    """A stream that returns short reads."""
+class ShortReader(ArrivedBody):
+    """A stream that returns short reads, and has nothing before each."""
 
     def __init__(self, data: bytes, max_read: int) -> None:
         super().__init__(data)
         self.max_read = max_read
+        self.is_paused = False
 
-    def read(self, size: int | None = -1, /) -> bytes:
-        return super().read(min(size or 0, self.max_read))
+    def read_arrived(self, view) -> int:
+        self.is_paused = not self.is_paused
+        if self.is_paused:
+            raise BlockingIOError
+        return super().read_arrived(view[: self.max_read])
 
 
 def read_all(payload: Payload, size: int = 1 << 20) -> bytes:
-    return b"".join(iter(lambda: payload.read(size), b""))
+    content = b""
+    while True:
+        with contextlib.suppress(BlockingIOError):
+            if not (piece := take_arrived(payload, size)):
+                return content
+            content += piece
 
 
 def chunked(data: bytes, size: int = 50, trailer: str = f"x-amz-checksum-crc32:{CRC32}\r\n\r\n") -> bytes:
@@ -50,7 +60,7 @@ def headers(data: bytes = DATA, **others: str) -> dict[str, str]:
 
 def error_code(body: bytes, fields: dict[str, str], key: SigningKey | None = None) -> str:
     with pytest.raises(S3Error) as caught:
-        read_all(Payload(io.BytesIO(body), fields, key), 7)
+        read_all(Payload(ArrivedBody(body), fields, key), 7)
     return caught.value.code
 
 
@@ -67,27 +77,27 @@ def md5(data: bytes) -> str:
     ("content-length", str(len(DATA)), str(len(DATA) + 1), "IncompleteBody"),
 ])
 def test_plain_body_is_verified(name: str, right: str, wrong: str, code: str) -> None:
-    assert read_all(Payload(io.BytesIO(DATA), {name: right}), 9) == DATA
+    assert read_all(Payload(ArrivedBody(DATA), {name: right}), 9) == DATA
     assert error_code(DATA, {name: wrong}) == code
 
 
-def test_last_byte_triggers_verification() -> None:
+def test_wrong_content_has_no_end() -> None:
     said = {"content-length": str(len(DATA)), "content-md5": md5(b"other")}
-    payload = Payload(io.BytesIO(DATA), said)
-    assert payload.read(len(DATA) - 1) == DATA[:-1]
+    payload = Payload(ArrivedBody(DATA), said)
+    assert take_arrived(payload, len(DATA)) == DATA
     for _ in range(2):  # a retry fails too
         with pytest.raises(S3Error, match="BadDigest"):
-            payload.read(1)
+            take_arrived(payload, 1)
 
 
 def test_no_byte_after_the_announced_length_is_read() -> None:
-    source = io.BytesIO(DATA + b"GET / HTTP/1.1")
+    source = ArrivedBody(DATA + b"GET / HTTP/1.1")
     assert read_all(Payload(source, {"content-length": str(len(DATA))})) == DATA
     assert source.read() == b"GET / HTTP/1.1"
 
 
 def test_extra_digests() -> None:
-    payload = Payload(io.BytesIO(DATA), {"x-amz-checksum-crc32": CRC32}, extra=["MD5"])
+    payload = Payload(ArrivedBody(DATA), {"x-amz-checksum-crc32": CRC32}, extra=["MD5"])
     read_all(payload)
     assert payload.digests == {"MD5": hashlib.md5(DATA).digest(), "CRC32": base64.b64decode(CRC32)}
     assert payload.algorithm is not None and payload.algorithm.name == "CRC32"
@@ -109,7 +119,7 @@ def test_extra_digests() -> None:
 ])
 def test_invalid_headers(said: dict[str, str], code: str) -> None:
     with pytest.raises(S3Error) as caught:
-        Payload(io.BytesIO(DATA), said)
+        Payload(ArrivedBody(DATA), said)
     assert caught.value.code == code
 
 
@@ -127,13 +137,13 @@ def test_chunks_in_any_pieces(data: bytes, size: int, most: int, wanted: int, is
 
 def test_the_unsigned_trailer_of_minio_go() -> None:
     body = chunked(DATA, trailer=f"x-amz-checksum-crc32:{CRC32}\n\r\n\r\n")
-    assert read_all(Payload(io.BytesIO(body), headers())) == DATA
+    assert read_all(Payload(ArrivedBody(body), headers())) == DATA
 
 
 def test_older_boto3_chunks_without_sha256_header() -> None:
     said = headers(content_encoding="gzip,aws-chunked")
     del said["x-amz-content-sha256"]
-    assert read_all(Payload(io.BytesIO(chunked(DATA)), said)) == DATA
+    assert read_all(Payload(ArrivedBody(chunked(DATA)), said)) == DATA
     assert stored_encoding(said) == "gzip"
 
 
@@ -200,9 +210,10 @@ def test_signed_chunks() -> None:
                             {"content-length": "66824"})
     body = signed_body(PLAIN, "\r\n")
     assert len(body) == 66824
-    assert read_all(Payload(io.BytesIO(body), said, key), 5000) == CONTENT
+    assert read_all(Payload(ArrivedBody(body), said, key), 5000) == CONTENT
+    assert read_all(Payload(ShortReader(body, 3), said, key), 5000) == CONTENT
     for old, new in ((b"aaa\r\n", b"aab\r\n"), (b"0;chunk-signature=b6", b"0;chunk-signature=b7")):
-        payload = Payload(io.BytesIO(body.replace(old, new)), said, key)
+        payload = Payload(ArrivedBody(body.replace(old, new)), said, key)
         with pytest.raises(S3Error, match="SignatureDoesNotMatch"):
             read_all(payload)
         with pytest.raises(S3Error):  # a retry fails too
@@ -222,7 +233,7 @@ def test_signed_chunks_with_a_signed_trailer(end: str) -> None:
         "1c1344b170168f8e65b41376b44b20fe354e373826ccbbe2c1d40a8cae51e5c7",
         "2ca2aba2005185cf7159c6277faf83795951dd77a3a99e6e65d5c9f85863f992",
     ], end.format("d81f82fc3505edab99d459891051a732e8730629a2e4a59689829ca17fe2e435"))
-    assert read_all(Payload(io.BytesIO(body), said, key)) == CONTENT
+    assert read_all(Payload(ArrivedBody(body), said, key)) == CONTENT
     assert error_code(body.replace(b"signature:d8", b"signature:d9"), said, key) == "SignatureDoesNotMatch"
     assert error_code(body.replace(b"sOO8", b"sOO9"), said, key) == "SignatureDoesNotMatch"
     assert (

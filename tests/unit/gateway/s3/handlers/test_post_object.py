@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import base64
-import io
 import json
 from datetime import UTC, datetime
 from typing import Any
 
 import pytest
 
+from devtools.harness.arrived_body import ArrivedBody
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.form_parser import MAX_FIELD_BYTES, Form
 from p2pfs.gateway.s3.handlers.post_object import SizeLimits, check_policy
+from p2pfs.gateway.s3.payload import take_arrived
 
 NOW = datetime(2026, 1, 2, tzinfo=UTC)
 TYPE = "multipart/form-data; boundary=x"
@@ -25,14 +26,14 @@ def part(head: str, content: bytes) -> bytes:
 
 def file_chunks(body: bytes) -> list[bytes]:
     """Parse a form and return its file in chunks."""
-    form = Form(io.BytesIO(body), TYPE)
-    return list(iter(lambda: form.read(1000), b""))
+    form = Form(ArrivedBody(body), TYPE)
+    return list(iter(lambda: take_arrived(form, 1000), b""))
 
 
 def test_fields_come_first_and_then_a_file() -> None:
     content = bytes(range(256)) * 1000 + b"\r\n--y\r\n\n"
     body = part('name="Key"', b"a b") + part(FILE, content) + b"--x--\r\n"
-    form = Form(io.BytesIO(body), TYPE)
+    form = Form(ArrivedBody(body), TYPE)
     assert (form.fields, form.filename) == ({"key": "a b"}, "a.txt")
     assert b"".join(file_chunks(body)) == content
     assert max(map(len, file_chunks(body))) <= 1000
@@ -40,7 +41,7 @@ def test_fields_come_first_and_then_a_file() -> None:
 
 def test_file_is_identified_by_field_name() -> None:
     body = part('name="key"; filename="key"', b"a") + part('name="file"', b"content") + b"--x--\r\n"
-    assert Form(io.BytesIO(body), TYPE).fields == {"key": "a"}
+    assert Form(ArrivedBody(body), TYPE).fields == {"key": "a"}
     assert file_chunks(body) == [b"content"]
 
 

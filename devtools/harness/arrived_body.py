@@ -1,0 +1,13 @@
+"""A request body in memory, for the gateway's decoders."""
+
+from __future__ import annotations
+
+import io
+
+
+class ArrivedBody(io.BytesIO):
+    """A body that has arrived completely."""
+
+    def read_arrived(self, view: memoryview) -> int:
+        """See `Decoder.read_arrived`."""
+        return self.readinto(view)

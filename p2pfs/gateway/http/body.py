@@ -1,0 +1,194 @@
+"""Reads the body of an HTTP request.
+
+Only the hub waits for the client. Decoders never do, so one job in a thread can decrypt, unframe and hash all that has
+arrived, straight into the buffer from which it goes to the node.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Callable, Iterator
+from typing import NamedTuple, Protocol
+
+from p2pfs.gateway.http.parser import MAX_FIELDS, READ_BYTES, Head, RequestReader
+from p2pfs.gateway.http.scratch import scratch
+from p2pfs.gateway.http.threads import compute
+from p2pfs.net.framed_socket import RECORD_BYTES
+
+MAX_DRAIN_BYTES = 64 * 1024
+"""Up to this much of an unread body is drained to keep the connection alive. With more, the connection is closed."""
+FRAMING_BYTES = 64 * 1024
+"""This much more than a piece is gathered, so that the piece is complete without its TLS records and chunk lines."""
+STEP_BYTES = 256 * 1024
+"""This much is still in the processor's cache when it is hashed."""
+MAX_STEPS = 1024
+"""Bounds the time that a job spends on a body of tiny chunks."""
+_CHUNK = re.compile(rb"0*([0-9a-fA-F]{1,15})[ \t]*(?:;[\t -~\x80-\xff]*)?")
+_TRAILER = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+:[\t -~\x80-\xff]*")
+
+
+class Decoder(Protocol):
+    """A body, or the content that is encoded in one."""
+
+    @property
+    def expected_bytes(self) -> int:
+        """How many more bytes the client has announced."""
+
+    def read_arrived(self, view: memoryview, /) -> int:
+        """Fill the start of a view, and return the count: 0 at the end. Any thread may call this.
+
+        Raises BlockingIOError if more has to arrive first. The call can then be repeated.
+        """
+
+
+class RawBody(NamedTuple):
+    """A body of `size` bytes, which begins with `head` and continues on a socket."""
+
+    head: bytes
+    fd: int
+    size: int
+
+
+class Body:
+    """A request body, used as `wsgi.input`."""
+
+    def __init__(self, reader: RequestReader, head: Head) -> None:
+        self._reader = reader
+        self._is_chunked = "transfer-encoding" in head.fields
+        self._remaining = int(head.fields.get("content-length") or 0)
+        """The bytes remaining in the body, or in the current chunk."""
+        self._is_in_chunk = False
+        """Whether the next line is the empty one that ends a chunk."""
+        self._trailer_fields: int | None = None
+        """How many were read, once the last chunk has been."""
+        self.received = 0
+        """The bytes read so far. Of a handover that failed, only those count that had arrived before it."""
+        self.is_eof = not self._is_chunked and not self._remaining
+        # HTTP/1.0 has no interim responses (RFC 9110, 10.1.1).
+        self._expects_continue = head.version == "1.1" and head.fields.get("expect", "").lower() == "100-continue"
+        self._is_abandoned = False
+        if self.is_eof:  # botocore 1.43 misreads its next response unless it gets 100 Continue for an empty body, too
+            self._send_continue()
+
+    def _send_continue(self) -> None:
+        if self._expects_continue:
+            self._expects_continue = False
+            self._reader.send_continue()
+
+    def read(self, size: int = -1, content: Decoder | None = None) -> bytes:
+        """Like `piece`, but return a copy. A negative size reads everything."""
+        if size < 0:
+            return b"".join(iter(lambda: self.read(READ_BYTES, content), b""))
+        if not size:
+            return b""
+        with self.piece(size, content or self) as data:
+            return bytes(data)
+
+    @contextlib.contextmanager
+    def piece(self, size: int, content: Decoder) -> Iterator[memoryview]:
+        """Wait for up to `size` bytes of this body's content, and lend them to the `with` block. The end is empty.
+
+        Raises OSError for a truncated body, ValueError for malformed chunked encoding, and the errors of `content`.
+        """
+        self._send_continue()
+        while True:
+            expected = min(content.expected_bytes or self._remaining, size + FRAMING_BYTES)
+            arrived = 0 if self.is_eof else self._reader.gather(min(self._remaining, size), expected)
+            with scratch(min(size, arrived + RECORD_BYTES)) as view:
+                if (count := compute(len(view), _fill, content, view)) is not None:
+                    yield view[:count]
+                    return
+            del view
+            self._reader.await_bytes(1)
+
+    @property
+    def expected_bytes(self) -> int:
+        """See `Decoder.expected_bytes`."""
+        return self._remaining
+
+    def read_arrived(self, view: memoryview) -> int:
+        """See `Decoder.read_arrived`."""
+        while not self._remaining:
+            if self.is_eof:
+                return 0
+            self._parse_line(self._reader.line())
+        count = self._reader.read_arrived(view[: self._remaining])
+        self._remaining -= count
+        self.received += count
+        self.is_eof = not self._remaining and not self._is_chunked
+        return count
+
+    def _parse_line(self, line: bytes) -> None:
+        if self._trailer_fields is not None:
+            if line and not _TRAILER.fullmatch(line):
+                raise ValueError("invalid trailer field after the last chunk")
+            if line and self._trailer_fields == MAX_FIELDS:
+                raise ValueError(f"over {MAX_FIELDS} trailer fields")
+            self._trailer_fields += 1
+            self.is_eof = not line
+        elif self._is_in_chunk:
+            if line:
+                raise ValueError("a chunk of the body exceeds its declared size")
+            self._is_in_chunk = False
+        elif match := _CHUNK.fullmatch(line):
+            self._remaining, self._is_in_chunk = int(match[1], 16), True
+            self._trailer_fields = None if self._remaining else 0
+        else:
+            raise ValueError("invalid chunked encoding")
+
+    @contextlib.contextmanager
+    def calling_while_idle(self, on_idle: Callable[[], object]) -> Iterator[None]:
+        """In the `with` block, a read that waits for the client calls `on_idle` periodically."""
+        def call() -> None:
+            self._is_abandoned = True  # if it raises, the read ends at an unknown position
+            on_idle()
+            self._is_abandoned = False
+
+        self._reader.on_idle = call
+        try:
+            yield
+        finally:
+            self._reader.on_idle = bool
+
+    @property
+    def can_hand_over(self) -> bool:
+        """Whether another process can read the rest of the body from the socket."""
+        return not self.is_eof and not self._is_chunked and self._reader.plain_fd is not None
+
+    @contextlib.contextmanager
+    def handed_over(self) -> Iterator[RawBody]:
+        """Yield the rest of the body. The `with` block must have it read completely, or raise."""
+        fd = self._reader.plain_fd
+        assert fd is not None
+        self._is_abandoned = True
+        self._send_continue()
+        head = self._reader.take_buffered(self._remaining)
+        self.received += len(head)
+        yield RawBody(head, fd, self._remaining)
+        self.received += self._remaining - len(head)
+        self._remaining, self.is_eof, self._is_abandoned = 0, True, False
+
+    @property
+    def can_drain(self) -> bool:
+        """Whether the unread remainder is small enough to drain."""
+        if self._is_abandoned or self._expects_continue or self._is_chunked:
+            return self.is_eof and not self._is_abandoned
+        return self._remaining <= MAX_DRAIN_BYTES
+
+    def abandon(self) -> None:
+        """Record that a read was interrupted. The end of the body is then unknown, so the connection must be closed."""
+        self._is_abandoned = True
+
+
+def _fill(content: Decoder, view: memoryview) -> int | None:
+    """Decode all that has arrived and fits. Return None if more has to arrive first."""
+    done = 0
+    try:
+        for _ in range(MAX_STEPS):
+            done += (count := content.read_arrived(view[done : done + STEP_BYTES]))
+            if not count or done == len(view):
+                break
+    except BlockingIOError:
+        return done or None
+    return done

@@ -1,0 +1,96 @@
+"""Tests how the gateway reads an upload from a real connection: in few jobs, and holding nothing while it waits."""
+
+from __future__ import annotations
+
+import contextlib
+import random
+import socket
+
+import pytest
+
+from p2pfs import errors, green
+from p2pfs.gateway.common.upload_body import Upload
+from p2pfs.gateway.http import parser, scratch
+from p2pfs.gateway.http.body import Body
+from p2pfs.gateway.s3.payload import Payload
+
+CONTENT = random.Random(1).randbytes(5 << 20)
+HEADERS = {
+    "transfer-encoding": "chunked", "x-amz-content-sha256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER",
+    "x-amz-decoded-content-length": str(len(CONTENT)),
+}
+
+
+def chunked(data: bytes, size: int) -> bytes:
+    pieces = [data[start : start + size] for start in range(0, len(data), size)]
+    return b"".join(b"%x\r\n%b\r\n" % (len(it), it) for it in [*pieces, b""])
+
+
+SENT = chunked(chunked(CONTENT, 65536), 9000)
+
+
+class Link:
+    def __init__(self, client: socket.socket, server: socket.socket, group: green.Group) -> None:
+        self.client, self.group = client, group
+        body = Body(parser.RequestReader(server), parser.Head("PUT", "/", "1.1", False, HEADERS))
+        self.upload = Upload(body, content=Payload(body, HEADERS))
+
+    def read(self, keepalive=bool) -> list[bytes]:
+        return [bytes(it) for it in self.upload.chunks(keepalive)]
+
+
+@pytest.fixture
+def link():
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()) as client,
+        listener.accept()[0] as server, contextlib.closing(green.Group("test")) as group, green.deadline(60, "it"),
+    ):
+        yield Link(client, server, group)
+    assert len(scratch._free) == scratch.LARGE_BUFFERS
+
+
+def test_small_chunks_are_forwarded_in_large_pieces(link: Link) -> None:
+    link.group.spawn("send", link.client.sendall, SENT)
+    pieces = link.read()
+    assert b"".join(pieces) == CONTENT
+    assert len(pieces) <= 8
+
+
+def test_an_upload_goes_on_without_large_buffers(link: Link) -> None:
+    link.group.spawn("send", link.client.sendall, SENT)
+    with contextlib.ExitStack() as others:
+        for _ in range(scratch.LARGE_BUFFERS):
+            others.enter_context(scratch.scratch(1 << 20))
+        pieces = link.read()
+    assert b"".join(pieces) == CONTENT
+    assert max(map(len, pieces)) == scratch.SMALL_BYTES
+
+
+def test_no_buffer_is_held_while_the_client_is_waited_for(link: Link, monkeypatch) -> None:
+    monkeypatch.setattr(parser, "GATHER_S", 0.001)
+    free = []
+
+    def send_more() -> None:
+        start = len(free) * 70_001
+        free.append(len(scratch._free))
+        link.client.sendall(SENT[start : start + 70_001])
+
+    assert b"".join(link.read(send_more)) == CONTENT
+    assert set(free) == {scratch.LARGE_BUFFERS}
+
+
+def test_a_client_that_always_has_a_little_is_kept_alive(link: Link, monkeypatch) -> None:
+    """An encryptor forwards nothing for minutes then, and the node would give up."""
+    monkeypatch.setattr(parser, "GATHER_S", 0.001)
+    calls = []
+    with contextlib.closing(link.upload.chunks(lambda: calls.append(1))) as chunks:
+        for number in range(3):
+            link.client.sendall(SENT[number * 100 :][:100])
+            assert next(chunks) and len(calls) > number
+
+
+@pytest.mark.parametrize("missing", [1, 6, 12, 100_000])
+def test_a_truncated_body_has_no_end(link: Link, missing: int) -> None:
+    link.group.spawn("send", lambda: (link.client.sendall(SENT[:-missing]), link.client.close()))
+    with pytest.raises(errors.Interrupted):
+        link.read()
