@@ -32,7 +32,7 @@ SENT = chunked(chunked(CONTENT, 65536), 9000)
 class Link:
     def __init__(self, client: socket.socket, server: socket.socket, group: green.Group) -> None:
         self.client, self.group = client, group
-        body = Body(parser.RequestReader(server), parser.Head("PUT", "/", "1.1", False, HEADERS))
+        self.body = body = Body(parser.RequestReader(server), parser.Head("PUT", "/", "1.1", False, HEADERS))
         self.upload = Upload(body, content=Payload(body, HEADERS))
 
     def read(self, keepalive=bool) -> list[bytes]:
@@ -94,3 +94,25 @@ def test_a_truncated_body_has_no_end(link: Link, missing: int) -> None:
     link.group.spawn("send", lambda: (link.client.sendall(SENT[:-missing]), link.client.close()))
     with pytest.raises(errors.Interrupted):
         link.read()
+
+
+def test_no_byte_is_waited_for_twice(link: Link, monkeypatch) -> None:
+    """The last piece begins with what the decoder has read ahead."""
+    monkeypatch.setattr(parser, "GATHER_S", 3600)
+    link.group.spawn("send", link.client.sendall, chunked(chunked(CONTENT, (1 << 20) - 100), 1 << 30))
+    assert b"".join(link.read()) == CONTENT
+
+
+def test_small_chunks_of_an_unknown_total_are_gathered(link: Link) -> None:
+    def trickle() -> None:
+        for _ in range(20):
+            link.client.sendall(b"1\r\nx\r\n")
+            green.sleep(0.001)
+        link.client.sendall(b"0\r\n\r\n")
+        link.client.close()
+
+    link.body._started -= 3600
+    link.upload = Upload(link.body)
+    link.group.spawn("send", trickle)
+    assert b"".join(pieces := link.read()) == b"x" * 20
+    assert len(pieces) <= 2

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+import time
 from collections.abc import Callable, Iterator
 from typing import NamedTuple, Protocol
 
@@ -22,6 +23,8 @@ FRAMING_BYTES = 64 * 1024
 """This much more than a piece is gathered, so that the piece is complete without its TLS records and chunk lines."""
 STEP_BYTES = 256 * 1024
 """This much is still in the processor's cache when it is hashed."""
+LINGER_SHARE, MAX_LINGER_S = 0.05, 2.0
+"""A body of unknown length is gathered for this share of its age, by which its end may be noticed late."""
 MAX_STEPS = 1024
 """Bounds the time that a job spends on a body of tiny chunks."""
 _CHUNK = re.compile(rb"0*([0-9a-fA-F]{1,15})[ \t]*(?:;[\t -~\x80-\xff]*)?")
@@ -62,6 +65,9 @@ class Body:
         """Whether the next line is the empty one that ends a chunk."""
         self._trailer_fields: int | None = None
         """How many were read, once the last chunk has been."""
+        self._started = time.monotonic()
+        self._is_drained = False
+        """Whether the last piece was all that had arrived."""
         self.received = 0
         """The bytes read so far. Of a handover that failed, only those count that had arrived before it."""
         self.is_eof = not self._is_chunked and not self._remaining
@@ -93,14 +99,32 @@ class Body:
         """
         self._send_continue()
         while True:
-            expected = min(content.expected_bytes or self._remaining, size + FRAMING_BYTES)
-            arrived = 0 if self.is_eof else self._reader.gather(min(self._remaining, size), expected)
+            arrived = 0 if self.is_eof else self._gather(size, content)
             with scratch(min(size, arrived + RECORD_BYTES)) as view:
-                if (count := compute(len(view), _fill, content, view)) is not None:
+                if (count := compute(len(view), self._fill, content, view)) is not None:
                     yield view[:count]
                     return
             del view
             self._reader.await_bytes(1)
+
+    def _gather(self, size: int, content: Decoder) -> int:
+        expected = max(self._remaining, content.expected_bytes) if self._is_chunked else self._remaining
+        if self._is_chunked and self._is_drained and expected == self._remaining:  # any chunk may be the last
+            self._reader.linger(size, min(MAX_LINGER_S, LINGER_SHARE * (time.monotonic() - self._started)))
+        return self._reader.gather(min(self._remaining, size), min(expected, size + FRAMING_BYTES))
+
+    def _fill(self, content: Decoder, view: memoryview) -> int | None:
+        """Decode all that has arrived and fits. Return None if more has to arrive first."""
+        done, self._is_drained = 0, False
+        try:
+            for _ in range(MAX_STEPS):
+                done += (count := content.read_arrived(view[done : done + STEP_BYTES]))
+                if not count or done == len(view):
+                    break
+        except BlockingIOError:
+            self._is_drained = bool(done)
+            return done or None
+        return done
 
     @property
     def expected_bytes(self) -> int:
@@ -179,16 +203,3 @@ class Body:
     def abandon(self) -> None:
         """Record that a read was interrupted. The end of the body is then unknown, so the connection must be closed."""
         self._is_abandoned = True
-
-
-def _fill(content: Decoder, view: memoryview) -> int | None:
-    """Decode all that has arrived and fits. Return None if more has to arrive first."""
-    done = 0
-    try:
-        for _ in range(MAX_STEPS):
-            done += (count := content.read_arrived(view[done : done + STEP_BYTES]))
-            if not count or done == len(view):
-                break
-    except BlockingIOError:
-        return done or None
-    return done

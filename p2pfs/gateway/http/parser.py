@@ -184,6 +184,11 @@ class RequestReader:
             self._is_slow = time.monotonic() - start >= GATHER_S
         return held + self._inflow.queued_bytes()
 
+    def linger(self, size: int, seconds: float) -> None:
+        """Let the kernel collect bytes that may never come."""
+        self.on_idle()
+        self._inflow.wait(min(size, WAKE_BYTES), seconds)
+
     def await_bytes(self, size: int) -> None:
         """Wait until the kernel has this many bytes, or the connection has ended."""
         self.on_idle()

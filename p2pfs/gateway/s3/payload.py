@@ -99,7 +99,7 @@ class Payload:
     @property
     def expected_bytes(self) -> int:
         """See `Decoder.expected_bytes`."""
-        return self._remaining or 0
+        return max(0, (self._remaining or 0) - len(self._decoder.buffer))
 
     def read_arrived(self, view: memoryview) -> int:
         """See `Decoder.read_arrived`. Raises S3Error."""
@@ -237,6 +237,8 @@ def _parse_length(headers: Mapping[str, str], name: str) -> int | None:
 # --- framing decoders: `read_arrived` returns the content, then `end` returns the trailer --------------------------
 
 class _PlainDecoder:
+    buffer = b""
+
     def __init__(self, source: BodyReader) -> None:
         self.source = source
         self.read_arrived = source.read_arrived
@@ -251,7 +253,7 @@ class _ChunkDecoder:
 
     def __init__(self, source: BodyReader, key: SigningKey | None) -> None:
         self._source = source
-        self._buffer = b""
+        self.buffer = b""
         """Bytes that were read from the source but not yet consumed."""
         self._key = key
         self._signature = key.signature if key else ""
@@ -270,8 +272,8 @@ class _ChunkDecoder:
         if not self._remaining and not self._next_chunk():
             return 0
         view = view[: self._remaining]
-        if count := min(len(view), len(self._buffer)):
-            view[:count], self._buffer = self._buffer[:count], self._buffer[count:]
+        if count := min(len(view), len(self.buffer)):
+            view[:count], self.buffer = self.buffer[:count], self.buffer[count:]
         elif not (count := self._source.read_arrived(view)):
             raise S3Error("IncompleteBody", "The body ended within a chunk")
         self._remaining -= count
@@ -283,11 +285,11 @@ class _ChunkDecoder:
         """Read the trailer after the content. Raises S3Error if there is more content."""
         if self._remaining or self._next_chunk():
             raise S3Error("IncompleteBody", "The body is longer than x-amz-decoded-content-length")
-        while len(self._buffer) <= MAX_TRAILER_BYTES and (more := take_arrived(self._source, _READ_AHEAD_BYTES)):
-            self._buffer += more
-        if len(self._buffer) > MAX_TRAILER_BYTES:
+        while len(self.buffer) <= MAX_TRAILER_BYTES and (more := take_arrived(self._source, _READ_AHEAD_BYTES)):
+            self.buffer += more
+        if len(self.buffer) > MAX_TRAILER_BYTES:
             raise S3Error("MalformedTrailerError", f"The trailer is longer than {MAX_TRAILER_BYTES} bytes")
-        fields = _parse_trailer(self._buffer.decode("latin-1"))
+        fields = _parse_trailer(self.buffer.decode("latin-1"))
         if self._key and fields:
             provided = fields.pop(_TRAILER_SIGNATURE, "")
             text = "".join(f"{name}:{value}\n" for name, value in fields.items())
@@ -320,12 +322,12 @@ class _ChunkDecoder:
             self._signature = self._claimed
 
     def _read_line(self) -> bytes:
-        while b"\n" not in self._buffer:
-            more = take_arrived(self._source, _READ_AHEAD_BYTES) if len(self._buffer) <= MAX_LINE_BYTES else b""
+        while b"\n" not in self.buffer:
+            more = take_arrived(self._source, _READ_AHEAD_BYTES) if len(self.buffer) <= MAX_LINE_BYTES else b""
             if not more:
                 raise S3Error("IncompleteBody", "The body ended between two chunks, or is not chunked")
-            self._buffer += more
-        line, _, self._buffer = self._buffer.partition(b"\n")
+            self.buffer += more
+        line, _, self.buffer = self.buffer.partition(b"\n")
         if not line.endswith(b"\r"):
             raise S3Error("InvalidRequest", "A line of the chunked body does not end in CRLF")
         return line[:-1]
