@@ -11,6 +11,7 @@ import os
 import random
 import re
 import resource
+import signal
 import socket
 import ssl
 import tarfile
@@ -279,6 +280,30 @@ def test_an_address_locks_nobody_out_if_the_node_may_open_few_files(tmp_path: Pa
             statuses.add(site.s3("GET", "/bucket/data", DATA, source="127.0.0.2").response().status)
         assert statuses == {200, 503}
         site.check_others_are_served()
+
+
+def test_a_long_queue_for_buffers_turns_new_requests_away(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 3, cluster__parity="2+1", node__buffers="16MiB", s3__website_domains="sites.test")
+    cluster[0].options |= {it: f"127.0.0.1:{free_port()}" for it in LISTENERS}
+    with cluster, contextlib.ExitStack() as stack:
+        site = Site(cluster, None, stack)
+        for peer in cluster.nodes[1:]:
+            peer.signal(signal.SIGSTOP)  # so that each read keeps its buffer for seconds
+        for number in range(100):
+            raw = stack.enter_context(socket.socket(socket.AF_UNIX))
+            raw.connect(str(site.node.control))
+            raw.sendall(f"READ {site.cid} {number % 5 * MIB} 1\n".encode())
+
+        def is_overloaded() -> bool:  # RESOLVE does not join the queue
+            with socket.socket(socket.AF_UNIX) as probe:
+                probe.connect(str(site.node.control))
+                probe.sendall(f"RESOLVE {site.cid}\n".encode())
+                return b"BUSY" in probe.recv(100)
+
+        wait_until(is_overloaded, 60, "the node is overloaded")
+        response = site.http("GET", f"/ipfs/{site.cid}", DATA).response()  # S3 lacks its Raft leader now
+        assert (response.status, b"overloaded" in response.read()) == (503, True)
+        assert site.client.status().buffers_in_use
 
 
 @pytest.mark.slow
