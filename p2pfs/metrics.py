@@ -8,6 +8,7 @@ whatever clients send.
 from __future__ import annotations
 
 import bisect
+import collections
 import functools
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
 
 LATENCY_BUCKETS_S = (0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0)
 """Histogram buckets of `request_seconds`, ranging from a cached block to a file of several gigabytes."""
+HTTP_BUCKETS_S = (0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1.0, 2.5, 5.0, 7.5, 10.0)
 
 
 class Number:
@@ -55,6 +57,11 @@ class Histogram:
         """Record one duration."""
         self.seconds += seconds
         self.counts[bisect.bisect_left(self._bounds_s, seconds)] += 1
+
+    def add(self, seconds: float, counts: Sequence[int]) -> None:
+        """Record the durations of another histogram with the same bounds."""
+        self.seconds += seconds
+        self.counts = [own + other for own, other in zip(self.counts, counts, strict=True)]
 
     def buckets(self) -> list[tuple[str, float]]:
         """Return cumulative bucket counts, as Prometheus expects."""
@@ -169,7 +176,7 @@ SENT_BYTES = _request_metric(
     lambda stats: stats.sent_bytes,
 )
 GREENLET_FAILURES = _counter("greenlet_failures", "Uncaught exceptions in greenlets and worker steps")
-SPOOL_LOSSES = _counter("spool_losses", "Times that the node had no room for the data of a slow transfer")
+SPOOL_LOSSES = _counter("spool_losses", "Times that a process had no room for the data of a slow transfer")
 HUB_DELAY = Histogram((0.001, 0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5))
 HUB_DELAY_SECONDS = DerivedMetric(
     MetricInfo("p2pfs_hub_delay_seconds", "histogram", (), "Event loop delay, sampled twice a second"),
@@ -249,6 +256,36 @@ CERTIFICATE_EXPIRY = _gauge(
     "certificate_end_seconds", "Unix time at which the cluster or HTTPS certificate expires", "of"
 )
 VERSION = _gauge("version_info", "1 for the version that this node runs", "version")
+HTTP_REQUESTS = _counter(
+    "http_requests", "HTTP requests served, by route group, method and status", "room", "method", "status"
+)
+HTTP_LATENCY: dict[str, Histogram] = collections.defaultdict(lambda: Histogram(HTTP_BUCKETS_S))
+HTTP_SECONDS = DerivedMetric(
+    MetricInfo("p2pfs_http_seconds", "histogram", ("room",), "Time to first byte of an HTTP response, by route group"),
+    lambda: [((room,), it) for room, it in HTTP_LATENCY.items()],
+)
+HTTP_SENT_BYTES = _counter("http_sent_bytes", "Bytes sent in HTTP responses, by route group", "room")
+_GATEWAY_COUNTERS = {it.row.name: it for it in (HTTP_REQUESTS, HTTP_SENT_BYTES, SPOOL_LOSSES)}
+
+
+def take_gateway_counts() -> list[Any]:
+    """In a gateway process, return what it has counted since the last call, as a JSON value."""
+    counts: list[Any] = [[HTTP_SECONDS.row.name, [room], it.seconds, *it.counts] for room, it in HTTP_LATENCY.items()]
+    HTTP_LATENCY.clear()
+    for name, counter in _GATEWAY_COUNTERS.items():
+        for labels, value in counter.samples():
+            counts += [[name, labels, value]] if value else []
+            counter.labels(*labels).set(0)
+    return counts
+
+
+def add_gateway_counts(counts: list[Any]) -> None:
+    """Add a result of `take_gateway_counts`. After an upgrade it may have unknown metrics, which are left out."""
+    for name, labels, value, *buckets in counts:
+        if name == HTTP_SECONDS.row.name:
+            HTTP_LATENCY[labels[0]].add(value, buckets)
+        elif name in _GATEWAY_COUNTERS:
+            _GATEWAY_COUNTERS[name].labels(*labels).inc(value)
 
 
 @functools.cache

@@ -19,7 +19,6 @@ from p2pfs.config.options import ALL_OPTIONS
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.protocol import wire
 from p2pfs.crypt import directory_index, keys, links, segments
-from p2pfs.gateway.http import metrics as http_metrics
 from p2pfs.net.framed_socket import TimeLimits
 from p2pfs.store.meta.catalog import Catalog
 from p2pfs.store.meta.ledger_writer import Ledger
@@ -224,10 +223,7 @@ def test_every_metric_is_documented() -> None:
         labels = f"{{{', '.join(metric.labels)}}}" if metric.labels else ""
         return metric.name + ("_total" if metric.type == "counter" else "") + labels
 
-    gateway_metrics = [metrics.MetricInfo(it._name, it._type, it._labelnames, it._documentation) for it in (
-        http_metrics.REQUESTS, http_metrics.SECONDS, http_metrics.SENT
-    )]
-    known = {name(metric): metric.help for metric in (*metrics.table(), *gateway_metrics)}
+    known = {name(metric): metric.help for metric in metrics.table()}
     text = section("MONITORING.md", "Metrics")
     explained = {row[0].strip("`"): row[1] for row in cells(text)}
     assert explained == {name: known[name] for name in explained}

@@ -70,7 +70,7 @@ LAYERS = {
     "daemon": Layer(LEAVES | {"core", "green", "node", "setup", "logs", "systemd"},
                     "daemon runs a node, and nothing imports it"),
     "gateway": Layer({"errors", "units", "config", "core", "client", "crypt", "net", "green", "batcher", "logs",
-                      "pacing", "gateway"},
+                      "metrics", "pacing", "gateway"},
                      "the gateway serves HTTP and is a client of the node: it knows no block store and no member"),
     "doors": Layer({"gateway"}, "doors only forwards to the gateway, for running nodes of older versions"),
     "__init__": Layer({"client", "core", "errors", "version"}, "the package offers the client and patches nothing"),
@@ -81,7 +81,7 @@ ORDER = {
     "core": "ipld placement problems audit_counts < redundancy < meta swim repair stripes "
     "< buckets < raft auth master_keys < protocol < ledger_merge status",
     "store": "age_clock datadir layout < blocks meta < disks",
-    "node": "worker < members < transfer < stripes meta < keys repair < buckets disks gateway_process "
+    "node": "worker gateway_child < members < transfer < stripes meta < keys repair < buckets disks gateway_process "
     "< services < content < pins recovery < status < conversion < handlers < node",
     "node/handlers": "requests responses < access admin buckets content peers pins < verb_table",
     "client": "answers reports < rpc < download < encrypted_links < upload < backup < api < client",

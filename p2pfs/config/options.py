@@ -8,6 +8,7 @@ Durations are seconds (float) and sizes are bytes (int). An unset path is None, 
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import os
 import re
@@ -22,6 +23,7 @@ from p2pfs.config.value_types import Kind, Secret
 from p2pfs.config.webhooks import WEBHOOKS, Webhook
 
 T = TypeVar("T")
+CPU_LIMIT = Path("/sys/fs/cgroup/cpu.max")
 NAME_PATTERN = r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}"
 NAME_ALLOWED = "up to 63 letters, digits, dots, underscores and dashes"
 
@@ -43,6 +45,14 @@ def default_data_dir(environ: Mapping[str, str]) -> str:
 def _host_name(environ: Mapping[str, str]) -> str:
     name = re.sub(r"[^A-Za-z0-9._-]", "-", socket.gethostname())[:63]
     return name if re.fullmatch(NAME_PATTERN, name) else "node"
+
+
+def _s3_processes(environ: Mapping[str, str]) -> str:
+    cores = len(os.sched_getaffinity(0))
+    with contextlib.suppress(OSError, ValueError):  # a container's limit, unless it is "max"
+        quota, period = map(int, CPU_LIMIT.read_text().split())
+        cores = min(cores, quota // period)
+    return str(min(4, max(1, cores // 4)))
 
 
 def _option(kind: Kind[T], default: str | HostDefault, help: str, reloadable: bool = False) -> T:
@@ -404,6 +414,11 @@ class S3Section:
     webhook_timeout: float = _option(
         value_types.duration("100ms", "5m"), "10s",
         "How long a webhook may take to accept one event before it is sent again.", reloadable=True,
+    )
+    processes: int = _option(
+        value_types.integer(1, 16), HostDefault("(one for every four cores, from 1 to 4)", _s3_processes),
+        """The processes that serve S3. Each can use one core for requests and more for their bytes, and has its own
+        memory and spool.""",
     )
 
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from p2pfs import green, logs
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.siblings import SIBLINGS
 from p2pfs.gateway.http.access_log import ACCESS_LOG
 from p2pfs.gateway.http.proxies import Proxies
 from p2pfs.gateway.http.server import MAX_REQUESTS, HttpServer, tls_context
@@ -37,6 +38,8 @@ def main() -> None:
     config = _parse_config(parent_pipe.readline())
     if config is None:
         sys.exit(0)  # the node exited before sending the configuration
+    if "siblings" in config:
+        SIBLINGS.join(*config["siblings"])
     tls = tls_context() if config["tls_cert"] else None
     node = NodeClient(config["control"], BODY_THREADS)
     app = _create_app(config["section"], node)
@@ -57,6 +60,7 @@ def main() -> None:
     def drain() -> None:
         FEED.close()  # open dashboard streams would use up the whole grace period
         server.drain()
+        SIBLINGS.report_counts()
         ACCESS_LOG.close()
 
     def terminate() -> None:
@@ -72,7 +76,9 @@ def main() -> None:
     configure(config)
     gc.freeze()  # these objects live forever, and scanning them would block all requests for 20 ms
     server.start()
-    green.Group("process").loop("check", check_accepting)
+    group = green.Group("process")
+    group.loop("check", check_accepting)
+    group.loop("counts", SIBLINGS.report_counts)
     green.on_signal(signal.SIGTERM, terminate)
     while (changed := _parse_config(green.run_once("parent-pipe", parent_pipe.readline))) is not None:
         configure(changed)

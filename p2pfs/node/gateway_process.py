@@ -1,27 +1,18 @@
-"""Supervises the HTTP gateways: the node opens the listening socket, and a child process serves the requests.
-
-The process starts with the first connection and is an ordinary client of the control socket (docs/RUNTIME.md). Each
-line on its standard input is a new configuration. It exits when that pipe closes, however the node ended.
-"""
+"""Supervises the HTTP gateways: the node opens the listening socket, and child processes serve the requests."""
 
 from __future__ import annotations
 
-import contextlib
 import json
 import logging
-import os
 import select
-import signal
 import socket
-import sys
-import time
-from pathlib import Path
 from typing import Literal
 
 from p2pfs import errors, green
 from p2pfs.config import Config
 from p2pfs.net.listen import listen_tcp
 from p2pfs.net.server import control_slots
+from p2pfs.node.gateway_child import COUNTS_FD, STAMP_FD, GatewayChild
 from p2pfs.node.worker import Worker
 from p2pfs.pacing.spool import SpoolLimits
 from p2pfs.store.layout import TEMP
@@ -30,16 +21,6 @@ log = logging.getLogger(__name__)
 
 BIND_RETRY_S = 10.0
 """Interval between attempts to bind an address that is in use."""
-POLL_INTERVAL_S = 0.25
-"""How often to check that the process is still running."""
-STOP_TIMEOUT_S = 5.0
-"""How long in-flight requests may continue once the process has to exit."""
-LISTENER_FD = 3
-"""The descriptor on which the process inherits the listening socket, as with systemd (sd_listen_fds(3))."""
-PROGRAM = (
-    "import sys; sys.path.insert(0, sys.argv[1]); import p2pfs.patched; "
-    "from p2pfs.gateway.main import main; main()"
-)
 Section = Literal["gateway", "s3", "website"]
 LISTEN_OPTIONS = {"gateway": "[gateway] listen", "s3": "[s3] listen", "website": "[s3] website_listen"}
 AUDIENCES = {"gateway": "browsers and programs", "s3": "S3 clients", "website": "websites"}
@@ -58,7 +39,7 @@ def _max_requests(config: Config) -> int:
 
 
 class GatewaySupervisor(Worker):
-    """One gateway: owns its listening socket, and starts and stops the process that serves it."""
+    """One gateway: owns its listening socket, and starts and stops the processes that serve it."""
 
     def __init__(self, config: Config, section: Section = "gateway") -> None:
         """`section` names the gateway. All of them use the certificate from `[gateway]`."""
@@ -70,7 +51,8 @@ class GatewaySupervisor(Worker):
         """Why it is not listening."""
         self._config = config
         self._listener: socket.socket | None = None
-        self._child: _Child | None = None
+        self._processes = config.s3.processes if section == "s3" else 1
+        self._children: dict[int, GatewayChild] = {}
         self._has_warned = False
 
     def _address(self, config: Config) -> str:
@@ -84,20 +66,32 @@ class GatewaySupervisor(Worker):
         if address:
             if self._listener is None:
                 self._listen()
-            self._group.supervise(self._section, self._serve)
+            self._group.supervise("listen", self._serve)
 
     def _serve(self) -> None:
-        """Run the process. Raises when it exits, so that a crash loop shows up as a repeatedly failing worker."""
+        """Start the processes with the first connection."""
         while self._listener is None:
             green.sleep(BIND_RETRY_S)
             self._listen()
-        poll = select.poll()
-        poll.register(self._listener, select.POLLIN)
-        poll.poll()
-        self._child = _Child(self._listener, self._settings())
-        while self._child.is_running():
-            green.sleep(POLL_INTERVAL_S)
-        raise errors.Unready(f"the process that serves [{self._section}] has ended; the next request starts another")
+        _await_connection(self._listener)
+        for number in range(self._processes):
+            self._group.supervise(f"{self._section}-{number + 1}" if number else self._section, self._run_child, number)
+
+    def _run_child(self, number: int) -> None:
+        """Raises when the process exits, so that a crash loop shows up as a repeatedly failing worker."""
+        assert self._listener is not None
+        self._end_child(number)
+        if self._processes == 1:  # with more, another one would take the connection first
+            _await_connection(self._listener)
+        self._children[number] = GatewayChild(self._listener, self._settings())
+        self._children[number].collect_counts()
+        self._end_child(number)
+        raise errors.Unready(f"the process that serves [{self._section}] has ended; another one replaces it")
+
+    def _end_child(self, number: int) -> None:
+        if number in self._children:
+            self._children[number].terminate()
+            del self._children[number]
 
     def _listen(self) -> bool:
         option = LISTEN_OPTIONS[self._section]
@@ -123,7 +117,7 @@ class GatewaySupervisor(Worker):
             "tls_cert": str(config.gateway.tls_cert or ""), "tls_key": str(config.gateway.tls_key or ""),
             "log_level": config.log.level, "log_format": config.log.format, "access_log": config.log.access,
             "spool": spool_limits(config)._asdict(),
-            "requests": _max_requests(config),
+            "requests": max(1, _max_requests(config) // self._processes), "siblings": [STAMP_FD, COUNTS_FD],
         }).encode()
 
     def reload(self, config: Config) -> None:
@@ -133,82 +127,31 @@ class GatewaySupervisor(Worker):
         if is_moved or (old.gateway.tls_cert is None) != (config.gateway.tls_cert is None):
             self.stop()
             self.start()
-        elif self._child is not None:
-            self._child.send_settings(self._settings())
+        for child in self._children.values():
+            child.send_settings(self._settings())
 
     def drain(self) -> None:
         """Stop accepting requests. In-flight requests continue until `stop`."""
         self._group.close()
-        if self._child is not None:
-            self._child.close_pipe()
+        for child in self._children.values():
+            child.close_pipe()
 
     def is_busy(self) -> bool:
-        """After `drain`, return whether the process is still finishing requests."""
-        return self._child is not None and self._child.is_running()
+        """After `drain`, return whether a process is still finishing requests."""
+        return any(child.is_running() for child in self._children.values())
 
     def stop(self) -> None:
-        """Stop the process and close the listening socket."""
+        """Stop the processes and close the listening socket."""
         super().stop()
-        if self._child is not None:
-            self._child.terminate()
-            self._child = None
+        self.drain()
+        for number in list(self._children):
+            self._end_child(number)
         if self._listener is not None:
             self._listener.close()
             self._listener, self.url = None, ""
 
 
-class _Child:
-    """A running gateway process."""
-
-    def __init__(self, listener: socket.socket, settings: bytes) -> None:
-        read_fd, write_fd = os.pipe()
-        package = str(Path(__file__).resolve().parents[2])
-        argv = [sys.executable, "-P", "-X", "utf8", "-c", PROGRAM, package]
-        green.watch_children()
-        try:
-            # Avoid fork: the child would inherit locks held by other threads, and run Python before exec.
-            self._pid: int | None = os.posix_spawn(sys.executable, argv, os.environ, file_actions=[
-                (os.POSIX_SPAWN_DUP2, read_fd, 0), (os.POSIX_SPAWN_DUP2, listener.fileno(), LISTENER_FD),
-            ])
-        except OSError as error:
-            os.close(write_fd)
-            raise errors.Unready(f"the HTTP gateway process cannot start: {error.strerror}") from None
-        finally:
-            os.close(read_fd)
-        self._pipe_fd: int | None = write_fd
-        self.send_settings(settings)
-
-    def send_settings(self, settings: bytes) -> None:
-        """Send a new configuration to the process."""
-        if self._pipe_fd is not None:
-            with contextlib.suppress(BrokenPipeError):  # it has just exited; its successor gets the configuration
-                os.write(self._pipe_fd, settings + b"\n")
-
-    def is_running(self) -> bool:
-        """Return whether the process is running. If it has exited, reap it and close its pipe."""
-        if self._pid is not None and _has_exited(self._pid):
-            self._pid = None
-            self.close_pipe()
-        return self._pid is not None
-
-    def close_pipe(self) -> None:
-        """Close the pipe, so that the process accepts no new requests and exits after the in-flight ones."""
-        if self._pipe_fd is not None:
-            os.close(self._pipe_fd)
-            self._pipe_fd = None
-
-    def terminate(self) -> None:
-        """Ask the process to exit and wait for it, killing it after STOP_TIMEOUT_S."""
-        self.close_pipe()
-        deadline = time.monotonic() + STOP_TIMEOUT_S
-        while self.is_running():
-            if time.monotonic() > deadline and self._pid is not None:
-                os.kill(self._pid, signal.SIGKILL)  # the child is not reaped yet, so its PID cannot have been reused
-            green.sleep(0.02)
-
-
-def _has_exited(pid: int) -> bool:
-    try:
-        return os.waitpid(pid, os.WNOHANG) != (0, 0)
-    except ChildProcessError:  # the event loop has reaped it
-        return True
+def _await_connection(listener: socket.socket) -> None:
+    poll = select.poll()
+    poll.register(listener, select.POLLIN)
+    poll.poll()

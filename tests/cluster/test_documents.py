@@ -152,8 +152,7 @@ def test_metrics_textfile_recipe(cluster: Cluster, tmp_path: Path) -> None:
     written = (tmp_path / "p2pfs.prom").read_text()
     names = re.findall(r"`(p2pfs_\w*[a-z])\b", section("MONITORING.md", "Metrics"))
     for name in names:
-        # only the gateway exports those
-        assert (f"# TYPE {name} " in written) is not name.startswith("p2pfs_http_"), name
+        assert f"# TYPE {name} " in written, name
 
 
 @pytest.mark.skipif(shutil.which("jq") is None, reason="the scripts need jq")

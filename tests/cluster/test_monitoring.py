@@ -18,7 +18,6 @@ from prometheus_client.parser import text_string_to_metric_families as families
 
 from devtools.harness.cluster import ROOT, Cluster, wait_until
 from p2pfs import Client, metrics
-from p2pfs.gateway.http import metrics as http_metrics
 
 RULES = ROOT / "conf" / "prometheus-rules.yml"
 DASHBOARD = ROOT / "conf" / "grafana-dashboard.json"
@@ -66,10 +65,8 @@ def fires(expr: str, samples: Samples) -> bool:
 
 def test_rules_and_dashboard_use_existing_metrics(cluster: Cluster) -> None:
     exported = {name for name, _ in scrape(cluster)} | {"up"}
-    exported |= {sample.name for family in families(http_metrics.render().decode()) for sample in family.samples}
     exported |= {f"{row.name}{end}" for row in metrics.table() for end in ("", "_total") if row.labels}
-    exported |= {f"{family._name}{end}" for family in (http_metrics.REQUESTS, http_metrics.SECONDS, http_metrics.SENT)
-              for end in ("_total", "_bucket")}
+    exported |= {f"{row.name}_bucket" for row in metrics.table() if row.type == "histogram"}
     queried = {name for expr in expressions() for name in re.findall(METRIC, expr)}
     assert len(queried) > 30 and queried <= exported
 

@@ -29,6 +29,7 @@ from p2pfs.gateway.buckets.preconditions import NO_CONDITIONS, DeleteConditions
 from p2pfs.gateway.buckets.read_batching import ObjectReads
 from p2pfs.gateway.buckets.small_object_batching import SmallObjects
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.siblings import SIBLINGS
 from p2pfs.gateway.common.ttl_cache import TtlCache
 
 MAX_CACHED_BUCKETS = 1024
@@ -107,20 +108,21 @@ class Backend:
 
     def read_rows(self, name: str, *row_keys: RowKey) -> tuple[BucketInfo, list[Object | None]]:
         """Read a bucket and the given rows from one consistent snapshot."""
-        expires_s = time.monotonic() + BUCKET_TTL_S
+        cache_key, expires_s = SIBLINGS.cache_key(name), time.monotonic() + BUCKET_TTL_S
         fetched = self._node.rows_at([bucket_row_key(name), *row_keys])
         if fetched[0] is None:
             raise S3Error("NoSuchBucket", BucketName=name)
         bucket = to_bucket(fetched[0])
         if self._node is self._client:  # a transaction may have read the row long ago
-            self._bucket_cache.put(name, bucket, ttl_s=expires_s - time.monotonic())
+            self._bucket_cache.put(cache_key, bucket, ttl_s=expires_s - time.monotonic())
         return bucket, [None if row is None else to_object(row) for row in fetched[1:]]
 
     def policy(self, name: str) -> str:
         """Return a bucket's policy, at most POLICY_TTL_S stale. It is empty if the policy or the bucket does not exist.
         """
+        cache_key = SIBLINGS.cache_key(name)
         try:
-            return self._policy_cache.get_or_fetch(name, lambda: self.bucket(name).policy, POLICY_TTL_S)
+            return self._policy_cache.get_or_fetch(cache_key, lambda: self.bucket(name).policy, POLICY_TTL_S)
         except S3Error:
             return ""
 
@@ -135,16 +137,16 @@ class Backend:
 
     def change_bucket(self, name: str, decide: Callable[[BucketInfo], dict[str, Any]]) -> None:
         """Update the settings that `decide` returns. It checks the current ones, and runs again if those change."""
-        def plan() -> tuple[Txn, BucketInfo]:
+        def plan() -> tuple[Txn, None]:
             bucket = self.bucket(name)
             settings = decide(bucket)
             for setting, value in settings.items():
                 if value and (feature := Feature.that_adds(setting)):
                     self.require(feature)
-            new = bucket.replace(**settings)
-            return transactions.write_bucket(new), new
+            return transactions.write_bucket(bucket.replace(**settings)), None
 
-        self._policy_cache.put(name, self.commit_in_turn(bucket_row_key(name), plan).policy, ttl_s=POLICY_TTL_S)
+        self.commit_in_turn(bucket_row_key(name), plan)
+        SIBLINGS.outdate_caches()
 
     def update_bucket(self, bucket: BucketInfo, **settings: Any) -> None:
         """Like `change_bucket`, for settings that depend on no other."""
@@ -171,6 +173,7 @@ class Backend:
             return transactions.deletion(name, bucket.seq), None
 
         self.commit_in_turn(bucket_row_key(name), plan)
+        SIBLINGS.outdate_caches()
 
     # --- objects -------------------------------------------------------------------------------------
 
@@ -270,7 +273,7 @@ class Backend:
 
     def cached_bucket(self, name: str) -> BucketInfo:
         """Return a bucket's settings, possibly from the cache. Raises S3Error NoSuchBucket."""
-        return self._bucket_cache.get(name) or self.bucket(name)
+        return self._bucket_cache.get(SIBLINGS.cache_key(name)) or self.bucket(name)
 
     def put(
         self, bucket_name: str, new: Object, check: Callable[[Object | None], None] | None,

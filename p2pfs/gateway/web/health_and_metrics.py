@@ -5,7 +5,7 @@ from __future__ import annotations
 from werkzeug.wrappers import Response
 
 from p2pfs.gateway.common.request_context import RequestContext
-from p2pfs.gateway.http import metrics as http_metrics
+from p2pfs.gateway.common.siblings import SIBLINGS
 
 PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -22,5 +22,6 @@ def readyz(ctx: RequestContext) -> Response:
 
 
 def metrics(ctx: RequestContext) -> Response:
-    """Serve the node's Prometheus metrics, followed by the gateway's."""
-    return Response(ctx.node.metrics().encode() + http_metrics.render(), content_type=PROMETHEUS)
+    """Serve the node's Prometheus metrics, which include those of its gateways."""
+    SIBLINGS.report_counts()
+    return Response(ctx.node.metrics(), content_type=PROMETHEUS)

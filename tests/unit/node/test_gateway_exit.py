@@ -6,7 +6,7 @@ import sys
 PROGRAM = """
 import p2pfs.patched, os, socket, gevent.os
 from p2pfs import green
-from p2pfs.node.gateway_process import _Child
+from p2pfs.node.gateway_child import GatewayChild
 
 def spawn_and_kill(*args, spawn=gevent.os._raw_posix_spawn, **kwargs):
     os.kill(pid := spawn(*args, **kwargs), 9)
@@ -15,7 +15,7 @@ def spawn_and_kill(*args, spawn=gevent.os._raw_posix_spawn, **kwargs):
     return pid
 
 gevent.os._raw_posix_spawn = spawn_and_kill
-child = _Child(socket.socket(), b"{}")
+child = GatewayChild(socket.socket(), b"{}")
 with green.deadline(20, "noticing the exit"):
     while child.is_running():
         green.sleep(0.01)

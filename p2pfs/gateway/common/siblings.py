@@ -1,0 +1,47 @@
+"""What the gateway processes of one node share, so that clients see them as one."""
+
+from __future__ import annotations
+
+import json
+import mmap
+import os
+import socket
+
+from p2pfs import metrics
+
+STAMP_BYTES = 8
+REPORT_S = 1.0
+
+
+class Siblings:
+    """This process's connection to the others. Until `join`, it is alone."""
+
+    def __init__(self) -> None:
+        self._stamp: bytearray | mmap.mmap = bytearray(STAMP_BYTES)
+        self._counts: socket.socket | None = None
+
+    def join(self, stamp_fd: int, counts_fd: int) -> None:
+        """Use the shared memory and the socket that the node has passed on."""
+        self._stamp = mmap.mmap(stamp_fd, STAMP_BYTES)
+        self._counts = socket.socket(fileno=counts_fd)
+        self._counts.setblocking(False)
+
+    def cache_key(self, bucket: str) -> str:
+        """Return the key under which to cache a bucket's settings. Call this before reading them."""
+        return self._stamp[:].hex() + bucket
+
+    def outdate_caches(self) -> None:
+        """Change every `cache_key` in all processes. Unlike a counter, a random value needs no lock."""
+        self._stamp[:] = os.urandom(STAMP_BYTES)
+
+    def report_counts(self) -> float:
+        """Send the new counts to the node, and return the seconds until the next report."""
+        if self._counts is not None and (counts := metrics.take_gateway_counts()):
+            try:
+                self._counts.send(json.dumps(counts).encode())
+            except OSError:  # the node is stalled or gone
+                metrics.add_gateway_counts(counts)
+        return REPORT_S
+
+
+SIBLINGS = Siblings()

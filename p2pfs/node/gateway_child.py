@@ -1,0 +1,106 @@
+"""Runs one gateway process, which is an ordinary client of the control socket (docs/RUNTIME.md).
+
+Each line on its standard input is a new configuration. It exits when that pipe closes, however the node ended.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import json
+import mmap
+import os
+import signal
+import socket
+import sys
+import time
+from pathlib import Path
+
+from p2pfs import errors, green, metrics
+
+STOP_TIMEOUT_S = 5.0
+"""How long in-flight requests may continue once the process has to exit."""
+LISTENER_FD = 3
+"""The descriptor on which the process inherits the listening socket, as with systemd (sd_listen_fds(3))."""
+STAMP_FD, COUNTS_FD = 4, 5
+"""Those of `gateway/common/siblings.py`."""
+MAX_COUNTS_BYTES = 256 * 1024
+PROGRAM = (
+    "import sys; sys.path.insert(0, sys.argv[1]); import p2pfs.patched; "
+    "from p2pfs.gateway.main import main; main()"
+)
+
+
+@functools.cache
+def _shared_memory() -> int:
+    fd = os.memfd_create("gateways")
+    os.ftruncate(fd, mmap.PAGESIZE)
+    return fd
+
+
+class GatewayChild:
+    """A running gateway process."""
+
+    def __init__(self, listener: socket.socket, settings: bytes) -> None:
+        read_fd, write_fd = os.pipe()
+        self._counts, counts = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        package = str(Path(__file__).resolve().parents[2])
+        argv = [sys.executable, "-P", "-X", "utf8", "-c", PROGRAM, package]
+        green.watch_children()
+        try:
+            # Avoid fork: the child would inherit locks held by other threads, and run Python before exec.
+            self._pid: int | None = os.posix_spawn(sys.executable, argv, os.environ, file_actions=[
+                (os.POSIX_SPAWN_DUP2, read_fd, 0), (os.POSIX_SPAWN_DUP2, listener.fileno(), LISTENER_FD),
+                (os.POSIX_SPAWN_DUP2, _shared_memory(), STAMP_FD), (os.POSIX_SPAWN_DUP2, counts.fileno(), COUNTS_FD),
+            ])
+        except OSError as error:
+            os.close(write_fd)
+            self._counts.close()
+            raise errors.Unready(f"the HTTP gateway process cannot start: {error.strerror}") from None
+        finally:
+            os.close(read_fd)
+            counts.close()
+        self._pipe_fd: int | None = write_fd
+        self.send_settings(settings)
+
+    def send_settings(self, settings: bytes) -> None:
+        """Send a new configuration to the process."""
+        if self._pipe_fd is not None:
+            with contextlib.suppress(BrokenPipeError):  # it has just exited; its successor gets the configuration
+                os.write(self._pipe_fd, settings + b"\n")
+
+    def collect_counts(self) -> None:
+        """Add what the process counts to the node's metrics, until it exits."""
+        while report := self._counts.recv(MAX_COUNTS_BYTES):
+            metrics.add_gateway_counts(json.loads(report))
+
+    def is_running(self) -> bool:
+        """Return whether the process is running. If it has exited, reap it and close its pipe."""
+        if self._pid is not None and _has_exited(self._pid):
+            self._pid = None
+            self.close_pipe()
+        return self._pid is not None
+
+    def close_pipe(self) -> None:
+        """Close the pipe, so that the process accepts no new requests and exits after the in-flight ones."""
+        if self._pipe_fd is not None:
+            os.close(self._pipe_fd)
+            self._pipe_fd = None
+
+    def terminate(self) -> None:
+        """Ask the process to exit and wait for it, killing it after STOP_TIMEOUT_S."""
+        self.close_pipe()
+        deadline = time.monotonic() + STOP_TIMEOUT_S
+        while self.is_running():
+            if time.monotonic() > deadline and self._pid is not None:
+                os.kill(self._pid, signal.SIGKILL)  # the child is not reaped yet, so its PID cannot have been reused
+            green.sleep(0.02)
+        with self._counts:
+            self.collect_counts()
+
+
+def _has_exited(pid: int) -> bool:
+    try:
+        return os.waitpid(pid, os.WNOHANG) != (0, 0)
+    except ChildProcessError:  # the event loop has reaped it
+        return True
