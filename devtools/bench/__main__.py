@@ -34,6 +34,7 @@ from devtools.bench.many_clients import crowd
 from devtools.bench.many_files import daily
 from devtools.bench.one_node import one
 from devtools.bench.parity import parity, parity_repair, parity_space
+from devtools.bench.raft_leader import raft_leader
 from devtools.bench.references import ids, loopback
 from devtools.bench.reflink import shared
 from devtools.bench.s3 import lists, s3
@@ -55,7 +56,7 @@ SLOW: dict[str, Callable[[Bench], None]] = {
     for row in (
         heal, audit, doubling, sparse, holes, attack, delay, workers, http, inside, s3, sse, lists, aws, shared,
         daily, failover, hdds, hdds_slow, hdd_nodes, hang, parity, parity_space, parity_repair, large_get, events,
-        slow_clients,
+        slow_clients, raft_leader,
     )
 }
 """Benchmarks that take minutes per run or need extra programs. They run only when named."""

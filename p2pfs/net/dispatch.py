@@ -17,14 +17,17 @@ from p2pfs.net.handler_session import Session
 
 log = logging.getLogger(__name__)
 
-MESSAGE_WEIGHTS = {"HAVE": 1 / 3, "LOCATE": 1 / 3, "DISCARD": 1.0, "PIN": 2.0, "KEEP": 1 / 3}
+MESSAGE_WEIGHTS = {"HAVE": 1 / 3, "LOCATE": 1 / 3, "DISCARD": 1.0, "PIN": 2.0}
 """The relative cost of a message byte, charged against `connection_limits.MESSAGE_BYTES_PER_S`. Other control verbs
-have weight 1, and all remaining verbs 0. Events nearly triple the bytes of a write in KEEP, and must not throttle it.
+have weight 1, and all remaining verbs 0.
 """
 RESPONSE_WEIGHT = 1 / 4
 """The weight of a response byte."""
 PROBES = ("HELLO", "PING", "PINGREQ", "MEMBERS")
 """These messages have their own rate limit, because a member that answers a probe late is declared dead."""
+RAFT = ("KEEP", "LEARN", "ENTER", "NEWEST")
+RAFT_FACTOR = 64
+"""These have their own rate limit, this many times as high, because every request for an object waits for them."""
 
 Handler = Callable[[Session, Line], None]
 
@@ -89,15 +92,13 @@ class Dispatcher:
         """Call the request's handler, after a delay if the member has exceeded its message rate."""
         peer, name = session.peer, line.verb.name
         weight = MESSAGE_WEIGHTS.get(name, float(line.verb.is_control)) if peer.kind == "member" else 0.0
-        kind, size = (
-            "probes" if name in PROBES else "messages",
-            connection_limits.REQUEST_COST_BYTES + weight * line.length,
-        )
-        if weight and (wait_s := self._limiter.charge(peer, kind, size)) > 0:
+        kind, factor = ("raft", RAFT_FACTOR) if name in RAFT else ("probes" if name in PROBES else "messages", 1)
+        size = connection_limits.REQUEST_COST_BYTES + weight * line.length
+        if weight and (wait_s := self._limiter.charge(peer, kind, size / factor)) > 0:
             time.sleep(wait_s)
         self._handlers[name](session, line)
         if weight:
-            self._limiter.charge(peer, kind, RESPONSE_WEIGHT * session.sent_bytes)
+            self._limiter.charge(peer, kind, RESPONSE_WEIGHT * session.sent_bytes / factor)
 
 
 def _check_caller(session: Session, line: Line) -> None:

@@ -201,7 +201,7 @@ def test_message_rate_limit_is_per_member(
         session.body()
         session.reply(bytes(40_000))
 
-    node.server.handlers.update(PIN=respond, PUTS=respond, PING=respond)
+    node.server.handlers.update(PIN=respond, PUTS=respond, PING=respond, NEWEST=respond)
     greedy, member = issue_tls_files(tmp_path / "greedy"), issue_tls_files(tmp_path / "friend")
     with contextlib.closing(open_checked(node, greedy)) as one, contextlib.closing(open_checked(node, member)) as other:
         for _ in range(5):
@@ -219,6 +219,12 @@ def test_message_rate_limit_is_per_member(
         other.request("PIN", body=b"")
         one.request("PING", body=b"")
         assert len(pauses) == 2, "nor do others, or its own probes, wait"
+        for _ in range(400):
+            one.request("NEWEST", 0)
+        assert len(pauses) == 2, "Raft has its own, higher limit"
+        for _ in range(100):
+            one.request("NEWEST", 0)
+        assert len(pauses) > 2
 
 
 def test_a_process_at_its_share_of_the_control_socket_locks_out_no_other(
