@@ -22,11 +22,11 @@ class Hash(Protocol):
 
 
 class _Crc:
-    """Adapts a CRC of awscrt to the `Hash` interface."""
+    """Adapts a CRC function to the `Hash` interface."""
 
-    def __init__(self, function: str, size: int) -> None:
+    def __init__(self, module: str, function: str, size: int) -> None:
         # Imported late, because most nodes never need its memory.
-        self._extend = getattr(importlib.import_module("awscrt.checksums"), function)
+        self._extend = getattr(importlib.import_module(module), function)
         self._size = size
         self._value: int = 0
 
@@ -38,9 +38,9 @@ class _Crc:
 
 
 HASHES: dict[str, Callable[[], Hash]] = {
-    "CRC32": functools.partial(_Crc, "crc32", 4),
-    "CRC32C": functools.partial(_Crc, "crc32c", 4),
-    "CRC64NVME": functools.partial(_Crc, "crc64nvme", 8),
+    "CRC32": functools.partial(_Crc, "zlib_ng.zlib_ng", "crc32", 4),
+    "CRC32C": functools.partial(_Crc, "awscrt.checksums", "crc32c", 4),
+    "CRC64NVME": functools.partial(_Crc, "awscrt.checksums", "crc64nvme", 8),
     "MD5": functools.partial(hashlib.md5, usedforsecurity=False),
     "SHA1": functools.partial(hashlib.sha1, usedforsecurity=False),
     "SHA256": hashlib.sha256,

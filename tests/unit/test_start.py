@@ -14,7 +14,9 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 WAIT_S = 60
-MODULES = {"docopt-ng": "docopt", "prometheus-client": "prometheus_client", "pycryptodome": "Crypto"}
+MODULES = {
+    "docopt-ng": "docopt", "prometheus-client": "prometheus_client", "pycryptodome": "Crypto", "zlib-ng": "zlib_ng",
+}
 """The module names of distributions whose name differs."""
 
 
@@ -55,7 +57,7 @@ def test_incomplete_python_falls_back_to_venv(
 def test_missing_dependencies_are_reported(checkout: Path, name: str) -> None:
     done = start(checkout / "bin" / name, "--version")
     assert (done.returncode, done.stdout) == (1, "")
-    assert re.fullmatch(rf"{name}: error: needs Crypto, .*blake3, .*xxhash; `make venv` in .*\n", done.stderr)
+    assert re.fullmatch(rf"{name}: error: needs Crypto, .*blake3, .*xxhash(, zlib_ng)?; `make venv` in .*\n", done.stderr)
 
 
 def test_checked_dependencies_match_setup_cfg() -> None:
@@ -65,7 +67,7 @@ def test_checked_dependencies_match_setup_cfg() -> None:
     modules = {MODULES.get(name, name) for name in required} - {"rich"}  # the one verb that needs it checks for it
     modules.remove("pyeclib")  # it is not imported, and a node works without its ISA-L
     assert needed("p2pfs-node") == modules
-    node_only = {"awscrt", "cbor2", "gevent", "httptools", "prometheus_client", "werkzeug"}
+    node_only = {"awscrt", "cbor2", "gevent", "httptools", "prometheus_client", "werkzeug", "zlib_ng"}
     assert needed("p2pfs-cli") == modules - node_only, "a client needs no node's packages"
 
 
