@@ -26,9 +26,9 @@ _BLANKS = "[ \t]+"
 
 
 @contextlib.contextmanager
-def serving(folder: Path) -> Iterator[tuple[Cluster, list[int]]]:
+def serving(folder: Path, **options: str) -> Iterator[tuple[Cluster, list[int]]]:
     """Yield a three-node cluster with two replicas and an admin access key, and the nodes' S3 ports."""
-    cluster = Cluster(folder, 3, cluster__replicas="2", cluster__write_quorum="2")
+    cluster = Cluster(folder, 3, cluster__replicas="2", cluster__write_quorum="2", **options)
     ports = [free_port() for _ in cluster]
     for node, port in zip(cluster, ports, strict=True):
         node.options["s3.listen"] = f"127.0.0.1:{port}"

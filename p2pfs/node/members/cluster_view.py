@@ -184,6 +184,8 @@ class Cluster:
         """Call `ask` concurrently for these members, or all live peers. Calls that outlast `timeout_s` are killed."""
         ids = [peer.member.id for peer in self.live_peers()] if ids is None else list(ids)
         responses = PeerResponses[T]({}, {id: errors.DeadlinePassed(f"no answer within {timeout_s:g} s") for id in ids})
+        if not ids:
+            return responses
 
         def run(id: str) -> None:
             try:

@@ -82,6 +82,8 @@ class CodedIngest(Ingest):
         self._last_leaf_at = 0.0
         self._unjudged: set[OpenStripe] = set()
         self._map = stripe_map.MapBuilder()
+        self._held: list[Block] = []
+        """A branch that is sent together with the next block of the map, which saves every member a sync."""
         self._reads = green.Semaphore(CONCURRENT_READS)
         self.is_pending = False
         """Whether some leaves have to be converted later."""
@@ -161,6 +163,7 @@ class CodedIngest(Ingest):
     def flush(self) -> None:
         """See `Ingest.flush`."""
         self.join()
+        self._send_held()
         self._unpark()
         if self._first is not None:
             self._replicate_leaf(*self._first)
@@ -343,13 +346,28 @@ class CodedIngest(Ingest):
             self._put_map_block(cid, memoryview(data))
             self._renewal.add(cid)
 
+    def add_branches(self, blocks: list[Block]) -> None:
+        """See `Ingest.add_branches`."""
+        if self._map.stripes and not self._is_finished and not self._held and blocks and len(blocks[-1].data) <= SMALL:
+            blocks, self._held = blocks[:-1], blocks[-1:]
+        super().add_branches(blocks)
+
+    def _send_held(self) -> None:
+        while self._held:
+            cid, data = self._held.pop()
+            self.add_block(cid, memoryview(data))
+
     def _put_map_block(self, cid: CID, data: memoryview) -> None:
         outcome: Replicas | errors.P2pfsError
         if len(data) > SMALL:
             outcome = self._replicator.put_everywhere(cid, data, self.quorum, self._record_write, self._predictor)
         else:  # send it without asking first whether the members have it
-            blocks = [(cid, data)]
-            (outcome,) = self._replicator.put_small(blocks, self._renewal.replicas, self.quorum, self._record_write)
+            held, self._held = [(it.cid, memoryview(it.data)) for it in self._held], []
+            *outcomes, outcome = self._replicator.put_small(
+                [*held, (cid, data)], self._renewal.replicas, self.quorum, self._record_write
+            )
+            self.blocks += len(held)
+            self._record_outcomes(held, outcomes)
         if isinstance(outcome, errors.P2pfsError):
             raise outcome
         self._count_replicas(len(outcome.holders))
@@ -380,6 +398,7 @@ class CodedIngest(Ingest):
     def _finish_map(self) -> None:
         root, blocks = self._map.finish()
         self._store_map(blocks)
+        self._send_held()
         if self._renewal.is_long or self._exchange.topology() != self._first_topology:
             self._replicate_weak_stripes()
         self.coding = Coding(self._policy, root, self.is_pending)

@@ -209,12 +209,17 @@ class Ingest(Work):
         outcomes = self._replicator.put_small(
             blocks, self._renewal.replicas, self.quorum, self._record_write, self._predictor
         )
+        self._record_outcomes(blocks, outcomes)
+        return cids
+
+    def _record_outcomes(
+        self, blocks: Sequence[tuple[CID, memoryview]], outcomes: Sequence[Replicas | errors.P2pfsError]
+    ) -> None:
         for (cid, data), replicas in zip(blocks, outcomes, strict=True):
             if isinstance(replicas, errors.P2pfsError):
                 raise replicas
             self._renewal.add(cid)
             self._count(len(data), replicas)
-        return cids
 
     def _add(self, data: bytes, cid: CID | None, on_done: Callable[[CID], None]) -> None:
         self._small.add(SmallBlock(data, cid, on_done))

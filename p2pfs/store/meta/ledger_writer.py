@@ -123,7 +123,7 @@ class Ledger(LedgerReader):
         usage: dict[tuple[str, str], list[int]] = collections.defaultdict(lambda: [0, 0])
         records: dict[RowKey, tuple[object, ...]] = {}
         dropped: list[DroppedContent] = []
-        written, digests = [], {}
+        written, digests, dropped_from = [], {}, set()
         digest, now_ms = self.digest, age_clock.stamp_ns() // 1_000_000
         for row in rows:
             old, content = latest.get(row.row_key) or before.get(row.row_key), _content(row.value)
@@ -135,7 +135,9 @@ class Ledger(LedgerReader):
                 usage_delta[0] -= 1
                 usage_delta[1] -= old_content.size
                 digest -= row_checksum(old)
-                dropped += (DroppedContent(root, now_ms) for root in _dropped_roots(old_content, content))
+                for root in _dropped_roots(old_content, content):
+                    dropped.append(DroppedContent(root, now_ms))
+                    dropped_from.add(row.row_key.kind)
             if row.value is None:
                 records.pop(row.row_key, None)
             else:
@@ -157,7 +159,7 @@ class Ledger(LedgerReader):
             for group, delta in usage.items()
         ])
         self.set_meta({schema.DIGEST: str(digest & DIGEST_MASK)})
-        return WriteResult(written, dropped, list(digests.items()))
+        return WriteResult(written, dropped, list(digests.items()), dropped_from)
 
     def record_dropped(self, dropped: Iterable[DroppedContent]) -> None:
         """Record dropped content. Call this inside `writing`."""
