@@ -14,7 +14,7 @@ from typing import Any
 from docopt import DocoptExit, docopt
 
 from p2pfs import errors, version
-from p2pfs.cli.command_table import COMMANDS
+from p2pfs.cli.command_table import COMMANDS, load
 from p2pfs.cli.invocation import Invocation
 from p2pfs.cli.output import Output, open_stderr, require_stdout, silence_stdout
 from p2pfs.cli.usage_sections import grammar
@@ -97,7 +97,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     call = Invocation(options, output)
     try:
         with call.deadline(), call.alarm():
-            code = COMMANDS[verb](call)
+            code = load(verb)(call)
             sys.stdout.flush()
             return code
     finally:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.core.file_selection import SkippedEntry
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.tree_diff import Change
+from p2pfs.core.ipld.tree_change import Change
 from p2pfs.core.pattern_check import UnmatchedPattern
 
 

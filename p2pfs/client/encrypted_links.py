@@ -24,7 +24,7 @@ from p2pfs.crypt.links import EncryptedLink
 
 if TYPE_CHECKING:
     from p2pfs.client.download.update_directory import Updated
-    from p2pfs.core.ipld.tree_diff import Change
+    from p2pfs.core.ipld.tree_change import Change
 
 
 class LinkTarget(NamedTuple):

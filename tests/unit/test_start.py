@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from p2pfs.cli.command_table import COMMANDS, load
+
 ROOT = Path(__file__).parents[2]
 WAIT_S = 60
 MODULES = {
@@ -84,3 +86,11 @@ def test_a_source_distribution_is_the_checkout() -> None:
     words = set((ROOT / "MANIFEST.in").read_text().split())
     implicit = {"LICENSE", "MANIFEST.in", "README.md", "pyproject.toml", "setup.cfg", "setup.py"}
     assert {line.split("/")[0] for line in listed.stdout.splitlines()} <= words | implicit
+
+
+def test_status_imports_no_other_command(tmp_path: Path) -> None:
+    assert len(set(map(load, COMMANDS))) == len(COMMANDS)
+    command = [sys.executable, "-X", "importtime", ROOT / "bin/p2pfs-cli", f"--node={tmp_path}/none", "status"]
+    imported = set(subprocess.run(command, capture_output=True, text=True, check=False).stderr.split())
+    assert "p2pfs.client.reports" in imported
+    assert not imported & {"p2pfs.cli.commands.upload", "p2pfs.core.ipld.dag", "dataclasses", "ssl"}

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from p2pfs.cli.invocation import Invocation, jsonable
 
 if TYPE_CHECKING:
-    from p2pfs.core.ipld.tree_diff import Change
+    from p2pfs.core.ipld.tree_change import Change
 
 
 def diff(call: Invocation) -> int:

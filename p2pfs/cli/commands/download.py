@@ -19,7 +19,7 @@ from p2pfs.terminal import printable
 if TYPE_CHECKING:
     from p2pfs.client.bucket_answers import FetchedObjects
     from p2pfs.client.download.update_directory import Updated
-    from p2pfs.core.ipld.tree_diff import Change
+    from p2pfs.core.ipld.tree_change import Change
 
 STDOUT = "-"
 ACTIONS = {"added": "create", "changed": "replace", "removed": "delete", "attributes": "attributes"}

@@ -16,7 +16,7 @@ from p2pfs.crypt import is_link
 
 if TYPE_CHECKING:
     from p2pfs.client.download.get import Resolved
-    from p2pfs.core.ipld.tree_diff import Change
+    from p2pfs.core.ipld.tree_change import Change
 
 
 def is_local(side: Ref) -> bool:

@@ -20,7 +20,7 @@ from p2pfs.client import part_files
 from p2pfs.client.download.modes_and_times import FileAttrs
 from p2pfs.client.download.tree_writer import open_below
 from p2pfs.core.ipld.directory import quote_name
-from p2pfs.core.ipld.tree_diff import Change
+from p2pfs.core.ipld.tree_change import Change
 
 PER_FILE_ERRNOS = (errno.EACCES, errno.EPERM, errno.EROFS, errno.EBUSY, errno.ETXTBSY, errno.ENOTEMPTY)
 """Errors that affect a single file and need not stop the update."""

@@ -20,7 +20,8 @@ from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.file_selection import FileSelection
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash
-from p2pfs.core.ipld.tree_diff import Change, TreeDiff
+from p2pfs.core.ipld.tree_change import Change
+from p2pfs.core.ipld.tree_diff import TreeDiff
 from p2pfs.crypt.encrypted_content import EncryptedContent
 
 MAX_CACHED_BLOCKS = 64

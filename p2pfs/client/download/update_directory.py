@@ -23,7 +23,7 @@ from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.core.ipld import branch, dag
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.dagpb import PBLink
-from p2pfs.core.ipld.tree_diff import Change
+from p2pfs.core.ipld.tree_change import Change
 
 Ranges = list[tuple[int, int]]
 """(start, stop) byte ranges of a file."""

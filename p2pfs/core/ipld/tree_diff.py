@@ -12,6 +12,7 @@ from p2pfs.core.ipld.branch import BlockLoader
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.directory import DirEntry, check_name
 from p2pfs.core.ipld.multihash import digest_of
+from p2pfs.core.ipld.tree_change import Change
 from p2pfs.core.ipld.unixfs import TYPE_SHARD
 
 MAX_DEPTH = 256
@@ -19,27 +20,6 @@ MAX_ENTRIES = 1 << 24
 """Limit on the entries compared, because a few blocks can expand to any number of files."""
 BATCH_SIZE = 16
 """The number of entries or shards of each side that are announced at a time."""
-ROOT = b"."
-"""The path of a root that is not a directory."""
-
-
-class Change(NamedTuple):
-    """One difference between two trees. An entry whose type differs is removed and added."""
-
-    change: str
-    """`added`, `removed`, `changed`, or `attributes` if only a file's mode or time differs."""
-    path: str
-    type: str
-    """`file`, `directory` or `symlink`."""
-
-    @classmethod
-    def of(cls, change: str, names: Iterable[bytes], type: str) -> Change:
-        """Build a change from the components of its path."""
-        return cls(change, (b"/".join(names) or ROOT).decode("utf-8", "surrogateescape"), type)
-
-    def sort_key(self) -> tuple[list[bytes], bool]:
-        """Order by name in each directory, with a directory before its contents."""
-        return self.path.encode("utf-8", "surrogateescape").split(b"/"), self.change != "removed"
 
 
 class _Node(NamedTuple):
