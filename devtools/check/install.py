@@ -30,7 +30,7 @@ class Needs:
     debian: Sequence[str] = ()
     """Packages for apt-get."""
     programs: Sequence[str] = ()
-    """Programs that go below `.peers`: those of `UNPACKED`, and those that come from conda-forge."""
+    """Programs that go below `.peers`: those of `UNPACKED`, and those that come from conda-forge or PyPI."""
     extras: Sequence[str] = ()
     """Extras of setup.cfg."""
     root: bool = False
@@ -57,7 +57,7 @@ def install(needs: Needs) -> None:
     _install_debian([package for package in needs.debian if not _is_installed(package)])
     for program in needs.programs:
         if not shutil.which(program, path=BIN):
-            _link(_unpack(program) if program in UNPACKED else _from_conda(program))
+            _link(_unpack(program) if program in UNPACKED else _from_registry(program))
     for extra in needs.extras:
         _pip_install(sys.executable, read_requirements(extra))
     for name in needs.environments:
@@ -102,7 +102,7 @@ def _unpack(program: str) -> Path:
     return programs.ENVIRONMENTS / UNPACKED[program] / program
 
 
-def _from_conda(program: str) -> Path:
+def _from_registry(program: str) -> Path:
     try:
         programs.install([program])
         return Path(programs.find(program))

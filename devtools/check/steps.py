@@ -54,7 +54,8 @@ STEPS = (
     # One test at a time, since several of them measure latency or use every core.
     Step("slow", Needs(
         (*CI.debian, "chromium", "chromium-driver", "restic", "s3cmd", "s3fs", "wrk"),
-        (*CI.programs, "caddy", "garage", "mc", "minio", "nginx", "node", "npm", "rclone", "s5cmd", "tofu", "weed"),
+        (*CI.programs, "aws", "caddy", "garage", "mc", "minio", "nginx", "node", "npm", "rclone", "s5cmd", "tofu",
+         "weed"),
         ["api"], root=True, environments=["s3fs-2023"],
     ), [f"{PYTEST} -m 'slow and not released'"], 3 * 3600),
 )

@@ -88,8 +88,9 @@ class Competitor(Started):
         """Return the PIDs of the daemons. Their CPU time and memory include those of their children."""
         return [daemon.pid for daemon in self._daemons]
 
-    def main_thread_s(self, method: str) -> float | None:
-        """Return the CPU seconds so far of the thread that limits the asked node, if there is such a thread."""
+    def event_loops_s(self) -> dict[int, float]:
+        """Return the CPU seconds so far of each thread whose work no other core can take, by its ID."""
+        return {}
 
     # --- requests --------------------------------------------------------------------------------------
 

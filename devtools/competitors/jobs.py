@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import filecmp
 import json
 import os
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
@@ -20,6 +22,7 @@ MAX_PUT_RATE = 8000
 """Requests are signed in advance, enough for this many a second."""
 DRAIN_S = 30
 """How long the last PUTs may take to be answered."""
+AFTERWARDS_S = 15
 WRK_SCRIPT = Path(__file__).with_name("small.lua")
 
 
@@ -36,6 +39,8 @@ class Job(NamedTuple):
 
 
 JOBS = {
+    "up": Job("aws s3 cp up", "PUT", "aws"),
+    "down": Job("aws s3 cp down", "GET", "aws", needs="up"),
     "put": Job("large PUT", "PUT", "curl"),
     "get": Job("large GET", "GET", "curl", needs="put"),
     "parts": Job("large PUT in parts", "PUT", "rclone"),
@@ -53,12 +58,14 @@ class Sample(NamedTuple):
     """MB/s for the large object, otherwise requests a second."""
     cpu: float
     """Of all server processes: seconds a GiB for the large object, otherwise milliseconds a request."""
-    main_thread: float | None
-    """The part of `cpu` that the main thread of the asked node used."""
+    event_loop: float | None
+    """The part of `cpu` that the busiest event loop used."""
     peak_mib: float
     """Of the largest node, with its child processes."""
     stored: float | None = None
     """Bytes on the disks for each byte of a large upload."""
+    afterwards: float | None = None
+    """The CPU time in the AFTERWARDS_S after an upload, including that of idling, divided by the upload's."""
 
 
 class Round:
@@ -79,13 +86,21 @@ class Round:
         file = self._folder / f"{job.client}-{size}"
         if not file.exists():
             random_file(file, size)
-        transfer = _curl if job.client == "curl" else _rclone
+        transfer = {"aws": _aws, "curl": _curl, "rclone": _rclone}[job.client]
         before = _disk_bytes(system.folder)
         sample = _measure(system, job, lambda: transfer(system, job.method, file))
+        if job == JOBS["up"] and system.has_tls and system.event_loops_s():
+            later = measure_call(lambda: time.sleep(AFTERWARDS_S), system.pids())
+            sample = sample._replace(afterwards=later.cpu_s / (sample.cpu * size / GIB))
         if job.method == "PUT":
             sample = sample._replace(stored=(_disk_bytes(system.folder) - before) / size)
-        if job != JOBS["put"]:  # whose object must stay unread until the GET
+        if job not in (JOBS["put"], JOBS["up"]):  # whose objects must stay unread until the GET
             _verify(system, file)
+        if job == JOBS["down"]:
+            is_equal = filecmp.cmp(file, copy := file.with_name("copy"), shallow=False)
+            copy.unlink()
+            if not is_equal:
+                raise RuntimeError("other content came back")
         return sample
 
     def _small(self, system: Competitor, job: Job) -> Sample:
@@ -121,13 +136,13 @@ def _measure(system: Competitor, job: Job, work: Callable[[], tuple[float, float
     """Measure `work`, which returns its bytes or requests, and its seconds if the client reports them."""
     os.sync()  # so that the dirty pages of one job do not slow the next
     results = []
-    before_s = system.main_thread_s(job.method)
+    before_s = system.event_loops_s()
     cost = measure_call(lambda: results.append(work()), system.pids())
-    after_s = system.main_thread_s(job.method)
+    after_s = system.event_loops_s()
     amount, seconds = results[0]
     rate_unit, cpu_unit = (1, 1000) if job.object_bytes else (1e6, GIB)
-    main_thread = None if before_s is None or after_s is None else (after_s - before_s) * cpu_unit / amount
-    return Sample(amount / rate_unit / (seconds or cost.seconds), cost.cpu_s * cpu_unit / amount, main_thread,
+    event_loop = max(((it - before_s.get(id, 0)) * cpu_unit / amount for id, it in after_s.items()), default=None)
+    return Sample(amount / rate_unit / (seconds or cost.seconds), cost.cpu_s * cpu_unit / amount, event_loop,
                   cost.daemon_mib)
 
 
@@ -145,6 +160,18 @@ def _curl(system: Competitor, method: str, file: Path) -> tuple[int, float]:
     if status != "200" or size != file.stat().st_size:
         raise RuntimeError(f"status {status} after {size} bytes")
     return size, float(seconds)
+
+
+def _aws(system: Competitor, method: str, file: Path) -> tuple[int, None]:
+    """With its defaults: ten parts or ranges of 8 MiB at a time."""
+    remote, copy = f"s3:/{BUCKET}/{file.name}", file.with_name("copy")
+    output(
+        "env", "-i", "AWS_EC2_METADATA_DISABLED=true", f"HOME={system.folder}", "AWS_DEFAULT_REGION=p2pfs",
+        f"AWS_ACCESS_KEY_ID={system.access}", f"AWS_SECRET_ACCESS_KEY={system.secret}", find("aws"),
+        f"--endpoint-url={system.url(method)}", *([f"--ca-bundle={system.certificate}"] if system.has_tls else []),
+        "s3", "cp", "--only-show-errors", *([str(file), remote] if method == "PUT" else [remote, str(copy)]),
+    )
+    return file.stat().st_size, None
 
 
 def _rclone(system: Competitor, method: str, file: Path) -> tuple[int, None]:

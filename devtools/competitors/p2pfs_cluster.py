@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import sys
+import tempfile
 from pathlib import Path
 
 from devtools.bench.bench import pids
 from devtools.competitors.base import NODES, Competitor, Features
-from devtools.harness.cluster import Cluster, free_port
+from devtools.competitors.programs import ENVIRONMENTS, NotInstalled, output
+from devtools.harness.cluster import ROOT, Cluster, Node, free_port
+from devtools.harness.processes import process_tree
 from devtools.harness.s3 import make_key
 from p2pfs.version import VERSION
 
@@ -17,10 +21,16 @@ class P2pfs(Competitor):
     name = "p2pfs"
     does = Features("2+1", "yes", "yes")
     note = "2+1 stores an object of one block, such as those of 256 KiB and 4 KiB, as two replicas"
+    processes = 1
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
         self._cluster = Cluster(folder, NODES, cluster__parity="2+1", cluster__replicas="2", cluster__write_quorum="2")
+        for node in self._cluster:
+            self._configure(node)
+
+    def _configure(self, node: Node) -> None:
+        node.options["s3.processes"] = str(self.processes)
 
     @classmethod
     def version(cls) -> str:
@@ -47,10 +57,10 @@ class P2pfs(Competitor):
         """Return the nodes' PIDs."""
         return pids(self._cluster)
 
-    def main_thread_s(self, method: str) -> float:
-        """Return the CPU seconds so far of the thread that runs the asked node's greenlets."""
-        pid = self.pids()[self.ports.index(self.port(method))]
-        return int(Path(f"/proc/{pid}/task/{pid}/schedstat").read_text().split()[0]) / 1e9
+    def event_loops_s(self) -> dict[int, float]:
+        """Those of the nodes and their gateways."""
+        processes = [pid for node in self.pids() for pid in process_tree(node)]
+        return {pid: int(Path(f"/proc/{pid}/task/{pid}/schedstat").read_text().split()[0]) / 1e9 for pid in processes}
 
 
 class P2pfsTls(P2pfs):
@@ -59,3 +69,34 @@ class P2pfsTls(P2pfs):
     name = "p2pfs, HTTPS"
     note = ""
     has_tls = True
+
+
+class PreviousTls(P2pfsTls):
+    """An earlier release, so that no figure gets worse unseen."""
+
+    name = "previous, HTTPS"
+    commit = "d3aba235"
+
+    def _configure(self, node: Node) -> None:
+        node.program, node.config = self._installed() / "bin/p2pfs-node", self._installed() / "node.ini"
+        if "processes =" in node.config.read_text():
+            super()._configure(node)
+
+    @classmethod
+    def version(cls) -> str:
+        """Return the commit, after building it if necessary."""
+        return cls._installed().name.removeprefix("p2pfs-")
+
+    @classmethod
+    def _installed(cls) -> Path:
+        git = "git", "-C", str(ROOT)
+        try:
+            commit = output(*git, "rev-parse", "--short", f"{cls.commit}^{{commit}}").strip()
+        except RuntimeError:
+            raise NotInstalled(f"git fetch --unshallow, for {cls.commit}") from None
+        if not (config := ENVIRONMENTS / f"p2pfs-{commit}/node.ini").exists():
+            with tempfile.NamedTemporaryFile(suffix=".tar") as source:
+                output(*git, "archive", "--prefix=p2pfs/", f"--output={source.name}", commit)
+                output(sys.executable, "-m", "pip", "install", "--no-deps", f"--target={config.parent}", source.name)
+            config.write_text(output(*git, "show", f"{commit}:conf/node.ini"))
+        return config.parent

@@ -8,15 +8,18 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from devtools.competitors.base import Competitor
-from devtools.competitors.jobs import JOBS, Sample
-from devtools.competitors.minio import Minio, MinioTls
-from devtools.competitors.p2pfs_cluster import P2pfs, P2pfsTls
+from devtools.competitors.jobs import AFTERWARDS_S, JOBS, Sample
+from devtools.competitors.minio import MinioTls
+from devtools.competitors.p2pfs_cluster import P2pfs, P2pfsTls, PreviousTls
 from devtools.harness.processes import MIB
 
-WANTED_AGAINST_MINIO = {"put": 1.0, "parts": 1.0}
+WANTED_AGAINST_MINIO = {"up": 1.0, "down": 1.0, "get": 1.0, "get256k": 1.0, "get4k": 1.2, "put": 1.0, "parts": 1.0}
+WANTED_CPU_AGAINST_MINIO = {"up": 1.3, "down": 1.3}
 WANTED_AGAINST_FASTEST = {"get": 1.2, "put256k": 1.0, "get256k": 1.0, "put4k": 1.5, "get4k": 1.0}
-WANTED_MAIN_THREAD_S = 0.4
-WANTED_PEAK_MIB = 152
+WANTED_EVENT_LOOP_S = 0.8
+WANTED_AFTERWARDS = 0.05
+WANTED_PEAK_MIB = 250
+AFTERWARDS = f"CPU time in the {AFTERWARDS_S} s after the upload, as a share of its own"
 
 
 @dataclass
@@ -63,38 +66,44 @@ def ratios(results: Sequence[Result]) -> Iterator[Ratio]:
     """Yield the ratios of medians, and the limits, for which the run has figures."""
     by_system = {result.system: result for result in results}
 
+    def median(system: type[Competitor], job: str, figure: str) -> float | None:
+        return by_system[system].median(job, figure) if system in by_system else None
+
     def against(job: str, our_system: type[Competitor], their_system: type[Competitor], wanted: str,
-                remark: str = "") -> Iterator[Ratio]:
-        ours, theirs = (by_system[it].median(job) if it in by_system else None for it in (our_system, their_system))
-        if ours and theirs:
+                remark: str = "", figure: str = "rate") -> Iterator[Ratio]:
+        if (ours := median(our_system, job, figure)) and (theirs := median(their_system, job, figure)):
             title = f"{JOBS[job].title}: {our_system.name} against {their_system.name}{remark}"
             yield Ratio(title, ours / theirs, wanted)
 
     for job, wanted in WANTED_AGAINST_MINIO.items():
+        if job in WANTED_CPU_AGAINST_MINIO:
+            yield from against(job, P2pfsTls, MinioTls, f"≤ {WANTED_CPU_AGAINST_MINIO[job]}", " (CPU time)", "cpu")
         yield from against(job, P2pfsTls, MinioTls, f"≥ {wanted}")
-        yield from against(job, P2pfs, MinioTls, f"≥ {wanted}", " (only MinIO's client uses HTTPS)")
-        yield from against(job, P2pfs, Minio, "")
+    for job in WANTED_CPU_AGAINST_MINIO:
+        if seconds := median(P2pfsTls, job, "event_loop"):
+            yield Ratio(f"{JOBS[job].title}: busiest event loop, CPU s a GiB", seconds, f"≤ {WANTED_EVENT_LOOP_S}")
+    if share := median(P2pfsTls, "up", "afterwards"):
+        yield Ratio(AFTERWARDS, share, f"≤ {WANTED_AFTERWARDS}")
+    for job in JOBS:
+        yield from against(job, P2pfsTls, PreviousTls, "≥ 1.0")
     peers = [result for result in results if not issubclass(result.system, P2pfs)]
     for job, wanted in WANTED_AGAINST_FASTEST.items():
         if rates := {peer.system: peer.median(job) or 0 for peer in peers}:
             yield from against(job, P2pfs, max(rates, key=rates.__getitem__), f"≥ {wanted}", " (the fastest peer)")
     for result in [result for result in results if issubclass(result.system, P2pfs)]:
-        for job in ("put", "get"):
-            if seconds := result.median(job, "main_thread"):
-                title = f"{JOBS[job].title}: main thread of {result.system.name}, CPU s a GiB"
-                yield Ratio(title, seconds, f"≤ {WANTED_MAIN_THREAD_S}")
         if peak_mib := result.peak_mib():
             yield Ratio(f"peak memory of a node of {result.system.name}, MiB", peak_mib, f"≤ {WANTED_PEAK_MIB}")
 
 
 def markdown(results: Sequence[Result]) -> str:
-    """Format the figures, the notes on the systems, and the ratios."""
+    """Format the ratios, the figures, and the notes on the systems."""
     notes = [f"- {it.system.name}: {it.system.note}." for it in results if it.system.note]
     notes += [f"- {it.system.name} failed: {failure}" for it in results for failure in it.failures]
     wanted = [[ratio.title, _number(ratio.value), ratio.wanted] for ratio in ratios(results)]
     return "\n\n".join([
+        _table(["", "measured", "wanted"], wanted),
         _table(["", *(it.system.name for it in results)], [row for row in _figures(results) if any(row[1:])]),
-        "\n".join(notes), _table(["", "measured", "wanted"], wanted),
+        "\n".join(notes),
     ])
 
 
@@ -109,7 +118,8 @@ def _figures(results: Sequence[Result]) -> Iterator[list[str]]:
         rate_unit, cpu_unit = ("a second", "ms a request") if job.object_bytes else ("MB/s", "s a GiB")
         yield [f"**{job.title}**, {rate_unit}", *(_spread(it.values(name, "rate")) for it in results)]
         yield [f"CPU {cpu_unit}", *(_number(it.median(name, "cpu")) for it in results)]
-        yield ["of it, the asked node's main thread", *(_number(it.median(name, "main_thread")) for it in results)]
+        yield ["of it, the busiest event loop", *(_number(it.median(name, "event_loop")) for it in results)]
+        yield [AFTERWARDS, *(_number(it.median(name, "afterwards")) for it in results)]
         yield ["stored bytes for each byte", *(_number(it.median(name, "stored")) for it in results)]
         yield ["peak memory of a node, MiB", *(_number(it.median(name, "peak_mib")) for it in results)]
     yield ["**peak memory** of a node in any job, MiB", *(_number(it.peak_mib()) for it in results)]

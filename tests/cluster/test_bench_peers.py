@@ -35,7 +35,7 @@ def result(system: str, **rates: list[float]) -> Result:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", SYSTEMS)
 def test_system_runs_all_jobs(name: str, tmp_path: Path) -> None:
-    require("curl", "wrk", "rclone", "openssl", SYSTEMS[name].program)
+    require("aws", "curl", "wrk", "rclone", "openssl", SYSTEMS[name].program)
     if SYSTEMS[name].program and subprocess.run(["unshare", "-rn", "true"], check=False).returncode:
         pytest.skip("needs a network namespace")
     out = tmp_path / "table.json"
@@ -43,7 +43,7 @@ def test_system_runs_all_jobs(name: str, tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-m", "devtools.competitors", *arguments], cwd=ROOT, check=True, timeout=280)
     (system,) = json.loads(out.read_text())["systems"]
     assert [*system["jobs"]] == [*JOBS]
-    for job in ("put", "parts"):
+    for job in ("up", "put", "parts"):
         assert system["jobs"][job][0]["stored"] > 1.4, "each upload has new content"
 
 
@@ -85,9 +85,10 @@ def test_ratios_compare_medians_with_the_right_peer() -> None:
         result("p2pfs", put=[1, 300, 900], get=[600], get4k=[5]), result("p2pfs-tls", put=[100], get=[9000]),
         result("minio-tls", put=[200], get=[300]), result("garage", put=[1000], get=[400, 400, 8000]),
     ]
-    assert [ratio for ratio in ratios(results) if "against" in ratio.title] == [
+    assert [ratio for ratio in ratios([*results, result("previous-tls", put=[50])]) if "against" in ratio.title] == [
+        ("large GET: p2pfs, HTTPS against MinIO, TLS", 30.0, "≥ 1.0"),
         ("large PUT: p2pfs, HTTPS against MinIO, TLS", 0.5, "≥ 1.0"),
-        ("large PUT: p2pfs against MinIO, TLS (only MinIO's client uses HTTPS)", 1.5, "≥ 1.0"),
+        ("large PUT: p2pfs, HTTPS against previous, HTTPS", 2.0, "≥ 1.0"),
         ("large GET: p2pfs against Garage (the fastest peer)", 1.5, "≥ 1.2"),
     ]
     text = markdown(results)

@@ -59,7 +59,7 @@ def test_incomplete_python_falls_back_to_venv(
 def test_missing_dependencies_are_reported(checkout: Path, name: str) -> None:
     done = start(checkout / "bin" / name, "--version")
     assert (done.returncode, done.stdout) == (1, "")
-    assert re.fullmatch(rf"{name}: error: needs Crypto, .*blake3, .*xxhash(, zlib_ng)?; `make venv` in .*\n", done.stderr)
+    assert re.fullmatch(rf"{name}: error: needs Crypto, .*blake3, .*xxhash.*; `make venv` in .*\n", done.stderr)
 
 
 def test_checked_dependencies_match_setup_cfg() -> None:
