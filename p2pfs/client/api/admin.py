@@ -39,7 +39,6 @@ from p2pfs.client.reports import (
 from p2pfs.client.rpc.calls import Tick
 from p2pfs.core.auth.rights import BACKUP
 from p2pfs.core.buckets.names import is_bucket_name
-from p2pfs.core.buckets.rows import OBJECT, PART, VERSION
 from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.key_listing import list_keys
@@ -194,6 +193,8 @@ class AdminApi(ClientBase):
 
         Works only over the control socket. Data above the quota is kept. Raises NotFound, Forbidden.
         """
+        from p2pfs.core.buckets.rows import OBJECT, PART, VERSION  # its model would slow every command's start
+
         def query(**request: Any) -> dict[str, Any]:
             return self._calls.query(self._deadline(), "ROWS", request)
 
