@@ -306,6 +306,9 @@ def table() -> Iterator[MetricInfo]:
 class _Collector:
     """Adapts this module's metrics to prometheus_client."""
 
+    def __init__(self, chosen: Iterable[Metric | DerivedMetric]) -> None:
+        self._chosen = list(chosen)
+
     def collect(self) -> Iterator[Family]:
         """Yield the metric families in the order of `table`."""
         from prometheus_client import core
@@ -315,7 +318,7 @@ class _Collector:
             "gauge": core.GaugeMetricFamily,
             "histogram": core.HistogramMetricFamily,
         }
-        for metric in _all_metrics():
+        for metric in self._chosen:
             name, kind, labels, help = metric.row
             family = kinds[kind](name, help, labels=labels)
             for values, value in metric.samples():
@@ -330,5 +333,12 @@ def render() -> bytes:
 
     registry = CollectorRegistry()
     ProcessCollector("p2pfs", registry=registry)  # node_exporter rejects these metrics without a prefix
-    registry.register(_Collector())
+    registry.register(_Collector(_all_metrics()))
     return generate_latest(registry)
+
+
+def render_http() -> bytes:
+    """Like `render`, for the HTTP metrics alone."""
+    from prometheus_client import generate_latest
+
+    return generate_latest(_Collector((HTTP_REQUESTS, HTTP_SECONDS, HTTP_SENT_BYTES)))

@@ -185,6 +185,8 @@ class Node:
             ready.bind(str(notify))
             begin = time.monotonic()
             overrides = [word for key, value in self.options.items() for word in ("-o", f"{key}={value}")]
+            if self.program == NODE and self.options.get("s3.listen") and "s3.processes" not in self.options:
+                overrides += ["-o", "s3.processes=1"]  # the default depends on the machine
             argv = ["-c", str(self.config), *overrides]
             environment = {**clean_environment(), **self.environment}
             if wait:

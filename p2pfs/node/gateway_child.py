@@ -18,8 +18,6 @@ from pathlib import Path
 
 from p2pfs import errors, green, metrics
 
-STOP_TIMEOUT_S = 5.0
-"""How long in-flight requests may continue once the process has to exit."""
 LISTENER_FD = 3
 """The descriptor on which the process inherits the listening socket, as with systemd (sd_listen_fds(3))."""
 STAMP_FD, COUNTS_FD = 4, 5
@@ -87,10 +85,9 @@ class GatewayChild:
             os.close(self._pipe_fd)
             self._pipe_fd = None
 
-    def terminate(self) -> None:
-        """Ask the process to exit and wait for it, killing it after STOP_TIMEOUT_S."""
+    def terminate(self, deadline: float) -> None:
+        """Ask the process to exit and wait for it, killing it at the monotonic deadline."""
         self.close_pipe()
-        deadline = time.monotonic() + STOP_TIMEOUT_S
         while self.is_running():
             if time.monotonic() > deadline and self._pid is not None:
                 os.kill(self._pid, signal.SIGKILL)  # the child is not reaped yet, so its PID cannot have been reused

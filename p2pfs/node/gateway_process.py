@@ -6,6 +6,7 @@ import json
 import logging
 import select
 import socket
+import time
 from typing import Literal
 
 from p2pfs import errors, green
@@ -19,8 +20,10 @@ from p2pfs.store.layout import TEMP
 
 log = logging.getLogger(__name__)
 
-BIND_RETRY_S = 10.0
-"""Interval between attempts to bind an address that is in use."""
+BIND_RETRY_S = 1.0
+"""Interval between attempts to bind an address that is in use, for example by the gateway of a killed node."""
+STOP_TIMEOUT_S = 5.0
+"""How long in-flight requests may continue once the processes have to exit."""
 Section = Literal["gateway", "s3", "website"]
 LISTEN_OPTIONS = {"gateway": "[gateway] listen", "s3": "[s3] listen", "website": "[s3] website_listen"}
 AUDIENCES = {"gateway": "browsers and programs", "s3": "S3 clients", "website": "websites"}
@@ -54,6 +57,8 @@ class GatewaySupervisor(Worker):
         self._processes = config.s3.processes if section == "s3" else 1
         self._children: dict[int, GatewayChild] = {}
         self._has_warned = False
+        self._changing = green.Semaphore(1)
+        """Each signal has its own greenlet, and ending the processes takes seconds."""
 
     def _address(self, config: Config) -> str:
         addresses = {"gateway": config.gateway.listen, "s3": config.s3.listen, "website": config.s3.website_listen}
@@ -80,17 +85,18 @@ class GatewaySupervisor(Worker):
     def _run_child(self, number: int) -> None:
         """Raises when the process exits, so that a crash loop shows up as a repeatedly failing worker."""
         assert self._listener is not None
-        self._end_child(number)
+        self._end_children(number)
         if self._processes == 1:  # with more, another one would take the connection first
             _await_connection(self._listener)
         self._children[number] = GatewayChild(self._listener, self._settings())
         self._children[number].collect_counts()
-        self._end_child(number)
+        self._end_children(number)
         raise errors.Unready(f"the process that serves [{self._section}] has ended; another one replaces it")
 
-    def _end_child(self, number: int) -> None:
-        if number in self._children:
-            self._children[number].terminate()
+    def _end_children(self, *numbers: int) -> None:
+        deadline = time.monotonic() + STOP_TIMEOUT_S
+        for number in self._children.keys() & numbers:
+            self._children[number].terminate(deadline)
             del self._children[number]
 
     def _listen(self) -> bool:
@@ -122,13 +128,14 @@ class GatewaySupervisor(Worker):
 
     def reload(self, config: Config) -> None:
         """Apply a new configuration. In-flight requests continue, unless the address changes or TLS is toggled."""
-        old, self._config = self._config, config
-        is_moved = self._address(old) != self._address(config)
-        if is_moved or (old.gateway.tls_cert is None) != (config.gateway.tls_cert is None):
-            self.stop()
-            self.start()
-        for child in self._children.values():
-            child.send_settings(self._settings())
+        with self._changing:
+            old, self._config = self._config, config
+            is_moved = self._address(old) != self._address(config)
+            if is_moved or (old.gateway.tls_cert is None) != (config.gateway.tls_cert is None):
+                self._stop()
+                self.start()
+            for child in self._children.values():
+                child.send_settings(self._settings())
 
     def drain(self) -> None:
         """Stop accepting requests. In-flight requests continue until `stop`."""
@@ -142,10 +149,13 @@ class GatewaySupervisor(Worker):
 
     def stop(self) -> None:
         """Stop the processes and close the listening socket."""
+        with self._changing:
+            self._stop()
+
+    def _stop(self) -> None:
         super().stop()
         self.drain()
-        for number in list(self._children):
-            self._end_child(number)
+        self._end_children(*self._children)
         if self._listener is not None:
             self._listener.close()
             self._listener, self.url = None, ""

@@ -98,3 +98,29 @@ def test_counts_are_summed_and_outlast_a_process_that_is_replaced(site: Site) ->
     os.kill(killed := pids.pop(), signal.SIGKILL)
     wait_until(lambda: killed not in process_tree(site.node.process.pid), 30, "the process is gone")
     assert pids < count_three(6)
+
+
+@pytest.mark.trouble
+def test_overlapping_reloads_move_processes_that_hang(tmp_path: Path) -> None:
+    first, second, third = free_port(), free_port(), free_port()
+    cluster = Cluster(tmp_path, 1, s3__processes="3")
+    node = cluster[0]
+    del node.options["s3.listen"]
+    node.config = tmp_path / "node.ini"
+    node.config.write_text(f"[s3]\nlisten = 127.0.0.1:{first}\n")
+
+    def move(port: int) -> None:
+        node.config.write_text(f"[s3]\nlisten = 127.0.0.1:{port}\n")
+        node.signal(signal.SIGHUP)
+
+    with cluster, contextlib.ExitStack() as stack:
+        running, *hanging = Site(cluster, first, stack).connections()
+        for pid in hanging:
+            os.kill(pid, signal.SIGSTOP)
+        move(second)
+        wait_until(lambda: running not in process_tree(node.process.pid), 30, "the first reload has begun")
+        move(third)
+        wait_until(lambda: f"http://127.0.0.1:{third}/" in node.log(), 30, "the last address is served")
+        assert S3Client([third])("GET", "/bucket/key").body == b"x"
+        assert not set(hanging) & set(process_tree(node.process.pid))
+        assert "Traceback" not in node.log()

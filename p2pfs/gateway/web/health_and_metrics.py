@@ -6,6 +6,7 @@ from werkzeug.wrappers import Response
 
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.common.siblings import SIBLINGS
+from p2pfs.metrics import HTTP_REQUESTS, render_http
 
 PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -24,4 +25,7 @@ def readyz(ctx: RequestContext) -> Response:
 def metrics(ctx: RequestContext) -> Response:
     """Serve the node's Prometheus metrics, which include those of its gateways."""
     SIBLINGS.report_counts()
-    return Response(ctx.node.metrics(), content_type=PROMETHEUS)
+    text = ctx.node.metrics()
+    if HTTP_REQUESTS.row.name not in text:  # an older node, between an upgrade and its restart
+        text += render_http().decode()
+    return Response(text, content_type=PROMETHEUS)
