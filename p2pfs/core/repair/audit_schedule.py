@@ -13,8 +13,6 @@ DEBOUNCE_S = 0.5
 """The debounce delay after a change."""
 UNPIN_DELAY_S = 10.0
 """Delay before the walk that follows a pin removal, so that its blocks stop being reported as missing."""
-PARTS_DELAY_S = 300.0
-"""The same after a multipart upload, whose leaves normally live on in its object."""
 UNPIN_PAUSE_FACTOR = 10
 """S3 clients overwrite constantly, so that walk also waits this multiple of the previous walk's duration."""
 SHORT_WALK_S = 5.0
@@ -114,11 +112,10 @@ class AuditSchedule:
             self._needs_walk = True
             self.schedule(AuditWork.WALK, now)
 
-    def pins_removed(self, now: float, are_parts: bool = False) -> None:
+    def pins_removed(self, now: float) -> None:
         """Schedule a walk after pins were removed."""
         self._removed_at = min(self._removed_at, now)
-        delay_s = PARTS_DELAY_S if are_parts else UNPIN_DELAY_S
-        self.schedule(AuditWork.WALK, max(now + delay_s, self._walked_at + UNPIN_PAUSE_FACTOR * self._walk_s))
+        self.schedule(AuditWork.WALK, max(now + UNPIN_DELAY_S, self._walked_at + UNPIN_PAUSE_FACTOR * self._walk_s))
 
     def hurry_removals(self, now: float, within_s: float) -> bool:
         """Drop the delay of the walk after a removal, if it may end `within_s`. Returns whether it may."""

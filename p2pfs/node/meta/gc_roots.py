@@ -13,7 +13,6 @@ from typing import NamedTuple
 import xxhash
 
 from p2pfs import errors
-from p2pfs.core.buckets.rows import PART
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.hlc import stamp_of
 from p2pfs.core.meta.ledger import MAX_SEQ, Row
@@ -60,20 +59,17 @@ class GcRoots:
         self._raft_node = raft_node
         self._replicas = replicas
 
-    def on_change(self, callback: Callable[[list[Pin], bool], None]) -> None:
-        """Register a callback for added and removed roots. It is called on the hub and must not block.
-
-        Its second argument says whether all removed ones were parts of multipart uploads.
-        """
+    def on_change(self, callback: Callable[[list[Pin]], None]) -> None:
+        """Register a callback for added and removed roots. It is called on the hub and must not block."""
         catalog = self.replicated_catalog
-        catalog.on_change = lambda pins: callback(pins, False)
+        catalog.on_change = callback
         # Only a walk lowers what the live set asks for, so a replaced record counts as removed.
         catalog.on_replaced = lambda pins: callback([
             pin._replace(removed=True, expires=None, stamp=stamp_of(catalog.now_ms())) for pin in pins
-        ], False)
+        ])
         self._raft_node.on_change = lambda changed: callback([
             *rows_as_pins(changed.rows, self._replicas()), *map(dropped_pin, changed.dropped),
-        ], changed.dropped_from == {PART})
+        ])
 
     @property
     def count(self) -> int:

@@ -208,13 +208,13 @@ class Audit(Worker):
         self._schedule.replicas_lost(time.monotonic() + RECHECK_S)
         self._wake.set()
 
-    def pins_changed(self, pins: list[Pin], removes_only_parts: bool = False) -> None:
+    def pins_changed(self, pins: list[Pin]) -> None:
         """Schedule work for new or changed records."""
         now = time.monotonic()
         self._maps.expect(pins)
         are_queued = self.live_set.queue_pins(pins)
         if any(pin.removed for pin in pins):
-            self._schedule.pins_removed(now, are_parts=removes_only_parts)
+            self._schedule.pins_removed(now)
         if not all(pin.removed for pin in pins):
             self._schedule.pins_added(now, are_queued)
         self._wake.set()

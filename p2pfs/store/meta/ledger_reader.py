@@ -7,7 +7,7 @@ Calls block. One native thread writes (`ledger_writer.py`), and other threads re
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Iterator, Sequence, Set
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager
 from itertools import chain, islice
 from pathlib import Path
@@ -57,8 +57,6 @@ class WriteResult(NamedTuple):
     dropped: list[DroppedContent]
     digests: Sequence[tuple[int, int]] = ()
     """The seq of each change, with the table's digest after it."""
-    dropped_from: Set[str] = frozenset()
-    """The kinds of the rows that referenced `dropped`."""
 
 
 class LedgerReader:

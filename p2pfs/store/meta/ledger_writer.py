@@ -123,7 +123,7 @@ class Ledger(LedgerReader):
         usage: dict[tuple[str, str], list[int]] = collections.defaultdict(lambda: [0, 0])
         records: dict[RowKey, tuple[object, ...]] = {}
         dropped: list[DroppedContent] = []
-        written, digests, dropped_from = [], {}, set()
+        written, digests = [], {}
         digest, now_ms = self.digest, age_clock.stamp_ns() // 1_000_000
         for row in rows:
             old, content = latest.get(row.row_key) or before.get(row.row_key), _content(row.value)
@@ -135,9 +135,7 @@ class Ledger(LedgerReader):
                 usage_delta[0] -= 1
                 usage_delta[1] -= old_content.size
                 digest -= row_checksum(old)
-                for root in _dropped_roots(old_content, content):
-                    dropped.append(DroppedContent(root, now_ms))
-                    dropped_from.add(row.row_key.kind)
+                dropped += (DroppedContent(root, now_ms) for root in _dropped_roots(old_content, content))
             if row.value is None:
                 records.pop(row.row_key, None)
             else:
@@ -159,7 +157,7 @@ class Ledger(LedgerReader):
             for group, delta in usage.items()
         ])
         self.set_meta({schema.DIGEST: str(digest & DIGEST_MASK)})
-        return WriteResult(written, dropped, list(digests.items()), dropped_from)
+        return WriteResult(written, dropped, list(digests.items()))
 
     def record_dropped(self, dropped: Iterable[DroppedContent]) -> None:
         """Record dropped content. Call this inside `writing`."""

@@ -310,16 +310,6 @@ def test_only_a_quick_walk_is_hurried_to_count_removals(walk_s: float, is_hurrie
     assert (schedule.next(100.0) is AuditWork.WALK) == is_hurried
 
 
-def test_parts_wait_longer_for_their_walk_but_delay_no_other_removal() -> None:
-    schedule = AuditSchedule(0.0)
-    schedule.begin(AuditWork.WALK, 0.0)
-    schedule.end(AuditWork.WALK, 0.1, False, 3600.0)
-    schedule.pins_removed(100.0, are_parts=True)
-    assert (schedule.wait_s(100.0), schedule.covers_removals) == (300.0, False)
-    schedule.pins_removed(100.0)
-    assert schedule.wait_s(100.0) == 10.0
-
-
 def test_short_space_hurries_the_walk_after_a_conversion_but_not_after_removals() -> None:
     schedule = AuditSchedule(0.0)
     schedule.begin(AuditWork.WALK, 0.0)
