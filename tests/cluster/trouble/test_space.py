@@ -106,7 +106,8 @@ class Site:
     def await_status(self, verdict: str) -> dict:
         def settled():
             status = self.node.status()
-            is_busy = not status["audit"]["is_current"] or any("rebalancing" in it for it in status["reasons"])
+            reasons = " ".join(status["reasons"])  # they are gathered before the audit's state is read
+            is_busy = not status["audit"]["is_current"] or "rebalancing" in reasons or "not caught up" in reasons
             return status["verdict"] == verdict and not is_busy and status
 
         try:
