@@ -13,6 +13,7 @@ import pytest
 
 from devtools.differential.known import EVENT_FIELDS
 from devtools.harness import minio
+from devtools.harness.cluster import wait_until
 from devtools.harness.s3 import ACCESS, SECRET, S3Client
 from devtools.harness.webhook import Receiver, receiving, rules_document
 from tests.cluster.buckets import serving
@@ -55,7 +56,8 @@ def events(server: Server) -> list[dict[str, Any]]:
         return response.headers.get("x-amz-version-id", "")
 
     client("PUT", "/compared")
-    assert client("PUT", "/compared", rules_document("hook", partition="minio"), {"notification": ""}).status == 200
+    rules = rules_document("hook", partition="minio")  # MinIO serves buckets before it has loaded its webhooks
+    wait_until(lambda: client("PUT", "/compared", rules, {"notification": ""}).status == 200, 60, "the rule is taken")
     text = {"content-type": "text/plain", "x-amz-meta-two-words": "value"}
     cause("PUT", key, b"content", headers=text)
     cause("PUT", key, TAGS, {"tagging": ""})
