@@ -232,7 +232,7 @@ class Stream:
         return True
 
     def read_arrived(self, view: memoryview) -> int:
-        """Read what has arrived of a body, without waiting, and return its length. Raises Unreachable."""
+        """Read what arrives of a body within a few ms, and return its length. Raises Unreachable."""
         done = min(len(view), len(self._buffer))
         view[:done] = self._buffer[:done]
         del self._buffer[:done]
@@ -315,7 +315,7 @@ class Stream:
                 done -= len(view)
 
     def offer(self, data: memoryview) -> int:
-        """Send as much as takes no waiting, and return that count. Raises DeadlinePassed, Unreachable."""
+        """Send what the peer takes within a few ms, and return that count. Raises DeadlinePassed, Unreachable."""
         if (bulk := self._bulk_for(len(data))) and (count := self._in_thread(bulk.send, [data], is_brief=True)):
             return count
         try:

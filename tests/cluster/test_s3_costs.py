@@ -35,7 +35,7 @@ def costing_at_most(cluster: Cluster, **each: float):
     yield
     cost = requests(cluster) - before
     cost["PLACE"] += cost.pop("PLACES", 0)
-    assert cost.keys() >= each.keys() and cost <= collections.Counter({"ROWS": 4, **each}), cost
+    assert all(cost[verb] for verb in each) and cost <= collections.Counter({"ROWS": 4, **each}), cost
 
 
 @pytest.mark.trouble
