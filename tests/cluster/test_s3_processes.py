@@ -17,8 +17,8 @@ from devtools.harness.processes import process_tree
 from devtools.harness.s3 import S3Client, make_key
 from p2pfs import Client
 
-PUBLIC = json.dumps({"Version": "2012-10-17", "Statement": [
-    {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::bucket/*"},
+DENIAL = json.dumps({"Version": "2012-10-17", "Statement": [
+    {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::bucket/*"},
 ]}).encode()
 
 
@@ -82,9 +82,10 @@ def site(tmp_path_factory: pytest.TempPathFactory):
 
 def test_a_policy_applies_in_every_process_at_once(site: Site) -> None:
     connections = site.connections().values()
-    for method, body, expected in 3 * [("PUT", PUBLIC, 200), ("DELETE", b"", 403)]:
+    _, signed = site.s3.signed_url("GET", "/bucket/key")  # an anonymous request would bypass the cache
+    for method, body, expected in 3 * [("PUT", DENIAL, 403), ("DELETE", b"", 200)]:
         assert site.s3(method, "/bucket", body, {"policy": ""}).status == 204
-        assert [status(it, "GET") for it in connections] == 3 * [expected]
+        assert [status(it, "GET", signed) for it in connections] == 3 * [expected]
 
 
 def test_counts_are_summed_and_outlast_a_process_that_is_replaced(site: Site) -> None:
