@@ -18,6 +18,8 @@ from tests.released.mixed import WAIT_S, MixedCluster, s3, use
 
 RELEASE = "e02f8ee"
 PAUSE_S = 0.05
+MAX_ELECTIONS = 20
+"""One of two running voters loses them all once in a million times."""
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not is_in_history(RELEASE), reason=f"git has no commit {RELEASE}")]
 
 
@@ -71,6 +73,18 @@ def restart(cluster: MixedCluster, node: Node, tree: Path | None) -> None:
     check_each_pair(cluster, f"with {node.name}")
 
 
+def replace_leader(cluster: MixedCluster, leader: Node, *stopped: Node) -> None:
+    """Kill the leader, start the stopped nodes, and check that the next leader has the last write."""
+    last = s3(leader)("GET", "/bucket/last").body
+    leader.kill()
+    for node in stopped:
+        node.start()
+    assert s3(cluster.leader())("GET", "/bucket/last").body == last
+    leader.start()
+    cluster.wait_alive()
+    check_each_pair(cluster, f"after {leader.name}")
+
+
 def check_all(cluster: MixedCluster, acknowledged: list[str]) -> None:
     """Check that no object is lost, that all listings are equal, and that all nodes are healthy."""
     assert len(acknowledged) > len(cluster.nodes)
@@ -103,20 +117,16 @@ def test_old_followers_follow_a_new_leader_and_take_over_from_it(tree: Path, tmp
         new, *old = cluster
         with writing(cluster) as acknowledged:
             restart(cluster, new, None)
-            # A voter that knows no leader fetches committed entries from any member. So the lagging follower can catch
-            # up from the new node before the election, and win it: on a busy machine, about once in ten times.
-            for attempt in range(10):
-                if (leader := cluster.leader()) is new:
-                    break
+            if (leader := cluster.leader()) is not new:  # an election with an old voter that lags
                 follower = next(node for node in old if node is not leader)
                 follower.stop()
-                check_each_pair(cluster, f"lag {attempt}")
-                last = s3(new)("GET", "/bucket/last").body
-                leader.kill()
-                follower.start()
-                assert s3(cluster.leader())("GET", "/bucket/last").body == last
-                leader.start()
-                cluster.wait_alive()
+                check_each_pair(cluster, "a follower lags")
+                replace_leader(cluster, leader, follower)
+            # Lag does not decide the winner, since a voter catches up from any member. So hold fair elections.
+            for _ in range(MAX_ELECTIONS):
+                if (leader := cluster.leader()) is new:
+                    break
+                replace_leader(cluster, leader)
             assert leader is new
             check_each_pair(cluster, "a new leader")
             new.kill()
