@@ -86,6 +86,8 @@ class LiveSet:
         self._index = LiveIndex(index_path or folder / "live.sqlite")
         self._is_indexed = False
         """Whether the index, if it is still open, has the whole live set."""
+        self._changed: set[int] | None = None
+        """The shards of the table that may differ from what was last reported. None if any may."""
         self.oldest_removal_ms = math.inf
         """When the first of the removed pins whose blocks are retained was removed."""
         self._has_uncounted_pins = False
@@ -204,6 +206,10 @@ class LiveSet:
             marker = Marker(self._local, self._fetcher, view, table.add)
             self._mark_all(marker, mark_cache, since_ms, count)
         report.unreadable = marker.unreadable
+        changed, self._changed = self._changed, None
+        if changed is not None and self.table is not None and table.size < MIN_INDEXED_BLOCKS:
+            with contextlib.suppress(OSError):
+                self._changed = changed | self._local.run(table.differing_shards, self.table)
         self._close_table()
         self._has_uncounted_pins = False
         self.table, self._mark_cache, self._generation, self.low_replica_pins = (
@@ -229,7 +235,8 @@ class LiveSet:
         except LiveIndexLost:
             pass  # it is logged, and the table serves instead
         self._is_indexed = False
-        on_changed(range(SHARDS))
+        on_changed(range(SHARDS) if self._changed is None else self._changed)
+        self._changed = set()
         self._local.run(self._index.remove)
 
     def walked_all_pins(self) -> bool:
@@ -275,10 +282,12 @@ class LiveSet:
                 marker = Marker(self._local, self._fetcher, view, additions.add)
                 for page in queue.pages():
                     marker.mark(page)
+            changed, self._changed = self._changed, None  # a failure may leave additions unreported
             with self.while_adding():
                 for partitions in additions.batches(BATCH_BLOCKS):
                     index = self._index if self.is_indexed else None
                     on_update(self._local.run(_merge, self.table, index, additions, partitions))
+            self._changed = changed
         finally:
             self._local.run(additions.close)
         return not marker.unreadable

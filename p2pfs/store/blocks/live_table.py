@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 
 import xxhash
 
-from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.store.datadir import write_all
@@ -168,6 +168,13 @@ class LiveTable:
             return {}
         records = itertools.chain.from_iterable(fmt.iter_unpack(it) for fmt, it in packed)
         return by_block(list(map(LiveBlock._make, dict.fromkeys(records))))
+
+    def differing_shards(self, other: LiveTable) -> set[int]:
+        """Return the shards in which the tables have other blocks, or other demands for one. Raises OSError."""
+        return {
+            shard_of(live.block) for number in range(PARTITIONS)
+            for live in set(self.partition(number).values()) ^ set(other.partition(number).values())
+        }
 
     def records(self, shard: int) -> Iterator[bytes]:
         """Yield the packed records of a shard, which may repeat. Raises OSError."""

@@ -154,6 +154,29 @@ def test_only_garbage_of_age_or_verification_ends_idleness(site: Site, monkeypat
     assert (site.hourly()["walks"], site.shards) == (1, set(range(4090, 4096)))
 
 
+def test_walk_of_a_small_store_reports_only_changed_shards(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    def changed_by_walk() -> set[int]:
+        changed = set()
+        site.audit.live_set.on_changed = changed.update
+        site.audit._run_pass(AuditWork.WALK, is_dry=False)
+        return changed
+
+    monkeypatch.setattr(live_set, "MIN_INDEXED_BLOCKS", 1000)
+    _, raised, removed = (site.put(name, 1) for name in ("kept", "raised", "removed"))
+    assert len(changed_by_walk()) == 4096
+    site.put("reported on arrival", 1)
+    site.work()
+    assert not changed_by_walk()
+    site.pins[1] = site.pins[1]._replace(replicas=2)
+    del site.pins[2]
+    added = site.put("added", 1)
+    assert changed_by_walk() == set(map(shard_of, [raised, removed, added]))
+    unreported = site.put("unreported", 1)
+    with pytest.raises(ZeroDivisionError):
+        site.audit.live_set.add_new_pins(lambda update: 1 / 0)
+    assert shard_of(unreported) in changed_by_walk()
+
+
 def test_restart_resumes_and_never_collects_on_the_saved_set(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     site.put("first", 1)
     site.audit._verification = verification = Verification(77, time.time())
