@@ -48,21 +48,21 @@ class Upload:
 
     def read(self, size: int) -> bytes:
         """Read up to `size` bytes; b"" at EOF. Raises Interrupted on a disconnect and Corrupt on a SHA-256 mismatch."""
-        with self._piece(size) as data:
-            return bytes(data)
-
-    @contextlib.contextmanager
-    def _piece(self, size: int) -> Iterator[memoryview]:
         try:
-            with self._input.piece(size, self._content) as data:
-                if self._expected_sha256 is not None:
-                    compute(len(data), self._digest.update, data)
-                if not data:
-                    self._finish()
-                yield data
+            self._record(data := self._input.read(size, self._content))
         except (OSError, ValueError) as error:
-            self._input.abandon()
-            raise errors.Interrupted(f"the body ended early, nothing was stored: {error}") from None
+            raise self._interrupted(error) from None
+        return data
+
+    def _record(self, data: bytes | memoryview) -> None:
+        if not data:
+            self._finish()
+        elif self._expected_sha256 is not None:
+            compute(len(data), self._digest.update, data)
+
+    def _interrupted(self, cause: Exception) -> errors.Interrupted:
+        self._input.abandon()
+        return errors.Interrupted(f"the body ended early, nothing was stored: {cause}")
 
     def read_all(self, on_arrival: Callable[[], object] = bool) -> bytes:
         """Read a body of up to one block with `gather`. Raises the same errors as `read`, and Busy."""
@@ -78,14 +78,18 @@ class Upload:
         The chunks of a fast client end where leaves do, so that the node has nothing to keep between them.
         """
         offset = 0
-        with self.keeping_alive(keepalive):
-            while True:
-                with self._piece(wire.MAX_BLOCK - offset % wire.MAX_BLOCK) as data:
-                    if not data:
-                        return
-                    offset += len(data)
-                    yield data
-                del data  # the next one may take long to arrive
+        try:
+            with self.keeping_alive(keepalive):
+                while True:
+                    with self._input.piece(wire.MAX_BLOCK - offset % wire.MAX_BLOCK, self._content) as data:
+                        self._record(data)
+                        if not data:
+                            return
+                        offset += len(data)
+                        yield data
+                    del data  # the next one may take long to arrive
+        except (OSError, ValueError) as error:
+            raise self._interrupted(error) from None
 
     def _finish(self) -> None:
         if self._expected_sha256 is not None and (actual := self._digest.hexdigest()) != self._expected_sha256:

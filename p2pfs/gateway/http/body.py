@@ -88,6 +88,11 @@ class Body:
             return b"".join(iter(lambda: self.read(READ_BYTES, content), b""))
         if not size:
             return b""
+        if self._remaining <= RECORD_BYTES and not self._is_chunked and not self._expects_continue:
+            view = memoryview(bytearray(min(size, RECORD_BYTES)))  # a small body usually arrives with its head
+            if (count := self._fill(content or self, view)) is not None:
+                return bytes(view[:count])
+            del view
         with self.piece(size, content or self) as data:
             return bytes(data)
 
