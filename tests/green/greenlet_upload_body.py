@@ -56,6 +56,15 @@ def test_small_chunks_are_forwarded_in_large_pieces(link: Link) -> None:
     assert len(pieces) <= 8
 
 
+def test_tiny_chunks_that_have_arrived_are_not_waited_for(link: Link, monkeypatch) -> None:
+    waits = []
+    monkeypatch.setattr(link.body._reader._inflow, "wait", lambda *args: waits.append(args))
+    link.client.sendall(chunked(chunked(CONTENT[:5000], 5000), 1))
+    with pytest.raises(Exception, match="IncompleteBody"):
+        link.read()
+    assert len(waits) <= 1
+
+
 def test_an_upload_goes_on_without_large_buffers(link: Link) -> None:
     link.group.spawn("send", link.client.sendall, SENT)
     with contextlib.ExitStack() as others:

@@ -68,6 +68,7 @@ class Body:
         self._started = time.monotonic()
         self._is_drained = False
         """Whether the last piece was all that had arrived."""
+        self._ran_out_of_steps = False
         self.received = 0
         """The bytes read so far. Of a handover that failed, only those count that had arrived before it."""
         self.is_eof = not self._is_chunked and not self._remaining
@@ -113,6 +114,8 @@ class Body:
             self._reader.await_bytes(1)
 
     def _gather(self, size: int, content: Decoder) -> int:
+        if self._ran_out_of_steps:  # more is queued already
+            return self._reader.gather(0, 0)
         expected = max(self._remaining, content.expected_bytes) if self._is_chunked else self._remaining
         if self._is_chunked and self._is_drained and expected == self._remaining:  # any chunk may be the last
             self._reader.linger(size, min(MAX_LINGER_S, LINGER_SHARE * (time.monotonic() - self._started)))
@@ -120,12 +123,14 @@ class Body:
 
     def _fill(self, content: Decoder, view: memoryview) -> int | None:
         """Decode all that has arrived and fits. Return None if more has to arrive first."""
-        done, self._is_drained = 0, False
+        done, self._is_drained, self._ran_out_of_steps = 0, False, False
         try:
             for _ in range(MAX_STEPS):
                 done += (count := content.read_arrived(view[done : done + STEP_BYTES]))
                 if not count or done == len(view):
                     break
+            else:
+                self._ran_out_of_steps = True
         except BlockingIOError:
             self._is_drained = bool(done)
             return done or None
