@@ -316,6 +316,7 @@ class NativePool:
         the job: a thread cannot be stopped, and it is using the caller's buffer.
         """
         job = _Job(lambda: fn(*args, **kwargs))
+        metrics.THREAD_JOBS.inc()
         self._jobs.put(job)
         return cast(T, job.result())
 

@@ -187,6 +187,7 @@ BYTES_WRITTEN = _counter("bytes_written", "Bytes of blocks made durable on this 
 BLOCKS_SENT = _counter("blocks_sent", "Blocks sent to other nodes", "outcome")
 BLOCKS_FETCHED = _counter("blocks_fetched", "Blocks fetched from other nodes", "outcome")
 BLOCKS_CORRUPT = _counter("blocks_corrupt", "Local or fetched blocks that did not match their CID")
+THREAD_JOBS = _counter("thread_jobs", "Jobs that the event loop gave to threads")
 BLOCKS_READ = _counter("blocks_read", "Blocks that this node read for clients, wherever they were")
 READ_SECONDS = _counter("read_seconds", "Total time spent reading blocks for clients")
 HEDGES = _counter("hedges", "Hedged reads: a second replica was asked because the first was slow or failed")
