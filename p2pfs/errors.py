@@ -143,6 +143,12 @@ class Forbidden(Refused):
     token = "FORBIDDEN"
 
 
+class ReadOnly(Forbidden):
+    """The bucket belongs to a mirror."""
+
+    token = "READONLY"
+
+
 class Encrypted(Refused):
     """The request would give the ciphertext of an encrypted object in place of its content."""
 

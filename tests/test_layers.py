@@ -79,10 +79,10 @@ LAYERS = {
 
 ORDER = {
     "core": "ipld placement problems audit_counts < redundancy < meta swim repair stripes "
-    "< buckets < raft auth master_keys < protocol < ledger_merge status",
+    "< buckets < raft auth master_keys < protocol < ledger_merge status < mirror",
     "store": "age_clock datadir layout < blocks meta < disks",
     "node": "worker gateway_child < members < transfer < stripes meta < keys repair < buckets disks gateway_process "
-    "< services < content < pins recovery < status < conversion < handlers < node",
+    "< services < content < pins recovery < mirror < status < conversion < handlers < node",
     "node/handlers": "requests responses < access admin buckets content peers pins < verb_table",
     "client": "answers reports < rpc < download < encrypted_links < upload < backup < api < client",
     "gateway": "http < common < buckets < ipfs s3 < files website < api web < share < anonymous_access < router < main",

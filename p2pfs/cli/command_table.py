@@ -11,6 +11,7 @@ from p2pfs.cli.invocation import Invocation
 COMMANDS = {
     "s3": "commands.buckets:s3",
     "ledger": "commands.backup:ledger",
+    "mirror": "commands.mirror:mirror",
     "disk": "commands.disk:disk",
     "share": "commands.share:share",
     "store": "commands.upload:store",

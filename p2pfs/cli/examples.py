@@ -146,6 +146,12 @@ EXAMPLES = {
   p2pfs-cli s3 export --keep=14 /mnt/backup/buckets   a nightly backup
   p2pfs-cli s3 import /mnt/backup/buckets s3://photos/2024/
 """,
+    "mirror": """\
+  p2pfs-cli mirror add --credentials=offsite home 10.0.0.1:4801
+  p2pfs-cli mirror sync --wait home
+  p2pfs-cli mirror restore --as-of=2h home s3://photos s3://saved
+  p2pfs-cli mirror promote --dry-run home
+""",
     "ledger": """\
   p2pfs-cli ledger conflicts
   p2pfs-cli ledger restore s3://photos
@@ -178,6 +184,7 @@ EXIT_CODES = {
     "disk": (1, "drain --wait: blocks are left; recover: a block is damaged"),
     "recovery-kit": (1, "the kit lacks a master key"),
     "s3": (1, "export or import skipped something, and lists it"),
+    "mirror": (1, "something was not copied or restored, or a mass deletion is not acknowledged"),
     "ledger": (1, "restore left conflicts, and lists them"),
 }
 """Exit codes that have a specific meaning for a command."""

@@ -78,6 +78,16 @@ Usage:
   p2pfs-cli [options] ledger discard [--history=ID] [SCOPE]
   p2pfs-cli [options] ledger transfer-leader [--] [NODE]
   p2pfs-cli [options] ledger accept-loss
+  p2pfs-cli [options] mirror add [--credentials=PATH] [--profile=NAME] [--retain=TIME] [--interval=TIME]
+                      [--rate=SIZE] [--adopt] [--] NAME SOURCE [ONLY...]
+  p2pfs-cli [options] mirror ls [--removed] [NAME]
+  p2pfs-cli [options] mirror sync [--wait] NAME
+  p2pfs-cli [options] mirror verify [--secret-file=FILE] NAME
+  p2pfs-cli [options] mirror ack NAME
+  p2pfs-cli [options] mirror restore [--as-of=TIME] [--incomplete] [--] NAME SOURCE TARGET
+  p2pfs-cli [options] mirror promote [--as-of=TIME] [--incomplete] [--secret-file=FILE] [--force]
+                      [--dry-run] NAME
+  p2pfs-cli [options] mirror rm [--force] NAME
   p2pfs-cli [options] completion SHELL
   p2pfs-cli [options] help [VERB]
   p2pfs-cli (-h | --help)
@@ -169,6 +179,18 @@ Verbs for the cluster (work that they start continues on the node if you do not 
   ledger accept-loss  accept the loss of metadata, or of most voters, after importing any backups:
             buckets are open, and blocks that no object refers to are garbage-collected
 
+Verbs for mirrors:
+  mirror add  keep a copy of SOURCE, another cluster's HOST:PORT or an S3 server's URL, or change a mirror's
+            settings. ONLY is s3://BUCKET, s3://BUCKET/PREFIX or a pattern of pins
+  mirror ls  list the mirrors, or one's buckets, keys, pins and failures; with --removed, what it retains
+  mirror sync  start a round now; with --wait, exit code 0 means that the copy is complete
+  mirror verify  compare everything, copy what is lacking, and look for the keys that a promotion needs
+  mirror ack  confirm that a mass deletion at the source was intended, so that it can expire here
+  mirror restore  give s3://BUCKET[/PREFIX] as it was the name s3://NEW_BUCKET, or a pin a new name
+  mirror promote  stop following, and make the last complete state this cluster's own; with --force, even
+            if keys are missing
+  mirror rm  remove a mirror; with --force, also its history and all of its copy that is not promoted
+
 Verbs for your shell:
   completion  print the script that completes verbs, options and names in bash, zsh or fish:
               eval "$(p2pfs-cli completion bash)" in ~/.bashrc
@@ -225,6 +247,14 @@ Options of some verbs:
   --metadata-only    export no content; an import then needs the blocks to be in the cluster
   --verify           verify the blocks already in the backup, and replace corrupt ones
   --history=ID       only the conflicts of this history (the first column of ledger conflicts)
+  --credentials=PATH  the directory from the source's `grant`, or for S3 an env or AWS credentials file
+  --retain=TIME      how long a mirror keeps what its source deletes or overwrites; at first 30d
+  --interval=TIME    the pause between a mirror's rounds; at first 10s, or 15m for an S3 server
+  --rate=SIZE        the most that a mirror fetches in a second, such as 10MiB; at first 0, for no limit
+  --adopt            make this cluster's buckets of the same names part of the copy, as for a failback
+  --as-of=TIME       use the last state up to a time, such as 2026-03-01T14:30, or up to 2h ago
+  --secret-file=FILE  the source's cluster secret, to decrypt its access keys; it is not stored
+  --incomplete       use what has arrived, even if the source never had just that state
   --update           synchronize an existing directory with REF; files that are not in REF stay
   --delete           with --update, delete files that are not in REF
   --versions         list each version of a name with its date, including restorable removed ones;
@@ -247,7 +277,8 @@ Options of some verbs:
                      another identity, so replace the secret too
   --role=ROLE        read: read data and cluster status; store: also add data, and remove S3 objects;
                      admin: everything, including removing pins. Access keys default to store, and can be
-                     backup: read and add S3 objects, but not delete or overwrite them
+                     backup: read and add S3 objects, but not delete or overwrite them. A certificate can be
+                     mirror: copy everything as it is stored, and nothing else
   --bucket=BUCKET    restrict the access key to this bucket, or to several: photos,backups
   --prefix=PREFIX    restrict the access key to this folder in each of its buckets, such as loki/
   --profile=NAME     the section of an AWS credentials file that has several keys

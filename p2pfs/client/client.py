@@ -10,6 +10,7 @@ from p2pfs.client.api.disks import DisksApi
 from p2pfs.client.api.get import GetApi
 from p2pfs.client.api.list_and_remove import NamesApi
 from p2pfs.client.api.master_keys import MasterKeysApi
+from p2pfs.client.api.mirrors import MirrorsApi
 from p2pfs.client.api.recovery_kit import RecoveryKitApi
 from p2pfs.client.api.shares import SharesApi
 from p2pfs.client.api.store import StoreApi
@@ -17,6 +18,7 @@ from p2pfs.client.api.store import StoreApi
 
 class Client(
     StoreApi, DiffApi, GetApi, BucketsApi, NamesApi, AdminApi, DisksApi, RecoveryApi, SharesApi, MasterKeysApi,
+    MirrorsApi,
     RecoveryKitApi,
 ):
     """A client of a p2pfs node, reached over its control socket or at HOST:PORT.

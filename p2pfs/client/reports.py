@@ -11,6 +11,7 @@ from p2pfs.client.parity_answers import Parity, ParityNote, Stripes
 from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.disk_report import DiskReport
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.mirror.reports import MirroredBy, MirrorState
 from p2pfs.core.raft.group_view import LedgerView
 
 Figures = AuditCounts
@@ -499,6 +500,9 @@ class Status(ExtraFields, _Status):
     """The remedies that `reasons` name, for programs. Those of one reason are alternatives, the best first."""
     workers: list[WorkerState] | None = None
     """The background work of this node."""
+    mirrors: list[MirrorState] | None = None
+    """This cluster's copies of others."""
+    mirrored_by: list[MirroredBy] | None = None
 
 
 class KeyWarning(NamedTuple):

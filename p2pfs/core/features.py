@@ -52,6 +52,7 @@ class Feature(enum.Enum):
     DECRYPTION = "reading encrypted objects", (0, 3), "ENCRYPTS OBJECTKEY OBJECTWITHKEY POURPLAIN READPLAIN STATOBJECT"
     RECOVERY = "recovery kits and the recovery of disks", (0, 3), "IMPACT KIT RECOVER"
     CONDITIONAL_UPLOADS = "a condition on CreateMultipartUpload", (0, 4), ""
+    MIRRORS = "a mirror", (0, 5), "FOLLOW MIRRORS PULL"
 
     def __init__(self, title: str, since: tuple[int, int], adds: str) -> None:
         self.title, self.since, self.adds = title, since, adds.split()

@@ -19,7 +19,7 @@ from p2pfs.core.buckets.rows import BUCKET, OBJECT, PARITY, PART, UPLOAD, VERSIO
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.master_keys import registry, wrapping
 from p2pfs.core.meta import ledger_conflicts
-from p2pfs.core.meta.ledger import ABSENT, GAP, INCIDENT, MAX_SEQ, MIN_VERSION, Row, RowKey, Txn, value_of
+from p2pfs.core.meta.ledger import ABSENT, GAP, INCIDENT, MAX_SEQ, MIN_VERSION, MIRROR, Row, RowKey, Txn, value_of
 from p2pfs.core.protocol import wire
 
 KEY = "key"
@@ -112,7 +112,7 @@ class Scope(NamedTuple):
 def is_transient(kind: str) -> bool:
     """Return whether rows of this kind are specific to one cluster, so that an import skips them."""
     kinds = (UPLOAD, PART, INCIDENT, GAP, KEY_USE, share_links.KIND, *events.KINDS)
-    return kind in kinds or kind.startswith(ledger_conflicts.PREFIX)
+    return kind in kinds or kind.startswith((ledger_conflicts.PREFIX, MIRROR))
 
 
 def is_restricted(key: dict[str, Any]) -> bool:
@@ -246,7 +246,7 @@ def _is_same(existing: Row, row: Row) -> bool:
     def compared(value: dict[str, Any]) -> dict[str, Any]:
         if isinstance(metadata := value.get("seal"), dict):
             value["seal"] = metadata | dict.fromkeys(wrapping.FIELDS)
-        return value | {"coding": None, "replicas": None, "used": None}
+        return value | {"coding": None, "replicas": None, "used": None, "arrived": None}
 
     return compared(value_of(existing)) == compared(value_of(row))
 

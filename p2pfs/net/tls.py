@@ -54,6 +54,8 @@ class PeerIdentity(NamedTuple):
     """The name of its issuing CA, or for a local user the role that was assigned."""
     expires: float = math.inf
     """The expiry of its certificate, as Unix time."""
+    name: str = ""
+    """The name in a client's certificate."""
 
 
 PeerFilter = Callable[[PeerIdentity], "str | None"]
@@ -292,4 +294,4 @@ def identify_peer(tls_sock: ssl.SSLSocket) -> PeerIdentity:
         )
     if cert.rights is None:
         return PeerIdentity(cert.id, "member", address, rights.MEMBER_RIGHTS, cert.issuer, cert.expires)
-    return PeerIdentity(cert.id, "client", address, cert.rights, cert.issuer, cert.expires)
+    return PeerIdentity(cert.id, "client", address, cert.rights, cert.issuer, cert.expires, cert.name)

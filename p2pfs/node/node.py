@@ -45,6 +45,7 @@ from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
 from p2pfs.node.meta.membership_saver import MembershipSaver
 from p2pfs.node.meta.pending_records import PendingRecords
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
+from p2pfs.node.mirror.worker import MirrorWorker
 from p2pfs.node.recovery.recovery_kit import kit_remark
 from p2pfs.node.repair.parity_check import ParityCheck
 from p2pfs.node.repair.replica_audit import Audit
@@ -125,7 +126,7 @@ class Node:
         caller = Caller(self.identity.id, self.config.node.name, new_instance(started))
         self._revoked = self._load_revoked()
         self._tls_pool = green.NativePool("tls", TLS_THREADS)
-        tls_threads = BodyThreads(self._tls_pool.run, TLS_THREADS)
+        tls_threads = self._tls_threads = BodyThreads(self._tls_pool.run, TLS_THREADS)
         peers = Peers(caller, self.identity.client_context, self._rejection_reason, tls_threads)
         self._server = self._bind(tls_threads)
         me = Member(
@@ -255,6 +256,7 @@ class Node:
             paced_buffers=paced,
             spool=Spool(spool_limits(config), local.run),
             send_threads=green.NativePool("send", SEND_THREADS),
+            tls_threads=self._tls_threads,
             cluster=cluster,
             gossip=Gossip(cluster, config.cluster.seeds, self._on_members_changed, self._fail, self._on_revoke),
             clock=clock,
@@ -302,7 +304,7 @@ class Node:
         return [
             HealthMonitor(services), *self._gateways,
             self._server.close, local.store.stop_recount, self._connections.close,
-            ConversionWorker(services),
+            MirrorWorker(services), ConversionWorker(services),
             services.audit, services.scrub, services.traffic,
             DiskMonitor(local, cluster.membership, lambda: self.config, self._fail, self._disks),
             MasterKeyWorker(services.master_keys, clock.confirmed_ms),

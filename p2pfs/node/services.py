@@ -8,6 +8,7 @@ from typing import NamedTuple
 from p2pfs import green
 from p2pfs.config import Config
 from p2pfs.config.value_types import is_wildcard
+from p2pfs.net.bulk_tls import BodyThreads
 from p2pfs.net.client_connection import split_address
 from p2pfs.net.handler_session import Session
 from p2pfs.node.buckets.bucket_objects import Objects
@@ -74,6 +75,7 @@ class Services:
     """Holds what waits for slow clients."""
     send_threads: green.NativePool
     """Threads that copy into clients' sockets. They never wait, so a busy disk does not delay a send."""
+    tls_threads: BodyThreads
     cluster: Cluster
     gossip: Gossip
     clock: ClusterClock

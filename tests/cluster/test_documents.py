@@ -155,17 +155,16 @@ def test_metrics_textfile_recipe(cluster: Cluster, tmp_path: Path) -> None:
         assert f"# TYPE {name} " in written, name
 
 
-@pytest.mark.skipif(shutil.which("jq") is None, reason="the scripts need jq")
-def test_backup_and_restore_recipe(tmp_path: Path) -> None:
-    back_up, restore = code_blocks(section("OPERATIONS.md", "Back up and restore everything"), "sh")
+def test_mirror_recipe(tmp_path: Path) -> None:
+    grant, add = code_blocks(section("MIRROR.md", "Set it up"), "sh")
     versions = [("notes", "first"), ("notes", "second"), ("it's $a b", "first")]
-    with Cluster(tmp_path / "old", 1) as (old,):
+    with Cluster(tmp_path / "old", 1) as (old,), Cluster(tmp_path / "new", 1) as (new,):
         for name, text in versions:
             (tmp_path / "file").write_text(text)
             old.cli("store", f"--name={name}", str(tmp_path / "file"))
-        shell(back_up, tmp_path, P2PFS_NODE=str(old.control))
-    with Cluster(tmp_path / "new", 1) as (new,):
-        shell(restore, tmp_path, P2PFS_NODE=str(new.control))
+        shell(grant, tmp_path, P2PFS_NODE=str(old.control))
+        shell(re.sub(r"\w\.example:4801", old.address, add), tmp_path, P2PFS_NODE=str(new.control))
+        new.cli("mirror", "promote", "home")
         assert sorted(row["name"] for row in new.json("ls")) == sorted(name for name, _ in versions)
         for name, text in dict(versions).items():
             assert shell('p2pfs-cli cat "$NAME"', tmp_path, P2PFS_NODE=str(new.control), NAME=name) == text

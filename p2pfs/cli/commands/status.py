@@ -48,6 +48,13 @@ def status_lines(report: Status, now: float) -> Iterator[str]:
     yield from (f"  {reason}" for reason in report.reasons)
     for title, text in _topics(report, now):
         yield f"{title:<12}{text}"
+    if report.mirrors or report.mirrored_by:
+        from p2pfs.cli.commands.mirror import completeness
+
+        for it in report.mirrors or ():
+            yield f"mirror      {it.name}: {completeness(it.complete) if it.state == 'following' else it.state}"
+        for name, complete in report.mirrored_by or ():
+            yield f"mirrored    by {name}: {completeness(complete)}"
 
 
 def _worker_lines(report: Status) -> Iterator[str]:

@@ -14,6 +14,7 @@ FIXED_VALUES = {
     "SHELL": ("bash", "zsh", "fish"), "VERB": tuple(usage_sections.verbs()),
 }
 """Options and placeholders that have a fixed list of values."""
+CERTIFICATE_ROLES = ("read", "store", "admin", "mirror")
 KEY_ROLES = ("read", "backup", "store", "admin")
 NAME_KINDS = {"--name": "NAME", "--cluster": "CLUSTER", "--bucket": "BUCKET", "OLD": "REF", "NEW": "REF"} | {
     word: word for word in ("REF", "NODE", "DISK", "BUCKET", "ACCESS_KEY", "REMOVED")
@@ -39,8 +40,9 @@ class Candidates(NamedTuple):
 def find(before: list[str], current: str, lookup: NameLookup) -> Candidates:
     """Return the completions of the current word, given the words before it."""
     positional, option = _split_positional(before)
-    if positional[:1] == ["s3"] and (option == "--role" or current.startswith("--role=")):
-        return _with_prefix(current, [f"{'' if option else '--role='}{it}" for it in KEY_ROLES])
+    roles = {"s3": KEY_ROLES, "grant": CERTIFICATE_ROLES}.get("".join(positional[:1]))
+    if roles and (option == "--role" or current.startswith("--role=")):
+        return _with_prefix(current, [f"{'' if option else '--role='}{it}" for it in roles])
     if option:
         return _value_candidates(option, current, lookup)
     name, equals, value = current.partition("=")

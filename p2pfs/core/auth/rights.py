@@ -24,6 +24,8 @@ class Right(enum.Flag):
     """Pass file descriptors, which works only on the same machine."""
     JOIN = enum.auto()
     """Request membership with an invitation."""
+    MIRROR = enum.auto()
+    """Copy rows, pins and blocks as they are stored. It is apart from READ, which also decrypts and makes tokens."""
 
 
 ROLES: dict[str, Right] = {
@@ -32,6 +34,7 @@ ROLES: dict[str, Right] = {
     "admin": Right.READ | Right.STORE | Right.ADMINISTER,
 }
 """The rights of each client role. Each role includes the previous one."""
+CERTIFICATE_ROLES = ROLES | {"mirror": Right.MIRROR}
 BACKUP = "backup"
 KEY_ROLES = {"read": ROLES["read"], BACKUP: ROLES["store"], "store": ROLES["store"], "admin": ROLES["admin"]}
 """The roles of S3 access keys. `gateway/s3/auth/key_limits.py` keeps BACKUP from deleting and overwriting."""
@@ -45,17 +48,20 @@ CLIENT = "client"
 ROLE_PREFIX = "p2pfs-"
 """The prefix of an organizational unit that names a role."""
 
-_RIGHT_NAMES: dict[Right, str] = {Right.READ: "read", Right.STORE: "store", Right.ADMINISTER: "administer"}
+_RIGHT_NAMES: dict[Right, str] = {
+    Right.READ: "read", Right.STORE: "store", Right.ADMINISTER: "administer", Right.MIRROR: "mirror",
+}
 _REQUIREMENTS: dict[Right, str] = {
     Right.MEMBER: "is for members of the cluster only",
     Right.LOCAL: "needs the control socket of a node on the same machine",
     Right.JOIN: "is for machines that were invited",
+    Right.MIRROR: "needs a certificate from `p2pfs-cli grant --role=mirror`",
 }
 
 
 def for_roles(names: Sequence[str]) -> Right:
     """Return the intersection of the rights of one or more roles. An unknown role has no rights."""
-    return functools.reduce(operator.and_, (ROLES.get(name, Right(0)) for name in names))
+    return functools.reduce(operator.and_, (CERTIFICATE_ROLES.get(name, Right(0)) for name in names))
 
 
 def for_subject(names: Iterable[str], units: Iterable[str]) -> Right | None:

@@ -216,13 +216,15 @@ class Object(_Record):
     """The storage class that the client named, or empty for STANDARD. It is a label and does not affect placement."""
     conditions: dict[str, str] = field(default_factory=dict)
     """For a multipart upload in progress, the headers `if-match` and `if-none-match` with which it was started."""
+    arrived: int = 0
+    """The epoch in which a mirror copied it (`core/mirror/history.py`)."""
 
     def as_copy(self, lock: dict[str, Any], acl: str) -> Object:
         """Return a new version with this content and metadata, which has its own lock and ACL, and no version ID yet.
 
         It has no unknown fields either: like lock and ACL, they may grant or record something for this version alone.
         """
-        return self.replace(lock=lock, acl=acl, is_null=True, upload=0, unknown={})
+        return self.replace(lock=lock, acl=acl, is_null=True, upload=0, arrived=0, unknown={})
 
     @property
     def version_id(self) -> str:

@@ -36,6 +36,10 @@ node collects garbage.
 """
 GAP = f"{INCIDENT}-gap"
 """Like INCIDENT, but buckets stay available (`core/meta/ledger_gaps.py`)."""
+MIRROR = "mirror"
+"""The kind of a mirror's settings, and the start of all its other kinds (`core/mirror/records.py`)."""
+MIRRORED = f"{MIRROR}-bucket"
+"""The kind of the row that makes a bucket read-only, and of the outcome of a write to it."""
 
 
 class RowKey(NamedTuple):

@@ -193,4 +193,7 @@ VERBS: dict[str, Verb] = table(
     Verb("ACCEPTLOSS", (), ADMINISTER, "give up metadata that is lost, and open the buckets again"),
     Verb("INVITE", (), ADMINISTER, "open an invitation for a machine that is to join", MAX_MESSAGE),
     Verb("JOIN", (("version", TEXT), ("name", TEXT)), Right.JOIN, "what a machine needs to be a member"),
+    Verb("MIRRORS", (), ADMINISTER, "manage this cluster's copies of others", MAX_MESSAGE, streams_out=True),
+    Verb("FOLLOW", (), Right.MIRROR, "rows and pins, or their changes, for a mirror", MAX_MESSAGE),
+    Verb("PULL", (), Right.MIRROR, "the bytes of these blocks, for a mirror", MAX_MESSAGE, streams_out=True),
 )

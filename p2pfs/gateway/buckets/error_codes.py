@@ -123,7 +123,7 @@ def invalid_argument(name: str, problem: str) -> S3Error:
 
 
 NODE_ERROR_CODES: dict[type[errors.P2pfsError], str] = {
-    errors.QuotaExceeded: "QuotaExceeded",
+    errors.QuotaExceeded: "QuotaExceeded", errors.ReadOnly: "AccessDenied",
     errors.NoSpace: "InsufficientStorage", errors.Unreachable: "ServiceUnavailable", errors.Busy: "SlowDown",
     errors.TooFewNodes: "ServiceUnavailable", errors.DeadlinePassed: "ServiceUnavailable",
     errors.Interrupted: "RequestTimeout", errors.P2pfsError: "InternalError",

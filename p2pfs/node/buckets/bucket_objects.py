@@ -17,7 +17,7 @@ from p2pfs.core.buckets.turns import Turns
 from p2pfs.core.buckets.version_pages import read_versions
 from p2pfs.core.meta.ledger import MIN_VERSION, NEWCOMER, Row, RowKey, prefix_end
 from p2pfs.node.meta.ledger_bulk import batches, scan_rows
-from p2pfs.node.meta.proposer import Proposer, check_quota
+from p2pfs.node.meta.proposer import Proposer, check_outcome
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
@@ -130,6 +130,6 @@ class Objects:
             changes = [change.txn._replace(turn=NEWCOMER) for change in plan(pending)]
             outcomes = [outcome for batch in batches(changes) for outcome in self._proposer.commit_all(batch)]
             for outcome in outcomes:
-                check_quota(outcome)
+                check_outcome(outcome)
             pending = [it for it, outcome in zip(pending, outcomes, strict=True) if isinstance(outcome, RowKey)]
         green.run_all("objects", [partial(commit_in_turn, it) for it in pending])

@@ -22,7 +22,7 @@ from p2pfs.core.problems import Problem
 from p2pfs.node.buckets.delivery_schedule import LINGER_S, DeliverySchedule
 from p2pfs.node.buckets.webhook_sender import Pending, WebhookSender
 from p2pfs.node.meta.ledger_bulk import all_rows
-from p2pfs.node.meta.proposer import Outcome, Proposer, check_quota
+from p2pfs.node.meta.proposer import Outcome, Proposer, check_outcome
 from p2pfs.node.meta.raft_node import RaftNode, now_s
 from p2pfs.node.worker import Worker
 from p2pfs.store.meta import event_outbox
@@ -156,7 +156,7 @@ class Notifier(Worker):
             del slots[-count:]
 
     def _commit(self, change: Txn) -> Outcome:
-        check_quota(outcome := self._proposer.commit_as_leader([change])[0])
+        check_outcome(outcome := self._proposer.commit_as_leader([change])[0])
         return outcome
 
     def _delete_delivered(self, target: str) -> None:

@@ -28,7 +28,7 @@ def ensure_replicated(services: Services, ingest: Ingest, root: CID) -> int:
     blocks = 0
     nodes = services.reader.walk(root)
     while batch := list(islice(nodes, BATCH_SIZE)):
-        holder_sets, missing = _find(services, [node.cid for node in batch])
+        holder_sets, missing = find_blocks(services, [node.cid for node in batch])
         if missing:
             raise errors.NotFound(
                 f"{root} is not complete: {len(missing)} blocks or more are missing, the first is {missing[0]}; "
@@ -77,7 +77,7 @@ def _locate(
 
     blocks = walk_all()
     while batch := list(islice(blocks, BATCH_SIZE)):
-        holder_sets, missing = _find(services, [node.cid for _, node in batch], mode)
+        holder_sets, missing = find_blocks(services, [node.cid for _, node in batch], mode)
         located = []
         for (root, node), holders in zip(batch, holder_sets, strict=True):
             if not holders and node.cid in missing:
@@ -87,7 +87,7 @@ def _locate(
         yield located
 
 
-def _find(services: Services, cids: Sequence[CID], mode: str = "renew") -> tuple[list[set[str]], list[CID]]:
+def find_blocks(services: Services, cids: Sequence[CID], mode: str = "renew") -> tuple[list[set[str]], list[CID]]:
     """Return the holders of each block, and those that can be neither read nor rebuilt. `renew` renews their leases."""
     holder_sets, _ = services.fetcher.holders(list(cids), mode)
     absent = [cid for cid, holders in zip(cids, holder_sets, strict=True) if not holders]

@@ -8,9 +8,27 @@ from collections.abc import Callable
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.access import access_keys, client_certificates, http_tokens, join, master_keys, share_links
-from p2pfs.node.handlers.admin import audit_scrub_gc, backup, disks, drain_and_can_stop, forget_revoke, ledger, status
+from p2pfs.node.handlers.admin import (
+    audit_scrub_gc,
+    backup,
+    disks,
+    drain_and_can_stop,
+    forget_revoke,
+    ledger,
+    mirrors,
+    status,
+)
 from p2pfs.node.handlers.buckets import ledger_rows, manage_buckets, read_objects, snapshot, write_objects
-from p2pfs.node.handlers.content import change_redundancy, compose, import_car, read, stat_and_list, store, transfers
+from p2pfs.node.handlers.content import (
+    change_redundancy,
+    compose,
+    import_car,
+    mirror_feed,
+    read,
+    stat_and_list,
+    store,
+    transfers,
+)
 from p2pfs.node.handlers.peers import blocks, catalog, membership, raft
 from p2pfs.node.handlers.pins import browse, edit_pins, list_pins, remove_and_restore
 from p2pfs.node.handlers.requests import Handler
@@ -116,6 +134,9 @@ HANDLERS: dict[str, Handler] = {
     "KIT": backup.handle_kit,
     "DUMP": backup.dump,
     "LOAD": backup.load,
+    "MIRRORS": mirrors.handle_mirrors,
+    "FOLLOW": mirror_feed.follow,
+    "PULL": mirror_feed.pull,
     "CONFLICTS": ledger.handle_conflicts,
     "LEADER": ledger.transfer_leader,
     "ACCEPTLOSS": ledger.accept_loss,

@@ -9,7 +9,7 @@ import base64
 import contextlib
 import json
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -95,13 +95,13 @@ class AccessKeys:
         ciphertext = AESGCM(self._identity.encryption_keys[0]).encrypt(nonce, secret.encode(), name.encode())
         return base64.b64encode(nonce + ciphertext).decode()
 
-    def decrypt(self, row: Row) -> str:
+    def decrypt(self, row: Row, other_keys: Sequence[bytes] = ()) -> str:
         """Return a key's secret. Raises Refused if no accepted cluster secret fits."""
         text: str = value_of(row)["secret"]
         if text.startswith(PLAINTEXT_PREFIX):
             return text.removeprefix(PLAINTEXT_PREFIX)
         data = base64.b64decode(text)
-        for key in self._identity.encryption_keys:
+        for key in (*self._identity.encryption_keys, *other_keys):
             try:
                 return AESGCM(key).decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], row.row_key.key.encode()).decode()
             except InvalidTag:
@@ -122,13 +122,13 @@ class AccessKeys:
             return [row.row_key.key for row in self._all_rows() if is_unusable(row)]
         return []
 
-    def reencrypted(self, row: Row) -> Row:
+    def reencrypted(self, row: Row, other_keys: Sequence[bytes] = ()) -> Row:
         """Re-encrypt an access key from a backup for this cluster. Raises Refused if it is invalid or undecryptable."""
         value, name = value_of(row), row.row_key.key
         if value["role"] not in KEY_ROLES or not ACCESS_KEY.fullmatch(name):
             raise errors.Refused("its name or role is invalid")
         try:
-            secret = self.decrypt(row)
+            secret = self.decrypt(row, other_keys)
         except (errors.Refused, ValueError):
             raise errors.Refused(
                 "its secret is encrypted with another cluster secret; add that one as the second line of this node's "

@@ -13,11 +13,12 @@ import os
 import re
 import shlex
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from p2pfs import errors
 from p2pfs.config import Config, spellings
+from p2pfs.config.value_types import Secret
 from p2pfs.core.auth import rights, tokens
 from p2pfs.net import certificates, tls
 from p2pfs.net.certificates import Authority, Key, PublicKey
@@ -296,3 +297,9 @@ def _rewrite(path: Path, pem: bytes) -> None:
         if not path.exists():
             raise
         log.warning("%s was not updated: %s", path, error)
+
+
+def encryption_keys_of(secrets: Iterable[str]) -> list[bytes]:
+    """Return `Identity.encryption_keys` for another cluster's secrets, without trusting its certificates."""
+    authorities = (certificates.derive_authority(it.reveal()) for text in secrets for it in spellings(Secret(text)))
+    return [certificates.derive_key(authority, ENCRYPTION_CONTEXT) for authority in authorities]

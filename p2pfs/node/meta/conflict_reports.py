@@ -15,7 +15,7 @@ from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import INCIDENT, Row, Txn
 from p2pfs.node.meta.ledger_bulk import submit
 from p2pfs.node.meta.ledger_checks import LedgerChecks
-from p2pfs.node.meta.proposer import Proposer, check_quota
+from p2pfs.node.meta.proposer import Proposer, check_outcome
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.store.meta import ledger_recovery
 from p2pfs.store.meta.ledger_reader import LedgerReader
@@ -88,7 +88,7 @@ class ConflictReporter:
 
     def _submit(self, changes: list[Txn]) -> None:
         for outcome in submit(self._proposer, changes):
-            check_quota(outcome)
+            check_outcome(outcome)
 
 
 def _conflicts(reader: LedgerReader, discarded: SupersededLedger, rows: list[Row]) -> Iterator[Txn]:

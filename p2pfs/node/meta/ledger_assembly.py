@@ -20,7 +20,7 @@ from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.conflict_reports import ConflictReporter
 from p2pfs.node.meta.leader_locator import LeaderLocator
 from p2pfs.node.meta.ledger_checks import QUERY_TIMEOUT_S, LedgerChecks, query_raft
-from p2pfs.node.meta.proposer import CATCH_UP_TIMEOUT_S, LEADER_TIMEOUT_S, Proposer, check_quota, loss_message
+from p2pfs.node.meta.proposer import CATCH_UP_TIMEOUT_S, LEADER_TIMEOUT_S, Proposer, check_outcome, loss_message
 from p2pfs.node.meta.raft_membership import RaftCluster
 from p2pfs.node.meta.raft_node import RaftNode, now_s
 from p2pfs.node.meta.raft_transport import member_of
@@ -198,7 +198,7 @@ class ReplicatedLedger(Worker):
         self.proposer.sync()
         incidents = (*self.raft_node.ledger.alerts.incidents, *self.raft_node.ledger.alerts.gaps)
         if incidents:
-            check_quota(self.proposer.submit([Txn(tuple((row.row_key, None) for row in incidents))])[0])
+            check_outcome(self.proposer.submit([Txn(tuple((row.row_key, None) for row in incidents))])[0])
             self.proposer.sync()
         return bool(incidents)
 

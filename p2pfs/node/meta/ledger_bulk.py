@@ -12,7 +12,7 @@ from p2pfs import green
 from p2pfs.core.buckets.retry import Plan, commit_with_retries
 from p2pfs.core.meta.ledger import FULL, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
-from p2pfs.node.meta.proposer import Proposer, check_quota
+from p2pfs.node.meta.proposer import Proposer, check_outcome
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.meta.ledger_reader import LedgerReader
@@ -62,7 +62,7 @@ def submit(proposer: Proposer, changes: list[Txn]) -> Iterator[int | RowKey]:
     for batch in batches(changes):
         for outcome in proposer.submit(batch):
             if outcome == RowKey(FULL):  # with a bucket it would be a quota, which affects only that transaction
-                check_quota(outcome)
+                check_outcome(outcome)
             yield outcome
 
 

@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from p2pfs import errors, green
 from p2pfs.batcher import Batcher
-from p2pfs.core.meta.ledger import FULL, RowKey, Txn, value_of
+from p2pfs.core.meta.ledger import FULL, MIRRORED, RowKey, Txn, value_of
 from p2pfs.core.protocol import wire
 from p2pfs.core.raft.log import Position
 from p2pfs.core.raft.messages import AppendEntries, from_wire, to_wire
@@ -82,7 +82,7 @@ class Proposer:
         Raises Unready if there is no leader, Unreachable if the outcome is unknown, and QuotaExceeded or NoSpace.
         """
         outcome = self.commit_all([commit])[0]
-        check_quota(outcome)
+        check_outcome(outcome)
         return outcome
 
     def commit_all(self, changes: list[Txn]) -> list[Outcome]:
@@ -303,8 +303,10 @@ def loss_message(nodes: Iterable[str]) -> str:
     )
 
 
-def check_quota(outcome: Outcome) -> None:
-    """Raise QuotaExceeded if a bucket quota rejected the change, or NoSpace if the leader's disk is full."""
+def check_outcome(outcome: Outcome) -> None:
+    """Raise QuotaExceeded, ReadOnly, or NoSpace for the leader's disk, if that is why a change was rejected."""
+    if isinstance(outcome, RowKey) and outcome.kind == MIRRORED:
+        raise errors.ReadOnly(f"the bucket {outcome.key} belongs to a mirror, and is read-only until that is promoted")
     if outcome == RowKey(FULL):
         raise errors.NoSpace(
             "the disk of the Raft leader is full: until it has free space, objects can only be deleted"

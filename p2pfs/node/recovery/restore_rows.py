@@ -14,7 +14,7 @@ from p2pfs.core.features import Feature, require
 from p2pfs.core.ledger_merge import MISSING, NOT_APPLIED, SKIPPED, MergePolicy, RestorePlan, RestoreTarget
 from p2pfs.core.master_keys import registry, wrapping
 from p2pfs.core.meta import ledger_conflicts
-from p2pfs.core.meta.ledger import ABSENT, FULL, Row, RowKey, Txn, value_of
+from p2pfs.core.meta.ledger import ABSENT, FULL, MIRRORED, Row, RowKey, Txn, value_of
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.net.handler_session import Session
 from p2pfs.node.content.bucket_parity import bucket_policies, check_setting
@@ -175,6 +175,8 @@ class Restorer:
                     log.info("%s %s", plan.outcome, ledger_merge.describe(item.row)["name"])
             elif outcome.kind == FULL:
                 item.outcome, item.reason = SKIPPED, "the bucket's quota is reached; see p2pfs-cli s3 quota"
+            elif outcome.kind == MIRRORED:
+                item.outcome, item.reason = SKIPPED, "the bucket belongs to a mirror"
         if planned:
             self._services.proposer.sync()
         return all(item.outcome for item in items)

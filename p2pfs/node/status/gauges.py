@@ -8,6 +8,7 @@ from p2pfs import metrics
 from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.problems import VERDICTS
 from p2pfs.core.status.node_shortage import find_shortage
+from p2pfs.node.mirror.report import refresh_mirror_gauges
 from p2pfs.node.services import Services
 from p2pfs.node.status.health import query_health
 from p2pfs.node.status.local_problems import own_problems
@@ -47,6 +48,7 @@ def refresh_gauges(services: Services) -> None:
     _refresh_limits(services)
     _refresh_raft(services)
     services.notifier.refresh_metrics()
+    refresh_mirror_gauges(services)
     _refresh_disk_gauges(services)
     _refresh_stripe_gauges(services)
     problems = own_problems(services)

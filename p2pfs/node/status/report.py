@@ -11,6 +11,7 @@ from p2pfs.core.advice import Advice
 from p2pfs.core.json_records import encode
 from p2pfs.core.problems import Problem
 from p2pfs.core.status.node_shortage import Shortage, find_shortage
+from p2pfs.node.mirror.report import mirror_states, mirrored_by
 from p2pfs.node.services import Services
 from p2pfs.node.status.free_space import repair_remarks
 from p2pfs.node.status.health import ClusterHealth, cluster_health
@@ -82,6 +83,7 @@ def status_report(services: Services) -> dict[str, Any]:
         ),
         "memory_bytes": _resident_bytes(), "disks": [it._asdict() for it in summary.disks],
         "stripes": encode(summary.stripes), "conversions": encode(summary.conversions),
+        "mirrors": encode(mirror_states(services)), "mirrored_by": encode(mirrored_by(services)),
         "workers": [worker.describe() for worker in services.workers],
         "parity": _parity(services, notes), "parity_notes": [it._asdict() for it in notes],
     }

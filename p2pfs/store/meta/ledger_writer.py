@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import collections
+import functools
 import json
 import time
 from collections.abc import Iterable, Iterator, Sequence
@@ -14,6 +15,7 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.buckets.events import EVENT
+from p2pfs.core.buckets.read_only import violated_claim
 from p2pfs.core.content_coding import coding_of
 from p2pfs.core.meta.claims import Claims
 from p2pfs.core.meta.ledger import MIN_VERSION, Overlay, Row, RowKey, Txn
@@ -92,7 +94,8 @@ class Ledger(LedgerReader):
 
         overlay = Overlay({row_key: row.seq for row_key, row in existing.items()}, seq)
         quotas = Quotas(stored, lambda *group: self.usage(*group).bytes)
-        outbox = Outbox(self, lambda row_key: overlay.current_value(row_key, stored), max_backlog, time.time_ns())
+        current = functools.partial(overlay.current_value, stored=stored)
+        outbox = Outbox(self, current, max_backlog, time.time_ns())
         now_s = time.monotonic()
 
         def apply(change: Txn) -> RowKey | None:
@@ -100,7 +103,7 @@ class Ledger(LedgerReader):
             return overlay.try_apply(change, non_empty, set(filter(self._is_preceded, change.first)))
 
         def evaluate(change: Txn) -> RowKey | None:
-            return self._claims.decide(change, now_s, apply)
+            return violated_claim(change, current) or self._claims.decide(change, now_s, apply)
 
         rejections: list[RowKey | None] = []
         for change in changes:

@@ -15,7 +15,7 @@ from p2pfs import errors
 from p2pfs.core.buckets import events
 from p2pfs.core.buckets.rows import BUCKET
 from p2pfs.core.meta import ledger_conflicts
-from p2pfs.core.meta.ledger import FULL, GAP, INCIDENT, MAX_ROWS, Row, RowKey, Txn
+from p2pfs.core.meta.ledger import FULL, GAP, INCIDENT, MAX_ROWS, MIRROR, Row, RowKey, Txn
 from p2pfs.core.raft.effects import LogWrite
 from p2pfs.core.raft.log import AppliedState, LogEntry, PersistentState
 from p2pfs.store.datadir import (
@@ -282,6 +282,8 @@ def has_had_ledger(data_dir: Path) -> bool:
 
 def _only_adds(change: Txn) -> bool:
     """Return whether a change only adds data. Bucket rows are exempt, as are conflicts, which GC waits for."""
+    if change.rows and change.rows[0][0].kind.startswith(MIRROR):  # its first row only says how the mirror is doing
+        return any(value for _, value in change.rows[1:])
     return all(
         value is not None and not row_key.kind.startswith((BUCKET, ledger_conflicts.PREFIX))
         for row_key, value in change.rows

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import datetime
+import functools
 import logging
 import re
 from typing import Annotated, NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.auth.rights import CERTIFICATE_ROLES
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net import certificates
@@ -23,7 +25,7 @@ MAX_VALIDITY_S = certificates.LIFETIME_DAYS * 24 * 3600
 
 class _Grant(NamedTuple):
     name: str
-    role: Annotated[str, check_role]
+    role: Annotated[str, functools.partial(check_role, roles=CERTIFICATE_ROLES)]
     seconds: int
     request: str
 

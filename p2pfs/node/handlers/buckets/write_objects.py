@@ -30,7 +30,7 @@ from p2pfs.node.content.ingest_setup import new_ingest, run_ingest
 from p2pfs.node.content.replicate_and_pin import ensure_replicated, renew_leases
 from p2pfs.node.handlers.requests import find_plain
 from p2pfs.node.handlers.responses import plaintext
-from p2pfs.node.meta.proposer import check_quota
+from p2pfs.node.meta.proposer import check_outcome
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.replicate import Replicas
 from p2pfs.store.blocks import direct_io
@@ -67,9 +67,9 @@ def write(services: Services, session: Session, line: Line) -> None:
     outcomes = services.proposer.commit_all([change for _, change in pending]) if pending else []
     for (result, _), outcome in zip(pending, outcomes, strict=True):
         try:
-            check_quota(outcome)
+            check_outcome(outcome)
             result["outcome"] = outcome
-        except errors.NoSpace as error:
+        except (errors.NoSpace, errors.ReadOnly) as error:
             result["error"] = [error.token, str(error)]
     session.reply(wire.dump_json(results))
 

@@ -1,0 +1,219 @@
+"""Handles MIRRORS, with which operators manage this cluster's mirrors."""
+
+from __future__ import annotations
+
+import collections
+import logging
+import time
+from collections.abc import Callable
+
+from p2pfs import errors, green
+from p2pfs.core.buckets.names import SCHEME, is_utf8
+from p2pfs.core.json_records import encode
+from p2pfs.core.ledger_merge import DISPLACED, NOT_APPLIED, MergePolicy, Scope
+from p2pfs.core.meta.pins import check_name
+from p2pfs.core.mirror.messages import Command
+from p2pfs.core.mirror.records import PIN_GROUPS, Checkpoint, Progress, Requests, load_record
+from p2pfs.core.mirror.reports import MirrorResult, MirrorState
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.handler_session import Session
+from p2pfs.node.handlers.responses import FLUSH_INTERVAL_S
+from p2pfs.node.members.identity import encryption_keys_of
+from p2pfs.node.meta.ledger_bulk import frozen_ledger
+from p2pfs.node.mirror import expiry, promotion, report, restore, settings
+from p2pfs.node.mirror.copy import Copy
+from p2pfs.node.mirror.restore import Entries
+from p2pfs.node.mirror.view import MirrorView
+from p2pfs.node.recovery.restore_rows import Restorer
+from p2pfs.node.services import Services
+from p2pfs.node.transfer.progress import Work, report_progress
+
+log = logging.getLogger(__name__)
+
+POLL_S = 0.05
+
+
+def handle_mirrors(services: Services, session: Session, line: Line) -> None:
+    """MIRRORS: run a command. A part is an entry, or else progress."""
+    command = wire.decode_options(Command, session.body())
+    if not is_utf8("".join((command.name, command.source, command.target, *(command.only or ())))):
+        raise errors.UsageError("names must be UTF-8")
+    if command.do == "list":
+        services.proposer.refresh()
+        session.reply(wire.dump_json({"mirrors": encode(services.raft_node.read(report.read_states))}))
+    else:
+        session.reply(wire.dump_json(encode(_Call(services, session, command).run())))
+
+
+class _Call:
+    """One command for one mirror."""
+
+    def __init__(self, services: Services, session: Session, command: Command) -> None:
+        self._services = services
+        self._session = session
+        self._command = command
+        self._restorer = Restorer(services, session, MergePolicy(), f"{DISPLACED}mirror")
+        self._source_keys = services.local.run(encryption_keys_of, command.secrets)
+        self._outcomes = collections.Counter[str]()
+        self._as_of: float | None = None
+        self._last_state: MirrorState | None = None
+
+    def run(self) -> MirrorResult:
+        actions: dict[str, Callable[[], None]] = {
+            "add": self._add, "entries": self._entries, "sync": self._sync, "verify": self._verify,
+            "acknowledge": self._acknowledge, "restore": self._restore, "promote": self._promote,
+            "remove": self._remove,
+        }
+        actions[self._command.do]()
+        counts = self._outcomes
+        return MirrorResult(
+            self._last_state or report.state_of(self._open()), self._as_of, counts["restored"] + counts["unchanged"],
+            sum(counts[it] for it in ("failed", *NOT_APPLIED)),
+        )
+
+    def _open(self) -> Copy:
+        return Copy(self._services, self._command.name)
+
+    def _send(self, entries: Entries, quiet: tuple[str, ...] = ()) -> None:
+        due = time.monotonic() + FLUSH_INTERVAL_S
+        for it in entries:
+            self._outcomes.update([it.outcome] if it else [])
+            if it and it.outcome not in quiet:
+                self._session.part(wire.dump_json(it._asdict()))
+            elif time.monotonic() >= due:
+                self._session.part(b"{}")
+                due = time.monotonic() + FLUSH_INTERVAL_S
+
+    def _add(self) -> None:
+        with report_progress(self._session, dict, Work().fail):
+            try:
+                settings.add(self._services, self._command)
+            except (errors.IdentityRefused, errors.ProtocolError, errors.DeadlinePassed) as error:
+                raise errors.Refused(f"the source: {error}") from None  # or it would seem to concern this connection
+        log.info("set up the mirror %s of %s", self._command.name, self._command.source)
+
+    def _entries(self) -> None:
+        view = self._open()
+        if self._command.removed:
+            self._send(report.retained_entries(view))
+        else:
+            self._send(report.copied_entries(view))
+            self._send(report.failed_entries(view))
+
+    def _sync(self) -> None:
+        def ask(old: Requests, _: Progress) -> Requests:
+            return old._replace(last=old.last + 1, verify=old.last + 1 if is_verify else old.verify)
+
+        is_verify = self._command.do == "verify"
+        number = settings.request(self._services, self._command.name, ask).last
+        if self._command.wait or is_verify:
+            view, work = self._open(), Work()
+            start = view.progress.received_bytes
+            with report_progress(self._session, lambda: {"bytes": view.progress.received_bytes - start}, work.fail):
+                while view.progress.served < number:
+                    view.require_state("following")
+                    view = self._await_change(view, work)
+            self._last_state = report.state_of(view)
+            self._send(report.failed_entries(view))
+
+    def _await_change(self, view: Copy, work: Work) -> Copy:
+        """Read the mirror again once it has changed, or after a while to notice that the ledger has no leader."""
+        for _ in range(int(1 / POLL_S)):
+            green.sleep(POLL_S)
+            work.check()
+            row = view.row(view.progress_key)
+            if row is None or load_record(Progress, row).served != view.progress.served:
+                break
+        return self._open()
+
+    def _verify(self) -> None:
+        self._sync()
+        copy = self._open()
+        self._send(promotion.missing_keys(copy, copy.progress.epoch, self._source_keys))
+
+    def _acknowledge(self) -> None:
+        settings.request(self._services, self._command.name, lambda it, now: it._replace(acknowledged=now.alerts))
+        log.info("the deletions at the source of the mirror %s are acknowledged", self._command.name)
+
+    def _choose(self, view: MirrorView, groups: tuple[str, ...] | None = None) -> int:
+        command = self._command
+        if command.incomplete and command.as_of_ms is None and view.mirror.state == "following":
+            return view.progress.epoch
+        checkpoint = view.choose(command.as_of_ms, command.incomplete, groups)
+        self._as_of = checkpoint.at_ms / 1000
+        return checkpoint.epoch
+
+    def _restore(self) -> None:
+        services, command = self._services, self._command
+        is_bucket = command.source.startswith(SCHEME)
+        if is_bucket != command.target.startswith(SCHEME) or not command.target:
+            raise errors.UsageError("restore s3://BUCKET[/PREFIX] to s3://NEW_BUCKET, or a pin to a new name")
+        services.proposer.refresh()
+        with frozen_ledger(services.raft_node, services.local) as reader:
+            view = MirrorView(lambda query: services.local.run(query, reader), command.name)
+            view.require_state("following", "promoted")
+            if not is_bucket:
+                epoch = self._choose(view, PIN_GROUPS)
+                self._send(restore.restore_pin(services, view, epoch, command.source, _pin_name(command.target)))
+                return
+            scope, target = Scope.parse(command.source), Scope.parse(command.target)
+            if target.prefix:
+                raise errors.UsageError("the target is a whole bucket; objects keep their keys")
+            if view.mirror.state == "promoted" and not command.incomplete:
+                raise errors.Refused("what was changed here since the promotion is not retained; add --incomplete")
+            entries = restore.restore_bucket(view, self._choose(view, scope[:1]), scope, target.bucket, self._restorer)
+            self._send(entries, quiet=("restored", "unchanged"))
+
+    def _promote(self) -> None:
+        command, copy = self._command, self._open()
+        copy.require_state("following", "promoting")
+        epoch = self._promoted_epoch(copy) if copy.mirror.state == "following" else self._resumed_epoch(copy)
+        self._send(promotion.missing_keys(copy, epoch, self._source_keys, registers=not command.dry_run))
+        if command.dry_run:
+            self._send(promotion.roll_back(copy, epoch, is_dry=True))
+            return
+        if self._outcomes["missing"] and not command.force:
+            raise errors.Refused("keys are missing; --force promotes without them")
+        copy.stop(state="promoting", promoted_epoch=epoch)
+        log.warning("promoting the mirror %s", command.name)
+        self._send(promotion.promote(self._open(), self._restorer, self._source_keys))
+
+    def _promoted_epoch(self, copy: Copy) -> int:
+        command = self._command
+        if command.as_of_ms is None and copy.has_alert:
+            raise errors.Refused(
+                "the source has deleted much of its data; choose an earlier state with --as-of, or if that was "
+                f"intended, run `p2pfs-cli mirror ack {command.name}`"
+            )
+        if command.as_of_ms is None and not command.incomplete and not copy.progress.complete_ms:
+            raise errors.Refused(f"{command.name} has no complete state; --incomplete takes what has arrived")
+        return self._choose(copy)
+
+    def _resumed_epoch(self, copy: Copy) -> int:
+        epoch = copy.mirror.promoted_epoch
+        if self._command.as_of_ms is not None and self._choose(copy) != epoch:
+            raise errors.Refused("the promotion of another state has begun; finish it without --as-of")
+        if row := copy.row(copy.checkpoint_key(epoch)):
+            self._as_of = load_record(Checkpoint, row).at_ms / 1000
+        return epoch
+
+    def _remove(self) -> None:
+        copy = self._open()
+        state = self._last_state = report.state_of(copy)
+        if (state.objects or state.pins or state.retained) and not self._command.force:
+            raise errors.Refused(
+                f"this would delete the mirror's objects ({state.objects}), pins ({state.pins}) and history "
+                f"({state.retained}); --force does so. What was promoted or restored stays"
+            )
+        self._send(expiry.check_unlocked(copy))
+        copy.stop(state="removing")
+        log.warning("removing the mirror %s", state.name)
+        self._send(expiry.remove(self._open()))
+
+
+def _pin_name(name: str) -> str:
+    try:
+        return check_name(name)
+    except errors.ProtocolError as error:
+        raise errors.UsageError(str(error)) from None

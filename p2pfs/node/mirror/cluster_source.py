@@ -1,0 +1,211 @@
+"""Follows another cluster by its state: the ledger's changed rows, and the catalog's changed partitions."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import itertools
+from collections.abc import Iterable, Iterator
+from operator import attrgetter
+
+from p2pfs import errors
+from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_value
+from p2pfs.core.content_coding import redundancy_fields
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ledger_merge import KEY_KINDS, content_cid
+from p2pfs.core.meta.ledger import Row, RowKey, value_of
+from p2pfs.core.mirror import history
+from p2pfs.core.mirror.messages import PAGE_ROWS
+from p2pfs.core.mirror.records import PIN, PIN_GROUPS
+from p2pfs.core.mirror.source_rows import LEDGER_KINDS, checked, is_same
+from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.node.content.bucket_parity import bucket_policies
+from p2pfs.node.content.ingest_setup import new_ingest, open_ingest
+from p2pfs.node.content.replicate_and_pin import find_incomplete
+from p2pfs.node.mirror.block_pull import BlockPull
+from p2pfs.node.mirror.cluster_link import CONNECTIONS, ClusterLink
+from p2pfs.node.mirror.copy import BATCH_ROWS, MAX_BUCKETS, Copy, batched
+from p2pfs.node.mirror.feed import without_plain_secret
+from p2pfs.node.mirror.source import Depth, Period, for_each
+
+UNIT_BYTES = 64 << 20
+"""Small contents are copied together up to this size."""
+MAX_COMPARISONS = 3
+Unit = tuple[Redundancy, dict[CID, list[Row]]]
+"""Contents that share an ingest, each with the rows that name it."""
+
+
+class ClusterSource:
+    """The `Source` for another cluster."""
+
+    def __init__(self, link: ClusterLink) -> None:
+        self._link = link
+        self._digests: dict[str, int] = {}
+        """The digest with which each partition of the catalog was copied."""
+
+    def buckets(self) -> list[str]:
+        """See `Source.buckets`."""
+        return [row.row_key.key for row in itertools.islice(self._link.scan(BUCKET), MAX_BUCKETS)]
+
+    def sync(self, copy: Copy, depth: Depth) -> Period:
+        """See `Source.sync`."""
+        start_ms, this_round = copy.services.clock.now_ms(), _Round(copy, self._link, depth)
+        this_round.copy_pins(self._digests)
+        return Period(start_ms, this_round.copy_ledger())
+
+    def report(self, lag_ms: int) -> None:
+        """See `Source.report`."""
+        with contextlib.suppress(errors.P2pfsError):  # a source that cannot write can still be copied
+            self._link.ask("report", lag_ms=lag_ms)
+
+    def close(self) -> None:
+        """See `Source.close`."""
+        self._link.close()
+
+
+class _Round:
+    def __init__(self, copy: Copy, link: ClusterLink, depth: Depth) -> None:
+        self._copy = copy
+        self._services = copy.services
+        self._link = link
+        self._depth = depth
+
+    # --- finding what differs ------------------------------------------------------------------------
+
+    def copy_pins(self, copied: dict[str, int]) -> None:
+        """Copy the catalog as it is now. Later records wait for the next round, so none overtakes an earlier one."""
+        head, failed = self._link.ask("head"), self._copy.totals().failed
+        if len(head.digests) != len(PIN_GROUPS):
+            raise errors.ProtocolError("the source sent too few or too many digests")
+        used = {group for _, group in self._copy.groups(PIN)} | failed.keys()
+        due = {
+            group: digest for group, digest in zip(PIN_GROUPS, head.digests, strict=True)
+            if (digest or group in used) and (
+                digest != copied.get(group) or self._depth >= (Depth.RETRY if group in failed else Depth.COMPARE)
+            )
+        }
+        for group in due:
+            copied.pop(group, None)
+        rows = itertools.chain.from_iterable(self._compared(PIN, group) for group in due)
+        self._apply(row for row in rows if row.seq <= head.stamp)
+        copied.update(due)
+
+    def copy_ledger(self) -> int:
+        """Copy until no change is left, and return when that was."""
+        copy = self._copy
+        if self._depth >= Depth.COMPARE:
+            copy.note(compared_ms=0)
+        elif self._depth >= Depth.RETRY:
+            self._apply(self._link.lookup(it for it, _ in copy.failures() if it.kind != PIN))
+        for _ in range(MAX_COMPARISONS):
+            if not copy.progress.compared_ms:
+                self._compare_ledger()
+            while copy.progress.compared_ms:
+                page, at_ms = self._link.ask("changes", cursor=copy.progress.cursor), self._services.clock.now_ms()
+                if page.cursor is None:
+                    copy.note(compared_ms=0)
+                    break
+                if page.has_more and page.cursor[0] <= copy.progress.cursor[0]:
+                    raise errors.ProtocolError("the source's changes do not advance")
+                self._apply({it.row_key: it for it in page.rows if it.row_key.kind in LEDGER_KINDS}.values())
+                copy.note(cursor=page.cursor)
+                if not page.has_more and copy.progress.compared_ms:
+                    return at_ms
+        raise errors.Unready("the source's history keeps changing")
+
+    def _compare_ledger(self) -> None:
+        """Compare all rows. Those that change meanwhile are among the changes after the cursor."""
+        copy, cursor = self._copy, self._link.ask("head").cursor
+        self._apply(row for kind in (BUCKET, *KEY_KINDS) for row in self._compared(kind, ""))
+        groups = itertools.product(sorted(copy.buckets), VERSION_KINDS)
+        self._apply(row for bucket, kind in groups for row in self._compared(kind, bucket))
+        copy.note(cursor=cursor or (0, 0), compared_ms=self._services.clock.now_ms())
+
+    def _compared(self, kind: str, group: str) -> Iterator[Row]:
+        """Yield the source's rows, and tombstones for the copies and failures of those that it no longer has."""
+        streams = self._link.scan(kind, group), self._copy.scan(kind, group), self._copy.failed_rows(kind, group)
+        for theirs, ours, failed in history.joined(streams, attrgetter("row_key")):
+            yield theirs[0] if theirs else Row((ours or failed)[0].row_key, 0, None)
+
+    # --- copying it ----------------------------------------------------------------------------------
+
+    def _apply(self, rows: Iterable[Row]) -> None:
+        """Copy rows with distinct keys: buckets first, then what has content, and deletions last."""
+        copy = self._copy
+        for page in batched(rows, PAGE_ROWS):
+            copy.write(self._accepted(it for it in page if it.row_key.kind == BUCKET))
+            # A bucket whose settings have changed comes after its objects.
+            named = {it.row_key.bucket for it in page if it.row_key.kind in VERSION_KINDS and it.value}
+            unknown = filter(copy.mirror.selects, map(bucket_row_key, sorted(named - copy.buckets)))
+            copy.write(self._accepted(self._link.lookup(unknown)))
+            others = self._accepted(
+                it for it in page if it.row_key.kind in (PIN, *KEY_KINDS) or it.row_key.bucket in copy.buckets
+            )
+            wanted = self._lacking_content(others)
+            for_each(self._units(wanted), self._copy_unit, min(len(wanted), CONNECTIONS))
+            copy.write(row for row in others if row not in wanted)
+
+    def _accepted(self, rows: Iterable[Row]) -> list[Row]:
+        """Check rows, and record the failures. What is not selected counts as deleted."""
+        accepted: list[Row] = []
+        failures: dict[RowKey, str] = {}
+
+        def check(page: list[Row]) -> None:
+            for row in page:
+                try:
+                    is_selected = self._copy.mirror.selects(row.row_key)
+                    accepted.append(without_plain_secret(checked(row)) if is_selected else row._replace(value=None))
+                except errors.Malformed as error:
+                    failures[row.row_key] = str(error)
+
+        if page := list(rows):
+            self._services.local.run(check, page)
+        self._copy.fail(failures)
+        return accepted
+
+    def _lacking_content(self, rows: list[Row]) -> dict[Row, CID]:
+        copy, current = self._copy, self._copy.lookup(it.row_key for it in rows)
+        roots = {row: root for row in rows if row.value and (root := content_cid(row))}
+        kept = {row for row in roots if is_same(row, current.get(row.row_key))}
+        failed = copy.stored_failures(it.row_key for it in kept)
+        doubted = [it for it in kept if self._depth == Depth.VERIFY or copy.mirror.failure_key(it.row_key) in failed]
+        incomplete = find_incomplete(self._services, [roots[it] for it in doubted])
+        copy.note(repaired=copy.progress.repaired + sum(roots[it] in incomplete for it in doubted))
+        return {row: root for row, root in roots.items() if row not in kept or root in incomplete}
+
+    def _units(self, roots: dict[Row, CID]) -> Iterator[Unit]:
+        policies = bucket_policies(self._services, {it.row_key.bucket for it in roots})
+        contents: dict[Redundancy, dict[CID, list[Row]]] = collections.defaultdict(dict)
+        for row, root in roots.items():
+            contents[policies[row.row_key.bucket]].setdefault(root, []).append(row)
+        for policy, by_root in contents.items():
+            shared: dict[CID, list[Row]] = {}
+            size = 0
+            for root, rows in by_root.items():
+                if _size(rows) >= UNIT_BYTES or (policy.is_coded and not root.is_leaf):  # it needs its own stripe map
+                    yield policy, {root: rows}
+                    continue
+                shared[root], size = rows, size + _size(rows)
+                if size >= UNIT_BYTES or len(shared) == BATCH_ROWS:
+                    yield policy, shared
+                    shared, size = {}, 0
+            if shared:
+                yield policy, shared
+
+    def _copy_unit(self, unit: Unit) -> None:
+        policy, by_root = unit
+        has_map = not next(iter(by_root)).is_leaf
+        ingest = new_ingest(self._services, {}, policy if has_map else Redundancy.of_replicas(policy.replicas))
+        with open_ingest(ingest):
+            incomplete = BlockPull(self._copy, self._link, ingest).run({it: _size(by_root[it]) for it in by_root})
+            ingest.commit()
+            fields = redundancy_fields(policy, ingest.coding or (Coding(policy) if policy.is_coded else None))
+            self._copy.write(
+                row._replace(value=dump_value(value_of(row) | fields))
+                for root, rows in by_root.items() if root not in incomplete for row in rows
+            )
+        self._copy.fail({row.row_key: reason for root, reason in incomplete.items() for row in by_root[root]})
+
+
+def _size(rows: list[Row]) -> int:
+    return int(value_of(rows[0]).get("size", 0))

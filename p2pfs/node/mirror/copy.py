@@ -1,0 +1,217 @@
+"""Writes a mirror's copy. Nothing else does, and it retains every row that it replaces."""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, TypeVar
+
+from p2pfs import errors, green
+from p2pfs.core.buckets.read_only import MIRROR_ORIGIN, claim_key
+from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, dump_value
+from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn, value_of, weight
+from p2pfs.core.mirror import history
+from p2pfs.core.mirror.records import EVERYWHERE, MAX_GAPS, Checkpoint, Failure, dump_record
+from p2pfs.core.mirror.source_rows import source_fields, standby_settings
+from p2pfs.core.repair.rate_limit import RateLimit
+from p2pfs.node.mirror.view import MirrorView
+from p2pfs.node.services import Services
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+BATCH_ROWS = 200
+BATCH_BYTES = 160 * 1024
+MAX_BUCKETS = 10_000
+MAX_CLAIMED_BYTES = 2**61
+"""Keeps a source from overflowing the ledger's sums with invented sizes."""
+MAX_REASON_CHARS = 300
+
+
+class Superseded(errors.Unready):
+    """Someone else has changed the mirror or one of its rows, so this `Copy` must not be used any more."""
+
+
+class Copy(MirrorView):
+    """A mirror's copy, for one round or command. Several greenlets may use it.
+
+    The writing methods raise Superseded, Unreachable and NoSpace. After any of these, open another one.
+    """
+
+    def __init__(self, services: Services, name: str) -> None:
+        services.proposer.refresh()
+        super().__init__(services.raft_node.read, name)
+        self.services = services
+        self._lock = green.Semaphore(1)
+        self._limit = RateLimit(self.mirror.rate, self.mirror.rate // 10) if self.mirror.rate else None
+        self._rows: dict[RowKey, str | None] = {}
+        self._expected: dict[RowKey, int] = {}
+        self._weight = 0
+        self._error: errors.P2pfsError | None = None
+
+    def note(self, **progress: Any) -> None:
+        """Change fields of the progress. They are saved with the next write."""
+        self.progress = self.progress._replace(**progress)
+
+    def receive(self, size: int) -> None:
+        """Count bytes that are about to be read from the source, and wait as the rate limit demands."""
+        self.note(received_bytes=self.progress.received_bytes + size)
+        if self._limit and (wait_s := self._limit.reserve(time.monotonic(), size)):
+            green.sleep(wait_s)
+
+    def write(self, rows: Iterable[Row]) -> None:
+        """Apply `checked` rows and tombstones with distinct keys, and forget their failures.
+
+        Their content must be durable, as their `replicas` and `coding` say. Objects need their bucket to be written.
+        """
+        for batch in batched(rows, BATCH_ROWS):
+            with self._lock:
+                row_keys = [it.row_key for it in batch]
+                current, failures = self.lookup(row_keys), self.stored_failures(row_keys)
+                for row in batch:
+                    self._set_failure(row.row_key, failures, self._write(row, current.get(row.row_key)))
+                self._flush()
+
+    def fail(self, reasons: Mapping[RowKey, str]) -> None:
+        """Record why rows cannot be copied. Their earlier copies stay."""
+        for batch in batched(reasons, BATCH_ROWS):
+            with self._lock:
+                failures = self.stored_failures(batch)
+                for row_key in batch:
+                    self._set_failure(row_key, failures, reasons[row_key] or "the source gave no reason")
+                self._flush()
+
+    def end_round(self, at_ms: int, complete_ms: int | None, is_whole: bool = True) -> None:
+        """Record that the copy is what the source had at some time from `complete_ms` to `at_ms`, but for failures."""
+        totals, now_ms, epoch = self.totals(), self.services.clock.stamp_ms(), self.progress.epoch
+        gaps = tuple(totals.failed) if is_whole and len(totals.failed) <= MAX_GAPS else (EVERYWHERE,)
+        if self.progress.losses.lost_rows and not totals.objects + totals.pins:
+            self._raise_alert()
+        if self.progress.has_changes:
+            self._put(self.checkpoint_key(epoch), dump_record(Checkpoint(epoch, at_ms, now_ms, gaps)))
+            self.note(epoch=max(epoch + 1, now_ms), has_changes=False)
+        if complete_ms and not gaps:
+            self.note(complete_ms=complete_ms)
+        self.note(losses=self.progress.losses.after_round(
+            now_ms, self.progress.epoch - 1, totals.objects + totals.pins, totals.bytes
+        ))
+        self.commit()
+
+    def change_settings(self, **settings: Any) -> None:
+        """Change the mirror's own row."""
+        self.mirror = self.mirror._replace(**settings)
+        self.commit({self.mirror.row_key: dump_record(self.mirror)})
+
+    def stop(self, **settings: Any) -> None:
+        """Change the mirror's own row, whatever a round has written meanwhile. That supersedes every `Copy`."""
+        mirror = self.mirror._replace(**settings)
+        seen = [(mirror.row_key, self.seen[mirror.row_key])]
+        if 0 < mirror.promoted_epoch < self.progress.epoch and mirror.state == "promoting":  # it may have just expired
+            seen.append((self.checkpoint_key(mirror.promoted_epoch), EXISTS))
+        if isinstance(self.services.proposer.commit(Txn(((mirror.row_key, dump_record(mirror)),), (*seen,))), RowKey):
+            raise Superseded(f"the mirror {mirror.name} was changed meanwhile; try again")
+
+    def erase(self, local_keys: Iterable[RowKey]) -> Iterator[None]:
+        """Delete rows for good, yielding now and then."""
+        for batch in batched(local_keys, BATCH_ROWS):
+            for row_key in batch:
+                self._put(row_key, None)
+                self._flush(BATCH_BYTES)
+            self._flush()
+            yield
+
+    def commit(self, local_rows: Mapping[RowKey, str | None] | None = None, seen: Sequence[Row] = ()) -> None:
+        """Save the progress and these rows in one transaction, provided that `seen` are unchanged."""
+        if self._error:  # the progress may count rows that were not written
+            raise self._error
+        rows = {self.progress_key: dump_record(self.progress), **self._rows, **(local_rows or {})}
+        expected = self.seen | self._expected | {it.row_key: it.seq for it in seen}
+        self._rows, self._expected, self._weight = {}, {}, 0
+        try:
+            seq = self.services.proposer.commit(Txn(tuple(rows.items()), tuple(expected.items()), origin=MIRROR_ORIGIN))
+            if isinstance(seq, RowKey):
+                raise Superseded(f"the mirror {self.mirror.name} was changed meanwhile; try again")
+            self.seen.update((it, seq) for it in self.seen if it in rows)
+            self.services.proposer.sync()
+        except errors.P2pfsError as error:
+            self._error = error
+            raise
+
+    def _put(self, local_key: RowKey, value: str | None) -> None:
+        self._rows[local_key] = value
+        self._weight += weight(local_key, value)
+
+    def _flush(self, above: int = 0) -> None:
+        if self._weight > above:
+            self.commit()
+
+    def _write(self, row: Row, current: Row | None) -> str:
+        """Add a row to the transaction, or return why it cannot be copied."""
+        row_key, old, new = row.row_key, value_of(current) if current else {}, value_of(row)
+        if row_key.kind in VERSION_KINDS and row_key.bucket not in self.buckets:
+            return ""
+        if source_fields(old) == source_fields(new):
+            if "replicas" not in new or old.get("coding") == new.get("coding"):
+                return ""
+            new["arrived"] = old.get("arrived", 0)  # the content was stored anew
+        elif self.progress.claimed_bytes + new.get("size", 0) > MAX_CLAIMED_BYTES:
+            return "the source claims an impossible total size"
+        elif row_key.kind == BUCKET and (reason := self._write_bucket(row_key, new)):
+            return reason
+        else:
+            if current:
+                self._put(*history.retain(self.mirror, current, self.progress.epoch))
+            self._count(old, new)
+            new["arrived"] = self.progress.epoch
+        self._put(self.mirror.local_key(row_key), row.value and dump_value(new))
+        self._expected[self.mirror.local_key(row_key)] = current.seq if current else ABSENT
+        return ""
+
+    def _write_bucket(self, row_key: RowKey, settings: Mapping[str, Any]) -> str:
+        if row_key.key not in self.buckets:
+            if self.row(claim := claim_key(row_key.key)) or self.row(row_key):
+                return "this cluster has another bucket of that name"
+            if len(self.buckets) >= MAX_BUCKETS:
+                return f"a mirror has at most {MAX_BUCKETS} buckets"
+            self._put(claim, dump_value({"mirror": self.mirror.name}))
+            self._expected |= {claim: ABSENT, row_key: ABSENT}
+            self.buckets.add(row_key.key)
+        self._put(row_key, standby_settings(settings) if settings else None)
+        return ""
+
+    def _count(self, old: Mapping[str, Any], new: Mapping[str, Any]) -> None:
+        self.note(
+            has_changes=True, claimed_bytes=self.progress.claimed_bytes + new.get("size", 0),
+            losses=self.progress.losses.after_change(old, new),
+        )
+        if self.progress.losses.is_massive:
+            self._raise_alert()
+
+    def _raise_alert(self) -> None:
+        if self.mirror.state == "following" and not self.has_alert:
+            log.warning("the source of the mirror %s has deleted or overwritten much of its data", self.mirror.name)
+        self.note(alerts=self.progress.alerts + 1, losses=self.progress.losses.after_alert())
+
+    def _set_failure(self, row_key: RowKey, before: Mapping[RowKey, str | None], reason: str) -> None:
+        failure_key = self.mirror.failure_key(row_key)
+        value = dump_record(Failure(row_key.kind, row_key.version, printable(reason))) if reason else None
+        if value != before.get(failure_key):
+            self._put(failure_key, value)
+            self.note(has_changes=True)
+            if row_key.kind == BUCKET and not reason:  # its objects were passed over
+                self.note(compared_ms=0)
+        self._flush(BATCH_BYTES)
+
+
+def printable(text: str) -> str:
+    """Return the start of a source's message as one line."""
+    return "".join(it if it.isprintable() else " " for it in text[:MAX_REASON_CHARS])
+
+
+def batched(items: Iterable[T], size: int) -> Iterator[list[T]]:
+    """Yield lists of `size` items, and then the rest."""
+    remaining = iter(items)
+    while batch := list(itertools.islice(remaining, size)):
+        yield batch

@@ -1,0 +1,118 @@
+"""Turns a mirror's copy into this cluster's own buckets, pins and access keys."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable, Iterator
+
+from p2pfs import errors
+from p2pfs.core.buckets.read_only import claim_key
+from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_value
+from p2pfs.core.ledger_merge import KEY_KINDS
+from p2pfs.core.master_keys.registry import with_wrapped_keys
+from p2pfs.core.meta.ledger import MAX_SEQ, Row, value_of
+from p2pfs.core.mirror.records import FAILED, PIN, PIN_GROUPS
+from p2pfs.core.mirror.reports import MirrorEntry
+from p2pfs.core.mirror.source_rows import pin_of, source_fields
+from p2pfs.node.mirror.copy import BATCH_ROWS, Copy, batched, printable
+from p2pfs.node.mirror.report import entry
+from p2pfs.node.mirror.restore import Entries, import_rows, publish
+from p2pfs.node.recovery.restore_rows import Restorer
+
+MAX_MASTER_KEYS = 1000
+States = Iterator[tuple[list[Row], list[Row]]]
+
+
+def missing_keys(copy: Copy, epoch: int, source_keys: list[bytes], registers: bool = False) -> Entries:
+    """Yield the master keys and the secrets of access keys that a state needs and this cluster lacks."""
+    keys, needed = copy.services.master_keys, set[str]()
+    for bucket in sorted(copy.buckets):
+        for _, then in copy.states(epoch, VERSION_KINDS, [bucket]):
+            if len(needed) < MAX_MASTER_KEYS:
+                needed.update(value["seal"]["master"] for _, value in with_wrapped_keys(then))
+            yield None
+    for fingerprint in sorted(needed):
+        with contextlib.suppress(errors.ProtocolError):
+            keys.keyring.fetch([fingerprint])
+        if fingerprint not in keys.keyring.keys:
+            reason = "import the source's export of it: p2pfs-cli s3 kms import FILE"
+            yield MirrorEntry("missing", "master-key", printable(fingerprint), reason=reason)
+        elif registers:
+            keys.adopt(fingerprint)
+    for row in (row for _, then in copy.states(epoch, KEY_KINDS) for row in then):
+        if not value_of(row)["secret"]:
+            yield entry("missing", row, "the source cannot encrypt its secret; use `p2pfs-cli s3 key import` here")
+        elif _reencrypted(copy, row, source_keys) is None:
+            yield entry("missing", row, "name the source's cluster secret with --secret-file, or make a new key")
+
+
+def _reencrypted(copy: Copy, key: Row, source_keys: list[bytes]) -> Row | None:
+    with contextlib.suppress(errors.Refused):
+        return copy.services.access_keys.reencrypted(key._replace(value=_source_value(key)), source_keys)
+    return None
+
+
+def roll_back(copy: Copy, epoch: int, is_dry: bool = False) -> Entries:
+    """Make the copy what it was at a checkpoint, and yield what that changes. All that arrived later is retained."""
+    for keys in batched(_all_states(copy, epoch), BATCH_ROWS):
+        changes: list[Row] = []
+        for now, then in keys:
+            if set(now) != set(then):
+                wanted = {it.row_key for it in then}
+                changes += (*then, *(Row(it.row_key, 0, None) for it in now if it.row_key not in wanted))
+                yield from (entry("set-aside", it) for it in _without(now, then))
+                yield from (entry("brought-back", it) for it in _without(then, now))
+        if not is_dry:
+            copy.write(changes)
+        yield None
+
+
+def _all_states(copy: Copy, epoch: int) -> States:
+    """Leave out the buckets that an interrupted promotion has released: clients may have written to them."""
+    existed: set[str] = set()
+    for now, then in copy.states(epoch, [BUCKET]):
+        if all(it.row_key.key in copy.buckets for it in (*now, *then)):
+            existed.update(it.row_key.key for it in then)
+            yield now, then
+    for bucket in sorted(copy.buckets):
+        yield from ((now, then * (bucket in existed)) for now, then in copy.states(epoch, VERSION_KINDS, [bucket]))
+    yield from copy.states(epoch, KEY_KINDS)
+    for group in PIN_GROUPS:
+        yield from copy.states(epoch, [PIN], [group])
+
+
+def _without(rows: Iterable[Row], others: Iterable[Row]) -> Iterator[Row]:
+    known = set(map(_source_value, others))
+    return (row for row in rows if _source_value(row) not in known)
+
+
+def _source_value(row: Row) -> str:
+    return dump_value(dict(sorted(source_fields(value_of(row)).items())))
+
+
+def promote(copy: Copy, restorer: Restorer, source_keys: list[bytes]) -> Entries:
+    """Complete a mirror's state `promoting`. Every step can be repeated after an interruption."""
+    services, epoch = copy.services, copy.mirror.promoted_epoch
+    if not copy.progress.is_final:  # this keeps what arrived last apart from what the rollback writes
+        copy.note(is_final=True, has_changes=copy.progress.has_changes or epoch == copy.progress.epoch)
+        copy.end_round(services.clock.now_ms(), None, is_whole=False)
+    yield from roll_back(copy, epoch)
+    names = copy.states(epoch, [PIN], [group for _, group in copy.groups(PIN)])
+    pins = (pin for now, _ in names for pin in sorted(map(pin_of, now), key=lambda it: it.stamp))
+    for batch in batched(pins, BATCH_ROWS):
+        publish(services, batch)
+        yield None
+    keys = (_reencrypted(copy, row, source_keys) for kind in KEY_KINDS for row in copy.scan(kind))
+    yield from import_rows(restorer, filter(None, keys))
+    for row_key in map(bucket_row_key, sorted(copy.buckets)):
+        settings = copy.lookup([row_key]).get(row_key)
+        copy.commit({row_key: settings and _source_value(settings), claim_key(row_key.key): None})
+        yield settings and entry("promoted", settings)
+    for _, group in copy.groups(PIN):  # from now on, the catalog decides how long their content lives
+        copy.write(row._replace(value=None) for row in copy.scan(PIN, group))
+        yield None
+    yield from copy.erase(row.row_key for row in copy.own_rows(FAILED))
+    # No restore chooses this checkpoint. It lets all that is retained expire.
+    copy.note(has_changes=True, error="")
+    copy.end_round(MAX_SEQ, None)
+    copy.change_settings(state="promoted", credentials="")

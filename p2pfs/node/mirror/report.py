@@ -1,0 +1,130 @@
+"""Describes mirrors for `status`, the metrics and `mirror ls`."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from collections.abc import Iterator, Mapping
+from operator import methodcaller
+
+from p2pfs import errors, metrics
+from p2pfs.core import ledger_merge
+from p2pfs.core.advice import Advice
+from p2pfs.core.buckets.rows import BUCKET
+from p2pfs.core.meta.ledger import MIRROR, Row, value_of
+from p2pfs.core.mirror import history
+from p2pfs.core.mirror.records import FOLLOWER, PIN, RETAINED, Checkpoint, Follower, load_record
+from p2pfs.core.mirror.reports import MirroredBy, MirrorEntry, MirrorState
+from p2pfs.core.problems import Problem
+from p2pfs.node.meta.ledger_bulk import all_rows
+from p2pfs.node.mirror.view import MirrorView, as_of_text
+from p2pfs.node.services import Services
+from p2pfs.store.meta.ledger_reader import LedgerReader
+
+MAX_LAG_S = 3600.0
+"""A copy is a problem once it is this much older than three of its intervals."""
+_UNFINISHED = {"adopting": "add --adopt", "promoting": "promote", "removing": "rm --force"}
+
+
+def state_of(view: MirrorView) -> MirrorState:
+    """Describe a mirror."""
+    mirror, progress, totals = view.mirror, view.progress, view.totals()
+    return MirrorState(
+        mirror.name, mirror.source, mirror.state, progress.complete_ms / 1000 or None, totals.objects, totals.pins,
+        totals.bytes, totals.retained, sum(totals.failed.values()), progress.received_bytes, progress.repaired,
+        view.has_alert, progress.error, progress.omitted, mirror.retain_s, mirror.interval_s, mirror.rate, mirror.only,
+    )
+
+
+def read_states(reader: LedgerReader) -> list[MirrorState]:
+    """Describe all mirrors. This blocks on the disk."""
+    with reader.read_transaction():
+        return [state_of(MirrorView(lambda query: query(reader), it.row_key.key)) for it in all_rows(reader, MIRROR)]
+
+
+def mirror_states(services: Services) -> list[MirrorState]:
+    """Describe all mirrors, or none while this node's ledger cannot be read."""
+    with contextlib.suppress(errors.Unready):
+        return services.raft_node.read(read_states)
+    return []
+
+
+def mirrored_by(services: Services) -> list[MirroredBy]:
+    """Return the last report under each name, unless its certificate is revoked."""
+    with contextlib.suppress(errors.Unready):
+        rows = services.raft_node.read(lambda it: list(all_rows(it, FOLLOWER)))
+        revoked = services.cluster.membership.revoked
+        reports = sorted(load_record(Follower, it) for it in rows if it.row_key.key not in revoked)
+        return [MirroredBy(name, at_ms / 1000) for name, at_ms in dict(reports).items()]
+    return []
+
+
+def mirror_problems(services: Services, stopped: Mapping[str, str]) -> list[Problem]:
+    """Return the problems of all mirrors. `stopped` has errors that the ledger may lack."""
+    now = services.clock.now_ms() / 1000
+    return [
+        Problem("degraded", f"the mirror {it.name} {text}", (Advice("inspect"),))
+        for it in mirror_states(services) for text in _faults(it._replace(error=stopped.get(it.name, it.error)), now)
+    ]
+
+
+def _faults(it: MirrorState, now: float) -> Iterator[str]:
+    if it.state in _UNFINISHED:
+        yield f"is {it.state}; if `p2pfs-cli mirror {_UNFINISHED[it.state]}` was interrupted, run it again"
+    if it.state != "following":
+        return
+    if it.has_alert:
+        yield (
+            f"saw a mass deletion at its source, so nothing expires; see `p2pfs-cli mirror ls --removed {it.name}`, "
+            f"and only if that was intended, run `p2pfs-cli mirror ack {it.name}`"
+        )
+    if it.error:
+        yield f"has stopped, and keeps trying: {it.error}"
+    if it.failed:
+        yield f"could not copy everything, and keeps trying; `p2pfs-cli mirror ls {it.name}` lists the reasons"
+    if it.complete is None and not (it.error or it.failed):
+        yield "has not finished its first copy"
+    elif it.complete and now - it.complete > MAX_LAG_S + 3 * it.interval_s:
+        yield f"is complete only up to {as_of_text(int(1000 * it.complete))}"
+
+
+def refresh_mirror_gauges(services: Services) -> None:
+    """Export the state of each mirror that follows its source, and of those that follow this cluster."""
+    states, followers = mirror_states(services), mirrored_by(services)
+    gauges = metrics.MIRROR_COMPLETE, metrics.MIRROR_FAILED, metrics.MIRROR_ALERT
+    for gauge in (*gauges, metrics.MIRRORED):
+        gauge.clear()
+    for it in states:
+        if it.state == "following":
+            for gauge, value in zip(gauges, (it.complete or 0, it.failed, it.has_alert), strict=True):
+                gauge.labels(it.name).set(value)
+    for name, complete in followers:
+        metrics.MIRRORED.labels(name).set(complete)
+
+
+def entry(outcome: str, row: Row, reason: str = "") -> MirrorEntry:
+    """Describe a row of the source."""
+    shown = ledger_merge.describe(row) | ({"name": row.row_key.key} if row.row_key.kind == PIN else {})
+    return MirrorEntry(outcome, **shown, cid=value_of(row).get("cid", ""), reason=reason)
+
+
+def failed_entries(view: MirrorView) -> Iterator[MirrorEntry]:
+    """Yield what could not be copied."""
+    return (entry("failed", Row(row_key, 0, None), reason) for row_key, reason in view.failures())
+
+
+def copied_entries(view: MirrorView) -> Iterator[MirrorEntry]:
+    """Yield the buckets, access keys and pins."""
+    groups = [(kind, "") for kind in (BUCKET, *ledger_merge.KEY_KINDS)] + [(PIN, it) for _, it in view.groups(PIN)]
+    return (entry("copied", row) for group in groups for row in view.scan(*group))
+
+
+def retained_entries(view: MirrorView) -> Iterator[MirrorEntry]:
+    """Yield what the source has replaced or deleted, each with a time as of which it was still there."""
+    @functools.lru_cache(1024)
+    def checkpoint_before(epoch: int) -> list[Checkpoint]:
+        return [load_record(Checkpoint, it) for it in view.read(methodcaller("after", view.checkpoint_key(epoch), 1))]
+
+    for row, epoch in map(history.unwrap, view.own_rows(RETAINED)):
+        states = [it for it in checkpoint_before(epoch) if it.epoch >= value_of(row).get("arrived", 0)]
+        yield entry("retained", row, f"last in the state of {as_of_text(states[0].at_ms)}" if states else "in no state")

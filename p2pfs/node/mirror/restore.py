@@ -1,0 +1,79 @@
+"""Makes an earlier state of a mirrored bucket, prefix or pin available under a new name. No data is copied."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from p2pfs import errors
+from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_value
+from p2pfs.core.ledger_merge import MAX_LOAD_ROWS, Scope
+from p2pfs.core.meta.ledger import Row, value_of
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.mirror.records import PIN, PIN_GROUPS
+from p2pfs.core.mirror.reports import MirrorEntry
+from p2pfs.core.mirror.source_rows import pin_of
+from p2pfs.node.mirror.copy import batched
+from p2pfs.node.mirror.report import entry
+from p2pfs.node.mirror.view import MirrorView
+from p2pfs.node.recovery.restore_rows import RestoreItem, Restorer
+from p2pfs.node.services import Services
+
+Entries = Iterator[MirrorEntry | None]
+"""The results of long work. None shows that it goes on."""
+
+
+def restore_bucket(view: MirrorView, epoch: int, scope: Scope, target: str, restorer: Restorer) -> Entries:
+    """Fill a new, private bucket with the versions of a checkpoint, without their locks. This can be repeated."""
+    states = view.states(epoch, [BUCKET], prefix=scope.bucket)
+    settings = next((value_of(row) for _, then in states for row in then if row.row_key.key == scope.bucket), None)
+    if settings is None:
+        raise errors.NotFound(f"the mirror had no bucket {scope.bucket} at that time")
+    # The creation time tells an interrupted restore of this state from any other bucket.
+    if (existing := view.row(bucket_row_key(target))) and value_of(existing).get("at") != epoch:
+        raise errors.Refused(f"the bucket {target} exists; restore into a new one")
+    bucket = {name: settings[name] for name in ("versioning", "tags", "encryption") if name in settings} | {"at": epoch}
+    for it in import_rows(restorer, [] if existing else [Row(bucket_row_key(target), 0, dump_value(bucket))]):
+        if it.reason:
+            raise errors.Refused(f"the bucket {target} cannot be created: {it.reason}")
+    for keys in batched(view.states(epoch, VERSION_KINDS, [scope.bucket], scope.prefix), MAX_LOAD_ROWS):
+        yield from import_rows(restorer, (_moved(row, target) for _, then in keys for row in then))
+        yield None
+
+
+def _moved(row: Row, bucket: str) -> Row:
+    value = {name: it for name, it in value_of(row).items() if name not in ("lock", "acl", "arrived")}
+    return Row(row.row_key._replace(bucket=bucket), 0, dump_value(value))
+
+
+def import_rows(restorer: Restorer, rows: Iterable[Row]) -> Iterator[MirrorEntry]:
+    """Merge rows into this cluster as `s3 import` does, and yield their outcomes."""
+    for items in batched(map(RestoreItem, rows), MAX_LOAD_ROWS):
+        restorer.apply(items)
+        yield from (entry(it.outcome, it.row, it.reason) for it in items)
+
+
+def restore_pin(services: Services, view: MirrorView, epoch: int, name: str, target: str) -> Entries:
+    """Pin what a name meant at a checkpoint, or a CID that was pinned then."""
+    rows = [it for it in next(view.states(epoch, [PIN], PIN_GROUPS, name), ([], []))[1] if it.row_key.key == name]
+    for _, then in () if rows else view.states(epoch, [PIN], PIN_GROUPS):
+        rows += (it for it in then if value_of(it)["cid"] == name)
+        yield None
+    if not rows:
+        raise errors.NotFound(f"the mirror had no pin {name[:200]!r} at that time")
+    pin = max(map(pin_of, rows), key=lambda it: it.stamp)
+    publish(services, [pin._replace(name=target, expires=None)])
+    yield MirrorEntry("restored", PIN, target, cid=str(pin.cid))
+
+
+def publish(services: Services, pins: list[Pin]) -> None:
+    """Add mirrored pins to the catalog, each newer than the last. One that it has keeps its lifetime and redundancy."""
+    catalog = services.replicated_catalog
+    catalog.check_space()
+    existing = catalog.run(lambda: [catalog.catalog.record(pin.key) for pin in pins])
+    records = catalog.superseding([
+        (own if own and not own.removed else pin)._replace(stamp=catalog.stamp(), origin=services.cluster.id)
+        for pin, own in zip(pins, existing, strict=True)
+    ])
+    quorum = services.cluster.quorum(services.config.cluster.write_quorum)
+    if len(catalog.publish(records, quorum)) < quorum:
+        raise errors.TooFewNodes("too few nodes took the pins; try again")

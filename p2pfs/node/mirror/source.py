@@ -1,0 +1,70 @@
+"""What a mirror needs of its source, and what all kinds of sources share."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Iterable
+from typing import NamedTuple, Protocol, TypeVar
+
+from p2pfs import green
+from p2pfs.node.mirror.copy import Copy
+
+T = TypeVar("T")
+
+
+class Depth(enum.IntEnum):
+    """How much a round does. Each includes the ones before it."""
+
+    CHANGES = enum.auto()
+    """Copy the changes that are cheap to find."""
+    RETRY = enum.auto()
+    """Try the failed rows again."""
+    SYNC = enum.auto()
+    """Copy all changes, whatever it takes to find them."""
+    COMPARE = enum.auto()
+    """Compare all rows."""
+    VERIFY = enum.auto()
+    """Check that the content of all rows is here, and count what is fetched again in `Progress.repaired`."""
+
+
+class Period(NamedTuple):
+    """By the mirror's clock: the copy has all that the source had at the start, and nothing from after the end."""
+
+    start_ms: int
+    end_ms: int
+
+
+class Source(Protocol):
+    """A cluster or an S3 server. The methods raise P2pfsError if it, or this cluster, cannot go on as a whole."""
+
+    def buckets(self) -> list[str]:
+        """Return the names of the buckets, which also tests the address and the credentials."""
+
+    def sync(self, copy: Copy, depth: Depth) -> Period:
+        """Make the copy equal to the source, and record the rows for which that fails. Note `compared_ms`."""
+
+    def report(self, lag_ms: int) -> None:
+        """Tell the source how long ago the copy was complete."""
+
+    def close(self) -> None:
+        """Close the connections."""
+
+
+def for_each(items: Iterable[T], work: Callable[[T], object], concurrency: int) -> None:
+    """Work on several items at once. After an error, begin no other, and raise it once the rest has ended."""
+    remaining, lock, has_failed = ((it,) for it in items), green.Semaphore(1), False
+
+    def take() -> tuple[T] | None:
+        with lock:  # producing an item may yield
+            return None if has_failed else next(remaining, None)
+
+    def run() -> None:
+        nonlocal has_failed
+        try:
+            while taken := take():
+                work(*taken)
+        except BaseException:
+            has_failed = True
+            raise
+
+    green.run_all("mirror", [run] * concurrency)

@@ -1,0 +1,151 @@
+"""Runs the rounds of all mirrors on the Raft leader. Their state is in the ledger, so the next leader goes on."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import logging
+import math
+import time
+
+from p2pfs import errors, green
+from p2pfs.core.meta.ledger import MIRROR, Row, RowKey
+from p2pfs.core.mirror.records import REQUESTS, Mirror, Requests, distinct, load_record
+from p2pfs.core.problems import Problem
+from p2pfs.node.meta.ledger_bulk import all_rows
+from p2pfs.node.mirror import expiry
+from p2pfs.node.mirror.copy import Copy, Superseded, printable
+from p2pfs.node.mirror.report import mirror_problems
+from p2pfs.node.mirror.settings import open_source
+from p2pfs.node.mirror.source import Depth, Source
+from p2pfs.node.services import Services
+from p2pfs.node.worker import Worker
+
+log = logging.getLogger(__name__)
+
+TICK_S = 1.0
+POLL_S = 0.2
+COMPARE_EVERY_MS = 24 * 3600 * 1000
+EXPIRE_EVERY_S = 3600.0
+MAX_RETRY_S = 600.0
+"""The pause before failed rows, or a round that found no space, are tried again doubles up to this."""
+MAX_RECONNECT_S = 30.0
+
+
+class MirrorWorker(Worker):
+    """Keeps a greenlet for each mirror while this node leads."""
+
+    def __init__(self, services: Services) -> None:
+        super().__init__("mirrors")
+        self._services = services
+        self._running: dict[Row, green.Greenlet] = {}
+        self._errors: dict[str, str] = {}
+        """Why rounds have stopped, for the case that the ledger has no space for it."""
+        self._seen: object = None
+        self._add_loop("assign", self._assign, delay_s=TICK_S)
+
+    def progress(self) -> str:
+        """Name the mirrors that this node runs."""
+        return ", ".join(row.row_key.key for row in self._running)
+
+    def problems(self) -> list[Problem]:
+        """Report copies that are stopped, incomplete or old, and mass deletions."""
+        return mirror_problems(self._services, self._errors)
+
+    def _assign(self) -> float:
+        raft_node = self._services.raft_node
+        state = raft_node.raft.is_leader and (raft_node.generation, raft_node.applied.seq)
+        with contextlib.suppress(errors.Unready):
+            if state != self._seen:
+                rows = set(raft_node.read(lambda it: list(all_rows(it, MIRROR))) if state else ())
+                green.kill_all([self._running.pop(row) for row in self._running.keys() - rows])
+                for row in rows - self._running.keys():
+                    self._running[row] = self._group.supervise(row.row_key.key, self._run, row)
+                self._seen = state
+        return TICK_S
+
+    def _run(self, row: Row) -> None:
+        mirror = load_record(Mirror, row)
+        with contextlib.closing(_Runner(self._services, mirror, self._errors)) as runner:
+            while mirror.state in ("following", "promoted"):
+                with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed, errors.NotFound, errors.NoSpace):
+                    runner.step()  # these errors are the ledger's, and `status` shows them
+                green.sleep(POLL_S)
+
+
+class _Runner:
+    """Decides when a mirror's rounds run, and how deep."""
+
+    def __init__(self, services: Services, mirror: Mirror, stopped: dict[str, str]) -> None:
+        self._services = services
+        self._mirror = mirror
+        self._stopped = stopped
+        self._source: Source | None = None
+        self._served = 0
+        self._round_at = self._retry_at = self._expire_at = -math.inf
+        self._retry_s = self._pause_s = TICK_S
+
+    def close(self) -> None:
+        self._stopped.pop(self._mirror.name, None)
+        if self._source:
+            self._source.close()
+
+    def step(self) -> None:
+        row_key, now = RowKey(self._mirror.kind(REQUESTS)), time.monotonic()
+        requests = load_record(Requests, self._services.raft_node.cached_rows([row_key])[row_key])
+        if now >= self._expire_at:
+            self._expire_at = now + min(EXPIRE_EVERY_S, self._mirror.retain_s / 4)
+            collections.deque(expiry.expire(self._open()), maxlen=0)
+        if self._mirror.state == "following" and (now >= self._round_at or requests.last > self._served):
+            copy = self._open()
+            try:
+                self._run_round(copy)
+            except Superseded:
+                return
+            except errors.P2pfsError as error:
+                self._record_error(copy, error)
+
+    def _open(self) -> Copy:
+        copy = Copy(self._services, self._mirror.name)
+        if copy.mirror != self._mirror:
+            raise Superseded("the settings have changed")
+        return copy
+
+    def _depth(self, copy: Copy) -> Depth:
+        progress, requests = copy.progress, copy.requests
+        if requests.verify > progress.served:
+            return Depth.VERIFY
+        if abs(self._services.clock.now_ms() - progress.compared_ms) >= COMPARE_EVERY_MS:
+            return Depth.COMPARE
+        if requests.last > progress.served:
+            return Depth.SYNC
+        return Depth.RETRY if time.monotonic() >= self._retry_at else Depth.CHANGES
+
+    def _run_round(self, copy: Copy) -> None:
+        if copy.progress.scope != (scope := distinct(self._mirror.source, *self._mirror.only)):
+            copy.note(scope=scope, compared_ms=0)
+        depth = self._depth(copy)
+        copy.note(error="", repaired=0 if depth == Depth.VERIFY else copy.progress.repaired)
+        self._stopped.pop(self._mirror.name, None)
+        self._source = self._source or open_source(self._services, self._mirror)
+        period = self._source.sync(copy, depth)
+        copy.note(served=copy.requests.last)
+        copy.end_round(period.end_ms, period.start_ms)
+        self._served, self._pause_s = copy.requests.last, TICK_S
+        self._round_at = time.monotonic() + self._mirror.interval_s
+        if copy.progress.complete_ms == period.start_ms:
+            self._retry_at, self._retry_s = -math.inf, TICK_S
+            self._source.report(max(0, self._services.clock.now_ms() - period.start_ms))
+        elif depth >= Depth.RETRY:
+            self._retry_at, self._retry_s = time.monotonic() + self._retry_s, min(MAX_RETRY_S, 2 * self._retry_s)
+
+    def _record_error(self, failed: Copy, error: errors.P2pfsError) -> None:
+        is_full = isinstance(error, errors.NoSpace)
+        text = self._stopped[self._mirror.name] = printable(f"this cluster is full: {error}" if is_full else str(error))
+        self._pause_s = min(MAX_RETRY_S if is_full else MAX_RECONNECT_S, 2 * self._pause_s)
+        self._served, self._round_at = failed.requests.last, time.monotonic() + self._pause_s
+        copy = self._open()
+        if not copy.progress.error:
+            log.warning("the mirror %s has stopped: %s", self._mirror.name, text)
+        copy.note(error=text, served=self._served, received_bytes=failed.progress.received_bytes)
+        copy.commit()
