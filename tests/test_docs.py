@@ -59,8 +59,8 @@ def test_the_protocol_lists_what_each_right_is_for() -> None:
     members = [verb.name for verb in wire.VERBS.values() if Right.MEMBER in verb.needs]
     assert first_cells(section("PROTOCOL.md", "4."))[1:] == [line_of(wire.VERBS[name]) for name in members]
     assert rows.pop("member") == "all of section 4 but HELLO"
-    others = Right.STORE | Right.ADMINISTER | Right.JOIN
-    assert rows.pop("read") == "HELLO, and all of section 5 that needs none of the next three"
+    others = Right.STORE | Right.ADMINISTER | Right.JOIN | Right.MIRROR
+    assert rows.pop("read") == "HELLO, and all of section 5 that needs none of the next four"
     assert all((Right.READ in row.needs) != bool(row.needs & (others | Right.MEMBER)) for row in wire.VERBS.values())
     assert rows.pop("local") == (
         "FETCH, POUR, READPLAIN, POURPLAIN, BROWSE, REPIN, UNPINS, ADMIT, ROWS, CHANGE, WRITE, OBJECTS, LEAVES, "
@@ -75,7 +75,7 @@ def test_the_protocol_lists_what_each_right_is_for() -> None:
     rows["administer"] = " ".join(section("PROTOCOL.md", "1.").split("need *administer*:")[1].split(".")[0].split())
     for right, verbs in rows.items():
         assert verbs.split(", ") == [row.name for row in wire.VERBS.values() if RIGHTS[right] in row.needs]
-    assert list(rows) == ["store", "administer", "join"]
+    assert list(rows) == ["store", "administer", "join", "mirror"]
 
 
 def test_the_protocol_lists_every_record() -> None:

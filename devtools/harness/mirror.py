@@ -11,6 +11,7 @@ from typing import Any
 from xml.etree import ElementTree
 
 from devtools.harness.cluster import Cluster, free_port
+from devtools.harness.network import Network
 from devtools.harness.s3 import S3Client, make_key
 from p2pfs import Client
 
@@ -38,17 +39,21 @@ class Site(contextlib.ExitStack):
             self.push(started.pop_all())
         return self
 
+    def inside(self, network: Network, number: int) -> Site:
+        """Have its only node run in a namespace, where S3 cannot be reached. Call this before the start."""
+        self.node.prefix = network.inside(number)
+        self.address = self.node.options["node.listen"] = f"{network.ip(number)}:{self.node.port}"
+        return self
+
     def grant(self, role: str = "mirror") -> Path:
         """Return a directory with a new certificate."""
         folder = Path(tempfile.mkdtemp(dir=self.cluster.folder)) / role
         self.node.cli("grant", f"--role={role}", f"--output={folder}", "offsite")
         return folder
 
-    def follow(self, source: Site, address: str = "", **settings: Any) -> None:
+    def follow(self, source: Site, **settings: Any) -> None:
         """Add the mirror NAME. Unless `interval_s` is given, its later rounds wait for `sync`."""
-        self.client.add_mirror(
-            NAME, address or source.address, credentials=source.grant(), **{"interval_s": 3600, **settings}
-        )
+        self.client.add_mirror(NAME, source.address, credentials=source.grant(), **{"interval_s": 3600, **settings})
 
     def sync(self) -> int:
         """Complete the copy, and return the bytes received so far. Raises RuntimeError."""

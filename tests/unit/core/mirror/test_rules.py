@@ -1,0 +1,80 @@
+"""Tests the pure rules of mirrors."""
+
+from __future__ import annotations
+
+import json
+import random
+
+import pytest
+
+from p2pfs import errors
+from p2pfs.core.buckets.read_only import MIRROR_ORIGIN, claim_key, violated_claim
+from p2pfs.core.meta.ledger import Row, RowKey, Txn, value_of
+from p2pfs.core.mirror import history
+from p2pfs.core.mirror.mass_deletion import WINDOW_MS, LossWindow
+from p2pfs.core.mirror.records import Mirror
+from p2pfs.core.mirror.source_rows import checked
+
+MIRROR = Mirror("retained-x", "host:1", "", 1, 1, 1)
+KEY = RowKey("object", "docs", "key")
+FIELDS = {"at": 1, "id": 5, "cid": "bafkqaaa", "size": 1}
+
+
+def row(row_key: RowKey = KEY, seq: int = 0, **fields) -> Row:
+    return Row(row_key, seq, json.dumps(FIELDS | fields, separators=(",", ":")))
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_every_checkpoint_can_be_reconstructed(seed: int) -> None:
+    rng, current, retained, states = random.Random(seed), {}, {}, []
+    for seq in range(60):
+        row_key, epoch = KEY._replace(kind="version", version=rng.randrange(3)), len(states)
+        if old := current.pop(row_key, None):
+            retained_key, value = history.retain(MIRROR, old, epoch)
+            retained[retained_key] = Row(retained_key, old.seq, value)
+        if rng.random() < 0.7:
+            current[row_key] = row(row_key, seq, arrived=epoch, size=seq)
+        if rng.random() < 0.3:
+            states.append(sorted(current.values()))
+    assert [sorted(history.as_of(it, current.values(), retained.values())) for it in range(len(states))] == states
+
+
+def test_half_copied_versions_are_arranged() -> None:
+    def version(id: int, **fields) -> Row:
+        return row(KEY._replace(kind="version", version=-id), id=id, **fields)
+
+    rows = [row(arrived=1), version(5, arrived=2), version(7, is_null=True, arrived=2), version(3, is_null=True)]
+    assert [(it.row_key.kind, it.row_key.version, value_of(it)["arrived"]) for it in history.arranged(rows)] == [
+        ("object", 0, 2), ("version", -5, 2),
+    ]
+
+
+@pytest.mark.parametrize("fields", [
+    {"at": 0}, {"at": 2**60}, {"size": 2**62}, {"cid": "x"}, {"etag": 1}, {"etag": "\0"}, {"meta": {"a": []}},
+    {"parts": [[1, 2**40]]}, {"parts": [[1]]}, {"seal": {"size": "1"}}, {"meta": {"a": "x" * 16200}},
+    {"lock": {"mode": "COMPLIANCE", "until": 2**62}},
+])
+def test_invalid_rows_are_refused(fields) -> None:
+    with pytest.raises(errors.Malformed):
+        checked(row(**fields))
+
+
+def test_the_source_sets_no_local_field() -> None:
+    assert checked(row(arrived=1, was=[0, 1], replicas=999, coding="x")) == row()
+
+
+def test_a_quarter_of_the_older_rows_is_a_mass_deletion() -> None:
+    window, old = LossWindow().after_round(WINDOW_MS, 7, 100, 100), FIELDS | {"arrived": 7}
+    assert window.after_change(old | {"arrived": 8}, {}) == window.after_change(old, old | {"tags": {}}) == window
+    for _ in range(24):
+        window = window.after_change(old, {}).after_round(WINDOW_MS + 1, 9, 90, 90)
+    assert not window.is_massive and window.after_change(old, old | {"seal": {"master": "theirs"}}).is_massive
+    assert not window.after_round(2 * WINDOW_MS, 9, 76, 76).after_change(old, {}).is_massive
+
+
+def test_only_the_mirror_changes_what_clients_see() -> None:
+    current = {claim_key("docs"): "{}", KEY: row().value}.get
+    assert not violated_claim(Txn(((KEY, row(replicas=2).value),)), current)
+    for value in (None, row(tags={"a": "b"}).value):
+        assert violated_claim(Txn(((KEY, value),)), current) == claim_key("docs")
+        assert not violated_claim(Txn(((KEY, value),), origin=MIRROR_ORIGIN), current)
