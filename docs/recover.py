@@ -28,6 +28,7 @@ import base64
 import contextlib
 import functools
 import hashlib
+import hmac
 import json
 import os
 import re
@@ -392,9 +393,16 @@ def decrypt(part, value):
     runs = [[it, 1] if isinstance(it, int) else it for it in value.get("parts") or [seal.get("size", 0)]]
     try:
         key = keywrap.aes_key_unwrap(MASTER_KEYS[seal["master"]], base64.b64decode(seal["wrapped"]))
+        binding = bytes.fromhex(seal.get("binding", ""))
+        mac_key = HKDF(hashes.SHA256(), 32, binding, b"p2pfs 1 s3 parts").derive(key)
+        text = " ".join([value["cid"], *(f"{size}*{count}" for size, count in runs)])
+        if binding and hmac.new(mac_key, text.encode(), "sha256").hexdigest() != seal.get("mac"):
+            raise Lost("its parts are not those with which it was completed")
         with part.open("rb") as source, plain.open("wb") as file:
             for left in (size for size, count in runs for _ in range(count)):
                 header, number = source.read(40), 0
+                if header[1:9] == b"p2pfs1mp" and header[9:17] != binding:
+                    raise Lost("its row lacks the MAC of its parts")
                 cipher = AESGCM(HKDF(hashes.SHA256(), 32, header[1:33], b"").derive(key))
                 while left or not number:
                     length = min(left, 2**20 - 16 - (0 if number else 40))
@@ -402,7 +410,7 @@ def decrypt(part, value):
                     file.write(cipher.decrypt(nonce, source.read(length + 16), None))
                     left, number = left - length, number + 1
         plain.replace(part)
-    except (InvalidTag, keywrap.InvalidUnwrap):
+    except (InvalidTag, keywrap.InvalidUnwrap, TypeError, ValueError):
         raise Lost("it cannot be decrypted: its row or its master key is damaged") from None
     finally:
         plain.unlink(missing_ok=True)

@@ -53,6 +53,7 @@ class Feature(enum.Enum):
     RECOVERY = "recovery kits and the recovery of disks", (0, 3), "IMPACT KIT RECOVER"
     CONDITIONAL_UPLOADS = "a condition on CreateMultipartUpload", (0, 4), ""
     MIRRORS = "a mirror", (0, 5), "FOLLOW MIRRORS PULL"
+    BOUND_PARTS = "binding the parts of encrypted objects", (0, 5), ""
 
     def __init__(self, title: str, since: tuple[int, int], adds: str) -> None:
         self.title, self.since, self.adds = title, since, adds.split()
@@ -89,9 +90,14 @@ class Versioned(Protocol):
         """Its version, or empty if that is unknown."""
 
 
+def lacking(feature: Feature, members: Iterable[Versioned]) -> list[str]:
+    """Return the names of the members for which `require` refuses the feature."""
+    return sorted(it.name for it in members if it.state != "left" and not feature.is_in(it.version))
+
+
 def require(feature: Feature, members: Iterable[Versioned]) -> None:
     """Raise Refused if a member that has not left is too old for the feature, or its version is unknown."""
-    if older := sorted(it.name for it in members if it.state != "left" and not feature.is_in(it.version)):
+    if older := lacking(feature, members):
         major, minor = feature.since
         raise errors.Refused(
             f"{feature.title} needs p2pfs {major}.{minor} or newer on every member; upgrade {', '.join(older)}"

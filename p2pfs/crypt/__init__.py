@@ -2,6 +2,7 @@
 
     segments    an encrypted stream (Tink's AES256_GCM_HKDF_1MB), segment by segment
     encrypted_content   reads ranges of one or several such streams
+    part_binding        authenticates the order of the streams of a multipart object
     keys        key derivation from a key file, a passphrase or the content
     links       `p2pfs:CID/path#k=...`, which names encrypted content and says where its key is
     index       the names and structure of an encrypted directory

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
+from p2pfs.crypt import part_binding
 from p2pfs.crypt.segments import HEADER_BYTES, KEY_BYTES, SEGMENT_BYTES, Cipher, Segment, ciphertext_size, segments
 
 MAX_STREAMS = 10_000
@@ -59,20 +60,23 @@ class EncryptedContent:
     """The plaintext sizes of the streams, each with the number of consecutive streams that have it."""
     key: bytes = field(repr=False)
     headers: Headers = field(default_factory=dict, repr=False, compare=False)
+    binding: str | None = None
+    """The verified binding of its row (`part_binding`). None if it has no row, or a version before 0.5 read that."""
 
     @classmethod
     def of(cls, cid: CID, parts: Iterable[Any], key: bytes) -> EncryptedContent:
         """`parts` has sizes or [size, count] pairs, as in an object's row."""
-        return cls(cid, [(it, 1) if isinstance(it, int) else (it[0], it[1]) for it in parts], key)
+        return cls(cid, runs_of(parts), key)
 
     @classmethod
     def of_row(cls, value: Mapping[str, Any], key: bytes) -> EncryptedContent:
-        """Return the content of an object, given its row's value. Raises Corrupt if the row's sizes disagree.
+        """Return the content of an object, given its row's value. Raises Corrupt if its sizes or its MAC are wrong.
 
         Each stream authenticates only its own end, so a row that lacks its last parts would otherwise go unnoticed.
         """
         size = value["seal"].get("size", 0)
-        content = cls.of(CID.parse(value["cid"]), value.get("parts") or [size], key)
+        cid, runs = CID.parse(value["cid"]), runs_of(value.get("parts") or [size])
+        content = cls(cid, runs, key, binding=part_binding.verify(value["seal"], key, value["cid"], runs))
         if (content.size, content.stored_size) != (size, value.get("size")):
             raise errors.Corrupt(f"the sizes in the row of the encrypted object {content.cid} disagree")
         return content
@@ -81,17 +85,20 @@ class EncryptedContent:
     def from_wire(cls, fields: object, headers: Headers | None = None) -> EncryptedContent:
         """Parse the result of `to_wire`. Raises ProtocolError."""
         match fields:
-            case {"cid": str(cid), "runs": list(runs), "key": str(key)} if _are_runs(runs):
+            case {"cid": str(cid), "runs": list(runs), "key": str(key), **optional} if _are_runs(runs):
+                binding, headers = optional.get("binding"), {} if headers is None else headers
+                if binding is not None and not (isinstance(binding, str) and part_binding.BINDING.fullmatch(binding)):
+                    raise errors.ProtocolError("the binding of encrypted content is malformed")
                 try:
                     if len(raw := bytes.fromhex(key)) == KEY_BYTES:
-                        return cls(CID.parse(cid), list(map(tuple, runs)), raw, {} if headers is None else headers)
+                        return cls(CID.parse(cid), list(map(tuple, runs)), raw, headers, binding)
                 except (ValueError, errors.BadCid):
                     raise errors.ProtocolError("the CID or the key of encrypted content is malformed") from None
         raise errors.ProtocolError(f"encrypted content needs a cid, a key, and the runs of 1 to {MAX_STREAMS} streams")
 
     def to_wire(self) -> dict[str, Any]:
         """Return the JSON form, which includes the key."""
-        return {"cid": str(self.cid), "runs": self.runs, "key": self.key.hex()}
+        return {"cid": str(self.cid), "runs": self.runs, "key": self.key.hex(), "binding": self.binding}
 
     @property
     def size(self) -> int:
@@ -118,8 +125,13 @@ class EncryptedContent:
         header = self.headers.get((self.cid, stream.offset))
         return self._cipher(stream, header or b"".join(map(bytes, read(stream.offset, HEADER_BYTES))))
 
+    def _checked_cipher(self, header: bytes) -> Cipher:
+        if self.binding is not None:
+            part_binding.check_header(header, self.binding)
+        return Cipher(self.key, header)
+
     def _cipher(self, stream: Stream, header: bytes) -> Cipher:
-        cipher = Cipher(self.key, header)
+        cipher = self._checked_cipher(header)
         if len(self.headers) >= MAX_HEADERS:
             self.headers.clear()
         self.headers[self.cid, stream.offset] = header
@@ -162,9 +174,14 @@ class EncryptedContent:
         if len(stored) != self.stored_size:
             raise errors.Corrupt(f"{len(stored)} bytes arrived for an encrypted file of {self.size}")
         if len(stored) <= SEGMENT_BYTES and self.runs == [(size := self.size, 1)]:  # the common case, in half the time
-            cipher, out = Cipher(self.key, bytes(stored[:HEADER_BYTES])), memoryview(bytearray(len(stored)))
+            cipher, out = self._checked_cipher(bytes(stored[:HEADER_BYTES])), memoryview(bytearray(len(stored)))
             return bytes(cipher.decrypt(Segment(0, 0, size, True), memoryview(stored), out))
         return b"".join(map(bytes, self.decrypt(lambda at, length: [stored[at : at + length]], 0, self.size)))
+
+
+def runs_of(parts: Iterable[Any]) -> list[tuple[int, int]]:
+    """Return the part sizes of a row as (size, count) pairs."""
+    return [(it, 1) if isinstance(it, int) else (it[0], it[1]) for it in parts]
 
 
 def _are_runs(runs: list[Any]) -> bool:

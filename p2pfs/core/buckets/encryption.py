@@ -7,6 +7,9 @@
 multipart upload has no `size`, and those of its parts have no wrapped key. Version 0.1 takes all metadata for SSE-C,
 and so refuses to read a managed object.
 
+A multipart object may also have `binding` and `mac` (`crypt/part_binding.py`). Its upload then has `binding`, and with
+SSE-C `mac_key`.
+
 All fields of a bucket's default (`BucketInfo.encryption`) are optional:
 
     sse             AES256 or aws:kms, for new objects whose request names no encryption

@@ -7,14 +7,13 @@ Nodes store the same as for `p2pfs-cli store --encrypt`: each part of an object 
 from __future__ import annotations
 
 import contextlib
-import os
 from collections.abc import Callable, Generator
 
 from p2pfs.core.buckets.rows import Object
 from p2pfs.core.checksums import Hash
-from p2pfs.crypt import segments
+from p2pfs.crypt import part_binding, segments
 from p2pfs.crypt.encrypted_content import EncryptedContent
-from p2pfs.crypt.segments import PREFIX_BYTES, SALT_BYTES, Cipher, Segment
+from p2pfs.crypt.segments import Cipher, Segment
 from p2pfs.gateway.common.node_client import ChunkSource
 from p2pfs.gateway.http.threads import SPOOL, compute
 from p2pfs.pacing.spool import Backlog
@@ -26,12 +25,12 @@ CHUNKER = "fixed-1MiB"
 class Encryptor:
     """Encrypts content of unknown length as one stream."""
 
-    def __init__(self, key: bytes, hasher: Hash | None = None) -> None:
-        """`hasher` is fed the ciphertext."""
+    def __init__(self, key: bytes, hasher: Hash | None = None, binding: str = "") -> None:
+        """`hasher` is fed the ciphertext. A part has the `binding` of its upload."""
         self.length = 0
         """The number of plaintext bytes so far."""
         self._hasher = hasher
-        self._cipher = Cipher(key, segments.new_header(os.urandom(SALT_BYTES + PREFIX_BYTES)))
+        self._cipher = Cipher(key, part_binding.new_header(binding))
         self._index = 0
 
     def chunks(self, plain: ChunkSource, keepalive: Callable[[], None]) -> Generator[bytes, None, None]:

@@ -20,7 +20,10 @@ from p2pfs import errors
 from p2pfs.core.buckets import encryption
 from p2pfs.core.buckets.encryption import SSE_KMS, SSE_S3, Metadata, Settings
 from p2pfs.core.buckets.rows import BucketInfo, Object
+from p2pfs.core.features import Feature, lacking
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY, key_name
+from p2pfs.crypt import part_binding
+from p2pfs.crypt.encrypted_content import runs_of
 from p2pfs.crypt.segments import KEY_BYTES
 from p2pfs.gateway.buckets import sse_c
 from p2pfs.gateway.buckets.encrypted_content import CHUNKER, Encryptor
@@ -43,6 +46,8 @@ class ManagedKey(NamedTuple):
     settings: Settings
     is_part: bool = False
     """Whether it encrypts a part, whose key is stored in the row of the upload."""
+    binding: str = ""
+    """The binding of the upload whose parts it encrypts (`crypt/part_binding.py`)."""
 
     def new_metadata(self, node: NodeClient) -> dict[str, Any]:
         """Return the encryption metadata without the size. Call it just before the commit: keys may be rotated."""
@@ -79,6 +84,12 @@ def stored_key(node: NodeClient, obj: Object, customer: CustomerKey | None) -> K
     if not encryption.is_managed(obj.encryption):
         return customer
     return ManagedKey(node.master_keys.unwrap(obj.encryption), {"sse": obj.encryption["sse"]}, is_part=True)
+
+
+def part_key(node: NodeClient, upload: Object, customer: CustomerKey | None) -> Key | None:
+    """Like `stored_key`, for a new part of an upload."""
+    key = stored_key(node, upload, customer)
+    return None if key is None else key._replace(binding=part_binding.binding_of(upload.encryption))
 
 
 def differs(key: Key | None, stored: Metadata) -> bool:
@@ -196,7 +207,7 @@ def store(node: NodeClient, bucket: str, chunks: ChunkSource, template: Object, 
     if key is None:
         return template.replace(**node.store_object(chunks, bucket)._asdict(), encryption={})
     md5 = hashlib.md5(usedforsecurity=False)
-    encryptor = Encryptor(key.key, md5 if isinstance(key, CustomerKey) else None)
+    encryptor = Encryptor(key.key, md5 if isinstance(key, CustomerKey) else None, key.binding)
     stored = template.replace(**node.store_object(partial(encryptor.chunks, chunks), bucket, chunker=CHUNKER)._asdict())
     if isinstance(key, CustomerKey):
         stored = stored.replace(etag=md5.hexdigest(), sums={})
@@ -211,3 +222,31 @@ def with_metadata(node: NodeClient, obj: Object, key: Key, length: int) -> Objec
 def new_metadata(node: NodeClient, key: Key | None) -> dict[str, Any]:
     """Return the encryption metadata for a key, without a size."""
     return {} if key is None else key.new_verifier() if isinstance(key, CustomerKey) else key.new_metadata(node)
+
+
+# --- binding the parts of multipart objects ----------------------------------------------------------
+
+def upload_metadata(node: NodeClient, key: Key | None) -> dict[str, Any]:
+    """Return the encryption metadata for a new upload. It has no binding while a member could not complete that."""
+    if key is None or lacking(Feature.BOUND_PARTS, node.peers()):
+        return new_metadata(node, key)
+    fields = {"binding": part_binding.new_binding()}
+    if isinstance(key, CustomerKey):  # clients need not send their key on completion
+        fields["mac_key"] = part_binding.mac_key(key.key, fields["binding"]).hex()
+    return new_metadata(node, key) | fields
+
+
+def bind(obj: Object, upload: Object, key: Key | None) -> Object:
+    """Return content from an upload's parts with the MAC that readers demand. Only SSE-C needs no `key`."""
+    if not (binding := part_binding.binding_of(upload.encryption)):
+        return obj
+    mac_key = bytes.fromhex(upload.encryption["mac_key"]) if key is None else part_binding.mac_key(key.key, binding)
+    mac = part_binding.mac(mac_key, obj.cid, runs_of(obj.parts or [obj.length]))
+    kept = {name: value for name, value in obj.encryption.items() if name != "mac_key"}
+    return obj.replace(encryption=kept | {"binding": binding, "mac": mac})
+
+
+def with_binding_of(source: Object, copy: Object) -> Object:
+    """Return a copy that shares its source's content and key with the source's MAC, valid or not."""
+    fields = {name: value for name, value in source.encryption.items() if name in part_binding.FIELDS}
+    return copy.replace(encryption=copy.encryption | fields)

@@ -31,6 +31,8 @@ class CustomerKey(NamedTuple):
     key: bytes
     md5: str
     """The key's MD5 in base64, as the client sent it."""
+    binding: str = ""
+    """The binding of the upload whose parts it encrypts (`crypt/part_binding.py`)."""
 
     def headers(self) -> dict[str, str]:
         """Return the SSE-C response headers."""

@@ -10,6 +10,7 @@ from p2pfs.core.buckets.object_lock import COMPLIANCE, Lock
 from p2pfs.core.buckets.rows import Object
 from p2pfs.core.buckets.transactions import ALL_VERSIONS, Change, KeyState
 from p2pfs.core.master_keys import wrapping
+from p2pfs.crypt import part_binding
 from p2pfs.gateway.buckets.error_codes import S3Error
 
 RETRY_MS = 60_000
@@ -50,5 +51,5 @@ def _at_least(lock: Lock, wanted: Lock, confirmed_ms: Callable[[], int | None]) 
 def _compared(obj: Object) -> dict[str, Any]:
     if encryption.is_managed(obj.encryption):
         # Each write has its own data key, so the ETag and checksums stand for the content.
-        obj = obj.replace(cid="", encryption=obj.encryption | dict.fromkeys(wrapping.FIELDS))
+        obj = obj.replace(cid="", encryption=obj.encryption | dict.fromkeys(wrapping.FIELDS + part_binding.FIELDS))
     return obj.json_fields() | dict.fromkeys(_PER_WRITE)

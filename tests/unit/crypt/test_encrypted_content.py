@@ -76,7 +76,7 @@ def test_no_byte_of_a_changed_segment_is_returned() -> None:
 
 @pytest.mark.parametrize("change", [
     {"key": "00"}, {"key": "zz"}, {"cid": "x"}, {"runs": []}, {"runs": [[1, 0]]}, {"runs": [[-1, 1]]}, {"runs": [1]},
-    {"runs": [[1, MAX_STREAMS + 1]]}, {"runs": [[1.0, 1]]}, {"runs": None},
+    {"runs": [[1, MAX_STREAMS + 1]]}, {"runs": [[1.0, 1]]}, {"runs": None}, {"binding": 1}, {"binding": "0"},
 ], ids=str)
 def test_the_wire_form_is_checked(change: dict[str, object]) -> None:
     content = EncryptedContent.of(ROOT, [[7, 2], 1], KEY)

@@ -160,6 +160,7 @@ def copy(request: S3Request) -> S3Response:
             new = new.replace(sums=get_checksums(request, obj, source_key, [algorithm]), part_sums=[])
         if key is not None and source_key is not None:
             new = sse.with_metadata(request.node, new, key._replace(key=source_key.key), obj.length)
+            new = sse.with_binding_of(obj, new)
     new = new.replace(key=request.key, at=request.node.stamp_ms())
     written = request.backend.put(request.bucket, new, write_check(headers, request.key))
     return xml_response("CopyObjectResult", [

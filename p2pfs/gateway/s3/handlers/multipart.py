@@ -81,7 +81,7 @@ def create(request: S3Request) -> S3Response:
     number = rows.next_upload_number(last.get("last_version", 0), secrets.randbelow)
     upload = requested.replace(
         key=request.key, at=request.node.stamp_ms(), id=number, sums=sums, conditions=conditions,
-        encryption=sse.new_metadata(request.node, key),
+        encryption=sse.upload_metadata(request.node, key),
     )
     if request.is_write_once:
         upload = upload.replace(initiator=request.access_key)
@@ -115,7 +115,7 @@ def put_part(request: S3Request) -> S3Response:
     part = Object("", 0, request.node.stamp_ms(), _part_number(request))
     row_key, upload = _find_upload(request)
     _check_continuation(request, upload)
-    key, declared = sse.stored_key(request.node, upload, read_key(request.headers)), stored_algorithm(upload.sums)
+    key, declared = sse.part_key(request.node, upload, read_key(request.headers)), stored_algorithm(upload.sums)
     if SOURCE in request.headers:
         return _copy_part(request, row_key, upload, part, key)
     payload = request.payload("MD5", declared or "MD5")
@@ -224,6 +224,7 @@ def _complete(request: S3Request, listed: list[CompletedPart]) -> Object:
     )
     if isinstance(key, sse.ManagedKey):  # the master key may have been rotated since the upload's row was read
         new = sse.with_metadata(request.node, new, sse.ManagedKey(key.key, upload.encryption), new.length)
+    new = sse.bind(new, upload, key)
 
     def check(current: Object | None) -> None:
         for headers in (upload.conditions, request.headers):

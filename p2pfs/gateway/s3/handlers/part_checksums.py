@@ -12,7 +12,7 @@ from collections.abc import Collection, Mapping, Sequence
 from p2pfs.core.buckets import encryption, rows
 from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.buckets.sse import Key
+from p2pfs.gateway.buckets.sse import Key, bind
 from p2pfs.gateway.buckets.sse_c import CustomerKey
 from p2pfs.gateway.s3.checksums import (
     ALGORITHM,
@@ -74,7 +74,7 @@ def verify(
     check_declared(upload, request.headers, expected, "BadDigest")
     name = stored_algorithm(upload.sums) or requested_algorithm(request.headers) or next(iter(expected), "")
     needed = set(expected) if encryption.is_customer(upload.encryption) else {*expected, name} - {""}
-    per_part = [_verify_part(request, it, part, needed, key) for it, part in zip(listed, parts, strict=True)]
+    per_part = [_verify_part(request, upload, it, part, needed, key) for it, part in zip(listed, parts, strict=True)]
     name = name or stored_algorithm(per_part[0])
     kind = upload.sums.get("type") or request.headers.get(TYPE, "").upper()
 
@@ -120,7 +120,7 @@ def _find_match(name: str, value: str, candidates: list[Sums]) -> Sums:
 
 
 def _verify_part(
-    request: S3Request, listed: CompletedPart, part: Object, needed: set[str], key: Key | None
+    request: S3Request, upload: Object, listed: CompletedPart, part: Object, needed: set[str], key: Key | None
 ) -> Sums:
     """Verify the client's checksums of a part. Return the part's checksums, including those in `needed`."""
     expected = {name: value for name, value in listed.checksums.items() if value}
@@ -128,7 +128,8 @@ def _verify_part(
     if missing := (needed | expected.keys()) - sums.keys():
         if part.encryption and key is None:
             raise S3Error("InvalidRequest", "Checksums of an encrypted upload cannot be verified without its key")
-        sums = sums | get_checksums(request, part, key, sorted(missing))
+        # A part's row has no MAC, with which it could pass for the whole object.
+        sums = sums | get_checksums(request, bind(part, upload, key), key, sorted(missing))
     for name, value in expected.items():
         if value != sums[name]:
             raise S3Error("InvalidPart", f"{ALGORITHMS[name].element} is not the checksum of the part",
