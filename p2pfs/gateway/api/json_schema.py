@@ -28,7 +28,7 @@ def schema(hint: Any, components: dict[str, Any], is_request: bool = False) -> d
     origin, inner = typing.get_origin(hint), typing.get_args(hint)
     if origin is typing.Literal:
         return {"type": "string", "enum": list(inner)}
-    if origin is list:
+    if origin is list or (origin is tuple and inner[1:] == (...,)):
         return {"type": "array", "items": schema(inner[0], components, is_request)}
     if origin is dict:
         return {"type": "object", "additionalProperties": schema(inner[1], components, is_request)}

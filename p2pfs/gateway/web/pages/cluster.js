@@ -1,7 +1,8 @@
-// The cluster as this node sees it: the verdict, the nodes, the shards, maintenance, traffic, and what doctor finds.
+// The cluster as this node sees it: the verdict, mirrors, nodes, shards, maintenance, traffic, and what doctor finds.
 
 import { api, may, useLoad } from "./api.js";
 import { Doctor } from "./cluster_doctor.js";
+import { Mirrors } from "./cluster_mirrors.js";
 import { Invitation, Nodes } from "./cluster_nodes.js";
 import { Shards } from "./cluster_shards.js";
 import { Button, PageHeader, toast, toastError } from "./components.js";
@@ -76,6 +77,7 @@ function Panels({ status, peers, shards, traffic }) {
   // Doctor asks every node, so it runs again only on request, or when the verdict or a node's state changes.
   const doctor = useLoad((signal) => api("doctor", { signal }), [status.verdict, peers.map((peer) => peer.state)]);
   return html`<div id="panels">
+    <${Mirrors} status=${status} />
     <${Nodes} status=${status} peers=${peers} consoles=${doctor.data?.consoles ?? {}} />
     <${Shards} shards=${shards} labels=${shardLabels(status)} />
     <${Maintenance} status=${status} self=${peers.find((peer) => peer.self)} />
