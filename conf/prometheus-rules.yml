@@ -219,6 +219,33 @@ groups:
           description: "`p2pfs-cli doctor` names the node with the wrong clock. Run NTP on it. Garbage collection pauses at a skew of one minute."
           runbook: docs/OPERATIONS.md#clocks
 
+      - alert: P2pfsMirrorBehind
+        # The time is 0 until the first copy is complete. Raise this limit and the next for an `--interval` of hours.
+        expr: time() - max by (job, mirror) (p2pfs_mirror_complete_timestamp_seconds) > 3 * 3600
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "the mirror {{ $labels.mirror }} has no complete copy from the last hours"
+          description: "`p2pfs-cli mirror ls {{ $labels.mirror }}` says why: the source does not answer, this cluster is full, something cannot be copied, or the first copy still runs."
+          runbook: docs/MIRROR.md#watch-it
+
+      - alert: P2pfsNotMirrored
+        expr: time() - max by (job, mirror) (p2pfs_mirrored_timestamp_seconds) > 3 * 3600
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.mirror }} last mirrored this cluster {{ $value | humanizeDuration }} ago"
+          description: "Run `p2pfs-cli status` at the mirror. If it is gone for good, revoke its certificate here."
+          runbook: docs/MIRROR.md#watch-it
+
+      - alert: P2pfsMirrorMassDeletion
+        expr: max by (job, mirror) (p2pfs_mirror_mass_deletion) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "the source of the mirror {{ $labels.mirror }} has deleted or overwritten much of its data"
+          description: "The mirror still has it: see `p2pfs-cli mirror ls --removed {{ $labels.mirror }}`. Only if that was intended, run `p2pfs-cli mirror ack {{ $labels.mirror }}`."
+          runbook: docs/MIRROR.md#restore
+
       - alert: P2pfsCertificateEnds
         expr: p2pfs_certificate_end_seconds - time() < 14 * 86400
         for: 1h
