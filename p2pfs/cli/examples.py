@@ -138,6 +138,7 @@ EXAMPLES = {
   p2pfs-cli s3 key new --name=laptop --bucket=photos,mail --expires=90d
   p2pfs-cli s3 key new --role=backup --bucket=backups --prefix=laptop/
   p2pfs-cli s3 key import --name=loki --bucket=logs loki.env
+  p2pfs-cli s3 key import --dry-run s3-iam-info.zip   show the rights that keys from MinIO would get
   p2pfs-cli s3 key ls
   p2pfs-cli s3 kms export --passphrase master-keys.txt
   p2pfs-cli s3 kms rotate --wait default

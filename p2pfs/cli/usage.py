@@ -60,7 +60,8 @@ Usage:
   p2pfs-cli [options] s3 key new [--name=NAME] [--bucket=BUCKET] [--role=ROLE] [--expires=TIME]
                                  [--prefix=PREFIX]
   p2pfs-cli [options] s3 key import [--name=NAME] [--bucket=BUCKET] [--role=ROLE] [--expires=TIME]
-                                    [--prefix=PREFIX] [--profile=NAME] [--] [FILE]
+                                    [--prefix=PREFIX] [--profile=NAME] [--minio-root=USER]
+                                    [--ignore-policy] [--dry-run] [--] [FILE]
   p2pfs-cli [options] s3 key ls
   p2pfs-cli [options] s3 key rm [--] ACCESS_KEY
   p2pfs-cli [options] s3 kms new [--] NAME
@@ -160,7 +161,8 @@ Verbs for the cluster (work that they start continues on the node if you do not 
   s3 rb     delete a bucket that has no objects, versions or delete markers
   s3 key    create, list and remove access keys for S3 clients; they are valid on every node. `import`
             adds a key that applications already have, from FILE, standard input or a prompt: an env file,
-            an AWS credentials file, or the JSON of mc. The last use in `ls` is recorded once an hour
+            an AWS credentials or CSV file, or the JSON of mc. From MinIO's IAM export it adds all keys,
+            with no more rights than they had. The last use in `ls` is recorded once an hour
   s3 kms    manage the master keys of server-side encryption. rotate makes a new version and rewraps the
             objects' keys; export saves all keys to FILE, as no other backup has them; rm removes an
             unused key, or one earlier version
@@ -281,7 +283,10 @@ Options of some verbs:
                      mirror: copy everything as it is stored, and nothing else
   --bucket=BUCKET    restrict the access key to this bucket, or to several: photos,backups
   --prefix=PREFIX    restrict the access key to this folder in each of its buckets, such as loki/
-  --profile=NAME     the section of an AWS credentials file that has several keys
+  --profile=NAME     the section of an AWS credentials file that has several keys, a user in a CSV file,
+                     or an access key in MinIO's IAM export
+  --minio-root=USER  the name of MinIO's root user, to import its service accounts too
+  --ignore-policy    give the key in --profile this --role, --bucket and --prefix, even if MinIO allowed less
   --expires=TIME     lifetime, such as 10m or 90d; defaults to 365d (grant), 1h (invite),
                      30d (token), 1d (web), 7d (share); stored data and access keys do not expire
                      by default

@@ -5,6 +5,8 @@ No message quotes a value, since any of them may be a secret.
 
 from __future__ import annotations
 
+import csv
+import io
 import json
 import re
 from collections.abc import Iterator
@@ -28,7 +30,14 @@ _START = re.compile(r"(?:-\s+|(?:export|set|declare -x)\s+|\$env:)?", re.IGNOREC
 _QUOTED = "|".join(f"{pair[0]}[^{pair}]*{pair[1]}" for pair in ini.QUOTES)
 _SETTING = re.compile(rf"([\w.]+)\s*[=:]\s*({_QUOTED}|\S*)(?:\s+|$)")
 _SECTION = re.compile(r"\[([^]]*)\]\s*(?:[#;].*)?")
-_FORMS = "lines such as AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…, an AWS credentials file, or mc's --json output"
+_CSV_HEADER = re.compile(
+    r"""access[ _]key[ _]id["' \xa0]*([,;\t|])|([,;\t|])["' \xa0]*access[ _]key[ _]id["' \xa0]*$""", re.IGNORECASE
+)
+_CSV_COLUMNS = {"access key id": "access_key_id", "secret access key": "secret_access_key", "user name": "name"}
+_FORMS = (
+    "lines such as AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…, an AWS credentials or CSV file, "
+    "or mc's --json output"
+)
 
 
 class Credentials(NamedTuple):
@@ -50,12 +59,20 @@ def parse(data: bytes, source: str, profile: str | None = None) -> Credentials:
         raise errors.UsageError(f"{source} has over {MAX_BYTES} bytes; is it the right file?")
     try:
         text = ini.decode(data, "input from", source).strip(ini.PADDING)
-        is_json = re.match(r'\{|\[\s*\{', text)
-        return _select(list(_json_records(text)) if is_json else list(_sections(text).items()), profile)
+        return _select(_settings_records(text) or list(_csv_records(text)), profile)
     except errors.ConfigError as error:
         raise errors.UsageError(str(error)) from None
     except errors.UsageError as error:
         raise errors.UsageError(f"{source}: {error}") from None
+
+
+def is_csv(data: bytes) -> bool:
+    """Return whether a file that `parse` accepted is a table, as AWS's console writes."""
+    return bool(data) and not _settings_records(ini.decode(data, "input", "").strip(ini.PADDING))
+
+
+def _settings_records(text: str) -> list[tuple[str, dict[str, Any]]]:
+    return list(_json_records(text) if re.match(r"\{|\[\s*\{", text) else _sections(text).items())
 
 
 def _select(records: list[tuple[str, dict[str, Any]]], profile: str | None) -> Credentials:
@@ -88,10 +105,12 @@ def _credentials(fields: dict[str, Any]) -> Iterator[Credentials]:
             raise errors.UsageError(key_format.ACCESS_KEY_RULE)
         if not isinstance(secret_key, str) or not key_format.SECRET_KEY.fullmatch(secret_key):
             raise errors.UsageError(f"{key_format.SECRET_KEY_RULE}, without spaces")
-        yield Credentials(access_key, secret_key, str(fields.get("name") or ""), _expiry(fields.get("expiration")))
+        expires = parse_expiry(fields.get("expiration"))
+        yield Credentials(access_key, secret_key, str(fields.get("name") or ""), expires)
 
 
-def _expiry(text: object) -> float | None:
+def parse_expiry(text: object) -> float | None:
+    """Return Unix time in seconds, or None for a key that does not expire. Raises UsageError."""
     if not text:
         return None
     try:
@@ -116,6 +135,26 @@ def _json_records(text: str) -> Iterator[tuple[str, dict[str, Any]]]:
             if isinstance(item, dict):
                 fields = item["AccessKey"] if isinstance(item.get("AccessKey"), dict) else item  # aws iam wraps it
                 yield "", {name.lower(): value for name, value in fields.items()}
+
+
+def _csv_records(text: str) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield the rows that have a key, by user name. Lines above the header are skipped."""
+    lines = io.StringIO(text)
+    header = next(filter(None, map(_CSV_HEADER.search, lines)), None)
+    if header is None:
+        return
+    reader = csv.reader([header.string, *lines], delimiter=header[1] or header[2], skipinitialspace=True)
+    try:
+        titles, *rows = ([ini.unquote(cell.strip(ini.PADDING)) for cell in row] for row in reader)
+    except csv.Error:
+        raise errors.UsageError("this is not valid CSV") from None
+    columns = [_CSV_COLUMNS.get(it.lower().replace("_", " ")) for it in titles]
+    for row in rows:
+        if any(row[len(titles) :]):  # a comma in an unquoted password would shift the key's columns
+            raise errors.UsageError("a row has more cells than the header; put a password with a comma in quotes")
+        fields = {name: cell for name, cell in zip(columns, row, strict=False) if name and cell}
+        if row != titles and fields.keys() - {"name"}:
+            yield fields.get("name", ""), fields
 
 
 def _sections(text: str) -> dict[str, dict[str, Any]]:

@@ -18,7 +18,7 @@ from botocore.exceptions import ClientError
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.s3 import S3Client, post_form, send
 from p2pfs import Client, errors
-from p2pfs.cli.commands import access_keys
+from p2pfs.cli.commands.s3_keys import access_keys
 from p2pfs.cli.output import Output
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.gateway.common.node_client import NodeClient

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from p2pfs import units
-from p2pfs.cli.commands.access_keys import key
 from p2pfs.cli.commands.backup import export_buckets, import_buckets
 from p2pfs.cli.commands.kms import kms
+from p2pfs.cli.commands.s3_keys.access_keys import key
 from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, number, plural
 from p2pfs.core.buckets.rows import DEFAULT_PARITY
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2pfs import errors
-from p2pfs.client.credentials_file import MAX_BYTES, parse
+from p2pfs.client.credentials_file import MAX_BYTES, is_csv, parse
 
 SECRET = "abc/def+g#i="
 ENV = f"AWS_ACCESS_KEY_ID=loki\nAWS_SECRET_ACCESS_KEY={SECRET}\n"
@@ -54,3 +54,16 @@ def test_refusals_name_the_cause_and_not_the_secret(text: str, cause: str) -> No
     with pytest.raises(errors.UsageError, match=cause) as caught:
         parse(text.encode(), "f")
     assert SECRET not in str(caught.value)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("delimiter", ",;\t")
+def test_both_csv_layouts_of_aws(encoding: str, delimiter: str) -> None:
+    short, long = (it.replace(",", delimiter).encode(encoding) for it in (
+        "Access key ID,Secret access key\r\nAKIA1,+old/secret\r\n",
+        "User name,Password,Access key ID,Secret access key,Console login link\r\n"
+        'app,"a,b",AKIA1,+old/secret,link\r\nloki,,AKIA2,other-secret,link\r\n,,,,\r\n',
+    ))
+    assert parse(short, "-") == ("AKIA1", "+old/secret", "", None)
+    assert parse(long, "-", "app") == ("AKIA1", "+old/secret", "app", None)
+    assert is_csv(short) and not is_csv(b"# Access key ID,Secret access key\naccess_key=abc\nsecret_key=old-secret")

@@ -8,6 +8,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors
+from p2pfs.cli.commands.s3_keys.key_summary import describe_rights
 from p2pfs.cli.invocation import Invocation, jsonable
 
 if TYPE_CHECKING:
@@ -22,7 +23,7 @@ def key(call: Invocation) -> int:
     if call.options["new"]:
         _create(call)
     elif call.options["import"]:
-        _import(call)
+        return _import(call)
     elif call.options["rm"]:
         removed = call.client.remove_access_key(call.options["ACCESS_KEY"])
         call.output.result(
@@ -62,9 +63,29 @@ def _print_endpoint(call: Invocation, new: NewAccessKey) -> None:
         call.output.remark("only programs on the node's machine can reach that endpoint; [s3] listen changes it")
 
 
-def _import(call: Invocation) -> None:
+def _import(call: Invocation) -> int:
+    from p2pfs.cli.commands.s3_keys import minio_keys
+    from p2pfs.client import credentials_file
+    from p2pfs.client.minio_iam import export_file
+
+    limits, path = _limits(call), call.options["FILE"] or "-"
+    source = "standard input" if path == "-" else path
+    is_typed = path == "-" and sys.stdin is not None and sys.stdin.isatty()
+    data = b"" if is_typed else _read(path, export_file.MAX_BYTES + 1)
+    if data.startswith(export_file.MAGIC):
+        return minio_keys.import_keys(call, export_file.parse(data, source))
+    for option in ("--dry-run", "--ignore-policy", "--minio-root"):
+        if call.options[option]:
+            raise errors.UsageError(f"{option} is only for the zip file of `mc admin cluster iam export`")
+    given = _prompt() if is_typed else credentials_file.parse(data, source, call.options["--profile"])
+    if not call.options["--role"] and credentials_file.is_csv(data):
+        raise errors.UsageError(f"{source} does not say what the key may do; give --role, and --bucket to limit it")
+    _import_one(call, given, limits)
+    return 0
+
+
+def _import_one(call: Invocation, given: Credentials, limits: dict[str, Any]) -> None:
     """Add a key that applications already have. Options override the name and the expiry in its file."""
-    limits, given = _limits(call), _read_credentials(call)
     limits["name"] = limits["name"] or given.name
     if limits["expires_s"] is None and given.expires is not None:
         limits["expires_s"] = remaining_s = given.expires - time.time()
@@ -76,34 +97,32 @@ def _import(call: Invocation) -> None:
     _print_endpoint(call, new)
 
 
-def _read_credentials(call: Invocation) -> Credentials:
-    from p2pfs.client import credentials_file
+def _prompt() -> Credentials:
+    import getpass
 
-    path = call.options["FILE"] or "-"
-    if path == "-" and sys.stdin is not None and sys.stdin.isatty():
-        import getpass
+    from p2pfs.client.credentials_file import Credentials
 
-        try:  # neither is echoed, in case both are pasted at once
-            entered = getpass.getpass("access key (not shown): "), getpass.getpass("secret key (not shown): ")
-        except (EOFError, UnicodeError):
-            raise errors.UsageError("no key was entered") from None
-        if not all(it.strip() for it in entered):
-            raise errors.UsageError("both the access key and the secret key are needed")
-        return credentials_file.Credentials(entered[0].strip(), entered[1].strip())
+    try:  # neither is echoed, in case both are pasted at once
+        entered = getpass.getpass("access key (not shown): "), getpass.getpass("secret key (not shown): ")
+    except (EOFError, UnicodeError):
+        raise errors.UsageError("no key was entered") from None
+    if not all(it.strip() for it in entered):
+        raise errors.UsageError("both the access key and the secret key are needed")
+    return Credentials(entered[0].strip(), entered[1].strip())
+
+
+def _read(path: str, max_bytes: int) -> bytes:
     try:
         with open(0 if path == "-" else path, "rb", closefd=path != "-") as file:
-            data = file.read(credentials_file.MAX_BYTES + 1)
+            return file.read(max_bytes)
     except OSError as error:  # the path is not quoted, since a user may have typed the secret there
         raise errors.UsageError(
             f"cannot read the file: {error.strerror}; a key comes from a file or standard input, not from an argument"
         ) from None
-    return credentials_file.parse(data, "standard input" if path == "-" else path, call.options["--profile"])
 
 
 def _summary(new: NewAccessKey) -> str:
-    scope = f"bucket{'s' * (',' in new.bucket)} {new.bucket}" if new.bucket else "all buckets"
-    until = "" if new.expires is None else f", until {_time(new.expires)}"
-    return f"role {new.role}, {scope}{new.prefix and ', prefix ' + new.prefix}{until}"
+    return describe_rights(new.role, new.bucket, new.prefix, new.expires)
 
 
 def _list(call: Invocation) -> None:

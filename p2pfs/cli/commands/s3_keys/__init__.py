@@ -1,0 +1,1 @@
+"""Implements `s3 key`."""
