@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from functools import partial
 
-from devtools.fuzz import backup, content, encrypted, files, gateway, lines, messages, s3, stripes
+from devtools.fuzz import backup, content, encrypted, files, gateway, lines, messages, minio_iam, mirror, s3, stripes
 from devtools.fuzz.harness import Target
 from p2pfs import errors
 from p2pfs.client import credentials_file
+from p2pfs.client.minio_iam import export_file
 from p2pfs.config.options import ALL_OPTIONS, SECTIONS
 from p2pfs.core import recovery_kit
 from p2pfs.core.auth import invitation, tokens
@@ -20,6 +21,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.master_keys import key_text
 from p2pfs.core.meta import pins
 from p2pfs.core.meta.pins import Pin
+from p2pfs.core.mirror.messages import Follow, Page
 from p2pfs.core.protocol import block_batch, stripe_messages, wire
 from p2pfs.core.protocol.wire import decode_body
 from p2pfs.core.status import dashboard_stats
@@ -48,6 +50,7 @@ _JSON = ("{", "}", "[", "]", ":", ",", '"', "\\u0000", "\\ud800", "null", "true"
 _BINARY = ("\x01\x55\x12\x20", "\x01\x70\x12\x20", "\x12\x20", "\x01\x55\x00", "\x0a", "\x12", "\x18", "\x20",
            "\x28\x22", "\x08\x01", "\x08\x02", "\x08\x04", "\x08\x05", "\x30\x80\x02", "\xff" * 9 + "\x01")
 _CAR = ("\xa2eroots", "gversion\x01", "\x81\xd8\x2a\x58\x25\x00", "\x9b", *_BINARY)
+_ROW_FIELDS = ("at", "size", "cid", "lock", "until", "seal", "parts", "part_sums", "tags", "expires", "replicas")
 
 TARGETS: dict[str, Target] = {
     target.name: target
@@ -101,6 +104,13 @@ TARGETS: dict[str, Target] = {
         Target(
             "version", messages.parse_version, (UsageError,), max_bytes=1024,
             words=("bafy", "Qm", "...", "a@2026-12-24", "T10:15", ":00", "Z", "+01:00", "/", *_CIDS),
+        ),
+        # mirrors
+        Target("mirror-follow", partial(decode_body, Follow), (ProtocolError,), words=(*Follow._fields, *_JSON)),
+        Target("mirror-page", partial(decode_body, Page), (ProtocolError,), words=(*Page._fields, *_JSON)),
+        Target(
+            "mirror-row", mirror.parse_row, (Malformed,), mirror.check_row,
+            (*(f'"{name}":{value},' for name in _ROW_FIELDS for value in ("1", '"a"', "[]", "{}")), *_JSON),
         ),
         # content
         Target("varint", content.parse_varints, (Malformed,), content.check_varints, max_bytes=16),
@@ -393,7 +403,12 @@ TARGETS: dict[str, Target] = {
         Target(
             "credentials", lambda data: credentials_file.parse(data, "-"), (UsageError,), files.check_credentials,
             ("AWS_ACCESS_KEY_ID=", "aws_secret_access_key = ", "export ", "[default]\n", '"accessKey":', '"secretKey":',
-             '"expiration":"', "2030-01-31T12:00:00Z", "'", "\r\n", "\xff\xfe", *_JSON),
+             '"expiration":"', "2030-01-31T12:00:00Z", "'", "\r\n", "\xff\xfe", "Access key ID", ";", *_JSON),
+        ),
+        Target("iam-zip", lambda data: export_file.parse(data, "-"), (UsageError,), minio_iam.check_export),
+        Target(
+            "iam-documents", minio_iam.parse_documents, (UsageError, ProtocolError), minio_iam.check_export,
+            ("Deny", "Not", "*", "?", "/", "${aws:username}", *_JSON),
         ),
         Target("recovery-kit", recovery_kit.parse, (errors.Corrupt,), words=(recovery_kit.FORMAT, "sha256", *_JSON)),
         Target("starts", lambda data: parse_starts(add_checksum(data)), (), words=("sequence", "stamp", *_JSON)),
