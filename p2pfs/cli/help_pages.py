@@ -52,7 +52,7 @@ def page(verb: str) -> str:
 
 def descriptions(verb: str) -> list[tuple[str, str]]:
     """Return the name and description of a command, or of each of its subcommands, from the usage text."""
-    titles = ("content", "the cluster", "your shell")
+    titles = ("content", "the cluster", "mirrors", "your shell")
     entries = (
         text.strip().partition("  ") for title in titles for text in usage_sections.entries(f"Verbs for {title}")
     )
