@@ -15,7 +15,7 @@ from p2pfs.core.auth import share_links
 from p2pfs.core.auth.rights import BACKUP
 from p2pfs.core.buckets import event_rules, events, object_lock
 from p2pfs.core.buckets.names import SCHEME, is_bucket_name, is_utf8, split_name
-from p2pfs.core.buckets.rows import BUCKET, OBJECT, PARITY, PART, UPLOAD, VERSION
+from p2pfs.core.buckets.rows import BUCKET, OBJECT, PARITY, PART, UPLOAD, VERSION, is_foreign_id
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.master_keys import registry, wrapping
 from p2pfs.core.meta import ledger_conflicts
@@ -130,6 +130,7 @@ def describe(row: Row) -> dict[str, str]:
         value = value_of(row)
         number = value.get("id", -version)
         version_id = "null" if value.get("is_null") else f"{number:016x}" if type(number) is int and number else ""
+        version_id = str(value.get("foreign_id", version_id))
     return {"kind": KEY if kind in KEY_KINDS else kind, "name": name, "version_id": version_id}
 
 
@@ -173,6 +174,9 @@ def check(row: Row) -> None:
         is_valid = is_bucket_name(bucket) and bool(key) and "at" in value and value.get("id", 0) > 0
         is_valid &= version == -value.get("id", 0) if kind == VERSION else not version and "cid" in value
         is_valid &= "until" not in lock or (type(lock["until"]) is int and lock.get("mode") in object_lock.MODES)
+        if "foreign_id" in value:
+            is_valid &= isinstance(foreign := value["foreign_id"], str) and is_foreign_id(foreign)
+            is_valid &= not value.get("is_null")
         # The leader reads these for events and lifecycle rules.
         is_valid &= all(isinstance(value.get(name, {}), dict) for name in ("headers", "meta", "tags", "seal"))
     if not is_valid:
@@ -312,7 +316,8 @@ def _write_version(table: RestoreTarget, bucket: dict[str, Any], row: Row, polic
     existing = versions.find(value["id"])
     if existing is not None and _is_same(existing, row):
         return _unchanged(existing)
-    if existing is not None and all(value_of(existing).get(name) == value.get(name) for name in ("cid", "is_null")):
+    identity = "cid", "is_null", "foreign_id"
+    if existing is not None and all(value_of(existing).get(name) == value.get(name) for name in identity):
         if not _keeps_lock(value_of(existing).get("lock", {}), value.get("lock", {})):
             return RestorePlan(KEPT, "the version has a stricter lock now", unchanged=existing)
         if not policy.settings:

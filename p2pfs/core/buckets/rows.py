@@ -34,6 +34,7 @@ NULL_VERSION = "null"
 _UPLOAD_ID = re.compile("[0-9a-f]{14}")
 _UPLOAD_NUMBERS, _UPLOAD_STEP = 16**14, 2**36
 _VERSION_ID = re.compile("[0-7][0-9a-f]{15}")
+_FOREIGN_ID = re.compile("[!-~]{1,1024}")
 
 WireRow = list[Any]
 """A row as `Row.to_wire` returns it. The gateway decodes these directly, since a listing has 1000 of them."""
@@ -64,6 +65,11 @@ def next_upload_number(last: int, random_below: Callable[[int], int]) -> int:
 def version_number(version_id: str) -> int | None:
     """Return the `id` in a version ID, or None for `null` and for any invalid text."""
     return int(version_id, 16) if _VERSION_ID.fullmatch(version_id) else None
+
+
+def is_foreign_id(version_id: str) -> bool:
+    """Return whether a text can be an `Object.foreign_id`, which never looks like one of our own version IDs."""
+    return version_id != NULL_VERSION and version_number(version_id) is None and bool(_FOREIGN_ID.fullmatch(version_id))
 
 
 def bucket_row_key(name: str) -> RowKey:
@@ -218,18 +224,20 @@ class Object(_Record):
     """For a multipart upload in progress, the headers `if-match` and `if-none-match` with which it was started."""
     arrived: int = 0
     """The epoch in which a mirror copied it (`core/mirror/history.py`)."""
+    foreign_id: str = ""
+    """The version ID that it had at another S3 server. Clients see this one, but `id` gives the order."""
 
     def as_copy(self, lock: dict[str, Any], acl: str) -> Object:
         """Return a new version with this content and metadata, which has its own lock and ACL, and no version ID yet.
 
         It has no unknown fields either: like lock and ACL, they may grant or record something for this version alone.
         """
-        return self.replace(lock=lock, acl=acl, is_null=True, upload=0, arrived=0, unknown={})
+        return self.replace(lock=lock, acl=acl, is_null=True, upload=0, arrived=0, foreign_id="", unknown={})
 
     @property
     def version_id(self) -> str:
         """The version ID that clients see."""
-        return NULL_VERSION if self.is_null else f"{self.id:016x}"
+        return NULL_VERSION if self.is_null else self.foreign_id or f"{self.id:016x}"
 
     @property
     def storage_class(self) -> str:

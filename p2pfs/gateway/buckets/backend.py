@@ -38,6 +38,8 @@ BUCKET_TTL_S = 1.5
 """Counted from the start of the read. It exceeds POLICY_TTL_S, so that reads of the policy keep a bucket cached."""
 KEY_PAGE = 100
 """The rows of one key are read in pages of this size."""
+FOREIGN_ID_CHARS = (32, 36)
+"""The lengths of other servers' version IDs. They tell the marker of a deleted version from a mistake."""
 _TURNS = Turns(time.monotonic, green.sleep, green.Event, random.SystemRandom().random)
 """One for the process, since the HTTP API makes a backend for each request."""
 
@@ -200,7 +202,7 @@ class Backend:
         if not version_id or (current is not None and current.version_id == version_id):
             return settings, current, current
         candidates: Iterable[Object | None] = older
-        if version_id == rows.NULL_VERSION and settings.versioning:
+        if settings.versioning and (version_id == rows.NULL_VERSION or rows.is_foreign_id(version_id)):
             # It may become current during the search. A transaction notices that when it commits.
             candidates = (self.history if self._node is self._client else self.versions)(bucket, key)
         return settings, current, next((it for it in candidates if it and it.version_id == version_id), None)
@@ -217,18 +219,18 @@ class Backend:
     def marker_position(self, bucket: str, key: str, version_id: str) -> int:
         """Return the position after which a listing resumes for a version marker. Raises S3Error InvalidArgument.
 
-        The version may have been deleted. The position of a deleted null version is unknown, so the listing then
-        repeats versions rather than skipping any.
+        The version may have been deleted. The position of a deleted null or foreign version is unknown, so the listing
+        then repeats versions rather than skipping any.
         """
-        if version_id != rows.NULL_VERSION:
-            if (number := version_number(version_id)) is None:
-                raise S3Error("InvalidArgument", "Invalid version id specified",
-                              ArgumentName="version-id-marker", ArgumentValue=version_id)
+        if (number := version_number(version_id)) is not None:
             return number
         try:
             return self.object(bucket, key, version_id).id
         except S3Error:
-            return MAX_SEQ
+            if version_id == rows.NULL_VERSION or len(version_id) in FOREIGN_ID_CHARS:
+                return MAX_SEQ
+        raise S3Error("InvalidArgument", "Invalid version id specified",
+                      ArgumentName="version-id-marker", ArgumentValue=version_id)
 
     def list_versions(self, bucket: str, key: str, before: int, limit: int, until: str | None) -> Listed:
         """Return the next versions from one snapshot of the node's replica, as `read_versions` does."""
