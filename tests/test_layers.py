@@ -57,8 +57,10 @@ LAYERS = {
     "local_tree": Layer(LEAVES | {"core"}, "local_tree walks local files, with or without a node"),
     "compute_cid": Layer(LEAVES | {"core", "local_tree"}, "compute_cid needs no node"),
     "crypt": Layer({"errors", "core", "crypt"}, "crypt is formats and keys: bytes in, bytes out"),
+    "s3_source": Layer({"errors", "core", "gateway", "s3_source"},
+                       "s3_source reads another server with the gateway's parsers, and knows nothing of a node"),
     "node": Layer(
-        LEAVES | {"core", "crypt", "store", "net", "green", "batcher", "pacing", "node", "local_tree"},
+        LEAVES | {"core", "crypt", "store", "net", "green", "batcher", "pacing", "node", "local_tree", "s3_source"},
         "nothing imports the tops",
     ),
     "client": Layer({"errors", "units", "ini", "sparse", "version", "core", "crypt", "net", "client", "local_tree"},
@@ -84,7 +86,7 @@ ORDER = {
     "node": "worker gateway_child < members < transfer < stripes meta < keys repair < buckets disks gateway_process "
     "< services < content < pins recovery < mirror < status < conversion < handlers < node",
     "node/handlers": "requests responses < access admin buckets content peers pins < verb_table",
-    "client": "answers reports < rpc < download < encrypted_links < upload < backup < api < client",
+    "client": "answers reports minio_iam < rpc < download < encrypted_links < upload < backup < api < client",
     "gateway": "http < common < buckets < ipfs s3 < files website < api web < share < anonymous_access < router < main",
     "gateway/s3": "signing xml_documents < request < auth < handlers < operations < routing < application",
 }
@@ -230,6 +232,11 @@ def test_importing_loads_no_gevent_and_patches_nothing(module: str) -> None:
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60,
                           cwd=PACKAGE.parent, check=False)
     assert done.returncode == 0, done.stderr
+
+
+def test_a_node_starts_without_the_code_for_s3_sources() -> None:
+    program = "import p2pfs.node.node, sys; assert not {'botocore', 'p2pfs.s3_source'} & sys.modules.keys()"
+    subprocess.run([sys.executable, "-c", program], timeout=60, cwd=PACKAGE.parent, check=True)
 
 
 def test_patching_comes_first_in_the_node() -> None:

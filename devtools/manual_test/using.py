@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shlex
 
-from devtools.harness.cluster import ROOT
 from devtools.manual_test.machines import Machine
 from devtools.manual_test.pages import Pages
 
@@ -106,9 +105,9 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
     output = a.alice(page("p2pfs-cli s3 key new  ") + "export -p | grep AWS_ >> .variables")
     spare = output.partition("KEY_ID=")[2].split()[0]
     a.root(f"echo {d.ip} old >> /etc/hosts")
-    script = write_command("docs/migrate.py", (ROOT / "docs" / "migrate.py").read_text())
-    migration = page("export SOURCE_", KEY=key, SECRET=secret) + page("python3 docs/migrate.py copy --delete")
-    a.alice(f"{script}\n{migration.replace('old:9000', 'old:4881')}")
+    a.alice(write_command("minio.env", f"MINIO_ROOT_USER={key}\nMINIO_ROOT_PASSWORD={secret}\n"))
+    a.alice(page("p2pfs-cli mirror add --credentials=minio.env").replace("https://minio:9000", "http://old:4881"))
+    a.alice(page("p2pfs-cli mirror sync --wait old"))
     d.alice(f"kill {server_pid}; tail --pid={server_pid} -f /dev/null")
     server_pid = d.root(f"{page('p2pfs-node s3 --data=/data')} &> said & echo $!")
     d.until("grep AWS_SECRET said")

@@ -3,14 +3,27 @@
 from __future__ import annotations
 
 import os
+import re
 
-from p2pfs import errors
+from p2pfs import errors, ini
+from p2pfs.client import credentials_file
 
 MAX_FILE_CHARS = 16 * 1024
+MAX_CA_CHARS = 8 * 1024
+_SECTION = re.compile(r"^[ \t]*\[[ \t]*(?:profile )?([^]\n]*)\]", re.MULTILINE)
+_OPTION = re.compile(
+    r"""(?:^|[\s:])(?:aws_|aws_default_|minio_|minio_site_)?(region|ca_bundle)\s*[=:]\s*("[^"]*"|'[^']*'|\S+)""",
+    re.IGNORECASE,
+)
+_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 
 
 def read_credentials(path: str, source: str, profile: str | None) -> dict[str, str]:
     """Return what a node needs to connect to this source. Raises UsageError."""
+    if "://" in source:
+        if "@" in source or "?" in source:
+            raise errors.UsageError("the address must not contain a key, since `status` shows it; use --credentials")
+        return _read_s3(os.path.expanduser(path), profile)
     if profile:
         raise errors.UsageError("a profile is for the credentials of an S3 server")
     try:
@@ -32,6 +45,39 @@ def read_secrets(path: str) -> list[str]:
     if not secrets or any(" " in it or not it.isprintable() for it in secrets):
         raise errors.UsageError(f"{path} is not a file with a cluster secret on each line")
     return secrets
+
+
+def _read_s3(path: str, profile: str | None) -> dict[str, str]:
+    data = _read_bytes(path, "an S3 server needs an env file or an AWS credentials file")
+    key = credentials_file.parse(data, path, profile)
+    options = _options(ini.decode(data, "input from", path), key.access_key, profile)
+    credentials = {"access_key": key.access_key, "secret_key": key.secret_key, "region": options.get("region", "")}
+    if options.get("ca_bundle"):
+        bundle = os.path.join(os.path.dirname(path), os.path.expanduser(options["ca_bundle"]))
+        text = _read_bytes(bundle, f"{path} names it as the CA bundle").decode("ascii", "ignore")
+        credentials["ca"] = "\n".join(_CERTIFICATE.findall(text))  # the file may have a private key too
+        if not 0 < len(credentials["ca"]) <= MAX_CA_CHARS:
+            raise errors.UsageError(f"{bundle} must have the server's CA in PEM format, in up to {MAX_CA_CHARS} bytes")
+    return credentials
+
+
+def _options(text: str, access_key: str, profile: str | None) -> dict[str, str]:
+    """Return `region` and `ca_bundle` from the section that has the key."""
+    pieces = ["", *_SECTION.split(text)]
+    return {
+        option.lower(): ini.unquote(value)
+        for name, section in zip(pieces[::2], pieces[1::2], strict=True)
+        if (name.strip() == profile if profile else access_key in section)
+        for line in section.splitlines() for option, value in _OPTION.findall(re.split(r"(?:^|\s)[#;]", line)[0])
+    }
+
+
+def _read_bytes(path: str, hint: str) -> bytes:
+    try:
+        with open(path, "rb") as file:
+            return file.read(credentials_file.MAX_BYTES + 1)
+    except OSError as error:
+        raise errors.UsageError(f"{path}: {error.strerror}; {hint}") from None
 
 
 def _read(path: str) -> str:

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/MIGRATION.md to migrate from a real MinIO to a real node."""
+"""Runs docs/migrate.py to migrate from a real MinIO to a real node."""
 
 from __future__ import annotations
 
@@ -17,12 +17,16 @@ from devtools.harness import minio
 from devtools.harness.cluster import ROOT
 from devtools.harness.s3 import ACCESS, SECRET, S3Client
 from tests.cluster.buckets import serving
-from tests.cluster.test_documents import clean_environment, code_blocks
+from tests.cluster.test_documents import clean_environment
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("minio"), reason=minio.MISSING)]
 
-FIRST_COPY, LAST_COPY_AND_CHECK = code_blocks((ROOT / "docs" / "MIGRATION.md").read_text(), "sh")
-EXPORT, CHECK = FIRST_COPY.splitlines()[0], LAST_COPY_AND_CHECK.splitlines()[1]
+EXPORT = "export SOURCE_ACCESS_KEY_ID=KEY SOURCE_SECRET_ACCESS_KEY=SECRET"
+FIRST_COPY, LAST_COPY, CHECK = (
+    f"python3 docs/migrate.py {it} http://old:9000/photos http://127.0.0.1:4881/photos"
+    for it in ("copy", "copy --delete", "check")
+)
+LAST_COPY_AND_CHECK = f"{LAST_COPY}\n{CHECK}"
 PAGE = gzip.compress(b"<p>hello</p>", mtime=0)
 HEADERS = {
     "content-type": "text/html", "content-encoding": "gzip", "cache-control": "max-age=60", "content-language": "pl",
@@ -36,7 +40,7 @@ OBJECTS = {"page.html": (PAGE, HEADERS | TAGS), "empty/": (b"", {}), "nothing": 
 
 
 class Migration:
-    """Both servers, and a shell that substitutes their addresses for those in the manual."""
+    """Both servers, and a shell that substitutes their addresses for those in the commands."""
 
     def __init__(self, old_port: int, new_port: int) -> None:
         self.old, self.new = S3Client([old_port]), S3Client([new_port])
@@ -48,8 +52,8 @@ class Migration:
         }
 
     def run(self, commands: str, exit_code: int = 0) -> str:
-        """Run commands and return their output. The test replaces `aws s3 mb`, since aws may not be installed."""
-        script = "\n".join(line for line in [EXPORT, *commands.splitlines()] if line != "aws s3 mb s3://photos")
+        """Run commands and return their output."""
+        script = f"{EXPORT}\n{commands}"
         for word, value in self._substitutions.items():
             script = script.replace(word, value)
         done = subprocess.run(["sh", "-ec", script], cwd=ROOT, env=self._environment, capture_output=True, text=True,

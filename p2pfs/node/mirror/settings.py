@@ -7,7 +7,7 @@ import json
 import re
 from collections.abc import Callable
 
-from p2pfs import errors
+from p2pfs import errors, green
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.read_only import MIRROR_ORIGIN, claim_key
 from p2pfs.core.buckets.rows import bucket_row_key, dump_value
@@ -40,7 +40,17 @@ def open_source(services: Services, mirror: Mirror) -> Source:
         credentials = json.loads(services.access_keys.decrypt(secret))
     except errors.Refused:
         raise errors.Refused("its credentials were saved under an earlier cluster secret; add it again") from None
+    if mirror.is_s3:
+        return green.run_once("mirror", lambda: _open_s3(services, mirror.source, credentials))
     return ClusterSource(ClusterLink(mirror.source, credentials, services.tls_threads))
+
+
+def _open_s3(services: Services, url: str, credentials: dict[str, str]) -> Source:
+    """The imports would stall the hub, and cost memory that other nodes need not spend."""
+    from p2pfs.node.mirror.s3_source import S3Source
+    from p2pfs.s3_source.server import Server
+
+    return S3Source(Server(url, credentials, services.local.run))
 
 
 def add(services: Services, command: Command) -> None:

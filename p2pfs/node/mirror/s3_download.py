@@ -1,0 +1,186 @@
+"""Stores the content of an S3 server's versions, and writes their rows."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from p2pfs import errors, green
+from p2pfs.core.buckets import encryption
+from p2pfs.core.buckets.rows import Object, pack_sizes
+from p2pfs.core.content_coding import redundancy_fields
+from p2pfs.core.ipld.balanced import DagLink
+from p2pfs.core.ipld.chunker import Chunker
+from p2pfs.core.ipld.import_profile import profile
+from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
+from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.crypt import segments
+from p2pfs.node.buckets.encryption import encrypt_small
+from p2pfs.node.content.bucket_parity import bucket_policy
+from p2pfs.node.content.ingest_setup import new_ingest, open_ingest
+from p2pfs.node.content.replicate_and_pin import renew_leases
+from p2pfs.node.mirror.copy import Copy
+from p2pfs.node.mirror.s3_plan import KeyPlan
+from p2pfs.node.mirror.source import for_each
+from p2pfs.node.services import Services
+from p2pfs.node.transfer.buffers import SMALL
+from p2pfs.node.transfer.ingest import Ingest
+from p2pfs.node.transfer.leaf_ingest import FileIngest
+from p2pfs.s3_source.listing import Version
+from p2pfs.s3_source.objects import Details, EtagCheck, SourceBucket, part_count
+from p2pfs.s3_source.omissions import OBJECT_KEYS
+from p2pfs.s3_source.server import UNREADABLE
+
+STREAMS = 16
+"""Downloads at once. Each has a buffer of its own, of up to 2 MiB, so a slow source holds none of the pool's."""
+UNITS = 4
+UNIT_OBJECTS = 100
+"""This many versions of one leaf share an ingest and a transaction."""
+PART_REQUESTS = 4
+Fill = Callable[[memoryview], None]
+
+
+@dataclass
+class Download:
+    """A version that is lacking, and what has arrived of it."""
+
+    plan: KeyPlan
+    version: Version
+    fields: dict[str, Any] = field(default_factory=dict)
+    """Of `Object`."""
+    key: bytes = field(default=b"", repr=False)
+
+    def set_root(self, link: DagLink) -> None:
+        """Record the stored content."""
+        self.fields.update(cid=str(link.cid), size=link.size)
+
+
+def with_own_key(services: Services, setting: Mapping[str, Any]) -> dict[str, Any]:
+    """Return an encryption setting, without its master key unless this cluster has one of that name."""
+    try:
+        if "key" in setting:
+            services.master_keys.current(setting["key"])
+    except errors.NotFound:
+        return {name: it for name, it in setting.items() if name not in ("key", "key_id")}
+    return dict(setting)
+
+
+class Downloader:
+    """Downloads from one bucket. It records in their plans which versions the source cannot deliver."""
+
+    def __init__(self, copy: Copy, bucket: SourceBucket) -> None:
+        self._copy = copy
+        self._services = copy.services
+        self._bucket = bucket
+        self._streams = green.Semaphore(STREAMS)
+        storage = self._services.config.storage
+        self._leaf_bytes = min(profile(storage.chunker, storage.hash).min_leaf_bytes, segments.capacity(0))
+
+    def run(self, downloads: list[Download]) -> None:
+        """Copy versions."""
+        for_each(self._units(downloads), self._copy_unit, min(len(downloads), UNITS))
+
+    def encryption(self, version: Version, details: Details) -> encryption.Settings:
+        """Return how to encrypt a version, and note it if that is not with the key that the source names."""
+        if (requested := with_own_key(self._services, details.encryption)) != details.encryption:
+            self._bucket.omissions.add(OBJECT_KEYS, f"{self._bucket.info.name} ({details.encryption['key']})")
+        return encryption.choose(self._bucket.info.encryption, requested, DEFAULT_KEY)
+
+    def _units(self, downloads: list[Download]) -> Iterator[list[Download]]:
+        leaves = [it for it in downloads if it.version.size <= self._leaf_bytes]
+        yield from (leaves[start : start + UNIT_OBJECTS] for start in range(0, len(leaves), UNIT_OBJECTS))
+        yield from ([it] for it in downloads if it.version.size > self._leaf_bytes)
+
+    def _copy_unit(self, unit: list[Download]) -> None:
+        policy = bucket_policy(self._services, self._bucket.info.name)
+        is_leaf = unit[0].version.size <= self._leaf_bytes
+        ingest = new_ingest(self._services, {}, Redundancy.of_replicas(policy.replicas) if is_leaf else policy)
+        with open_ingest(ingest):
+            for_each(unit, lambda it: self._try_download(ingest, it), min(len(unit), STREAMS))
+            ingest.join()
+            if not (arrived := [it for it in unit if it.version not in it.plan.failures]):
+                return
+            renew_leases(self._services, ingest)
+            ingest.commit()
+            fields = redundancy_fields(policy, ingest.coding or (Coding(policy) if policy.is_coded else None))
+            template = Object("", 0, 0, 0, blocks=1 if is_leaf else ingest.blocks, **fields)
+            for it in arrived:
+                if settings := it.fields["encryption"]:  # only now, because the master key may have been rotated
+                    wrapped = self._services.master_keys.wrap(it.key, settings.get("kms", DEFAULT_KEY))
+                    it.fields["encryption"] = settings | wrapped | {"size": it.version.size}
+            self._copy.write(self._copy.read(lambda reader: [
+                row for it in arrived for row in it.plan.arrival(reader, it.version, template.replace(**it.fields))
+            ]))
+
+    def _try_download(self, ingest: Ingest, download: Download) -> None:
+        try:
+            with self._streams:
+                self._download(ingest, download)
+        except UNREADABLE as error:
+            download.plan.failures[download.version] = error.with_traceback(None)  # its frames hold a buffer
+            error.__context__ = None
+
+    def _download(self, ingest: Ingest, download: Download) -> None:
+        version, sizes = download.version, self._part_sizes(download.version)
+        with self._bucket.download(version) as (details, body):
+            check, settings = EtagCheck(version, details, sizes), self.encryption(version, details)
+            download.key = os.urandom(segments.KEY_BYTES) if settings else b""
+            download.fields.update(details.fields, encryption=settings, parts=[] if settings else pack_sizes(sizes))
+
+            def fill(view: memoryview) -> None:
+                self._copy.receive(len(view))
+                body.fill(view)
+                if len(view) <= SMALL:
+                    check.update(view)
+                else:
+                    ingest.local.run(check.update, view)
+
+            _store(ingest, download, fill)
+        check.verify()
+
+    def _part_sizes(self, version: Version) -> list[int]:
+        numbers, found = range(1, part_count(version) + 1), dict[int, int | None]()
+        if len(numbers) <= 1:
+            return [version.size] * len(numbers)
+        for_each(numbers, lambda it: found.update({it: self._bucket.part_size(version, it)}), PART_REQUESTS)
+        sizes = [size for it in numbers if (size := found[it]) is not None]
+        return sizes if len(sizes) == len(numbers) and sum(sizes) == version.size else []
+
+
+def _store(ingest: Ingest, download: Download, fill: Fill) -> None:
+    size, key = download.version.size, download.key
+    if (segments.ciphertext_size(size) if key else size) <= min(SMALL, ingest.profile.min_leaf_bytes):
+        fill(data := memoryview(bytearray(size)))
+        ingest.small_file(bytes(encrypt_small(key, data) if key else data), download.set_root)
+        return
+    file = FileIngest(ingest, wants_sha256=False)
+    for leaf in _encrypted_leaves(ingest, size, fill, key) if key else _plain_leaves(ingest, size, fill):
+        buffer = ingest.buffer()
+        buffer[: len(leaf)] = leaf
+        file.add(buffer, len(leaf))
+    download.set_root(file.finish()[0])
+
+
+def _plain_leaves(ingest: Ingest, size: int, fill: Fill) -> Iterator[memoryview]:
+    chunker, kept = Chunker(ingest.profile), 0
+    window = memoryview(bytearray(min(size, chunker.window_bytes)))
+    while size or kept:
+        rest = window[: kept + size]
+        fill(rest[kept:])
+        size -= len(rest) - kept
+        is_fixed = ingest.profile.is_fixed
+        for length in chunker.split(rest, not size) if is_fixed else ingest.local.run(chunker.split, rest, not size):
+            yield rest[:length]
+            rest = rest[length:]
+        kept = len(rest)
+        window[:kept] = rest
+
+
+def _encrypted_leaves(ingest: Ingest, size: int, fill: Fill, key: bytes) -> Iterator[memoryview]:
+    cipher = segments.Cipher(key, segments.new_header(os.urandom(segments.SALT_BYTES + segments.PREFIX_BYTES)))
+    plain, out = (memoryview(bytearray(next(segments.segments(size)).cipher_length)) for _ in range(2))
+    for segment in segments.segments(size):
+        fill(data := plain[: segment.length])
+        yield ingest.local.run(cipher.encrypt, segment, data, out)

@@ -1,0 +1,251 @@
+"""Follows an S3 server: each round lists everything, and compares it with the copy."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from collections.abc import Iterable, Iterator
+
+from p2pfs.core.buckets.names import NAME_RULE, is_bucket_name
+from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION_KINDS, bucket_row_key, object_of
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ledger_merge import Scope
+from p2pfs.core.meta.ledger import MAX_KEY_BYTES, Row, RowKey
+from p2pfs.core.mirror import history
+from p2pfs.core.mirror.source_rows import checked
+from p2pfs.node.content.replicate_and_pin import find_incomplete
+from p2pfs.node.mirror.copy import MAX_BUCKETS, Copy, batched
+from p2pfs.node.mirror.s3_download import STREAMS, Download, Downloader, with_own_key
+from p2pfs.node.mirror.s3_plan import KeyPlan
+from p2pfs.node.mirror.source import Depth, Period, for_each
+from p2pfs.node.mirror.view import BY_NAME
+from p2pfs.s3_source.bucket_settings import read_bucket
+from p2pfs.s3_source.listing import Keys, Version, list_buckets
+from p2pfs.s3_source.objects import Changed, SourceBucket, part_count
+from p2pfs.s3_source.omissions import BUCKET_KEYS, Omissions
+from p2pfs.s3_source.server import UNREADABLE, Failed, Server
+
+PAGES = 2
+"""Pages of a listing in work at once, so that the last download of one does not leave the link idle."""
+BATCH_KEYS = 100
+"""For one query of the ledger, behind which others wait."""
+MAX_NAME_CHARS = 63
+
+
+class S3Source:
+    """The `Source` for an S3 server."""
+
+    def __init__(self, server: Server) -> None:
+        self._server = server
+
+    def buckets(self) -> list[str]:
+        """See `Source.buckets`."""
+        return list(list_buckets(self._server, MAX_BUCKETS))
+
+    def sync(self, copy: Copy, depth: Depth) -> Period:
+        """See `Source.sync`."""
+        clock, omissions = copy.services.clock, Omissions()
+        start_ms = clock.now_ms()
+        with contextlib.closing(self._server):
+            listed = {_storable(name): at_ms for name, at_ms in list_buckets(self._server, MAX_BUCKETS).items()}
+            known = map(BY_NAME, itertools.chain(copy.scan(BUCKET), copy.failed_rows(BUCKET, "")))
+            for name in sorted({*listed, *known}):
+                try:
+                    if name in listed and copy.mirror.selects(bucket_row_key(name)):
+                        self._copy_bucket(copy, depth, name, listed[name], omissions)
+                    else:
+                        self._remove_bucket(copy, name)
+                except UNREADABLE as error:
+                    copy.fail({bucket_row_key(name): str(error)})
+        copy.note(omitted=omissions.lines(copy.progress.omitted if depth < Depth.SYNC else ()))
+        if depth >= Depth.SYNC:
+            copy.note(compared_ms=clock.now_ms())
+        return Period(start_ms, clock.now_ms())
+
+    def report(self, lag_ms: int) -> None:
+        """Do nothing: an S3 server is only read."""
+
+    def close(self) -> None:
+        """See `Source.close`."""
+        self._server.close()
+
+    def _copy_bucket(self, copy: Copy, depth: Depth, name: str, at_ms: int, omissions: Omissions) -> None:
+        if not is_bucket_name(name):
+            raise Failed(f"p2pfs does not allow its name: {NAME_RULE}")
+        info = read_bucket(self._server, name, at_ms, omissions)
+        if (default := with_own_key(copy.services, info.encryption)) != info.encryption:
+            omissions.add(BUCKET_KEYS, f"{name} ({info.encryption['key']})")
+            info = info.replace(encryption=default)
+        # A look at each version may be owed from the round in which the bucket failed.
+        if copy.stored_failures([info.row_key, RowKey(OBJECT, name)]):
+            depth = max(depth, Depth.SYNC)
+        copy.write([checked(Row(info.row_key, 0, info.value()))])
+        if name in copy.buckets:
+            _BucketRound(copy, SourceBucket(self._server, info, omissions), depth).run()
+
+    def _remove_bucket(self, copy: Copy, name: str) -> None:
+        if name in copy.buckets:
+            if copy.mirror.selects(bucket_row_key(name)):
+                self._require_absent(name)
+            for rows in _local_rows(copy, name):
+                copy.write(row._replace(value=None) for row in rows)
+        copy.write([Row(bucket_row_key(name), 0, None)])
+
+    def _require_absent(self, bucket: str) -> None:
+        """A server also leaves a bucket out of its list if the key may no longer read it."""
+        try:
+            self._server.get(bucket, {"list-type": "2", "max-keys": "1"})
+        except Failed as error:
+            if error.code == "NoSuchBucket":
+                return
+            raise
+        raise Failed("the source has it, but does not list it")
+
+
+class _BucketRound:
+    def __init__(self, copy: Copy, bucket: SourceBucket, depth: Depth) -> None:
+        self._copy = copy
+        self._bucket = bucket
+        self._name = bucket.info.name
+        self._depth = depth
+        self._downloader = Downloader(copy, bucket)
+        self._problem = ""
+
+    def run(self) -> None:
+        """Copy the objects. What concerns no key that a row can have is recorded as a failure of the empty one."""
+        try:
+            for_each(self._pages(), self._copy_page, PAGES)
+            if self._bucket.info.versioning and self._depth >= Depth.SYNC:
+                self._copy_unlisted(self._overlooked())
+        except UNREADABLE as error:
+            self._problem = f"it cannot be listed: {error}"
+        if self._problem:
+            self._copy.fail({RowKey(OBJECT, self._name): self._problem})
+        else:
+            self._copy.write([Row(RowKey(OBJECT, self._name), 0, None)])
+
+    # --- finding what differs ------------------------------------------------------------------------
+
+    def _pages(self) -> Iterator[Keys]:
+        """Yield the source's keys. Those that it passes over are settled first, since a later page may have them."""
+        groups = history.joined(_local_rows(self._copy, self._name), BY_NAME)
+        ours = filter(None, (BY_NAME(next(itertools.chain(*it))) for it in groups))
+        upcoming = next(ours, None)
+
+        def passed_over(page: Keys, last: str | None) -> Iterator[str]:
+            nonlocal upcoming
+            while upcoming is not None and (last is None or upcoming <= last):
+                if upcoming not in page:
+                    yield upcoming
+                upcoming = next(ours, None)
+
+        for page in itertools.chain.from_iterable(map(self._bucket.keys, self._prefixes())):
+            self._copy_unlisted(passed_over(page, max(page)))
+            for key in [it for it in page if not _is_key(it)]:
+                self._problem = f"a key must have 1 to {MAX_KEY_BYTES} bytes, unlike {key[:200]!r}"
+                del page[key]
+            yield page
+        self._copy_unlisted(passed_over({}, None))
+
+    def _prefixes(self) -> list[str]:
+        chosen = {it.prefix for it in map(Scope.parse, self._copy.mirror.only) if it.bucket == self._name} or {""}
+        return sorted(it for it in chosen if not it.startswith(tuple(chosen - {it})))
+
+    def _overlooked(self) -> Iterator[str]:
+        """Yield the keys whose current object is not here. SeaweedFS skips some between the pages of its versions."""
+        for page in itertools.chain.from_iterable(map(self._bucket.current_keys, self._prefixes())):
+            etags = {RowKey(OBJECT, self._name, key): it[0].etag for key, it in page.items() if _is_key(key)}
+            rows, failures = self._copy.lookup(etags), self._copy.stored_failures(etags)
+            lacking = (it for it, etag in etags.items() if it not in rows or object_of(rows[it]).etag != etag)
+            yield from (it.key for it in lacking if self._copy.mirror.failure_key(it) not in failures)
+
+    def _copy_unlisted(self, keys: Iterable[str]) -> None:
+        """Ask for each key by itself, because a listing that is out of order proves no deletion."""
+        for batch in batched(keys, BATCH_KEYS):
+            self._copy_page(self._list_again(batch))
+
+    def _list_again(self, keys: list[str]) -> Keys:
+        found: Keys = {it: [] for it in keys}
+        selected = [it for it in keys if self._copy.mirror.selects(RowKey(OBJECT, self._name, it))]
+        for_each(selected, lambda it: found.update({it: self._bucket.versions(it)}), min(len(selected), STREAMS))
+        return found
+
+    # --- copying it ----------------------------------------------------------------------------------
+
+    def _copy_page(self, page: Keys) -> None:
+        failed = self._copy_keys(page, self._depth)
+        changed = [it.row_key.key for it in failed if any(isinstance(error, Changed) for error in it.failures.values())]
+        self._copy_keys(self._list_again(changed), max(self._depth, Depth.RETRY))
+
+    def _copy_keys(self, page: Keys, depth: Depth) -> list[KeyPlan]:
+        """Return the keys that have failed."""
+        copy = self._copy
+        plans = [it for keys in batched(page, BATCH_KEYS) for it in self._plan(keys, page)]
+        failures = copy.stored_failures(it.row_key for it in plans)
+        retried = {it for it in plans if failures and copy.mirror.failure_key(it.row_key) in failures}
+        due = [
+            it for it in plans
+            if (depth >= Depth.RETRY if it in retried else depth >= Depth.SYNC or not it.is_unchanged)
+        ]
+        self._forget_incomplete([it for it in due if depth == Depth.VERIFY or it in retried])
+        doubted = (it for it in due if depth >= Depth.SYNC or it in retried)
+        present = [(plan, it) for plan in doubted for it in plan.contents if it in plan.copied]
+        for_each(present, lambda it: self._inspect(*it), min(len(present), STREAMS))
+        downloads = [Download(plan, it) for plan in due for it in plan.contents if it not in plan.copied]
+        self._downloader.run(downloads)
+        for batch in batched(due, BATCH_KEYS):
+            self._finish(batch, retried)
+        self._count_lost_parts(plans, downloads)
+        return [it for it in due if it.failures]
+
+    def _plan(self, keys: list[str], page: Keys) -> list[KeyPlan]:
+        return list(self._copy.read(lambda reader: [KeyPlan(reader, self._name, it, page[it]) for it in keys]))
+
+    def _forget_incomplete(self, plans: list[KeyPlan]) -> None:
+        roots = [
+            (plan, it, CID.parse(plan.copied[it].cid)) for plan in plans for it in plan.contents if it in plan.copied
+        ]
+        incomplete = find_incomplete(self._copy.services, [root for _, _, root in roots])
+        for plan, version, root in roots:
+            if root in incomplete:
+                del plan.copied[version]
+                self._copy.note(repaired=self._copy.progress.repaired + 1)
+
+    def _inspect(self, plan: KeyPlan, version: Version) -> None:
+        try:
+            details = self._bucket.inspect(version)
+        except UNREADABLE as error:
+            plan.failures[version] = error
+            return
+        if details.encryption and not plan.copied[version].encryption:
+            del plan.copied[version]
+        else:
+            self._downloader.encryption(version, details)
+            plan.details[version] = details.fields
+
+    def _finish(self, plans: list[KeyPlan], retried: set[KeyPlan]) -> None:
+        copy = self._copy
+        copy.write(copy.read(lambda reader: [row for it in plans for row in it.remaining(reader, it in retried)]))
+        copy.fail({it.row_key: it.reason for it in plans if it.failures})
+
+    def _count_lost_parts(self, plans: list[KeyPlan], downloads: list[Download]) -> None:
+        arrived = {it.version: it.fields.get("parts") for it in downloads}
+        for plan in plans:
+            for version in filter(part_count, plan.contents):
+                if (plan.copied[version].parts if version in plan.copied else arrived.get(version)) == []:
+                    kind = "part sizes, which are unknown or of encrypted objects"
+                    self._bucket.omissions.add(kind, self._bucket.path(version))
+
+
+def _local_rows(copy: Copy, bucket: str) -> list[Iterator[Row]]:
+    return [*(copy.scan(kind, bucket) for kind in VERSION_KINDS), copy.failed_rows(OBJECT, bucket)]
+
+
+def _is_key(text: str) -> bool:
+    return 0 < len(text.encode()) <= MAX_KEY_BYTES
+
+
+def _storable(bucket: str) -> str:
+    """Return a name under which a failure can be recorded. An invalid one stays invalid."""
+    name = ascii(bucket)[1:-1]
+    return name if 0 < len(name) <= MAX_NAME_CHARS else name[: MAX_NAME_CHARS - 3] + "..."

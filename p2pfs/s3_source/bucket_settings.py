@@ -1,0 +1,205 @@
+"""Reads a bucket's settings with the gateway's parsers. The result never grants or expires more than the original."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import Callable
+from typing import Any
+from xml.etree.ElementTree import Element, tostring
+
+from p2pfs.core.buckets import lifecycle
+from p2pfs.core.buckets.encryption import SSE_S3
+from p2pfs.core.buckets.rows import BucketInfo, dump_value
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.s3 import lifecycle_xml, object_lock_xml
+from p2pfs.gateway.s3.auth import policies
+from p2pfs.gateway.s3.handlers import bucket_encryption, cors
+from p2pfs.gateway.s3.handlers.access_control import BLOCK_SETTINGS, read_ownership
+from p2pfs.gateway.s3.website_config import read_website
+from p2pfs.gateway.s3.xml_documents import MAX_BUCKET_TAGS, flag_at, read, read_tagging, read_versioning, value_at
+from p2pfs.s3_source.omissions import Omissions
+from p2pfs.s3_source.server import UNREADABLE, Failed, Server
+
+NOT_CONFIGURED = frozenset((
+    "NoSuchBucketPolicy", "NoSuchCORSConfiguration", "NoSuchLifecycleConfiguration", "NoSuchObjectLockConfiguration",
+    "NoSuchObjectLegalHold", "NoSuchPublicAccessBlockConfiguration", "NoSuchTagSet", "NoSuchTagSetError",
+    "NoSuchWebsiteConfiguration", "ObjectLockConfigurationNotFoundError", "OwnershipControlsNotFoundError",
+    "ReplicationConfigurationNotFoundError", "ServerSideEncryptionConfigurationNotFoundError", "NotImplemented",
+))
+"""The errors that mean that there is no such setting."""
+_BARE_404 = "lifecycle", "cors", "website"
+"""Garage gives no code when these are absent. None of them protects anything."""
+_OTHER_ACTIONS = "Transition", "NoncurrentVersionTransition", "DelMarkerExpiration", "ExpiredObjectAllVersions"
+_NOT_KEPT = {
+    "notification": ("NotificationConfiguration", "*", "notification rules"),
+    "replication": ("ReplicationConfiguration", "Rule", "replication rules"),
+    "logging": ("BucketLoggingStatus", "LoggingEnabled/TargetBucket", "access logging"),
+    "uploads": ("ListMultipartUploadsResult", "Upload", "unfinished uploads, counted up to 1000 a bucket"),
+}
+"""By subresource: the root element, the elements to count, and their name for users."""
+
+
+def read_bucket(server: Server, name: str, at_ms: int, omissions: Omissions) -> BucketInfo:
+    """Return a bucket's settings. This fails if one that p2pfs would keep cannot be read."""
+    settings = {}
+    translator = Translator(name)
+    for subresource, (field, translate) in translator.table().items():
+        try:
+            if body := _document(server, name, subresource):
+                settings[field] = server.run(translate, body)
+        except UNREADABLE as error:
+            raise Failed(f"its setting `{subresource}` cannot be read: {error}") from None
+    for subresource in ("acl", *_NOT_KEPT):
+        try:
+            if body := _document(server, name, subresource):
+                server.run(translator.count, subresource, body)
+        except UNREADABLE:
+            omissions.add("settings that cannot be read, and would not be kept", f"{name} {subresource}")
+    for kind, detail in translator.omitted:
+        omissions.add(kind, f"{name} {detail}".strip())
+    return BucketInfo(name, 0, at_ms, **settings)
+
+
+def has_grants(acl: Element) -> bool:
+    """Return whether an AccessControlPolicy names someone other than the owner."""
+    return any(
+        value_at(it, "URI") or value_at(it, "EmailAddress") or value_at(it, "ID") not in ("", value_at(acl, "Owner/ID"))
+        for it in acl.iterfind("AccessControlList/Grant/Grantee")
+    )
+
+
+def _document(server: Server, bucket: str, subresource: str) -> bytes:
+    try:
+        body = server.get(bucket, {subresource: ""})
+    except Failed as error:
+        if error.code in NOT_CONFIGURED or (subresource in _BARE_404 and error.status == 404 and not error.code):
+            return b""
+        raise
+    # A server that does not know the subresource may list the bucket instead.
+    return b"" if body.startswith(b"<") and b"<ListBucketResult" in body[:100] else body
+
+
+class Translator:
+    """Turns the documents of one bucket into its fields. The methods raise S3Error and Failed."""
+
+    def __init__(self, bucket: str) -> None:
+        self._bucket = bucket
+        self.omitted: list[tuple[str, str]] = []
+        """The kind of each thing that was left out, and which it was."""
+
+    def table(self) -> dict[str, tuple[str, Callable[[bytes], Any]]]:
+        """Return the field and the parser of each subresource."""
+        return {
+            "versioning": ("versioning", self.versioning), "object-lock": ("lock", object_lock_xml.read_configuration),
+            "encryption": ("encryption", self.encryption), "policy": ("policy", self.policy),
+            "publicAccessBlock": ("block", _block), "ownershipControls": ("ownership", _ownership),
+            "lifecycle": ("lifecycle", self.lifecycle), "cors": ("cors", self._optional("CORS", cors.read_rules)),
+            "tagging": ("tags", self._optional("tags", lambda it: read_tagging(it, MAX_BUCKET_TAGS))),
+            "website": ("website", self._optional("website", read_website)),
+        }
+
+    def count(self, subresource: str, body: bytes) -> None:
+        """Note what is in a setting that is never kept."""
+        if subresource != "acl":
+            root, path, kind = _NOT_KEPT[subresource]
+            found = (it for it in read(body, root).iterfind(path) if len(it) or it.text or path == "*")
+            self.omitted += ((kind, value_at(it, "Key")) for it in found)
+        elif has_grants(read(body, "AccessControlPolicy")):
+            self.omitted.append(("ACL grants of buckets", ""))
+
+    def versioning(self, body: bytes) -> str:
+        """Return the status, without MFA delete and MinIO's exclusions."""
+        root = read(body, "VersioningConfiguration")
+        for option in [it for it in root if it.tag != "Status"]:
+            root.remove(option)
+            if len(option) or option.text not in (None, "Disabled", "false"):
+                self.omitted.append(("options of versioning", option.tag))
+        return read_versioning(tostring(root)) if value_at(root, "Status") else ""
+
+    def encryption(self, body: bytes) -> dict[str, Any]:
+        """Return the default encryption. An unsupported one must not end as none."""
+        try:
+            return bucket_encryption.from_xml(body)
+        except S3Error as error:
+            if not len(read(body, bucket_encryption.ROOT)):
+                return {}
+            self.omitted.append(("default encryptions, replaced by SSE-S3", f"({error.message})"))
+            return {"sse": SSE_S3}
+
+    def lifecycle(self, body: bytes) -> list[lifecycle.Rule]:
+        """Return the rules. An unsupported action is left out alone, and anything else with its whole rule."""
+        rules = []
+        for number, item in enumerate(read(body, "LifecycleConfiguration").iterfind("Rule"), 1):
+            name = value_at(item, "ID") or f"rule-{number}"
+            for parent in (item, *item.iterfind("Expiration")):
+                for action in [it for it in parent if it.tag in _OTHER_ACTIONS]:
+                    parent.remove(action)
+                    if action.text != "false":
+                        self.omitted.append(("lifecycle actions", f"{name} ({action.tag})"))
+            try:
+                (rule,) = lifecycle_xml.read_rules(b"<LifecycleConfiguration>%b</LifecycleConfiguration>" % _xml(item))
+                rules.append(lifecycle.pack(rule | {"id": name}))
+            except S3Error as error:
+                self.omitted.append(("lifecycle rules", f"{name} ({error.message})"))
+        return rules
+
+    def policy(self, body: bytes) -> str:
+        """Return the policy with every Deny, and with each Allow that means the same here."""
+        try:
+            document = json.loads(body, object_hook=_sorted)
+            listed = document["Statement"] if isinstance(document["Statement"], list) else [document["Statement"]]
+            frame = {name: document[name] for name in ("Version", "Id") if name in document}
+            statements = [{**it} for it in listed]
+        except (ValueError, TypeError, KeyError, RecursionError):
+            raise Failed("it is not a policy") from None
+        kept = [found for number, it in enumerate(statements, 1) if (found := self._statement(frame, it, number))]
+        return dump_value(frame | {"Statement": kept}) if kept else ""
+
+    def _statement(self, frame: dict[str, Any], statement: dict[str, Any], number: int) -> dict[str, Any] | None:
+        is_allow, principal = statement.get("Effect") == "Allow", statement.get("Principal")
+        name = str(statement.get("Sid") or f"statement {number}")
+        # An access key here may have the name of a user there, and belong to someone else.
+        if not is_allow or principal in ("*", {"AWS": "*"}, {"AWS": ["*"]}):
+            with contextlib.suppress(S3Error):
+                policies.validate(dump_value(frame | {"Statement": statement}), self._bucket, lambda _: None)
+                return statement
+        if is_allow:
+            self.omitted.append(("policy statements that allow something unsupported, or name users", name))
+            return None
+        # In a stored Deny, what cannot be evaluated counts as a match.
+        self.omitted.append(("the exact meaning of policy statements that deny, so review them", name))
+        if isinstance(principal, dict) and principal.keys() == {"AWS"}:
+            return statement
+        return {field: it for field, it in statement.items() if field != "NotPrincipal"} | {"Principal": "*"}
+
+    def _optional(self, setting: str, parse: Callable[[bytes], Any]) -> Callable[[bytes], Any]:
+        def translate(body: bytes) -> Any:
+            try:
+                return parse(body)
+            except S3Error as error:
+                self.omitted.append(("unsupported settings", f"{setting} ({error.message})"))
+                return None
+
+        return translate
+
+
+def _xml(item: Element) -> bytes:
+    return tostring(item).replace(b"\r", b"&#13;")  # or a prefix would change when it is parsed again
+
+
+def _sorted(fields: dict[str, Any]) -> dict[str, Any]:
+    """MinIO returns the lists of a policy in another order each time."""
+    return {
+        name: sorted(it) if isinstance(it, list) and all(isinstance(text, str) for text in it) else it
+        for name, it in sorted(fields.items())
+    }
+
+
+def _block(body: bytes) -> dict[str, bool]:
+    root = read(body, "PublicAccessBlockConfiguration")
+    return {name: flag_at(root, name) for name in BLOCK_SETTINGS}
+
+
+def _ownership(body: bytes) -> str:
+    return read_ownership(value_at(read(body, "OwnershipControls"), "Rule/ObjectOwnership"))

@@ -1,0 +1,206 @@
+"""Sends signed GET and HEAD requests to one S3 server.
+
+botocore only signs them. Its clients read the machine's configuration, follow redirects, drop the elements of a setting
+that they do not know, and lose the order between versions and delete markers.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import re
+import ssl
+import time
+from collections.abc import Callable, Mapping
+from typing import Any
+from urllib.parse import quote, urlencode, urlsplit
+from xml.etree.ElementTree import Element
+
+from p2pfs import errors
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.s3.xml_documents import MAX_BYTES, read, value_at
+
+CONNECT_S, STALL_S = 10.0, 60.0
+PAUSES_S = (0.0, 0.1, 1.0)
+"""Before each attempt."""
+TRANSIENT = frozenset((408, 429, 500, 502, 503, 504))
+MAX_ERROR_BYTES = 16 * 1024
+INLINE_BYTES = 4096
+"""Longer documents are parsed in a native thread."""
+DEFAULT_REGION = "us-east-1"
+REGION = re.compile(r"[A-Za-z0-9._-]{1,64}")
+_BROKEN = OSError, http.client.HTTPException, ValueError
+Strings = Mapping[str, str]
+
+
+class Failed(errors.Refused):
+    """One object or bucket cannot be read. The others may be."""
+
+    def __init__(self, message: str, status: int = 0, code: str = "", region: str = "") -> None:
+        super().__init__(message)
+        self.status, self.code, self.region = status, code, region
+
+
+UNREADABLE = Failed, S3Error, errors.Malformed
+"""What this package raises for one object or bucket. For the server as a whole, it raises Unreachable."""
+
+
+class Response:
+    """A response whose body has yet to be read. It must be closed."""
+
+    def __init__(self, connection: http.client.HTTPConnection, idle: list[http.client.HTTPConnection]) -> None:
+        self._connection, self._idle, self._raw = connection, idle, connection.getresponse()
+        self.status = self._raw.status
+        self.headers: dict[str, str] = {}
+        for name, value in ((name.lower(), value) for name, value in self._raw.getheaders()):
+            self.headers[name] = f"{self.headers[name]},{value}" if name in self.headers else value
+
+    def read_into(self, view: memoryview) -> int:
+        """Read at least one byte, and return the count. Raises Failed."""
+        try:
+            if count := self._raw.readinto(view):
+                return count
+        except _BROKEN as error:
+            raise Failed(f"the source's response broke off: {error}") from None
+        raise Failed("the source's response broke off")
+
+    def read_all(self, max_bytes: int) -> bytes:
+        """Return the body. Raises Failed."""
+        try:
+            body = self._raw.read(max_bytes + 1)
+        except _BROKEN as error:
+            raise Failed(f"the source's response broke off: {error}") from None
+        if len(body) > max_bytes or self._raw.length:
+            raise Failed(f"the source's response broke off, or has over {max_bytes} bytes")
+        return body
+
+    def close(self) -> None:
+        """Keep the connection for another request if the body was read."""
+        is_read = self._raw.length == 0 or (self._raw.chunked and self._raw.isclosed())
+        self._raw.close()
+        if is_read and self._connection.sock:
+            self._idle.append(self._connection)
+        else:
+            self._connection.close()
+
+
+class Server:
+    """An S3 server, addressed by path. Several greenlets may use it."""
+
+    def __init__(self, url: str, credentials: Strings, run: Callable[..., Any]) -> None:
+        """`run(fn, *args)` does long computations. This blocks on the disk. Raises UsageError, Refused."""
+        self._scheme, self._host = _split(url)
+        self.region = credentials.get("region", "")
+        access_key, secret_key = credentials.get("access_key", ""), credentials.get("secret_key", "")
+        if not all(re.fullmatch("[!-~]+", it) for it in (access_key, secret_key)):
+            raise errors.UsageError("an S3 server needs an access key and its secret")
+        if self.region and not REGION.fullmatch(self.region):
+            raise errors.UsageError("a region has up to 64 letters, digits and . _ -")
+        try:
+            self._tls = ssl.create_default_context(cadata=credentials.get("ca")) if self._scheme == "https" else None
+        except (ssl.SSLError, TypeError, ValueError):
+            raise errors.UsageError("the CA bundle has no valid certificate in PEM format") from None
+        self._sign = _signer(access_key, secret_key)
+        self._idle: list[http.client.HTTPConnection] = []
+        self.run = run
+
+    def open(self, method: str, path: str, query: Mapping[str, str] = {}, headers: Mapping[str, str] = {}) -> Response:
+        """Return a successful response for `BUCKET[/KEY]`. Transient errors are retried."""
+        target = f"/{quote(path)}?{urlencode(query, quote_via=quote)}".removesuffix("?")
+        for pause_s in PAUSES_S:
+            if pause_s:
+                time.sleep(pause_s)
+            try:
+                response = self._send(method, target, headers, may_reuse=not pause_s)
+            except _BROKEN as error:
+                failure = Failed(f"{self._host} does not answer: {error}")
+                continue
+            if response.status in (200, 204, 206):
+                return response
+            with contextlib.closing(response):
+                failure = _refusal(response)
+            if failure.status not in TRANSIENT:
+                raise failure
+        if not path:
+            raise errors.Unreachable(str(failure))
+        self.open("GET", "").close()  # a server that is down must not fail each of its objects in turn
+        raise failure
+
+    def get(self, path: str, query: Mapping[str, str] = {}) -> bytes:
+        """Return a document."""
+        with contextlib.closing(self.open("GET", path, query)) as response:
+            return response.read_all(MAX_BYTES)
+
+    def parse(self, body: bytes, root: str) -> Element:
+        """Parse a document with this root element."""
+        element: Element = read(body, root) if len(body) <= INLINE_BYTES else self.run(read, body, root)
+        return element
+
+    def close(self) -> None:
+        """Close the idle connections. Later requests open new ones."""
+        while self._idle:
+            self._idle.pop().close()
+
+    def _send(self, method: str, target: str, headers: Strings, may_reuse: bool) -> Response:
+        url = f"{self._scheme}://{self._host}{target}"
+        signed = self._sign(method, url, {"Host": self._host, **headers}, self.region or DEFAULT_REGION)
+        connection = self._idle.pop() if self._idle and may_reuse else self._connect()
+        try:
+            connection.request(method, target, headers=signed)
+            return Response(connection, self._idle)
+        except BaseException:
+            connection.close()
+            raise
+
+    def _connect(self) -> http.client.HTTPConnection:
+        connection = (
+            http.client.HTTPSConnection(self._host, timeout=CONNECT_S, context=self._tls) if self._tls else
+            http.client.HTTPConnection(self._host, timeout=CONNECT_S)
+        )
+        try:
+            connection.connect()
+        except ssl.SSLCertVerificationError as error:
+            raise errors.IdentityRefused(
+                f"the certificate of {self._host} is not trusted: {error.verify_message}; name a private CA with "
+                "AWS_CA_BUNDLE or ca_bundle in the credentials file"
+            ) from None
+        connection.sock.settimeout(STALL_S)
+        return connection
+
+
+def _signer(access_key: str, secret_key: str) -> Callable[[str, str, Strings, str], Strings]:
+    try:  # not at the top: urllib3 opens a socket, which gives gevent a hub, and the tests fork after their imports
+        from botocore.auth import S3SigV4Auth
+        from botocore.awsrequest import AWSRequest
+        from botocore.credentials import Credentials
+    except ImportError:
+        raise errors.Refused("a mirror of an S3 server needs the extra s3 on each node: pip install botocore") from None
+
+    def sign(method: str, url: str, headers: Strings, region: str) -> Strings:
+        request = AWSRequest(method, url, headers)
+        S3SigV4Auth(Credentials(access_key, secret_key), "s3", region).add_auth(request)
+        return dict(request.headers.items())
+
+    return sign
+
+
+def _split(url: str) -> tuple[str, str]:
+    with contextlib.suppress(ValueError):
+        parts = urlsplit(url)
+        if re.fullmatch(r"https?://[][A-Za-z0-9.:_-]+/?", url) and parts.hostname and parts.port != 0:
+            return parts.scheme, parts.netloc.removesuffix(":443" if parts.scheme == "https" else ":80")
+    raise errors.UsageError(  # it is not quoted, because it may contain a secret
+        "the address of an S3 server is https://HOST[:PORT] or http://HOST[:PORT]; the key belongs in --credentials, "
+        "and buckets follow as s3://BUCKET"
+    )
+
+
+def _refusal(response: Response) -> Failed:
+    code = message = region = ""
+    with contextlib.suppress(*UNREADABLE):  # a response to HEAD, or a proxy's, has no such document
+        root = read(response.read_all(MAX_ERROR_BYTES), "Error")
+        code, message, region = (value_at(root, it)[:200] for it in ("Code", "Message", "Region"))
+    if 300 <= response.status < 400:
+        message = "redirects are not followed; use the address of the bucket's region"
+    text = " ".join(f"the source answers {response.status} {code}".split()) + (f": {message}" if message else "")
+    return Failed("".join(filter(str.isprintable, text)), response.status, code, region)
