@@ -8,7 +8,20 @@ from __future__ import annotations
 
 from functools import partial
 
-from devtools.fuzz import backup, content, encrypted, files, gateway, lines, messages, minio_iam, mirror, s3, stripes
+from devtools.fuzz import (
+           backup,
+           content,
+           encrypted,
+           files,
+           gateway,
+           lines,
+           messages,
+           minio_iam,
+           mirror,
+           s3,
+           s3_source,
+           stripes,
+)
 from devtools.fuzz.harness import Target
 from p2pfs import errors
 from p2pfs.client import credentials_file
@@ -37,6 +50,7 @@ from p2pfs.node.handlers.requests import OPTIONS
 from p2pfs.node.members.handshake import parse_hello
 from p2pfs.node.meta.replicated_catalog import PinResponse
 from p2pfs.node.status.health import NodeHealth
+from p2pfs.s3_source.server import UNREADABLE
 from p2pfs.setup.join_request import parse_join_response
 from p2pfs.store.disks.metadata_position import parse_starts
 from p2pfs.store.disks.settings_file import parse_settings
@@ -111,6 +125,14 @@ TARGETS: dict[str, Target] = {
         Target(
             "mirror-row", mirror.parse_row, (Malformed,), mirror.check_row,
             (*(f'"{name}":{value},' for name in _ROW_FIELDS for value in ("1", '"a"', "[]", "{}")), *_JSON),
+        ),
+        Target(
+            "mirror-s3-listing", s3_source.parse_listing, UNREADABLE, s3_source.check_listing,
+            ("%ff", "%00", "+", "&#13;", "null", "true", "0001", "9999", "+23:59", "<IsLatest>true</IsLatest>"),
+        ),
+        Target(
+            "mirror-s3-settings", s3_source.parse_settings, UNREADABLE, s3_source.check_settings,
+            ("Allow", "Deny", "Not", "*", "&#13;", "<Filter/>", "<Transition/>", "<Rule/>", *_JSON),
         ),
         # content
         Target("varint", content.parse_varints, (Malformed,), content.check_varints, max_bytes=16),
