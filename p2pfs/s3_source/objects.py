@@ -67,6 +67,16 @@ class SourceBucket:
         """Return `BUCKET/KEY`."""
         return f"{self.info.name}/{version.key}"
 
+    def require_absent(self, version: Version) -> None:
+        """Raise Failed unless a version that is no longer listed is gone."""
+        try:
+            self._server.open("HEAD", self.path(version), self._query(version)).close()
+        except Failed as error:
+            if error.status in (400, 404):  # 400: the version ID is that of an earlier server
+                return
+            raise
+        raise Failed("the source has it, but does not list it; MinIO hides a folder that has the name of an object")
+
     def inspect(self, version: Version) -> Details:
         """Read a version's metadata."""
         with contextlib.closing(self._open("HEAD", version)) as response:

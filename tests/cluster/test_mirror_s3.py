@@ -174,6 +174,26 @@ def test_a_key_that_the_listing_of_versions_skips_is_copied(source: Site, mirror
     assert mirror.versions("docs") == source.versions("docs")
 
 
+def test_an_object_that_no_listing_shows_any_more_is_not_deleted(source: Site, mirror: Site) -> None:
+    source.do("PUT", "/docs/a/b", b"hidden")
+    follow_s3(mirror, source.url, source.access)
+    source.faults["/docs.prefix"] = answer(200, "<ListBucketResult/>")  # as MinIO does once there is an object `a`
+    assert "does not list" in failures(mirror)["docs/a/b"]
+    source.faults["HEAD"] = DENIED
+    assert "403" in failures(mirror)["docs/a/b"]
+    assert mirror.do("GET", "/docs/a/b") == b"hidden"
+    source.faults.clear()
+    source.do("DELETE", "/docs/a/b")
+    assert not failures(mirror) and not mirror.versions("docs")
+
+
+def test_a_selected_bucket_that_is_not_listed_is_named(source: Site, mirror: Site) -> None:
+    source.faults["GET /$"] = answer(200, "<ListAllMyBucketsResult/>")
+    follow_s3(mirror, source.url, source.access, only=["s3://docs/in/", "s3://typo"])
+    assert list(failures(mirror)) == ["docs"]
+    assert [it.partition("(1): ")[2] for it in mirror.client.mirrors()[0].omitted] == ["s3://typo"]
+
+
 def test_add_refuses_a_source_that_does_not_work(source: Site, mirror: Site) -> None:
     for url, access, words in (
         (source.url, "nobody", "InvalidAccessKeyId"), (f"{source.url}/docs", source.access, "HOST"),

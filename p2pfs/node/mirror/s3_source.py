@@ -49,12 +49,17 @@ class S3Source:
         with contextlib.closing(self._server):
             listed = {_storable(name): at_ms for name, at_ms in list_buckets(self._server, MAX_BUCKETS).items()}
             known = map(BY_NAME, itertools.chain(copy.scan(BUCKET), copy.failed_rows(BUCKET, "")))
-            for name in sorted({*listed, *known}):
+            named = {it.bucket for it in map(Scope.parse, copy.mirror.only)}
+            for name in sorted({*listed, *known, *named}):
                 try:
                     if name in listed and copy.mirror.selects(bucket_row_key(name)):
                         self._copy_bucket(copy, depth, name, listed[name], omissions)
-                    else:
-                        self._remove_bucket(copy, name)
+                        continue
+                    if name in (named or copy.buckets):
+                        self._require_absent(name)
+                    if name in named:
+                        omissions.add("selected buckets that the source does not have", name)
+                    self._remove_bucket(copy, name)
                 except UNREADABLE as error:
                     copy.fail({bucket_row_key(name): str(error)})
         copy.note(omitted=omissions.lines(copy.progress.omitted if depth < Depth.SYNC else ()))
@@ -85,8 +90,6 @@ class S3Source:
 
     def _remove_bucket(self, copy: Copy, name: str) -> None:
         if name in copy.buckets:
-            if copy.mirror.selects(bucket_row_key(name)):
-                self._require_absent(name)
             for rows in _local_rows(copy, name):
                 copy.write(row._replace(value=None) for row in rows)
         copy.write([Row(bucket_row_key(name), 0, None)])
@@ -187,6 +190,7 @@ class _BucketRound:
             it for it in plans
             if (depth >= Depth.RETRY if it in retried else depth >= Depth.SYNC or not it.is_unchanged)
         ]
+        due = self._without_hidden(due)
         self._forget_incomplete([it for it in due if depth == Depth.VERIFY or it in retried])
         doubted = (it for it in due if depth >= Depth.SYNC or it in retried)
         present = [(plan, it) for plan in doubted for it in plan.contents if it in plan.copied]
@@ -200,6 +204,23 @@ class _BucketRound:
 
     def _plan(self, keys: list[str], page: Keys) -> list[KeyPlan]:
         return list(self._copy.read(lambda reader: [KeyPlan(reader, self._name, it, page[it]) for it in keys]))
+
+    def _without_hidden(self, plans: list[KeyPlan]) -> list[KeyPlan]:
+        """Record a failure instead of deleting a key whose content the source may still serve."""
+        hidden: dict[RowKey, str] = {}
+
+        def check(plan: KeyPlan) -> None:
+            try:
+                # A server may answer for a deleted folder object as long as the folder has keys.
+                if newest := next((it for it in plan.copied if not it.is_marker and not it.key.endswith("/")), None):
+                    self._bucket.require_absent(newest)
+            except Failed as error:
+                hidden[plan.row_key] = str(error)
+
+        unlisted = [it for it in plans if not it.versions and self._copy.mirror.selects(it.row_key)]
+        for_each(unlisted, check, min(len(unlisted), STREAMS))
+        self._copy.fail(hidden)
+        return [it for it in plans if it.row_key not in hidden]
 
     def _forget_incomplete(self, plans: list[KeyPlan]) -> None:
         roots = [
