@@ -108,6 +108,7 @@ class Services:
     """All workers and their parts."""
     transfers: dict[Session, ActiveTransfer] = field(default_factory=dict)
     """The transfers in progress, for TRANSFERS."""
+    mirror_added: green.Event = field(default_factory=green.Event)
     is_provisioning: bool = False
     """Whether `p2pfs-node s3` has yet to create its key and buckets. Health checks fail until it has."""
 

@@ -179,6 +179,10 @@ def test_a_lost_block_holds_up_nothing_else_and_verify_repairs(source: Site, mir
     assert result.returncode == 1 and "s3://docs/a: the source cannot read it" in result.stdout
     assert (mirror.do("GET", "/docs/b"), state(mirror).complete) == (LARGE[1:], None)
     assert mirror.client.restore_from_mirror(NAME, "s3://other", "s3://whole").restored == 1
+    with pytest.raises(errors.Refused, match="exists"):
+        mirror.client.restore_from_mirror(NAME, "s3://docs", "s3://whole", as_of=time.time(), incomplete=True)
+    with pytest.raises(errors.NotFound, match="typo"):
+        mirror.client.restore_from_mirror(NAME, "s3://other/typo", "s3://empty")
     with pytest.raises(errors.Refused, match="--incomplete"):
         mirror.client.restore_from_mirror(NAME, "s3://docs", "s3://partial")
     source.client.store(io.BytesIO(LARGE), name="heals")
@@ -216,15 +220,21 @@ def test_keys_locks_and_failback(source: Site, mirror: Site, tmp_path) -> None:
     assert mirror.s3("GET", "/vault/key").status >= 400
     source.node.cli("s3", "kms", "export", str(tmp_path / "keys"))
     mirror.node.cli("s3", "kms", "import", str(tmp_path / "keys"))
+    mirror.node.cli("s3", "kms", "rotate", "--wait", "default")
+    assert not mirror.client.verify_mirror(NAME).mirror.retained
     mirror.node.cli("mirror", "promote", NAME)
     (locked,) = mirror.versions("vault")
     assert mirror.s3("DELETE", "/vault/key", query={"versionId": locked[1]}).status == 403
 
     mirror.do("PUT", "/vault/new", b"during the outage")
-    source.do("PUT", "/vault/stranded", b"never copied")
+    source.do("PUT", "/vault/stranded", b"never copied", x_amz_object_lock_legal_hold="ON")
     own = source.versions("vault")
     with pytest.raises(errors.Refused, match="--adopt"):
         source.follow(mirror)
+    with pytest.raises(errors.Refused, match="whole"):
+        source.follow(mirror, only=["s3://vault/k"], adopt=True)
+    with pytest.raises(errors.Refused, match="this cluster"):
+        source.follow(source, adopt=True)
     source.follow(mirror, only=["s3://vault"], adopt=True)
     assert source.sync() == len(b"during the outage")
     assert source.versions("vault") == mirror.versions("vault")
@@ -235,6 +245,8 @@ def test_keys_locks_and_failback(source: Site, mirror: Site, tmp_path) -> None:
         source.client.remove_mirror(NAME, force=True)
     source.node.cli("mirror", "promote", NAME)
     source.do("PUT", "/vault/back", b"home")
+    source.client.remove_mirror(NAME, force=True)
+    assert source.s3("GET", "/vault/stranded").headers["x-amz-object-lock-legal-hold"] == "ON"
 
 
 @pytest.mark.trouble

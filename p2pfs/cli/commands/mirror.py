@@ -31,6 +31,8 @@ def completeness(complete: float | None) -> str:
 
 def _add(call: Invocation, name: str) -> int:
     options = call.options
+    if options["--retain"] and not options["--retain"][-1].isalpha():
+        raise errors.UsageError("--retain needs a unit, such as 30d")
     state = call.client.add_mirror(
         name, options["SOURCE"], credentials=options["--credentials"], profile=options["--profile"],
         retain_s=call.duration("--retain"), interval_s=call.duration("--interval"), rate=call.size("--rate"),
@@ -82,7 +84,7 @@ def _sync(call: Invocation, name: str) -> int:
 
 def _acknowledge(call: Invocation, name: str) -> int:
     state = call.client.acknowledge_mirror(name)
-    call.output.result(jsonable(state), f"what the source deleted expires {exact_duration(state.retain_s)} afterwards")
+    call.output.result(jsonable(state), f"what was deleted over {exact_duration(state.retain_s)} ago now expires")
     return 0
 
 

@@ -39,7 +39,7 @@ class MirrorsApi(ClientBase):
             check_finite(seconds or 0)
         return self._ask_mirror(
             "add", name, source=source, retain_s=retain_s, interval_s=interval_s, rate=rate, adopt=bool(adopt),
-            only=[only] if isinstance(only, str) else only,
+            only=None if only is None else list(filter(None, [only] if isinstance(only, str) else only)),
             credentials=None if credentials is None else read_credentials(os.fspath(credentials), source, profile),
         ).mirror
 

@@ -18,7 +18,7 @@ def claim_key(bucket: str) -> RowKey:
 
 
 def violated_claim(change: Txn, current: Callable[[RowKey], str | None]) -> RowKey | None:
-    """Return the claim that forbids a transaction, if any. Conversions and key rotations are allowed."""
+    """Return the claim that forbids a transaction, if any. Conversions are allowed."""
     if change.origin == MIRROR_ORIGIN:
         return None
     for row_key, value in change.rows:
@@ -30,4 +30,4 @@ def violated_claim(change: Txn, current: Callable[[RowKey], str | None]) -> RowK
 
 
 def _visible(value: str | None) -> dict[str, Any] | None:
-    return None if value is None else json.loads(value) | dict.fromkeys(("replicas", "coding", "seal"))
+    return None if value is None else json.loads(value) | dict.fromkeys(("replicas", "coding"))

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import heapq
 import itertools
+import math
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from p2pfs.core.buckets import object_lock
-from p2pfs.core.buckets.rows import OBJECT, VERSION, dump_value
+from p2pfs.core.buckets.rows import OBJECT, dump_value
 from p2pfs.core.meta.ledger import Row, RowKey, value_of
 from p2pfs.core.mirror.records import RETAINED, Mirror, distinct
 
@@ -39,15 +40,21 @@ def as_of(epoch: int, current: Iterable[Row], retained: Iterable[Row]) -> list[R
 
 
 def arranged(rows: Iterable[Row]) -> list[Row]:
-    """Return a key's versions, newest first, in the rows where they belong. An incomplete copy has some elsewhere."""
-    by_arrival = sorted(((value_of(row), row) for row in rows), key=lambda it: it[0].get("arrived", 0))
-    by_id = {value["id"]: (value, row) for value, row in by_arrival}
-    null = max((id for id, (value, _) in by_id.items() if value.get("is_null")), default=None)
+    """Return a key's versions, newest first, in rows that fit together. Those of an incomplete copy may not.
+
+    What S3 shows as the current version stays that, whatever other rows claim.
+    """
     result: list[Row] = []
-    for id, (value, row) in sorted(by_id.items(), reverse=True):
-        if id == null or not value.get("is_null"):
-            kind, version = (OBJECT, 0) if not result and "cid" in value else (VERSION, -id)
-            result.append(row._replace(row_key=row.row_key._replace(kind=kind, version=version)))
+    last_id, has_null = math.inf, False
+    for row in sorted(rows):
+        value = value_of(row)
+        if value["id"] < last_id:
+            if has_null and value.pop("is_null", False):
+                row = row._replace(value=dump_value(value))
+            if not result and "cid" in value:
+                row = row._replace(row_key=row.row_key._replace(kind=OBJECT, version=0))
+            result.append(row)
+            last_id, has_null = value["id"], has_null or value.get("is_null", False)
     return result
 
 

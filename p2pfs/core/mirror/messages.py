@@ -43,6 +43,7 @@ class Page(NamedTuple):
     """Of the catalog's partitions."""
     stamp: Number = 0
     """Later than every pin that the digests cover."""
+    has_mirrors: bool = False
 
 
 class Command(NamedTuple):

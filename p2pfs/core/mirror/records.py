@@ -96,7 +96,7 @@ class Progress(NamedTuple):
     """A hash of the source and the selection for which the cursor holds."""
     is_final: bool = False
     """Whether a promotion has made a checkpoint of all that arrived."""
-    losses: LossWindow = LossWindow()
+    losses: tuple[LossWindow, ...] = ()
     alerts: int = 0
     """The number of mass deletions so far."""
     served: int = 0

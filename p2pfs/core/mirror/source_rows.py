@@ -49,7 +49,7 @@ def checked(row: Row) -> Row:
     else:
         ledger_merge.check(row)
         is_valid = _is_version(value) if kind in VERSION_KINDS else kind in LEDGER_KINDS and "cid" not in value
-        is_valid &= kind != BUCKET or _has_types(BucketInfo, value)
+        is_valid &= kind != BUCKET or _is_bucket(value)
         dates = [value.get("at", 0), value.get("lock", {}).get("until", 0) if kind in VERSION_KINDS else 0]
     if not is_valid or value.get("size", 0) > MAX_SIZE:
         raise errors.Malformed("it has invalid fields")
@@ -60,6 +60,10 @@ def checked(row: Row) -> Row:
 
 def _has_types(record: type[BucketInfo | Object], value: Mapping[str, Any]) -> bool:
     return all(type(it) is type(getattr(record, name, it)) for name, it in value.items())
+
+
+def _is_bucket(value: Mapping[str, Any]) -> bool:
+    return _has_types(BucketInfo, value) and type(value.get("encryption", {}).get("key", "")) is str
 
 
 def _is_version(value: Mapping[str, Any]) -> bool:

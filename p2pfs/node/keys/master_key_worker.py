@@ -17,7 +17,7 @@ from p2pfs import errors, green
 from p2pfs.core.buckets.rows import BUCKET
 from p2pfs.core.master_keys import wrapping
 from p2pfs.core.master_keys.registry import NamedKey, Registry, Version, bucket_key_name, with_wrapped_keys
-from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, MIN_VERSION, Row, RowKey, Txn
+from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, MIN_VERSION, MIRRORED, Row, RowKey, Txn
 from p2pfs.core.problems import Problem
 from p2pfs.core.protocol import wire
 from p2pfs.node.keys.master_key_status import master_key_problems
@@ -137,17 +137,18 @@ class MasterKeyWorker(Worker):
         new = self._keys.key(named.current).material
         older = [it.fingerprint for it in registry.kept() if it.name == named.name and it.fingerprint != named.current]
         old = {it: key.material for it in older if (key := self._keys.keyring.keys.get(it))}  # `status` names the rest
-        done, damaged = 0, 0
+        done, left = 0, 0
         for page in self._pages():
             changes, failed = self._keys.keyring.local.run(_rewrapped, page, old, new)
-            done += sum(not isinstance(it, RowKey) for it in submit(self._ledger.proposer, changes))
-            damaged += len(failed)
+            rejected = [it for it in submit(self._ledger.proposer, changes) if isinstance(it, RowKey)]
+            done += len(changes) - len(rejected)
+            left += len(failed) + sum(it.kind == MIRRORED for it in rejected)  # a copy keeps its source's key
             for row_key in failed:
                 log.error("the key of %r in %s is damaged, and is not rewrapped", row_key.key, row_key.bucket)
         if done:
             log.info("rewrapped keys with the master key %s", named.name, extra={"rows": done})
         uses = find_uses(self._keys)
-        if sum(uses.rows[it] for it in old) <= damaged:
+        if sum(uses.rows[it] for it in old) <= left:
             self._keys.change(functools.partial(_finished, named.name, named.current))
 
     def _pages(self) -> Iterator[list[Row]]:

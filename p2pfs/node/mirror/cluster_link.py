@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import ssl
 from collections.abc import Iterable, Iterator, Mapping
@@ -26,13 +27,17 @@ FILES = ("ca.pem", "cert.pem", "key.pem")
 class ClusterLink:
     """A pool of connections to the first of a cluster's addresses that answers."""
 
-    def __init__(self, addresses: str, credentials: Mapping[str, str], threads: BodyThreads) -> None:
+    def __init__(
+        self, addresses: str, credentials: Mapping[str, str], threads: BodyThreads, peer_filter: tls.PeerFilter
+    ) -> None:
         """`credentials` has the text of FILES. Raises UsageError."""
         self._addresses = addresses.split(",")
         for address in self._addresses:
             split_address(address)
-        self._context = _tls_context(credentials)
-        self._threads = threads
+        self._dial = functools.partial(
+            connect, context=_tls_context(credentials), deadline_s=CONNECT_S, expect_id=None, peer_filter=peer_filter,
+            threads=threads,
+        )
         self._slots = green.Semaphore(CONNECTIONS)
         self._idle: list[Connection] = []
 
@@ -53,9 +58,9 @@ class ClusterLink:
     def _connect(self) -> Connection:
         for _ in self._addresses[1:]:
             with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed):
-                return connect(self._addresses[0], self._context, CONNECT_S, None, threads=self._threads)
+                return self._dial(self._addresses[0])
             self._addresses.append(self._addresses.pop(0))
-        return connect(self._addresses[0], self._context, CONNECT_S, None, threads=self._threads)
+        return self._dial(self._addresses[0])
 
     def ask(self, do: str, keys: Iterable[RowKey] = (), **fields: object) -> Page:
         """Send FOLLOW."""

@@ -31,6 +31,7 @@ from p2pfs.node.mirror.source import Depth, Period, for_each
 UNIT_BYTES = 64 << 20
 """Small contents are copied together up to this size."""
 MAX_COMPARISONS = 3
+CHAINED = "the pins, access keys, bucket settings and history of the mirrors that the source has itself"
 Unit = tuple[Redundancy, dict[CID, list[Row]]]
 """Contents that share an ingest, each with the rows that name it."""
 
@@ -50,7 +51,9 @@ class ClusterSource:
     def sync(self, copy: Copy, depth: Depth) -> Period:
         """See `Source.sync`."""
         start_ms, this_round = copy.services.clock.now_ms(), _Round(copy, self._link, depth)
-        this_round.copy_pins(self._digests)
+        for passes_left in reversed(range(MAX_COMPARISONS)):
+            if this_round.copy_pins(self._digests, takes_later=not passes_left):
+                break
         return Period(start_ms, this_round.copy_ledger())
 
     def report(self, lag_ms: int) -> None:
@@ -72,8 +75,18 @@ class _Round:
 
     # --- finding what differs ------------------------------------------------------------------------
 
-    def copy_pins(self, copied: dict[str, int]) -> None:
-        """Copy the catalog as it is now. Later records wait for the next round, so none overtakes an earlier one."""
+    def copy_pins(self, copied: dict[str, int], takes_later: bool) -> bool:
+        """Copy the catalog as it is now, so that no pin overtakes an earlier one. Return whether that is all of it.
+
+        A later record may have replaced one that belongs to this state, so it calls for another pass.
+        """
+        is_whole = True
+
+        def is_due(row: Row) -> bool:
+            nonlocal is_whole
+            is_whole &= row.seq <= head.stamp
+            return row.seq <= head.stamp or takes_later
+
         head, failed = self._link.ask("head"), self._copy.totals().failed
         if len(head.digests) != len(PIN_GROUPS):
             raise errors.ProtocolError("the source sent too few or too many digests")
@@ -87,8 +100,10 @@ class _Round:
         for group in due:
             copied.pop(group, None)
         rows = itertools.chain.from_iterable(self._compared(PIN, group) for group in due)
-        self._apply(row for row in rows if row.seq <= head.stamp)
+        self._apply(filter(is_due, rows))
         copied.update(due)
+        self._copy.note(omitted=(CHAINED,) * head.has_mirrors)
+        return is_whole
 
     def copy_ledger(self) -> int:
         """Copy until no change is left, and return when that was."""

@@ -10,14 +10,16 @@ from typing import Any, TypeVar
 
 from p2pfs import errors, green
 from p2pfs.core.buckets.read_only import MIRROR_ORIGIN, claim_key
-from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, dump_value
+from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_value
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn, value_of, weight
 from p2pfs.core.mirror import history
+from p2pfs.core.mirror.mass_deletion import windows_after_round
 from p2pfs.core.mirror.records import EVERYWHERE, MAX_GAPS, Checkpoint, Failure, dump_record
 from p2pfs.core.mirror.source_rows import source_fields, standby_settings
 from p2pfs.core.repair.rate_limit import RateLimit
 from p2pfs.node.mirror.view import MirrorView
 from p2pfs.node.services import Services
+from p2pfs.store.meta.ledger_reader import LedgerReader
 
 log = logging.getLogger(__name__)
 
@@ -85,17 +87,19 @@ class Copy(MirrorView):
 
     def end_round(self, at_ms: int, complete_ms: int | None, is_whole: bool = True) -> None:
         """Record that the copy is what the source had at some time from `complete_ms` to `at_ms`, but for failures."""
+        if self.progress.has_changes and self.mirror.state == "following":
+            self.fail(dict.fromkeys(self._orphaned(), "the source has objects in this bucket, but not the bucket"))
         totals, now_ms, epoch = self.totals(), self.services.clock.stamp_ms(), self.progress.epoch
         gaps = tuple(totals.failed) if is_whole and len(totals.failed) <= MAX_GAPS else (EVERYWHERE,)
-        if self.progress.losses.lost_rows and not totals.objects + totals.pins:
+        if any(it.lost_rows for it in self.progress.losses) and not totals.objects + totals.pins:
             self._raise_alert()
         if self.progress.has_changes:
             self._put(self.checkpoint_key(epoch), dump_record(Checkpoint(epoch, at_ms, now_ms, gaps)))
             self.note(epoch=max(epoch + 1, now_ms), has_changes=False)
         if complete_ms and not gaps:
             self.note(complete_ms=complete_ms)
-        self.note(losses=self.progress.losses.after_round(
-            now_ms, self.progress.epoch - 1, totals.objects + totals.pins, totals.bytes
+        self.note(losses=windows_after_round(
+            self.progress.losses, now_ms, self.progress.epoch - 1, totals.objects + totals.pins, totals.bytes
         ))
         self.commit()
 
@@ -139,6 +143,11 @@ class Copy(MirrorView):
             self._error = error
             raise
 
+    def _orphaned(self) -> set[RowKey]:
+        used = {bucket for kind, bucket in self.read(LedgerReader.usage_by_bucket) if kind in VERSION_KINDS}
+        row_keys = set(map(bucket_row_key, used & self.buckets))
+        return row_keys - self.lookup(row_keys).keys()
+
     def _put(self, local_key: RowKey, value: str | None) -> None:
         self._rows[local_key] = value
         self._weight += weight(local_key, value)
@@ -156,7 +165,7 @@ class Copy(MirrorView):
             if "replicas" not in new or old.get("coding") == new.get("coding"):
                 return ""
             new["arrived"] = old.get("arrived", 0)  # the content was stored anew
-        elif self.progress.claimed_bytes + new.get("size", 0) > MAX_CLAIMED_BYTES:
+        elif self.mirror.state == "following" and self.progress.claimed_bytes + new.get("size", 0) > MAX_CLAIMED_BYTES:
             return "the source claims an impossible total size"
         elif row_key.kind == BUCKET and (reason := self._write_bucket(row_key, new)):
             return reason
@@ -184,15 +193,15 @@ class Copy(MirrorView):
     def _count(self, old: Mapping[str, Any], new: Mapping[str, Any]) -> None:
         self.note(
             has_changes=True, claimed_bytes=self.progress.claimed_bytes + new.get("size", 0),
-            losses=self.progress.losses.after_change(old, new),
+            losses=tuple(it.after_change(old, new) for it in self.progress.losses),
         )
-        if self.progress.losses.is_massive:
+        if any(it.is_massive for it in self.progress.losses):
             self._raise_alert()
 
     def _raise_alert(self) -> None:
         if self.mirror.state == "following" and not self.has_alert:
             log.warning("the source of the mirror %s has deleted or overwritten much of its data", self.mirror.name)
-        self.note(alerts=self.progress.alerts + 1, losses=self.progress.losses.after_alert())
+        self.note(alerts=self.progress.alerts + 1, losses=tuple(it.after_alert() for it in self.progress.losses))
 
     def _set_failure(self, row_key: RowKey, before: Mapping[RowKey, str | None], reason: str) -> None:
         failure_key = self.mirror.failure_key(row_key)

@@ -8,12 +8,13 @@ from collections.abc import Iterable, Sequence
 from p2pfs import errors
 from p2pfs.core.buckets.rows import dump_value
 from p2pfs.core.ledger_merge import KEY_KINDS
-from p2pfs.core.meta.ledger import Row, RowKey, Txn, value_of, weight
+from p2pfs.core.meta.ledger import MIRROR, Row, RowKey, Txn, value_of, weight
 from p2pfs.core.mirror.messages import PAGE_BYTES, PAGE_ROWS, Cursor, Page
 from p2pfs.core.mirror.records import FOLLOWER, PIN, PIN_GROUPS, Follower, dump_record, load_record
 from p2pfs.core.mirror.source_rows import LEDGER_KINDS, pin_row
 from p2pfs.core.raft.log import AppliedState
 from p2pfs.node.keys.access_keys import PLAINTEXT_PREFIX
+from p2pfs.node.meta.ledger_bulk import all_rows
 from p2pfs.node.services import Services
 from p2pfs.store.meta.ledger_reader import PURGED_KEY, LedgerReader
 
@@ -26,8 +27,11 @@ def head(services: Services) -> Page:
     catalog = services.replicated_catalog
     _check_catalog(services)
     services.proposer.refresh()
-    applied, digests = services.raft_node.read(lambda it: it.applied), catalog.run(catalog.catalog.digests)
-    return Page(cursor=_cursor_at(applied, applied.seq), digests=tuple(digests.buckets), stamp=catalog.stamp())
+    applied, mirrors = services.raft_node.read(lambda it: (it.applied, list(all_rows(it, MIRROR))))
+    return Page(
+        cursor=_cursor_at(applied, applied.seq), digests=tuple(catalog.run(catalog.catalog.digests).buckets),
+        stamp=catalog.stamp(), has_mirrors=any(value_of(it)["state"] != "promoted" for it in mirrors),
+    )
 
 
 def changes(services: Services, cursor: Cursor) -> Page:

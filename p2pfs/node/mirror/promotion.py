@@ -8,16 +8,20 @@ from collections.abc import Iterable, Iterator
 from p2pfs import errors
 from p2pfs.core.buckets.read_only import claim_key
 from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_value
-from p2pfs.core.ledger_merge import KEY_KINDS
-from p2pfs.core.master_keys.registry import with_wrapped_keys
+from p2pfs.core.ledger_merge import KEY_KINDS, NOT_APPLIED, UNCHANGED
+from p2pfs.core.master_keys.registry import bucket_key_name, with_wrapped_keys
+from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.core.meta.ledger import MAX_SEQ, Row, value_of
-from p2pfs.core.mirror.records import FAILED, PIN, PIN_GROUPS
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.mirror import history
+from p2pfs.core.mirror.records import FAILED, PIN, PIN_GROUPS, RETAINED
 from p2pfs.core.mirror.reports import MirrorEntry
 from p2pfs.core.mirror.source_rows import pin_of, source_fields
 from p2pfs.node.mirror.copy import BATCH_ROWS, Copy, batched, printable
 from p2pfs.node.mirror.report import entry
 from p2pfs.node.mirror.restore import Entries, import_rows, publish
 from p2pfs.node.recovery.restore_rows import Restorer
+from p2pfs.store.meta.catalog import Catalog
 
 MAX_MASTER_KEYS = 1000
 States = Iterator[tuple[list[Row], list[Row]]]
@@ -39,6 +43,10 @@ def missing_keys(copy: Copy, epoch: int, source_keys: list[bytes], registers: bo
             yield MirrorEntry("missing", "master-key", printable(fingerprint), reason=reason)
         elif registers:
             keys.adopt(fingerprint)
+    known = {DEFAULT_KEY, None, *(it.name for it in keys.fresh_registry().names.values() if it.current)}
+    named = {bucket_key_name(row) for _, then in copy.states(epoch, [BUCKET]) for row in then}
+    for name in sorted(map(str, named - known)):
+        yield MirrorEntry("missing", "master-key", printable(name), reason="a bucket's default; import or create it")
     for row in (row for _, then in copy.states(epoch, KEY_KINDS) for row in then):
         if not value_of(row)["secret"]:
             yield entry("missing", row, "the source cannot encrypt its secret; use `p2pfs-cli s3 key import` here")
@@ -90,6 +98,44 @@ def _source_value(row: Row) -> str:
     return dump_value(dict(sorted(source_fields(value_of(row)).items())))
 
 
+def pin_remarks(copy: Copy, epoch: int) -> Entries:
+    """Yield the pins of a state that have expired since, or that become the newest version of a name in use here."""
+    catalog = copy.services.replicated_catalog
+    for _, then in copy.states(epoch, [PIN], PIN_GROUPS):
+        for row in then:
+            pin = pin_of(row).as_of(copy.services.clock.now_ms())
+            if pin.removed:
+                yield entry("set-aside", row, "it has expired")
+            elif pin.name and catalog.run(_is_new_version, catalog.catalog, pin):
+                yield entry("promoted", row, "this cluster's pin of that name becomes an earlier version")
+        yield None
+
+
+def _is_new_version(catalog: Catalog, pin: Pin) -> bool:
+    return catalog.find_name(pin.name) is not None and catalog.record(pin.key) is None
+
+
+def _release_buckets(copy: Copy, restorer: Restorer) -> Entries:
+    """Activate the buckets' settings. Versions that were locked here before an adoption return, with their locks."""
+    def bound() -> Iterator[Row]:
+        return (it for it in copy.own_rows(RETAINED) if history.is_bound(copy.mirror, it, now_ms))
+
+    now_ms = copy.services.clock.confirmed_ms()
+    locked = {it.row_key.bucket for it in bound()}
+    for row_key in map(bucket_row_key, sorted(copy.buckets)):
+        row = copy.lookup([row_key]).get(row_key)
+        settings = source_fields(value_of(row)) if row else {}
+        if row_key.key in locked:
+            settings = {"at": copy.mirror.created_ms, **settings, "versioning": "Enabled"}
+            settings["lock"] = settings.get("lock") or {"is_on": True}
+        copy.commit({row_key: dump_value(settings) if settings else None, claim_key(row_key.key): None})
+        yield row and entry("promoted", row)
+    for rows in batched(bound(), BATCH_ROWS):
+        done = list(import_rows(restorer, (history.unwrap(it)[0] for it in rows)))
+        yield from (it for it in done if it.outcome != UNCHANGED)
+        yield from copy.erase(row.row_key for row, it in zip(rows, done, strict=True) if it.outcome not in NOT_APPLIED)
+
+
 def promote(copy: Copy, restorer: Restorer, source_keys: list[bytes]) -> Entries:
     """Complete a mirror's state `promoting`. Every step can be repeated after an interruption."""
     services, epoch = copy.services, copy.mirror.promoted_epoch
@@ -104,10 +150,7 @@ def promote(copy: Copy, restorer: Restorer, source_keys: list[bytes]) -> Entries
         yield None
     keys = (_reencrypted(copy, row, source_keys) for kind in KEY_KINDS for row in copy.scan(kind))
     yield from import_rows(restorer, filter(None, keys))
-    for row_key in map(bucket_row_key, sorted(copy.buckets)):
-        settings = copy.lookup([row_key]).get(row_key)
-        copy.commit({row_key: settings and _source_value(settings), claim_key(row_key.key): None})
-        yield settings and entry("promoted", settings)
+    yield from _release_buckets(copy, restorer)
     for _, group in copy.groups(PIN):  # from now on, the catalog decides how long their content lives
         copy.write(row._replace(value=None) for row in copy.scan(PIN, group))
         yield None

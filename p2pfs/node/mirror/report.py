@@ -10,6 +10,7 @@ from operator import methodcaller
 from p2pfs import errors, metrics
 from p2pfs.core import ledger_merge
 from p2pfs.core.advice import Advice
+from p2pfs.core.buckets.names import SCHEME, split_name
 from p2pfs.core.buckets.rows import BUCKET
 from p2pfs.core.meta.ledger import MIRROR, Row, value_of
 from p2pfs.core.mirror import history
@@ -29,10 +30,14 @@ _UNFINISHED = {"adopting": "add --adopt", "promoting": "promote", "removing": "r
 def state_of(view: MirrorView) -> MirrorState:
     """Describe a mirror."""
     mirror, progress, totals = view.mirror, view.progress, view.totals()
+    omitted = *progress.omitted, *(
+        f"{it!r}, which matches nothing" for it in mirror.only if mirror.state == "following" and progress.complete_ms
+        and not (split_name(it)[0] in view.buckets if it.startswith(SCHEME) else totals.pins)
+    )
     return MirrorState(
         mirror.name, mirror.source, mirror.state, progress.complete_ms / 1000 or None, totals.objects, totals.pins,
         totals.bytes, totals.retained, sum(totals.failed.values()), progress.received_bytes, progress.repaired,
-        view.has_alert, progress.error, progress.omitted, mirror.retain_s, mirror.interval_s, mirror.rate, mirror.only,
+        view.has_alert, progress.error, omitted, mirror.retain_s, mirror.interval_s, mirror.rate, mirror.only,
     )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from p2pfs import errors
-from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_value
+from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_of, bucket_row_key, dump_value
 from p2pfs.core.ledger_merge import MAX_LOAD_ROWS, Scope
 from p2pfs.core.meta.ledger import Row, value_of
 from p2pfs.core.meta.pins import Pin
@@ -18,6 +18,8 @@ from p2pfs.node.mirror.view import MirrorView
 from p2pfs.node.recovery.restore_rows import RestoreItem, Restorer
 from p2pfs.node.services import Services
 
+ORIGIN_TAG = "p2pfs:restored-from"
+"""Tells the bucket of an interrupted restore from any other."""
 Entries = Iterator[MirrorEntry | None]
 """The results of long work. None shows that it goes on."""
 
@@ -28,10 +30,13 @@ def restore_bucket(view: MirrorView, epoch: int, scope: Scope, target: str, rest
     settings = next((value_of(row) for _, then in states for row in then if row.row_key.key == scope.bucket), None)
     if settings is None:
         raise errors.NotFound(f"the mirror had no bucket {scope.bucket} at that time")
-    # The creation time tells an interrupted restore of this state from any other bucket.
-    if (existing := view.row(bucket_row_key(target))) and value_of(existing).get("at") != epoch:
+    if scope.prefix and not any(then for _, then in view.states(epoch, VERSION_KINDS, [scope.bucket], scope.prefix)):
+        raise errors.NotFound(f"no key in {scope.bucket} began with {scope.prefix[:200]!r} at that time")
+    origin = f"{view.mirror.name}/{scope.bucket}@{epoch}"
+    if (existing := view.row(bucket_row_key(target))) and bucket_of(existing).tags.get(ORIGIN_TAG) != origin:
         raise errors.Refused(f"the bucket {target} exists; restore into a new one")
-    bucket = {name: settings[name] for name in ("versioning", "tags", "encryption") if name in settings} | {"at": epoch}
+    bucket = {name: it for name, it in settings.items() if name in ("at", "versioning", "encryption")}
+    bucket["tags"] = settings.get("tags", {}) | {ORIGIN_TAG: origin}
     for it in import_rows(restorer, [] if existing else [Row(bucket_row_key(target), 0, dump_value(bucket))]):
         if it.reason:
             raise errors.Refused(f"the bucket {target} cannot be created: {it.reason}")
@@ -61,6 +66,9 @@ def restore_pin(services: Services, view: MirrorView, epoch: int, name: str, tar
     if not rows:
         raise errors.NotFound(f"the mirror had no pin {name[:200]!r} at that time")
     pin = max(map(pin_of, rows), key=lambda it: it.stamp)
+    catalog = services.replicated_catalog
+    if (existing := catalog.run(catalog.catalog.find_name, target)) and existing.cid != pin.cid:
+        raise errors.Refused(f"the pin {target[:200]!r} exists; restore to a new name")
     publish(services, [pin._replace(name=target, expires=None)])
     yield MirrorEntry("restored", PIN, target, cid=str(pin.cid))
 

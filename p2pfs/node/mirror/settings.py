@@ -17,6 +17,7 @@ from p2pfs.core.meta.ledger import ABSENT, MAX_VALUE_BYTES, MIRROR, Row, RowKey,
 from p2pfs.core.mirror.messages import Command
 from p2pfs.core.mirror.records import PROGRESS, Mirror, Progress, Requests, dump_record, load_record
 from p2pfs.core.mirror.source_rows import standby_settings
+from p2pfs.net.tls import PeerIdentity
 from p2pfs.node.meta.ledger_bulk import retry
 from p2pfs.node.mirror.cluster_link import ClusterLink
 from p2pfs.node.mirror.cluster_source import ClusterSource
@@ -42,7 +43,11 @@ def open_source(services: Services, mirror: Mirror) -> Source:
         raise errors.Refused("its credentials were saved under an earlier cluster secret; add it again") from None
     if mirror.is_s3:
         return green.run_once("mirror", lambda: _open_s3(services, mirror.source, credentials))
-    return ClusterSource(ClusterLink(mirror.source, credentials, services.tls_threads))
+
+    def refuse_member(peer: PeerIdentity) -> str | None:
+        return "that is a node of this cluster" if any(it.id == peer.id for it in services.cluster.members()) else None
+
+    return ClusterSource(ClusterLink(mirror.source, credentials, services.tls_threads, refuse_member))
 
 
 def _open_s3(services: Services, url: str, credentials: dict[str, str]) -> Source:
@@ -77,6 +82,8 @@ def add(services: Services, command: Command) -> None:
         raise errors.Unready(f"the mirror {mirror.name} was changed meanwhile; try again")
     if command.adopt:
         _adopt(Copy(services, mirror.name), taken)
+    services.proposer.sync()
+    services.mirror_added.set()
 
 
 def _settings(services: Services, command: Command, old: Mirror | None) -> Mirror:
@@ -89,8 +96,9 @@ def _settings(services: Services, command: Command, old: Mirror | None) -> Mirro
     if old and old.state != ("adopting" if command.adopt else "following"):
         raise errors.Refused(f"the mirror {old.name} exists, and is {old.state}; choose another name")
     for it in command.only or ():
-        if it.lower().startswith(SCHEME) or "://" in command.source:
-            Scope.parse(it)
+        scope = Scope.parse(it) if it.lower().startswith(SCHEME) or "://" in command.source else Scope()
+        if scope.prefix and command.adopt:
+            raise errors.Refused("--adopt takes whole buckets: the objects outside a prefix would count as deleted")
     interval_s = S3_INTERVAL_S if "://" in command.source else CLUSTER_INTERVAL_S
     mirror = old or Mirror(
         command.name, command.source, "", services.clock.object_stamp_ms(), RETAIN_S, interval_s,

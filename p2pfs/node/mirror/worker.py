@@ -42,7 +42,7 @@ class MirrorWorker(Worker):
         self._errors: dict[str, str] = {}
         """Why rounds have stopped, for the case that the ledger has no space for it."""
         self._seen: object = None
-        self._add_loop("assign", self._assign, delay_s=TICK_S)
+        self._add_loop("assign", self._assign)
 
     def progress(self) -> str:
         """Name the mirrors that this node runs."""
@@ -54,6 +54,8 @@ class MirrorWorker(Worker):
 
     def _assign(self) -> float:
         raft_node = self._services.raft_node
+        self._services.mirror_added.wait(TICK_S)
+        self._services.mirror_added.clear()
         state = raft_node.raft.is_leader and (raft_node.generation, raft_node.applied.seq)
         with contextlib.suppress(errors.Unready):
             if state != self._seen:
@@ -62,7 +64,7 @@ class MirrorWorker(Worker):
                 for row in rows - self._running.keys():
                     self._running[row] = self._group.supervise(row.row_key.key, self._run, row)
                 self._seen = state
-        return TICK_S
+        return 0.0
 
     def _run(self, row: Row) -> None:
         mirror = load_record(Mirror, row)
@@ -123,7 +125,7 @@ class _Runner:
 
     def _run_round(self, copy: Copy) -> None:
         if copy.progress.scope != (scope := distinct(self._mirror.source, *self._mirror.only)):
-            copy.note(scope=scope, compared_ms=0)
+            copy.note(scope=scope, compared_ms=0, complete_ms=0)
         depth = self._depth(copy)
         copy.note(error="", repaired=0 if depth == Depth.VERIFY else copy.progress.repaired)
         self._stopped.pop(self._mirror.name, None)

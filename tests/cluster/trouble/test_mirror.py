@@ -97,6 +97,43 @@ def test_source_lies_about_dates_and_deletes_everything(sites) -> None:
     assert mirror.versions("docs") == good
 
 
+def test_impossible_states_do_not_defeat_a_promotion(sites) -> None:
+    source, mirror = sites
+    good, then = source.versions("docs"), time.time()
+    with NodeClient(str(source.node.control)) as client:
+        value = json.loads(client.rows_at([RowKey("object", "docs", "c")])[0][5])
+        source.do("DELETE", "/docs/a")
+        for keys in (range(1024), range(1024, 2048)):  # these use up all that a source may claim
+            values = {str(key): json.dumps(value | {"size": 2**50 - 3 * (key == 0)}) for key in keys}
+            client.change(Txn(tuple((RowKey("object", "docs", key), it) for key, it in values.items())))
+        mirror.sync()
+        client.change(Txn(((RowKey("bucket", "", "docs"), None),)))
+    with pytest.raises(RuntimeError, match="but not the bucket"):
+        mirror.sync()
+    mirror.client.promote_mirror(NAME, as_of=then)
+    assert mirror.versions("docs") == good
+
+
+STORES_AGAIN = """
+from p2pfs.node.mirror import feed
+honest = feed.head
+def head(services):
+    page, catalog = honest(services), services.replicated_catalog
+    catalog.merge([it._replace(stamp=catalog.stamp()) for it in catalog.run(catalog.catalog.pins)])
+    return page
+feed.head = head
+"""
+
+
+def test_a_pin_that_is_stored_again_during_the_round_is_copied(sites) -> None:
+    source, mirror = sites
+    source.client.store(io.BytesIO(b"content"), name="file")
+    restart_patched(source, STORES_AGAIN)
+    mirror.node.cli("mirror", "add", NAME, source.address, "")
+    mirror.sync()
+    assert state(mirror).pins == 1
+
+
 FORGER = """
 from p2pfs.node.transfer.reader import Reader
 honest = Reader.in_order

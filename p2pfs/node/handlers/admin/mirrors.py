@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import logging
+import os
 import time
 from collections.abc import Callable
 
@@ -53,7 +54,8 @@ class _Call:
         self._services = services
         self._session = session
         self._command = command
-        self._restorer = Restorer(services, session, MergePolicy(), f"{DISPLACED}mirror")
+        policy = MergePolicy(settings=command.do == "promote")  # which gives versions their earlier locks back
+        self._restorer = Restorer(services, session, policy, DISPLACED + os.urandom(4).hex())
         self._source_keys = services.local.run(encryption_keys_of, command.secrets)
         self._outcomes = collections.Counter[str]()
         self._as_of: float | None = None
@@ -170,6 +172,7 @@ class _Call:
         copy.require_state("following", "promoting")
         epoch = self._promoted_epoch(copy) if copy.mirror.state == "following" else self._resumed_epoch(copy)
         self._send(promotion.missing_keys(copy, epoch, self._source_keys, registers=not command.dry_run))
+        self._send(promotion.pin_remarks(copy, epoch))
         if command.dry_run:
             self._send(promotion.roll_back(copy, epoch, is_dry=True))
             return
@@ -204,7 +207,7 @@ class _Call:
         if (state.objects or state.pins or state.retained) and not self._command.force:
             raise errors.Refused(
                 f"this would delete the mirror's objects ({state.objects}), pins ({state.pins}) and history "
-                f"({state.retained}); --force does so. What was promoted or restored stays"
+                f"({state.retained}); --force does so. Its buckets: {', '.join(sorted(copy.buckets)[:10]) or 'none'}"
             )
         self._send(expiry.check_unlocked(copy))
         copy.stop(state="removing")

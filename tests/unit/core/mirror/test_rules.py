@@ -11,7 +11,7 @@ from p2pfs import errors
 from p2pfs.core.buckets.read_only import MIRROR_ORIGIN, claim_key, violated_claim
 from p2pfs.core.meta.ledger import Row, RowKey, Txn, value_of
 from p2pfs.core.mirror import history
-from p2pfs.core.mirror.mass_deletion import WINDOW_MS, LossWindow
+from p2pfs.core.mirror.mass_deletion import WINDOW_MS, LossWindow, windows_after_round
 from p2pfs.core.mirror.records import Mirror
 from p2pfs.core.mirror.source_rows import checked
 
@@ -43,10 +43,12 @@ def test_half_copied_versions_are_arranged() -> None:
     def version(id: int, **fields) -> Row:
         return row(KEY._replace(kind="version", version=-id), id=id, **fields)
 
-    rows = [row(arrived=1), version(5, arrived=2), version(7, is_null=True, arrived=2), version(3, is_null=True)]
-    assert [(it.row_key.kind, it.row_key.version, value_of(it)["arrived"]) for it in history.arranged(rows)] == [
-        ("object", 0, 2), ("version", -5, 2),
-    ]
+    def arranged(*rows: Row):
+        return [(it.row_key.kind, value_of(it)["id"], "is_null" in value_of(it)) for it in history.arranged(rows)]
+
+    others = version(5), version(7, is_null=True), version(3, is_null=True)
+    assert arranged(*others) == [("object", 7, True), ("version", 5, False), ("version", 3, False)]
+    assert arranged(*others, row()) == [("object", 5, False), ("version", 3, True)]
 
 
 @pytest.mark.parametrize("fields", [
@@ -64,12 +66,12 @@ def test_the_source_sets_no_local_field() -> None:
 
 
 def test_a_quarter_of_the_older_rows_is_a_mass_deletion() -> None:
-    window, old = LossWindow().after_round(WINDOW_MS, 7, 100, 100), FIELDS | {"arrived": 7}
+    window, old = LossWindow(0, 7, 100, 100), FIELDS | {"arrived": 7}
     assert window.after_change(old | {"arrived": 8}, {}) == window.after_change(old, old | {"tags": {}}) == window
     for _ in range(24):
-        window = window.after_change(old, {}).after_round(WINDOW_MS + 1, 9, 90, 90)
+        window, _ = windows_after_round((window.after_change(old, {}),), 1, 9, 9000, 9000)  # junk dilutes nothing
     assert not window.is_massive and window.after_change(old, old | {"seal": {"master": "theirs"}}).is_massive
-    assert not window.after_round(2 * WINDOW_MS, 9, 76, 76).after_change(old, {}).is_massive
+    assert windows_after_round((window,), WINDOW_MS, 9, 76, 76) == (LossWindow(WINDOW_MS, 9, 76, 76),)
 
 
 def test_only_the_mirror_changes_what_clients_see() -> None:
