@@ -223,15 +223,14 @@ def restore_machine(page: Pages, a: Machine, *_: Machine) -> None:
 
 
 def restore(page: Pages, a: Machine, *_: Machine) -> None:
-    """Lose everything except a backup, then restore one file and then all of them."""
-    names = "p2pfs-cli --json ls | jq -c '[.name, .cid]' | sort"
-    a.root(f"mkdir backup; cd backup; cp /etc/p2pfs/secret .; {names} > names\n" + page("set -e\np2pfs-cli"))
+    """Lose everything except a backup, then restore one file and the buckets."""
+    a.root("mkdir backup; cd backup; cp /etc/p2pfs/secret .; p2pfs-cli s3 export buckets")
+    a.root("cd backup; " + page("p2pfs-cli export -o", FILE="movie", NAME="movie.mkv"))
     a.root("p2pfs-cli s3 kms export last-keys.txt")
     a.root(f"systemctl stop p2pfs-node; find {DATA_DIR} /etc/p2pfs -mindepth 1 -delete")
     a.root(page("p2pfs-node init -c"))
-    cid = a.root("p2pfs-cli id ~alice/movie.mkv").split()[0]
-    a.root(f"cd backup; {page('p2pfs-cli import --name', NAME='movie.mkv', CID=cid)}; {CHECK_MOVIE}")
+    a.root(f"cd backup; {page('p2pfs-cli import --name', NAME='movie.mkv', FILE='movie')}; {CHECK_MOVIE}")
     a.root("cat backup/secret >> /etc/p2pfs/secret; " + page("systemctl reload p2pfs-node"))
     a.until(f"test $({page('grep -c BEGIN', DATA_DIR=DATA_DIR)}) = 2")
     a.root("p2pfs-cli s3 kms import last-keys.txt")
-    a.root("cd backup\n" + page("set -e\ntac") + f"{names} | diff - names; {CHECK_OBJECT}")
+    a.root(f"cd backup; p2pfs-cli s3 import buckets; {CHECK_OBJECT}")

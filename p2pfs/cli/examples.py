@@ -185,7 +185,7 @@ EXIT_CODES = {
     "disk": (1, "drain --wait: blocks are left; recover: a block is damaged"),
     "recovery-kit": (1, "the kit lacks a master key"),
     "s3": (1, "export or import skipped something, and lists it"),
-    "mirror": (1, "something was not copied or restored, or a mass deletion is not acknowledged"),
+    "mirror": (1, "something was not copied or restored, or an alert is open"),
     "ledger": (1, "restore left conflicts, and lists them"),
 }
 """Exit codes that have a specific meaning for a command."""

@@ -13,7 +13,7 @@ from p2pfs.crypt import without_key
 SYNONYMS = {
     "add": "store", "put": "store", "upload": "store", "push": "store", "backup": "store", "pin": "store",
     "save": "store", "write": "store", "cp": "store or get", "copy": "store or get", "sync": "store or get --update",
-    "rsync": "store or get --update", "mirror": "store or get --update", "mv": "store --name=NEW, then rm OLD",
+    "rsync": "store or get --update", "mv": "store --name=NEW, then rm OLD",
     "rename": "store --name=NEW, then rm OLD", "mount": "get, or `rclone mount` over S3 (p2pfs-cli help s3)",
     "fetch": "get", "download": "get", "pull": "get", "read": "cat", "show": "cat", "open": "cat",
     "list": "ls", "dir": "ls", "pins": "ls", "find": "ls 'NAME*'", "search": "ls 'NAME*'", "tree": "ls",

@@ -22,7 +22,7 @@ PEERS = {
     "member": PeerIdentity("a" * 32, "member", "a test", rights.MEMBER_RIGHTS),
     "local": PeerIdentity(None, "local", "a test", rights.ROLES["admin"] | Right.LOCAL),
     "guest": PeerIdentity(None, "guest", "a test", rights.GUEST_RIGHTS),
-    **{role: PeerIdentity(None, "client", "a test", found) for role, found in rights.ROLES.items()},
+    **{role: PeerIdentity(None, "client", "a test", found) for role, found in rights.CERTIFICATE_ROLES.items()},
 }
 
 
@@ -140,7 +140,7 @@ STORING = (
 )
 ALL = (
     f"{STORING} UNPIN REMOVE AUDIT SCRUB GC CANSTOP DRAIN FORGET REVOKE GRANT KEYS INVITE DUMP LOAD CONFLICTS LEADER "
-    "KMS ACCEPTLOSS CONVERT PARITY DISK IMPACT RECOVER"
+    "KMS ACCEPTLOSS CONVERT PARITY DISK IMPACT RECOVER MIRRORS"
 )
 BETWEEN_MEMBERS = (
     "PING PINGREQ MEMBERS LEND HAVE PUT GET TAKE PUTS GETS DISCARD PIN DIGESTS BUCKET KEEP LEARN ENTER NEWEST FOUND "
@@ -149,7 +149,7 @@ BETWEEN_MEMBERS = (
 
 
 @pytest.mark.parametrize(("kind", "allowed"), [
-    ("guest", "JOIN"), ("read", READING), ("store", STORING), ("admin", ALL),
+    ("guest", "JOIN"), ("read", READING), ("store", STORING), ("admin", ALL), ("mirror", "FOLLOW PULL"),
     ("local", f"{ALL} FETCH POUR READPLAIN POURPLAIN ADMIT ROWS CHANGE WRITE OBJECTS LEAVES SIGNER "
               "BROWSE REPIN UNPINS KIT"),
     ("member", f"{ALL} {BETWEEN_MEMBERS}"),

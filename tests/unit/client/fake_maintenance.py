@@ -81,6 +81,6 @@ AUDIT_STATUS: dict[str, Any] = {
     },
     "is_draining": False, "scarce_pins": 0, "problems": [], "shortage": "", "ledger": None, "disks": [],
     "stripes": None, "parity": None, "parity_notes": [], "conversions": None, "temporary_bytes": 0, "advice": [],
-    "workers": [],
+    "workers": [], "mirrors": [], "mirrored_by": [],
 }
 """The additional status fields of a node that has an audit."""
