@@ -145,6 +145,11 @@ def test_disk_forget_names_the_files_that_need_the_disk(tmp_path: Path) -> None:
             names = ("single", "coded", "safe", "s3://bkt/object")
             return {it for it in names if node.cli("get", "--force", it, str(tmp_path / "out"), check=False).returncode}
 
+        def second_copies() -> int:
+            names = [it.name for disk in disks for it in (disk / "blocks").rglob("*") if it.is_file()]
+            return len(names) - len(set(names))
+
+        wait_until(lambda: second_copies() == 2, WAIT_S, "the audit has copied the branch and the map of `coded`")
         aside = pull(disks[0])
         await_state(node, disks[0], "missing")
         named = {it["name"] for it in node.json("disk", "forget", "--dry-run", str(disks[0]))[0]["files"]}
