@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 from p2pfs import errors, green
 from p2pfs.core.buckets.read_only import MIRROR_ORIGIN, claim_key
 from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_value
+from p2pfs.core.disk_report import printable_text
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn, value_of, weight
 from p2pfs.core.mirror import history
 from p2pfs.core.mirror.mass_deletion import windows_after_round
@@ -29,7 +30,6 @@ BATCH_BYTES = 160 * 1024
 MAX_BUCKETS = 10_000
 MAX_CLAIMED_BYTES = 2**61
 """Keeps a source from overflowing the ledger's sums with invented sizes."""
-MAX_REASON_CHARS = 300
 
 
 class Superseded(errors.Unready):
@@ -205,18 +205,13 @@ class Copy(MirrorView):
 
     def _set_failure(self, row_key: RowKey, before: Mapping[RowKey, str | None], reason: str) -> None:
         failure_key = self.mirror.failure_key(row_key)
-        value = dump_record(Failure(row_key.kind, row_key.version, printable(reason))) if reason else None
+        value = dump_record(Failure(row_key.kind, row_key.version, printable_text(reason))) if reason else None
         if value != before.get(failure_key):
             self._put(failure_key, value)
             self.note(has_changes=True)
             if row_key.kind == BUCKET and not reason:  # its objects were passed over
                 self.note(compared_ms=0)
         self._flush(BATCH_BYTES)
-
-
-def printable(text: str) -> str:
-    """Return the start of a source's message as one line."""
-    return "".join(it if it.isprintable() else " " for it in text[:MAX_REASON_CHARS])
 
 
 def batched(items: Iterable[T], size: int) -> Iterator[list[T]]:

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from p2pfs import errors
 from p2pfs.core.buckets.read_only import claim_key
 from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_value
+from p2pfs.core.disk_report import printable_text
 from p2pfs.core.ledger_merge import KEY_KINDS, NOT_APPLIED, UNCHANGED
 from p2pfs.core.master_keys.registry import bucket_key_name, with_wrapped_keys
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
@@ -17,7 +18,7 @@ from p2pfs.core.mirror import history
 from p2pfs.core.mirror.records import FAILED, PIN, PIN_GROUPS, RETAINED
 from p2pfs.core.mirror.reports import MirrorEntry
 from p2pfs.core.mirror.source_rows import pin_of, source_fields
-from p2pfs.node.mirror.copy import BATCH_ROWS, Copy, batched, printable
+from p2pfs.node.mirror.copy import BATCH_ROWS, Copy, batched
 from p2pfs.node.mirror.report import entry
 from p2pfs.node.mirror.restore import Entries, import_rows, publish
 from p2pfs.node.recovery.restore_rows import Restorer
@@ -40,13 +41,14 @@ def missing_keys(copy: Copy, epoch: int, source_keys: list[bytes], registers: bo
             keys.keyring.fetch([fingerprint])
         if fingerprint not in keys.keyring.keys:
             reason = "import the source's export of it: p2pfs-cli s3 kms import FILE"
-            yield MirrorEntry("missing", "master-key", printable(fingerprint), reason=reason)
+            yield MirrorEntry("missing", "master-key", printable_text(fingerprint), reason=reason)
         elif registers:
             keys.adopt(fingerprint)
     known = {DEFAULT_KEY, None, *(it.name for it in keys.fresh_registry().names.values() if it.current)}
     named = {bucket_key_name(row) for _, then in copy.states(epoch, [BUCKET]) for row in then}
     for name in sorted(map(str, named - known)):
-        yield MirrorEntry("missing", "master-key", printable(name), reason="a bucket's default; import or create it")
+        reason = "a bucket's default; import or create it"
+        yield MirrorEntry("missing", "master-key", printable_text(name), reason=reason)
     for row in (row for _, then in copy.states(epoch, KEY_KINDS) for row in then):
         if not value_of(row)["secret"]:
             yield entry("missing", row, "the source cannot encrypt its secret; use `p2pfs-cli s3 key import` here")

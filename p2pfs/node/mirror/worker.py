@@ -9,12 +9,13 @@ import math
 import time
 
 from p2pfs import errors, green
+from p2pfs.core.disk_report import printable_text
 from p2pfs.core.meta.ledger import MIRROR, Row, RowKey
 from p2pfs.core.mirror.records import REQUESTS, Mirror, Requests, distinct, load_record
 from p2pfs.core.problems import Problem
 from p2pfs.node.meta.ledger_bulk import all_rows
 from p2pfs.node.mirror import expiry
-from p2pfs.node.mirror.copy import Copy, Superseded, printable
+from p2pfs.node.mirror.copy import Copy, Superseded
 from p2pfs.node.mirror.report import mirror_problems
 from p2pfs.node.mirror.settings import open_source
 from p2pfs.node.mirror.source import Depth, Source
@@ -143,7 +144,8 @@ class _Runner:
 
     def _record_error(self, failed: Copy, error: errors.P2pfsError) -> None:
         is_full = isinstance(error, errors.NoSpace)
-        text = self._stopped[self._mirror.name] = printable(f"this cluster is full: {error}" if is_full else str(error))
+        text = printable_text(f"this cluster is full: {error}" if is_full else str(error))
+        self._stopped[self._mirror.name] = text
         self._pause_s = min(MAX_RETRY_S if is_full else MAX_RECONNECT_S, 2 * self._pause_s)
         self._served, self._round_at = failed.requests.last, time.monotonic() + self._pause_s
         copy = self._open()
