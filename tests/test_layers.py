@@ -87,8 +87,9 @@ ORDER = {
     "< services < content < pins recovery < mirror < status < conversion < handlers < node",
     "node/handlers": "requests responses < access admin buckets content peers pins < verb_table",
     "client": "answers reports minio_iam < rpc < download < encrypted_links < upload < backup < api < client",
-    "gateway": "http < common < buckets < ipfs s3 < files website < api web < share < anonymous_access < router < main",
-    "gateway/s3": "signing xml_documents < request < auth < handlers < operations < routing < application",
+    "gateway": "http < common < buckets oidc < ipfs s3 < files website < api web < share "
+    "< anonymous_access key_access < router < main",
+    "gateway/s3": "signing xml_documents < request < auth < handlers < operations < routing sts < application",
 }
 """The order within each package, lowest first. A part may import only those to the left of its `<`."""
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from p2pfs import errors, ini
-from p2pfs.config import value_types
+from p2pfs.config import oidc, value_types
 from p2pfs.config.options import ALL_OPTIONS, SECTIONS, Config, Option
 from p2pfs.config.value_types import Secret
 from p2pfs.ini import Setting
@@ -199,6 +199,8 @@ def _check_consistency(config: Config, settings: Mapping[str, Setting]) -> None:
         ))
     if repair.probe_timeout > repair.probe_interval:
         reject("repair.probe_timeout", "repair.probe_timeout must not be longer than repair.probe_interval")
+    for name, reason in oidc.inconsistencies(config.oidc.providers, config.oidc.s3_rules, config.oidc.console_rules):
+        reject(name, reason)
     if cluster.secret and cluster.secret_file:
         reject("cluster.secret_file", "set cluster.secret or cluster.secret_file, not both")
     tls = {"tls_cert": cluster.tls_cert, "tls_key": cluster.tls_key, "tls_ca": cluster.tls_ca}
@@ -269,6 +271,13 @@ def _load_webhook_tokens(
             if not re.fullmatch("[!-~]{1,8192}( [!-~]{1,8192})?", token):
                 raise errors.ConfigError(f"{path} must hold one line of ASCII: a token, or a scheme and a token")
             yield webhook.name, Secret(token)
+
+
+def read_secret_file(path: str) -> str:
+    """Return the text of a private file. Raises ConfigError."""
+    text = _read(path, "secret file").strip(ini.PADDING)
+    _require_private(path, os.environ)
+    return text
 
 
 def _require_file(path: Path, name: str, location: str) -> None:

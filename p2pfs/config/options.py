@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 from p2pfs.config import value_types
+from p2pfs.config.oidc import CONSOLE_RULES, ORIGIN, PROVIDERS, S3_RULES, Provider, Rule
 from p2pfs.config.value_types import Kind, Secret
 from p2pfs.config.webhooks import WEBHOOKS, Webhook
 
@@ -344,6 +345,12 @@ class GatewaySection:
         "Permissions without a token. none: only health checks and metrics; read: also read all stored data.",
         reloadable=True,
     )
+    key_login: str = _option(
+        value_types.choice("on", "off"), "on",
+        """Whether access keys can log in to the console. An admin key without any limit then administers the whole
+        cluster.""",
+        reloadable=True,
+    )
     names: str = _option(
         value_types.host_names("files.example.org"), "",
         """Host names accepted for requests without a token, besides IP addresses and local network names. Other names
@@ -423,6 +430,30 @@ class S3Section:
 
 
 @dataclass(frozen=True)
+class OidcSection:
+    """OpenID Connect, for console logins and temporary S3 credentials. Use the same on all nodes. See docs/LOGIN.md."""
+
+    providers: tuple[Provider, ...] = _option(
+        PROVIDERS, "",
+        """The trusted issuers of tokens. Further fields: client_id, secret_file, scopes, ca_file, jwks_file,
+        groups_claim, name_claim.""",
+        reloadable=True,
+    )
+    s3_rules: tuple[Rule, ...] = _option(
+        S3_RULES, "", "Whose tokens AssumeRoleWithWebIdentity exchanges for the rights of which access key.",
+        reloadable=True,
+    )
+    console_rules: tuple[Rule, ...] = _option(
+        CONSOLE_RULES, "", "Who may log in to the console, and as what. The first rule that matches applies.",
+        reloadable=True,
+    )
+    console_url: str = _option(
+        ORIGIN, "", "The console's address in browsers, to which providers redirect. Empty: that of each request.",
+        reloadable=True,
+    )
+
+
+@dataclass(frozen=True)
 class LogSection:
     """Logging to standard error, and the access log."""
 
@@ -454,6 +485,7 @@ class Config:
     repair: RepairSection = dataclasses.field(default_factory=RepairSection)
     gateway: GatewaySection = dataclasses.field(default_factory=GatewaySection)
     s3: S3Section = dataclasses.field(default_factory=S3Section)
+    oidc: OidcSection = dataclasses.field(default_factory=OidcSection)
     log: LogSection = dataclasses.field(default_factory=LogSection)
     secrets: tuple[Secret, ...] = ()
     """The accepted cluster secrets from `secret` or `secret_file`, if any. This node uses the first."""
@@ -503,7 +535,7 @@ class Option:
 
 SECTIONS: dict[str, type[Any]] = {
     "node": NodeSection, "cluster": ClusterSection, "storage": StorageSection, "repair": RepairSection,
-    "gateway": GatewaySection, "s3": S3Section, "log": LogSection,
+    "gateway": GatewaySection, "s3": S3Section, "oidc": OidcSection, "log": LogSection,
 }
 
 ALL_OPTIONS: dict[str, Option] = {

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Generic, TypeVar
+from urllib.parse import urlsplit
 
 from p2pfs import errors, ini, units
 from p2pfs.config import list_syntax
@@ -157,6 +158,19 @@ def is_wildcard(address: str) -> bool:
     """Return whether the address means all interfaces, which is valid for listening but not for connecting."""
     host, _ = split_address(address)
     return _is_ip(host) and ipaddress.ip_address(host).is_unspecified
+
+
+def is_url(text: str) -> bool:
+    """Return whether this is an HTTP or HTTPS URL in ASCII, without a user, password or fragment."""
+    try:
+        url = urlsplit(text)
+        return (
+            url.scheme in ("http", "https") and bool(re.fullmatch(r"[\w.:-]{1,253}", url.hostname or ""))
+            and bool((url.hostname or "").encode("idna")) and url.port != 0 and "@" not in url.netloc
+            and bool(re.fullmatch("[!-~]+", text)) and "#" not in text
+        )
+    except ValueError:
+        return False
 
 
 def _is_ip(host: str) -> bool:

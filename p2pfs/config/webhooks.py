@@ -6,11 +6,10 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
-from urllib.parse import urlsplit
 
 from p2pfs import errors, ini
 from p2pfs.config import list_syntax
-from p2pfs.config.value_types import PATH, Kind
+from p2pfs.config.value_types import PATH, Kind, is_url
 
 DISCARD = "discard"
 """In place of a URL: delete this webhook's events."""
@@ -45,7 +44,7 @@ def _parse(name: str, url: str = "", *options: str) -> Webhook:
     # Messages quote only a valid name: a token may have been written anywhere else.
     if not re.fullmatch(r"\w[\w.-]{0,62}", name, re.ASCII) or not url:
         raise errors.UsageError(f"a webhook needs a name of letters, digits and _.-, then a URL; allowed: {ALLOWED}")
-    if url != DISCARD and not _is_url(url):
+    if url != DISCARD and not is_url(url):
         raise errors.UsageError(
             f"the URL of {name} must be http:// or https://, in ASCII, without a user, password or fragment"
         )
@@ -55,18 +54,6 @@ def _parse(name: str, url: str = "", *options: str) -> Webhook:
     if "ca_file" in files and not url.lower().startswith("https:"):
         raise errors.UsageError(f"{name} has a ca_file, so its URL must be https://")
     return Webhook(name, url, **{key: PATH.parse(path) for key, path in files.items()})
-
-
-def _is_url(text: str) -> bool:
-    try:
-        url = urlsplit(text)
-        return (
-            url.scheme in ("http", "https") and bool(re.fullmatch(r"[\w.:-]{1,253}", url.hostname or ""))
-            and bool((url.hostname or "").encode("idna")) and url.port != 0 and "@" not in url.netloc
-            and bool(re.fullmatch("[!-~]+", text)) and "#" not in text
-        )
-    except ValueError:
-        return False
 
 
 def _show(webhooks: Iterable[Webhook]) -> str:

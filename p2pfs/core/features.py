@@ -54,6 +54,7 @@ class Feature(enum.Enum):
     CONDITIONAL_UPLOADS = "a condition on CreateMultipartUpload", (0, 4), ""
     MIRRORS = "a mirror", (0, 5), "FOLLOW MIRRORS PULL"
     BOUND_PARTS = "binding the parts of encrypted objects", (0, 5), ""
+    SESSIONS = "temporary credentials and single sign-on", (0, 6), ""
 
     def __init__(self, title: str, since: tuple[int, int], adds: str) -> None:
         self.title, self.since, self.adds = title, since, adds.split()

@@ -5,8 +5,7 @@ Handlers get this client instead of the plain one, so the check applies wherever
 
 from __future__ import annotations
 
-import functools
-from collections.abc import Callable, Generator
+from collections.abc import Generator
 
 from werkzeug.wrappers import Request
 
@@ -15,33 +14,27 @@ from p2pfs.client.answers import Entry, Explanation, Placement, Stat, Transfer
 from p2pfs.client.argument_checks import Ref, ref_text
 from p2pfs.client.reports import Status
 from p2pfs.client.rpc.calls import ResponseStream
+from p2pfs.core.auth.principal import ANONYMOUS
 from p2pfs.core.buckets.names import SCHEME, split_name, split_version
 from p2pfs.core.buckets.rows import OBJECT, BucketInfo, to_object
-from p2pfs.core.features import Feature
 from p2pfs.core.ipld.cid import begins_with_cid
 from p2pfs.core.meta.ledger import RowKey
+from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.common.node_client import NodeClient, Resolved
 from p2pfs.gateway.s3.auth import policies
 from p2pfs.gateway.s3.auth.policy_context import HEADER_KEYS, decide_for, global_value
 
 
-class GuardedNode(NodeClient):
-    """A node client for one request. A caller with a token is not restricted."""
+class GuardedNode(CallerNode):
+    """A node client for one anonymous request."""
 
-    def __init__(self, node: NodeClient, request: Request, is_anonymous: Callable[[], bool]) -> None:
-        vars(self).update(vars(node))  # shares its connections and caches
-        self._shared = node
-        self._request = request
-        self._is_anonymous = functools.cache(is_anonymous)
+    def __init__(self, node: NodeClient, request: Request) -> None:
+        super().__init__(node, request, ANONYMOUS)
         self._buckets: dict[str, BucketInfo | None] = {}
-
-    def supports(self, feature: Feature) -> bool:
-        """Ask the shared client, which remembers the response beyond this request."""
-        return self._shared.supports(feature)
 
     def resolve(self, ref: str) -> Resolved:
         """Resolve a REF. Raises Forbidden even for a missing object, so that keys cannot be probed."""
-        if not self._is_guarded(ref):
+        if begins_with_cid(ref):
             return super().resolve(ref)
         try:
             resolved = super().resolve(ref)
@@ -81,14 +74,14 @@ class GuardedNode(NodeClient):
     def transfers(self) -> list[Transfer]:
         """List transfers. Names are blanked if any bucket is restricted, because an S3 download is named by its CID."""
         transfers = super().transfers()
-        if transfers and self._is_anonymous() and self._has_restricted_bucket():
+        if transfers and self._has_restricted_bucket():
             return [it._replace(name="") for it in transfers]
         return transfers
 
     def status(self) -> Status:
         """Return the status without the names and CIDs of damaged objects in restricted buckets."""
         status = super().status()
-        if not status.lost_pins or not self._is_anonymous():
+        if not status.lost_pins:
             return status
         return status._replace(lost_pins=[
             it for it in status.lost_pins if not _is_restricted(self._bucket(it.name.partition("/")[0]))
@@ -96,20 +89,17 @@ class GuardedNode(NodeClient):
 
     def may_show(self, name: str) -> bool:
         """Return whether a listing may contain this name and its CID."""
-        if not name.startswith(SCHEME) or not self._is_anonymous():
+        if not name.startswith(SCHEME):
             return True
         bucket, _, key = name.removeprefix(SCHEME).partition("/")
         return self._allows("ListBucket", bucket, key) and self._allows("GetObject", bucket, key)
 
-    def has_token(self) -> bool:
-        """Return whether the caller is not anonymous."""
-        return not self._is_anonymous()
-
-    def _is_guarded(self, ref: str) -> bool:
-        return not begins_with_cid(ref) and self._is_anonymous()
+    def may_list_bucket(self, bucket: str) -> bool:
+        """Return whether a list of buckets may contain this one."""
+        return self.may_show(f"{SCHEME}{bucket}/")
 
     def _may_be_object(self, ref: str) -> bool:
-        if not self._is_guarded(ref):
+        if begins_with_cid(ref):
             return False
         try:
             return super().resolve(ref).is_object or ref.startswith(SCHEME)

@@ -12,10 +12,12 @@ from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
 from p2pfs.core.auth import share_links
+from p2pfs.core.auth.principal import ANONYMOUS, NO_RIGHTS, Principal
 from p2pfs.core.auth.rights import Right
 from p2pfs.gateway import api
 from p2pfs.gateway.anonymous_access import GuardedNode
-from p2pfs.gateway.common.authentication import TOKEN_ID, Authenticator
+from p2pfs.gateway.common.authentication import PRINCIPAL, Authenticator
+from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.common.error_status import ERROR_TOKEN, error_response
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
@@ -25,7 +27,7 @@ from p2pfs.gateway.http import access_log, metrics
 from p2pfs.gateway.http.server import OVERLOADED, refuse_overload
 from p2pfs.gateway.ipfs import handler as ipfs
 from p2pfs.gateway.share import handler as share
-from p2pfs.gateway.web import assets, dashboard_endpoints, event_stream, health_and_metrics, login
+from p2pfs.gateway.web import assets, dashboard_endpoints, event_stream, health_and_metrics, html_pages, login
 
 log = logging.getLogger(__name__)
 
@@ -37,25 +39,24 @@ class Mount(NamedTuple):
     name: str
     """The route's label in metrics."""
     required: Right | None
-    """The right that every request needs; the handler may require more. With None, credentials are not even read."""
+    """The right that each request needs; the handler may require more. With None, it reads the credentials itself."""
     handler: Callable[[RequestContext], Response]
 
 
-NO_RIGHTS = Right(0)
 MOUNTS = (
     Mount("/ipfs/", "ipfs", NO_RIGHTS, ipfs.handle),
     Mount("/pins/", "pins", NO_RIGHTS, ipfs.handle_pin),
     Mount(share_links.URL_PREFIX, "share", None, share.handle),
     Mount("/api/", "api", NO_RIGHTS, api.handle),
-    Mount("/login", "login", NO_RIGHTS, login.login),
-    Mount("/logout", "login", NO_RIGHTS, login.logout),
+    Mount("/login", "login", None, login.login),
+    Mount("/logout", "login", None, login.logout),
     Mount("/metrics", "metrics", NO_RIGHTS, health_and_metrics.metrics),
     Mount("/healthz", "health", NO_RIGHTS, health_and_metrics.healthz),
     Mount("/readyz", "health", NO_RIGHTS, health_and_metrics.readyz),
     Mount("/events", "events", Right.READ, event_stream.handle),
     Mount("/dashboard/", "dashboard", Right.READ, dashboard_endpoints.handle),
-    Mount("/pages/", "pages", NO_RIGHTS, assets.handle),
-    Mount("/", "pages", NO_RIGHTS, assets.home),
+    Mount("/pages/", "pages", None, assets.handle),
+    Mount("/", "pages", None, html_pages.home),
 )
 HEADERS = {"X-Content-Type-Options": "nosniff", "Referrer-Policy": "no-referrer", "Server": "p2pfs"}
 """These headers are added to every response."""
@@ -73,7 +74,19 @@ class Router:
 
     def configure(self, config: dict[str, Any]) -> None:
         """Apply the configuration sent by the node."""
-        self.authenticator = Authenticator(self._node, config["anonymous"], config["names"])
+        options = html_pages.LOGIN_OPTIONS
+        options.accepts_keys = config.get("key_login", False)
+        options.federation.configure(config.get("oidc", {}))
+        self.authenticator = Authenticator(self._node, config["anonymous"], config["names"], options.accepts_keys)
+
+    def _guard(self, request: Request, principal: Principal) -> NodeClient:
+        if principal.access_key:
+            from p2pfs.gateway.key_access import KeyNode  # it imports all of S3
+
+            return KeyNode(self._node, request, principal, self.authenticator.credentials)
+        if principal.is_anonymous:
+            return GuardedNode(self._node, request)
+        return CallerNode(self._node, request, principal) if principal.user else self._node
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Handle one request, from the response cache if possible."""
@@ -82,7 +95,7 @@ class Router:
         if access_log.ACCESS_LOG.is_on:
             environ[access_log.DETAILS] = _describe(request)
         start_response = isolate(request, start_response)
-        ctx = RequestContext(request, self._node, self.authenticator, GuardedNode)
+        ctx = RequestContext(request, self._node, self.authenticator, self._guard)
         if not environ.get(OVERLOADED) and (cached := self._cache.get(ctx)) is not None:
             environ[metrics.ROUTE_KEY] = cached.route
             start_response(cached.status, cached.headers)
@@ -120,7 +133,7 @@ def _describe(request: Request) -> Iterator[dict[str, Any]]:
     environ = request.environ
     name = next(filter(None, map(request.args.get, ("path", "ref", "name"))), "")
     yield {
-        "operation": environ.get(metrics.ROUTE_KEY), "token_id": environ.get(TOKEN_ID),
+        "operation": environ.get(metrics.ROUTE_KEY), **access_log.caller_fields(environ.get(PRINCIPAL, ANONYMOUS)),
         "object": access_log.redacted(name), "version": access_log.redacted(request.args.get("version", "")),
         "error": environ.get(ERROR_TOKEN),
     }

@@ -119,7 +119,11 @@ class GatewaySupervisor(Worker):
         return json.dumps({
             "section": self._section, "control": str(config.control_path), "anonymous": config.gateway.anonymous,
             "names": config.gateway.names, "domains": config.s3.domains, "website_domains": config.s3.website_domains,
-            "trusted_proxies": config.gateway.trusted_proxies,
+            "trusted_proxies": config.gateway.trusted_proxies, "key_login": config.gateway.key_login == "on",
+            "oidc": {
+                "providers": config.oidc.providers, "console_url": config.oidc.console_url,
+                "rules": config.oidc.s3_rules if self._section == "s3" else config.oidc.console_rules,
+            },
             "tls_cert": str(config.gateway.tls_cert or ""), "tls_key": str(config.gateway.tls_key or ""),
             "log_level": config.log.level, "log_format": config.log.format, "access_log": config.log.access,
             "spool": spool_limits(config)._asdict(),

@@ -1,4 +1,4 @@
-"""Bearer tokens for the HTTP gateway, which carry a role and an expiry.
+"""Bearer tokens for the HTTP gateway, which carry a role and an expiry, and after a single sign-on a name.
 
 A token is authenticated by an HMAC whose key all nodes of a cluster derive, so any node accepts another's tokens and
 none keeps a list. Like a client, a token is revoked by its id (`core/swim/revocation.py`).
@@ -20,13 +20,13 @@ KEY_CONTEXT = b"p2pfs token for HTTP, version 1"
 """The context string for deriving the key."""
 VERSION = 1
 ID_BYTES = 20
-MAX_TEXT = 128
 _ROLES = ("read", "store", "admin")
 """A token stores an index into this tuple, so new roles go at the end."""
 _EXPIRES_BYTES = 5
 _MAC_BYTES = 16
 _FIXED_BYTES = 2 + _EXPIRES_BYTES + ID_BYTES
-_TOKEN_PATTERN = re.compile(re.escape(PREFIX) + "[a-z2-7]{69}")
+_TOKEN_PATTERN = re.compile(re.escape(PREFIX) + "[a-z2-7]{69,274}")
+"""Up to version 0.5 there was no name, so those nodes refuse all but the shortest."""
 
 
 class Token(NamedTuple):
@@ -36,29 +36,31 @@ class Token(NamedTuple):
     role: str
     expires: int
     """Unix time in seconds."""
+    user: str = ""
 
 
-def issue(key: bytes, role: str, expires: int, id_bytes: bytes) -> tuple[str, Token]:
-    """Return a new token's text and claims. `id_bytes` must be ID_BYTES random bytes."""
-    body = bytes([VERSION, _ROLES.index(role)]) + expires.to_bytes(_EXPIRES_BYTES, "big") + id_bytes
-    return PREFIX + _base32(body + _mac(key, body)), Token(_base32(id_bytes), role, expires)
+def issue(key: bytes, role: str, expires: int, id_bytes: bytes, user: str = "") -> tuple[str, Token]:
+    """Return a new token's text and claims. `id_bytes` has ID_BYTES bytes, and `user` up to 128."""
+    body = bytes([VERSION, _ROLES.index(role)]) + expires.to_bytes(_EXPIRES_BYTES, "big") + id_bytes + user.encode()
+    return PREFIX + _base32(body + _mac(key, body)), Token(_base32(id_bytes), role, expires, user)
 
 
 def verify(keys: Iterable[bytes], text: str, now: float) -> Token:
     """Verify a token against any of `keys` and return its claims. Raises IdentityRefused, without quoting the token."""
-    if not _TOKEN_PATTERN.fullmatch(text):
-        raise errors.IdentityRefused("not a valid token; p2pfs-cli token prints one")
     digits = text.removeprefix(PREFIX)
+    if not _TOKEN_PATTERN.fullmatch(text) or len(digits) % 8 in (1, 3, 6):  # base32 has no such lengths
+        raise errors.IdentityRefused("not a valid token; p2pfs-cli token prints one")
     data = base64.b32decode(digits.upper() + "=" * (-len(digits) % 8))
-    body, mac = data[:_FIXED_BYTES], data[_FIXED_BYTES:]
+    body, mac = data[:-_MAC_BYTES], data[-_MAC_BYTES:]
     is_authentic = any(hmac.compare_digest(mac, _mac(key, body)) for key in keys)
-    # The last digit has an unused bit; accept only the canonical encoding.
+    # The last digit has unused bits; accept only the canonical encoding.
     if not is_authentic or _base32(data) != digits or body[0] != VERSION or body[1] >= len(_ROLES):
         raise errors.IdentityRefused(
             "the token is from another cluster, or its secret is no longer accepted; p2pfs-cli token makes a new one"
         )
     token = Token(
-        _base32(body[2 + _EXPIRES_BYTES :]), _ROLES[body[1]], int.from_bytes(body[2 : 2 + _EXPIRES_BYTES], "big")
+        _base32(body[2 + _EXPIRES_BYTES : _FIXED_BYTES]), _ROLES[body[1]],
+        int.from_bytes(body[2 : 2 + _EXPIRES_BYTES], "big"), body[_FIXED_BYTES:].decode(),
     )
     if token.expires <= now:
         raise errors.IdentityRefused("the token has expired; p2pfs-cli token makes another one")

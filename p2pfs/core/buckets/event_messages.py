@@ -39,6 +39,7 @@ class QueuedEvent(NamedTuple):
     access_key: str = ""
     address: str = ""
     request: str = ""
+    user: str = ""
 
     def value(self) -> str:
         """Serialize as a row's value."""
@@ -65,7 +66,8 @@ class QueuedEvent(NamedTuple):
             "eventVersion": "2.0" if self.is_minio else "2.1", "eventSource": "minio:s3" if self.is_minio else "aws:s3",
             "awsRegion": REGION, "eventTime": format_time(self.at),
             "eventName": f"s3:{self.name}" if self.is_minio else self.name,
-            "userIdentity": {"principalId": self.access_key}, "requestParameters": {"sourceIPAddress": self.address},
+            "userIdentity": {"principalId": self.access_key, **({"userName": self.user} if self.user else {})},
+            "requestParameters": {"sourceIPAddress": self.address},
             "responseElements": {"x-amz-request-id": self.request},
             "s3": {"s3SchemaVersion": "1.0", "configurationId": self.rule, "bucket": bucket, "object": obj},
         }]}).encode()
@@ -74,11 +76,11 @@ class QueuedEvent(NamedTuple):
 def queued(event: Event, rule: Rule, name: str, origin: Origin | None, at_ms: int) -> QueuedEvent:
     """Return an event as `rule` reports it under `name`, without a sequencer yet."""
     version = event.version
-    _, access_key, address, request = origin or Origin("")
+    _, access_key, address, request, user = origin or Origin("")
     result = QueuedEvent(
         name, event.bucket, event.key, at_ms, rule=rule.id, is_minio=rule.is_minio,
         version="" if version.is_null else version.version_id,
-        access_key=access_key, address=address, request=request,
+        access_key=access_key, address=address, request=request, user=user,
     )
     if event.name.startswith(("ObjectRemoved", "LifecycleExpiration")):
         return result

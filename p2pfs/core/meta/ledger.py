@@ -85,6 +85,7 @@ class Origin(NamedTuple):
     access_key: str = ""
     address: str = ""
     request: str = ""
+    user: str = ""
 
 
 class Turn(NamedTuple):
@@ -126,7 +127,9 @@ class Txn(NamedTuple):
             "seen": [[*row_key, seq] for row_key, seq in self.seen], "empty": [list(pair) for pair in self.empty],
         }
         if self.origin:
-            fields["origin"] = list(self.origin)
+            *fields["origin"], user = self.origin  # up to version 0.5, the list must have four entries
+            if user:
+                fields["user"] = user
         if self.first:
             fields["first"] = list(map(list, self.first))
         if self.turn:
@@ -147,7 +150,7 @@ class Txn(NamedTuple):
             tuple((row_key, _row_value(text)) for row_key, text in map(_keyed_item, rows)),
             tuple((row_key, _number(seq, EXISTS)) for row_key, seq in map(_keyed_item, seen)),
             tuple((row_key.kind, row_key.bucket) for row_key in map(_row_key, empty)),
-            None if origin is None else _origin(origin), tuple(map(_row_key, first)),
+            None if origin is None else _origin(origin, fields.get("user", "")), tuple(map(_row_key, first)),
             None if turn is None else _turn(turn),
         )
 
@@ -157,12 +160,11 @@ def weight(row_key: RowKey, value: str | None) -> int:
     return 64 + len(encode_basestring_ascii(f"{row_key.kind}{row_key.bucket}{row_key.key}{value}"))
 
 
-def _origin(value: object) -> Origin:
-    if not isinstance(value, list) or len(value) != len(Origin._fields) or not all(
-        isinstance(it, str) and len(it) <= MAX_ORIGIN_CHARS for it in value
-    ):
+def _origin(value: object, user: object) -> Origin:
+    texts: list[Any] = [*value, user] if isinstance(value, list) else []
+    if len(texts) != len(Origin._fields) or not all(type(it) is str and len(it) <= MAX_ORIGIN_CHARS for it in texts):
         raise errors.ProtocolError("a transaction's origin must be an operation, access key, address and request ID")
-    return Origin(*value)
+    return Origin(*texts)
 
 
 def _turn(value: object) -> Turn:

@@ -107,7 +107,7 @@ def describe(ctx: RequestContext, bucket: BucketInfo) -> BucketDetails:
         sum(usage[kind][1] for kind in (OBJECT, VERSION, PART)), bucket.quota, bucket.versioning.lower() or "off",
         BucketLock(*map(bucket.lock.get, BucketLock._fields)) if bucket.lock else None,
         access_of(bucket), public_access.is_public(bucket), _access_note(ctx, bucket),
-        (bucket.policy or None) if Right.ADMINISTER in ctx.rights else None,
+        (bucket.policy or None) if ctx.principal.may(Right.ADMINISTER) else None,
         _redundancy(ctx, bucket.name), list(map(from_stored, bucket.lifecycle)), _encryption(bucket),
         _website(bucket.website),
     )

@@ -31,6 +31,11 @@ from p2pfs.gateway.s3.xml_documents import document
 from p2pfs.units import format_size
 
 PAGE_SIZE = 100
+_DETAIL_ACTIONS = (
+    "ListBucket", "GetBucketVersioning", "GetBucketObjectLockConfiguration", "GetBucketPolicyStatus",
+    "GetLifecycleConfiguration", "GetEncryptionConfiguration", "GetBucketWebsite",
+)
+"""What an S3 client would need to learn a bucket's details."""
 _SETTING_NAMES = {
     "versioning": "versioning", "lock": "Object Lock", "quota": "quota", "lifecycle": "lifecycle rules",
     "policy": "policy", "acl": "ACL", "block": "public access block", "ownership": "ownership controls",
@@ -110,7 +115,15 @@ def _read(call: ApiCall) -> BucketInfo:
 
 
 def _may_show(call: ApiCall, bucket: str) -> bool:
-    return call.ctx.node.may_show(f"{SCHEME}{bucket}/")
+    node = call.ctx.node
+    if not node.may_list_bucket(bucket):
+        return False
+    try:
+        for action in _DETAIL_ACTIONS if node.principal.is_limited else ():
+            node.authorize(action, bucket)
+    except (errors.Forbidden, errors.NotFound):
+        return False
+    return True
 
 
 def _list(call: ApiCall) -> BucketPage:
@@ -126,6 +139,8 @@ def _list(call: ApiCall) -> BucketPage:
 
 def _create(call: ApiCall) -> BucketDetails:
     check_bucket_name(call.body.name)
+    lock_header = {"x-amz-bucket-object-lock-enabled": str(call.body.lock)}
+    call.ctx.node.authorize("CreateBucket", call.body.name, headers=lock_header)
     backend, bucket = Backend(call.ctx.node), BucketInfo(call.body.name, 0, call.ctx.node.stamp_ms())
     backend.create_bucket(bucket.with_object_lock() if call.body.lock else bucket)
     return describe(call.ctx, backend.bucket(bucket.name))
@@ -146,7 +161,7 @@ def _delete(call: ApiCall) -> BucketChange:
     if details.uploads:
         lost.append(f"Its unfinished uploads will be lost: {details.uploads}, with {format_size(details.bytes)}.")
     if not call.is_dry_run:
-        Backend(call.ctx.node).delete_bucket(bucket.name)
+        Backend(call.ctx.node).delete_bucket(bucket.name, lambda: call.ctx.node.authorize("DeleteBucket", bucket.name))
     return BucketChange(details, lost, call.is_dry_run)
 
 
@@ -216,6 +231,7 @@ def _set_access(call: ApiCall, bucket: BucketInfo) -> _Planned:
         if bucket.policy:
             lost.append(f"The bucket's policy will be discarded, with all that it allows and denies: {bucket.policy}")
         if bucket.acl:
+            call.ctx.node.authorize("PutBucketAcl", bucket.name)
             lost.append(f"The bucket's ACL, {bucket.acl}, will be discarded.")
     if policy:
         lost.append(f"Anyone who can reach the S3 endpoint will be able to download every object in {bucket.name}.")
@@ -273,28 +289,43 @@ def _delete_rule(call: ApiCall, bucket: BucketInfo) -> _Planned:
 
 def _change(
     method: str, path: str, handler: Callable[[ApiCall], BucketChange], summary: str, body: type | None = None,
-    parameters: tuple[Parameter, ...] = (DRY_RUN,),
+    parameters: tuple[Parameter, ...] = (DRY_RUN,), action: str = "",
 ) -> Route:
-    path = f"buckets/{{bucket}}{path}"
-    return Route(method, path, Right.ADMINISTER, handler, summary, BucketChange, parameters, json_body=body)
+    """`action` is what an access key needs for the change. Without one, S3 has no such operation."""
+    def handle(call: ApiCall) -> BucketChange:
+        if action:
+            call.ctx.node.authorize(action, _read(call).name)
+        return handler(call)
+
+    return Route(
+        method, f"buckets/{{bucket}}{path}", Right.ADMINISTER, handle, summary, BucketChange, parameters,
+        json_body=body, admits_keys=bool(action),
+    )
 
 
 ROUTES = (
     Route("GET", "buckets", Right.READ, _list, "buckets with their usage and settings, paginated", BucketPage, (
         Parameter("limit", int, f"page size; default {PAGE_SIZE}", minimum=1, maximum=500),
         Parameter("after", str, "the `next` value of the previous page"),
-    )),
-    Route("POST", "buckets", Right.STORE, _create, "create a bucket", BucketDetails, status=201, json_body=NewBucket),
+    ), admits_keys=True),
+    Route("POST", "buckets", Right.STORE, _create, "create a bucket", BucketDetails, status=201, json_body=NewBucket,
+          admits_keys=True),
     Route("GET", "buckets/{bucket}", Right.READ, lambda call: describe(call.ctx, _read(call)),
-          "a bucket's usage and settings", BucketDetails),
-    _change("DELETE", "", _delete, "delete an empty bucket"),
+          "a bucket's usage and settings", BucketDetails, admits_keys=True),
+    _change("DELETE", "", _delete, "delete an empty bucket", action="DeleteBucket"),
     _change("PUT", "/quota", _set_quota, "set or remove the quota", Quota),
-    _change("PUT", "/versioning", _set_versioning, "enable or suspend versioning", Versioning),
-    _change("PUT", "/lock", _set_lock, "enable Object Lock, and set its default retention", BucketLock),
-    _change("PUT", "/access", _set_access, "make the bucket public or private", Access),
+    _change("PUT", "/versioning", _set_versioning, "enable or suspend versioning", Versioning,
+            action="PutBucketVersioning"),
+    _change("PUT", "/lock", _set_lock, "enable Object Lock, and set its default retention", BucketLock,
+            action="PutBucketObjectLockConfiguration"),
+    _change("PUT", "/access", _set_access, "make the bucket public or private", Access,
+            action="PutBucketPolicy"),
     _change("PUT", "/redundancy", _set_redundancy, "choose parity or replicas", RedundancySetting, ()),
-    _change("PUT", "/encryption", _set_encryption, "set or remove the default encryption", BucketEncryption),
-    _change("POST", "/lifecycle", _put_rule, "add a lifecycle rule, or replace the one with its ID", LifecycleRule),
+    _change("PUT", "/encryption", _set_encryption, "set or remove the default encryption", BucketEncryption,
+            action="PutEncryptionConfiguration"),
+    _change("POST", "/lifecycle", _put_rule, "add a lifecycle rule, or replace the one with its ID", LifecycleRule,
+            action="PutLifecycleConfiguration"),
     _change("DELETE", "/lifecycle", _delete_rule, "remove a lifecycle rule",
-            parameters=(Parameter("id", str, "the rule's ID", is_required=True), DRY_RUN)),
+            parameters=(Parameter("id", str, "the rule's ID", is_required=True), DRY_RUN),
+            action="PutLifecycleConfiguration"),
 )

@@ -41,7 +41,8 @@ def handle(ctx: RequestContext) -> Response:
     if method not in routes:
         return _unrouted_method(ctx, [*routes, *(["HEAD"] if "GET" in routes else []), "OPTIONS"])
     route, path_arg = routes[method]
-    ctx.require(route.required)
+    if not (route.admits_keys and ctx.principal.access_key):
+        ctx.require(route.required)
     query = _parse_query(route, ctx)
     body = None if route.json_body is None else read_body(ctx.request, route.json_body)
     try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import gzip
 import hashlib
-from typing import Any
+from typing import Any, TypeVar
 
 from werkzeug.wrappers import Response
 
@@ -25,11 +25,18 @@ LIMIT = Parameter("limit", int, "page size; default 100", minimum=1, maximum=lis
 AFTER = Parameter("after", str, "the `next` value of the previous page")
 SELECT = Parameter("select", str, "a JSON array of paths, each without the folder's; default: the whole folder")
 TAR = "application/x-tar"
+_WithCid = TypeVar("_WithCid", FileRow, upload.Uploaded)
+
+
+def _shown(call: ApiCall, result: _WithCid) -> _WithCid:
+    """Hide the CID from a limited key: it would open the content wherever anonymous clients may read."""
+    return result._replace(cid=None) if call.ctx.principal.is_limited else result
 
 
 def _folder(call: ApiCall) -> Response:
     query = dict(call.query)
     folder = listing.list_folder(call.ctx.node, query.pop("path", ""), listing.Query(**query))
+    folder = folder._replace(rows=[_shown(call, it) for it in folder.rows])
     body, request = dump_json(encode(folder)), call.ctx.request
     etag = hashlib.blake2s(body, digest_size=16).hexdigest()
     headers = {"ETag": f'W/"{etag}"', "Cache-Control": "private, no-cache", "Vary": "Accept-Encoding"}
@@ -45,7 +52,9 @@ def _file(call: ApiCall) -> FileRow:
 
 
 def _content(call: ApiCall) -> Response:
-    return download.file_response(call.ctx.request, call.ctx.node, _file(call), call.query.get("download", False))
+    ctx, row = call.ctx, _file(call)
+    etag = download.opaque_etag(row) if ctx.principal.is_limited else ""
+    return download.file_response(ctx.request, ctx.node, row, call.query.get("download", False), etag)
 
 
 def _archive(call: ApiCall) -> Response:
@@ -64,15 +73,17 @@ def _upload(call: ApiCall) -> upload.Uploaded:
     ctx = call.ctx
     if "If-Match" in ctx.request.headers or "If-None-Match" in ctx.request.headers:
         raise errors.UsageError("conditional headers are not supported here; use replace=false")
-    return upload.upload(ctx.request, ctx.node, call.query["path"], call.ctx.role, call.query.get("replace", True))
+    uploaded = upload.upload(ctx.request, ctx.node, call.query["path"], ctx.role, call.query.get("replace", True))
+    return _shown(call, uploaded)
 
 
 def _history(call: ApiCall) -> history.History:
     query = call.query
-    return history.list_versions(call.ctx.node, query["path"], query.get("limit", 100), query.get("after"))
+    page = history.list_versions(call.ctx.node, query["path"], query.get("limit", 100), query.get("after"))
+    return page._replace(rows=[_shown(call, it) for it in page.rows])
 
 
-ROUTES = (
+_ROUTES = (
     Route(
         "GET", "folder", Right.READ, _folder, "a page of a folder of pins, a stored directory or a bucket",
         listing.Folder,
@@ -88,7 +99,10 @@ ROUTES = (
         ),
         headers=(("If-None-Match", "an ETag: 304 if the page has not changed"),),
     ),
-    Route("GET", "file", Right.READ, _file, "the row of one file or stored directory", FileRow, (FILE, VERSION)),
+    Route(
+        "GET", "file", Right.READ, lambda call: _shown(call, _file(call)), "the row of one file or stored directory",
+        FileRow, (FILE, VERSION),
+    ),
     Route(
         "GET", "content", Right.READ, _content, "the bytes of a file with its content type, sandboxed for a browser",
         "*/*", (FILE, VERSION, Parameter("download", bool, "send it as an attachment")), other_statuses=(206,),
@@ -120,3 +134,4 @@ ROUTES = (
         json_body=restore.RecoverRequest,
     ),
 )
+ROUTES = tuple(it._replace(admits_keys=True) for it in _ROUTES)

@@ -97,6 +97,9 @@ class Route(NamedTuple):
     """The supported request headers, each with its description."""
     json_body: type[NamedTuple] | None = None
     """The named tuple that the request body is parsed into (`json_body.py`)."""
+    admits_keys: bool = False
+    """Whether the handler authorizes access keys as S3 does, in place of `required`. Other routes refuse limited keys.
+    """
 
     def match(self, segments: list[str]) -> str | None:
         """Return the placeholder's value ("" without one) if these segments are the route's path, or else None."""

@@ -32,9 +32,10 @@ def _revoke(call: ApiCall) -> RevokedShare:
     return revoked._replace(share=_at_this_host(call, revoked.share))
 
 
-def _token(call: ApiCall) -> str:
-    """Never None, with which the node would act with the gateway's own rights."""
-    return token_of(call.ctx.request) or ""
+def _token(call: ApiCall) -> str | None:
+    """With None, the node acts with the gateway's own rights, which only an admin key without limits shares."""
+    principal = call.ctx.principal
+    return None if principal.access_key and not principal.is_limited else token_of(call.ctx.request) or ""
 
 
 def _at_this_host(call: ApiCall, share: Share) -> Share:

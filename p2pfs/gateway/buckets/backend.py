@@ -60,7 +60,7 @@ class Backend:
     def __init__(self, node: NodeClient) -> None:
         self._node: NodeClient | BatchTransaction = node
         self._client = node
-        self._origin: Origin | None = None
+        self._origin = node.origin
         self._may_overwrite = True
         self.small_objects = SmallObjects(node)
         self.reads = ObjectReads(node)

@@ -28,6 +28,7 @@ ERROR_CODES: dict[str, ErrorCode] = {
     "AuthorizationHeaderMalformed": ErrorCode(400, "The Authorization header is malformed"),
     "AuthorizationQueryParametersError": ErrorCode(400, "The signature parameters of this URL are malformed"),
     "InvalidAccessKeyId": ErrorCode(403, "This access key does not exist"),
+    "ExpiredToken": ErrorCode(400, "The session has expired"),
     "InvalidToken": ErrorCode(400, "The security token is invalid"),
     "RequestTimeTooSkewed": ErrorCode(403, "The clocks of client and server are too far apart"),
     "SignatureDoesNotMatch": ErrorCode(
@@ -97,6 +98,15 @@ ERROR_CODES: dict[str, ErrorCode] = {
     "RequestTimeout": ErrorCode(400, "Timed out reading the body"),
     "TooManyBuckets": ErrorCode(400, "The maximum number of buckets has been reached"),
     "XAmzContentSHA256Mismatch": ErrorCode(400, "x-amz-content-sha256 does not match the received content"),
+    # STS
+    "ExpiredTokenException": ErrorCode(400, "The web identity token has expired"),
+    "IDPCommunicationError": ErrorCode(400, "The identity provider cannot be reached"),
+    "InvalidAction": ErrorCode(400, "STS has no such action"),
+    "InvalidClientTokenId": ErrorCode(403, "The access key or the session token is invalid"),
+    "InvalidIdentityToken": ErrorCode(400, "The web identity token is invalid"),
+    "MalformedPolicyDocument": ErrorCode(400, "The session policy is malformed"),
+    "PackedPolicyTooLarge": ErrorCode(400, "The session policy is too long"),
+    "ValidationError": ErrorCode(400, "A parameter is invalid"),
     # transient server errors
     "InternalError": ErrorCode(500, "Internal server error: try again"),
     "InsufficientStorage": ErrorCode(507, "There is no space left"),
@@ -115,6 +125,11 @@ class S3Error(errors.Refused):
         self.headers = headers or {}
         self.fields = fields
         super().__init__(f"{code}: {self.message}")
+
+    @classmethod
+    def of(cls, code: str, cause: errors.P2pfsError, **fields: str) -> S3Error:
+        """Return an error with the message of another."""
+        return cls(code, str(cause)[:1].upper() + str(cause)[1:], None, **fields)
 
 
 def invalid_argument(name: str, problem: str) -> S3Error:

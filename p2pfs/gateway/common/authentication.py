@@ -6,22 +6,20 @@ import contextlib
 import functools
 import ipaddress
 import logging
-import time
 
 from werkzeug.wrappers import Request
 
 from p2pfs import errors
-from p2pfs.core.auth.rights import ROLES, Right
-from p2pfs.core.auth.tokens import Token
+from p2pfs.core.auth.principal import ANONYMOUS, Principal
+from p2pfs.core.auth.rights import ROLES
+from p2pfs.gateway.common.credentials import Credentials
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.session_cookie import session_token
-from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
 
 log = logging.getLogger(__name__)
 
-MAX_TOKENS = 1024
-TOKEN_ID = "p2pfs.token_id"
-"""The WSGI environ key for the ID of the request's token, once that is verified."""
+PRINCIPAL = "p2pfs.principal"
+"""The WSGI environ key for the caller, once it is authenticated."""
 LOCAL_SUFFIXES = (".localhost", ".local", ".internal", ".home.arpa")
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 
@@ -40,56 +38,45 @@ def token_of(request: Request) -> str | None:
 
 
 class Authenticator:
-    """Maps the credentials of a request to rights."""
+    """Maps the credentials of a request to a principal."""
 
-    def __init__(self, node: NodeClient, anonymous: str, names: str = "") -> None:
+    def __init__(self, node: NodeClient, anonymous: str, names: str = "", accepts_keys: bool = True) -> None:
         """`names` lists the host names, besides local ones, under which anonymous access is allowed."""
-        self._node = node
+        self.credentials = Credentials(node)
         self._names = frozenset(names.split())
+        self._accepts_keys = accepts_keys
         self._has_warned = False
-        self.anonymous_rights = ROLES.get(anonymous, Right(0))
-        """The rights of an anonymous caller."""
-        self._token_cache: TtlCache[Token] = TtlCache(MAX_TOKENS)
+        self.anonymous = Principal(anonymous) if anonymous in ROLES else ANONYMOUS
+        """A caller without credentials."""
 
-    def rights(self, request: Request) -> Right:
-        """Return the caller's rights. Raises IdentityRefused for an invalid token, Forbidden for a cross-site write."""
-        rights = self._authenticate(request)
-        return self._rights_without_token(request) if rights is None else rights
-
-    def is_anonymous(self, request: Request) -> bool:
-        """Return whether the request has no valid token. Raises the same errors as `rights`."""
-        return self._authenticate(request) is None
-
-    def _authenticate(self, request: Request) -> Right | None:
+    def principal(self, request: Request) -> Principal:
+        """Return the caller. Raises IdentityRefused for an invalid token, and Forbidden for a cross-site write."""
         token = token_of(request)
-        if token is not None and "Authorization" in request.headers:
-            return self._token_rights(request, token)  # browsers never add this header, so there is no CSRF risk
-        if request.method not in SAFE_METHODS:
-            _check_origin(request, has_cookie=token is not None)
-        if token is None:
-            return None
+        check_origin(request)
         try:
-            return self._token_rights(request, token)
+            principal = self._without_token(request) if token is None else self._bearer(token)
         except errors.IdentityRefused:
-            return None  # a stale cookie must not block anonymous access
+            if "Authorization" in request.headers:
+                raise
+            principal = self._without_token(request)  # a stale cookie must not block anonymous access
+        request.environ[PRINCIPAL] = principal
+        return principal
 
-    def _rights_without_token(self, request: Request) -> Right:
-        """Return the anonymous rights, but only under a local or configured host name, to prevent DNS rebinding."""
+    def _bearer(self, token: str) -> Principal:
+        principal = self.credentials.bearer(token)
+        if principal.access_key and not (self._accepts_keys or principal.user):  # another node may have admitted it
+            raise errors.IdentityRefused("access keys cannot log in here: [gateway] key_login is off")
+        return principal
+
+    def _without_token(self, request: Request) -> Principal:
+        """Give the anonymous role only under a local or configured host name, to prevent DNS rebinding."""
         name = _host(request)
-        if not self.anonymous_rights or _is_local(name) or name in self._names:
-            return self.anonymous_rights
+        if not self.anonymous.role or _is_local(name) or name in self._names:
+            return self.anonymous
         if not self._has_warned:
             log.warning("anonymous clients may not read under the name %s; see [gateway] names", name[:200])
             self._has_warned = True
-        return Right(0)
-
-    def _token_rights(self, request: Request, token: str) -> Right:
-        info = self._token_cache.get(token)
-        if info is None:
-            info = self._node.admit(token)
-            self._token_cache.put(token, info, ttl_s=min(MAX_STALE_S, info.expires - time.time()))
-        request.environ[TOKEN_ID] = info.id
-        return ROLES[info.role]
+        return ANONYMOUS
 
 
 def _host(request: Request) -> str:
@@ -108,13 +95,15 @@ def _is_local(name: str) -> bool:
     return "." not in name or name.endswith(LOCAL_SUFFIXES)
 
 
-def _check_origin(request: Request, has_cookie: bool) -> None:
+def check_origin(request: Request) -> None:
     """Protect against CSRF: any site can make a browser send our cookie, or reach a server that is only local.
 
     Only same-origin pages may make changes. A request with neither a cookie nor an Origin header is not from a browser.
     """
+    if request.method in SAFE_METHODS or request.headers.get("Authorization", "").strip().lower().startswith("bearer "):
+        return  # browsers never add that header by themselves
     origin = request.headers.get("Origin")
-    if origin is None and not has_cookie:
+    if origin is None and session_token(request) is None:
         return
     scheme, _, host = (origin or "").partition("://")
     is_same_origin = host == request.host and scheme in ("https", request.scheme)  # a proxy may have terminated TLS

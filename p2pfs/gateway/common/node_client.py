@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import socket
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager
 from functools import partial
 from typing import Any, NamedTuple
@@ -16,6 +16,7 @@ from p2pfs.client.answers import Imported, PinRow, Restored
 from p2pfs.client.argument_checks import Ref
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
 from p2pfs.client.upload.receipts import Stored
+from p2pfs.core.auth.principal import Principal
 from p2pfs.core.auth.tokens import Token
 from p2pfs.core.buckets.names import is_bucket_name
 from p2pfs.core.buckets.rows import BucketInfo, WireRow, bucket_row_key, to_bucket
@@ -24,7 +25,7 @@ from p2pfs.core.ipld.cid import CID, begins_with_cid
 from p2pfs.core.json_records import decode
 from p2pfs.core.meta.cluster_time import prefer_own
 from p2pfs.core.meta.folder_scan import Scan
-from p2pfs.core.meta.ledger import RowKey, Txn
+from p2pfs.core.meta.ledger import Origin, RowKey, Txn
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.status import dashboard_stats
@@ -100,6 +101,10 @@ While it waits it calls the given keep-alive, since the node drops a silent uplo
 class NodeClient(Client):
     """A client that all greenlets can share. It raises only P2pfsError."""
 
+    principal = Principal("admin", "gateway")
+    """For whom it acts. `CallerNode` sets this and `origin`, and its subclasses override the checks below."""
+    origin: Origin | None = None
+
     def __init__(self, address: str, threads: BodyThreads | None = None) -> None:
         super().__init__(address)
         self._calls.pool.threads = threads
@@ -114,6 +119,11 @@ class NodeClient(Client):
     def admit(self, token: str) -> Token:
         """Validate a token with the node. Raises IdentityRefused or Forbidden."""
         return decode(Token, self._call_json("ADMIT", {"token": token}))
+
+    def personal_token(self, role: str, seconds: int, user: str, subject: str) -> tuple[str, int]:
+        """Return a token for a person whom a provider has logged in, and its expiry."""
+        issued = self._call_json("TOKEN", {"role": role, "seconds": seconds, "user": user, "subject": subject})
+        return issued["token"], issued["expires"]
 
     def resolve(self, ref: str) -> Resolved:
         """Resolve a REF, reading only the blocks on its path. A REF that starts with a CID is cached briefly."""
@@ -212,9 +222,26 @@ class NodeClient(Client):
         """Return whether a listing may contain this name and its CID. See `anonymous_access.GuardedNode`."""
         return True
 
-    def has_token(self) -> bool:
-        """Return whether the caller is not anonymous. See `anonymous_access.GuardedNode`."""
+    def may_list_bucket(self, bucket: str) -> bool:
+        """Return whether a list of buckets may contain this one."""
         return True
+
+    def authorize(
+        self, action: str, bucket: str, key: str = "", version: str = "", headers: Mapping[str, str] | None = None
+    ) -> None:
+        """Raise Forbidden if the caller has an access key that may not do this. See `key_access.KeyNode`."""
+
+    def authorize_listing(self, action: str, bucket: str, prefix: str, delimiter: str = "") -> str:
+        """Like `authorize`. Return the prefix that is to be listed, which may be a longer one."""
+        return prefix
+
+    def may_overwrite(self, bucket: str, key: str) -> bool:
+        """Return whether the caller's upload may replace an object."""
+        return True
+
+    def has_token(self) -> bool:
+        """Return whether the caller is not anonymous."""
+        return not self.principal.is_anonymous
 
     def require_token(self, what: str) -> None:
         """Raise Forbidden if the caller is anonymous."""

@@ -1,4 +1,4 @@
-"""The per-request context that handlers receive: the request, the caller's rights and the node client."""
+"""The per-request context that handlers receive: the request, the caller and the node client."""
 
 from __future__ import annotations
 
@@ -10,24 +10,23 @@ from werkzeug.wrappers import Request
 
 from p2pfs import errors
 from p2pfs.core.auth import rights
+from p2pfs.core.auth.principal import Principal
 from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.common.authentication import Authenticator
 from p2pfs.gateway.common.node_client import NodeClient
 
-Guard = Callable[[NodeClient, Request, Callable[[], bool]], NodeClient]
-"""Wraps a client so that it hides restricted buckets when the function says that the caller is anonymous."""
+Guard = Callable[[Request, Principal], NodeClient]
+"""Returns a client that does only what a caller may."""
 
 
 class RequestContext:
-    """The state of one request. The path and the caller's rights are evaluated on first use."""
+    """The state of one request. The path and the caller are evaluated on first use."""
 
     def __init__(self, request: Request, node: NodeClient, authenticator: Authenticator, guard: Guard) -> None:
         self.request = request
-        self.node = node
         self.unguarded_node = node
-        """The client for a request whose credential is not a token, such as a share link."""
-        if authenticator.anonymous_rights:
-            self.node = guard(node, request, functools.partial(authenticator.is_anonymous, request))
+        """The client for what needs no caller, such as a login or a health check."""
+        self.credentials = authenticator.credentials
         self._authenticator = authenticator
         self._guard = guard
 
@@ -41,34 +40,37 @@ class RequestContext:
         return [unquote_to_bytes(segment).decode("utf-8", "surrogateescape") for segment in path[1:].split("/")]
 
     @functools.cached_property
-    def rights(self) -> Right:
-        """The caller's rights. Raises IdentityRefused or Forbidden."""
-        return self._authenticator.rights(self.request)
+    def principal(self) -> Principal:
+        """The caller. Raises IdentityRefused or Forbidden."""
+        return self._authenticator.principal(self.request)
+
+    @functools.cached_property
+    def node(self) -> NodeClient:
+        """The client that acts for the caller."""
+        return self._guard(self.request, self.principal)
 
     @property
     def shared_node(self) -> NodeClient:
         """The client to use for a response that is shared with other, possibly anonymous, callers."""
-        return self._guard(self.node, self.request, lambda: True) if self.is_public else self.node
-
-    @property
-    def is_anonymous(self) -> bool:
-        """Whether the request has no valid token. Raises the same errors as `rights`."""
-        return self._authenticator.is_anonymous(self.request)
+        return self._guard(self.request, self._authenticator.anonymous) if self.is_public else self.unguarded_node
 
     @property
     def is_public(self) -> bool:
         """Whether anonymous reads are allowed, in which case shared caches may store the response."""
-        return Right.READ in self._authenticator.anonymous_rights
+        return self._authenticator.anonymous.may(Right.READ)
 
     @property
     def role(self) -> str:
         """The caller's role, for the node to enforce, since the gateway's control socket has more rights."""
-        return next(role for role in reversed(rights.ROLES) if rights.ROLES[role] in self.rights)
+        return self.principal.role
 
     def require(self, right: Right) -> None:
-        """Require a right. Raises IdentityRefused if the caller has no rights at all, and Forbidden otherwise."""
-        reason = rights.denial_reason(right, self.rights)
-        if reason is not None and not self.rights:
+        """Require a right to the whole cluster. Raises IdentityRefused for a caller without a role, or Forbidden."""
+        principal = self.principal
+        reason = rights.denial_reason(right, principal.cluster_rights)
+        if reason is not None and principal.is_limited:
+            raise errors.Forbidden("this access key reaches only buckets, not pins, CIDs or the cluster")
+        if reason is not None and not principal.role:
             raise errors.IdentityRefused(
                 "a token is needed: `p2pfs-cli web` opens this in a browser, `p2pfs-cli token` prints one for programs "
                 "(Authorization: Bearer TOKEN)"

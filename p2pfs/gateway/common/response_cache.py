@@ -58,7 +58,7 @@ class ResponseCache:
             entry.refresh_at = math.inf
             return None
         with contextlib.suppress(errors.P2pfsError):  # the handler reports the error
-            if Right.READ in ctx.rights:
+            if Right.READ in ctx.principal.cluster_rights:
                 return entry
         return None
 

@@ -148,6 +148,9 @@ class _Plan:
 
     def apply(self, is_dry_run: bool) -> float | None:
         """Delete what was added, and return the time until which the pins can be restored."""
+        for bucket, ops in self._objects.items():
+            for op in ops:
+                self._node.authorize("DeleteObject", bucket, op.key, op.version_id)
         if is_dry_run:
             return self._node.unpin_exactly([], is_dry_run=True) if self._pins else None
         until = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from functools import partial
 
 from werkzeug.wrappers import Request, Response
@@ -39,6 +40,11 @@ def file_response(request: Request, node: NodeClient, row: FileRow, is_download:
         response.headers["Content-Encoding"] = row.content_encoding
     set_etag(response, etag)
     return sandboxed(response, "attachment" if is_download else "inline", last_segment(row.path))
+
+
+def opaque_etag(row: FileRow) -> str:
+    """Return an ETag that hides the CID, which outlasts a credential wherever anonymous clients may read /ipfs/."""
+    return hashlib.sha256(f"share {row.cid}".encode()).hexdigest()[:32]
 
 
 def sandboxed(response: Response, disposition: str, name: str) -> Response:

@@ -29,6 +29,8 @@ def list_versions(node: NodeClient, path: str, limit: int, after: str | None) ->
     found: list[tuple[str, Source]]
     if place := lookup.in_bucket(node, path):
         node.require_token("older versions of objects")
+        if node.authorize_listing("ListBucketVersions", place.bucket.name, place.key) != place.key:
+            raise errors.Forbidden(f"this access key is for objects with the prefix {node.principal.prefix} only")
         found = [("objects", partial(_of_object, node, place))]
     elif (pinned := lookup.in_pin(node, path)) and path.startswith(BY_CID):
         return History([lookup.find(node, path)], None)

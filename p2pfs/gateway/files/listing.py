@@ -99,14 +99,15 @@ def _read_all(found: Sources) -> list[FileRow]:
 
 
 def _open(node: NodeClient, path: str, selected: Filter) -> tuple[Folder, Sources]:
+    pins = partial(row_sources.names, node, "", path, selected)
+    if path in ("", SCHEME):
+        has_pins = not path and not node.principal.is_limited
+        return Folder(path, "top", has_pins), [*_buckets(node, selected, pins), *(
+            [("unnamed", partial(row_sources.unnamed_pins, node, selected))] if has_pins else []
+        )]
     if place := lookup.in_bucket(node, path):
         objects = partial(row_sources.names, node, place.bucket.name, place.key, selected)
         return Folder(path, "bucket", True, versioning=place.bucket.versioning == "Enabled"), [("objects", objects)]
-    pins = partial(row_sources.names, node, "", path, selected)
-    if path in ("", SCHEME):
-        return Folder(path, "top", not path), [*_buckets(node, selected, pins), *(
-            [] if path else [("unnamed", partial(row_sources.unnamed_pins, node, selected))]
-        )]
     pinned = lookup.in_pin(node, path)
     found: Sources = [] if path.startswith(BY_CID) else [("names", pins)]
     stored = pinned and lookup.entry_at(node, pinned)
@@ -125,10 +126,18 @@ def _buckets(node: NodeClient, selected: Filter, pins: Source) -> Iterator[tuple
             return row_sources.buckets(node, selected, position, limit)
         return [], None
 
+    def objects(bucket: str, position: str, limit: int) -> Page:
+        try:
+            return row_sources.names(node, bucket, "", selected, position, limit)
+        except errors.Forbidden:
+            if node.principal.is_anonymous:
+                raise
+            return [], None  # an access key searches the buckets that it may list
+
     if selected.state == "live":
         yield "buckets", buckets
     yield "names", pins
     if selected.is_recursive:
         with contextlib.suppress(errors.Unready):
             for bucket in row_sources.visible_buckets(node):
-                yield f"objects/{bucket.name}", partial(row_sources.names, node, bucket.name, "", selected)
+                yield f"objects/{bucket.name}", partial(objects, bucket.name)

@@ -49,6 +49,8 @@ def in_bucket(node: NodeClient, path: str) -> InBucket | None:
     Afterwards, the node's replica has every write that was acknowledged before.
     """
     if not path.startswith(SCHEME) or "/" not in path.removeprefix(SCHEME):
+        if node.principal.is_limited:
+            raise errors.Forbidden(f"this access key reaches only buckets, whose paths begin with {SCHEME}BUCKET/")
         return None
     name, key = split_name(name_in(path))
     if not key.isascii() and any("\ud800" <= char <= "\udfff" for char in key):
@@ -115,6 +117,7 @@ def find(node: NodeClient, path: str, version: str = "") -> FileRow:
     if place := in_bucket(node, path):
         if version:
             node.require_token("older versions of objects")
+        node.authorize("GetObject", place.bucket.name, place.key, version)
         with contextlib.suppress(S3Error):
             obj = Backend(node).object(place.bucket.name, place.key, version)
             row = object_row(place.bucket.name, obj, node.stamp_ms()) if obj.cid else None

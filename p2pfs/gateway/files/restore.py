@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from itertools import takewhile
 from typing import NamedTuple
+from urllib.parse import urlencode
 
 from p2pfs import errors
 from p2pfs.core.buckets.names import split_name
+from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files import lookup, selection
@@ -41,6 +43,9 @@ def recover(node: NodeClient, request: RecoverRequest, role: str, is_dry_run: bo
     if not (rows or following or request.after):
         raise errors.NotFound("nothing that was selected is removed and can be restored")
     backend = Backend(node)
+    for row in rows:  # a refusal comes before any change
+        if row.kind == "object" and node.principal.access_key:
+            _authorize(node, backend, row, is_copy=bool(request.version))
     for row in () if is_dry_run else rows:
         if row.kind == "object":
             _recover_object(node, backend, row, is_copy=bool(request.version))
@@ -54,6 +59,22 @@ def recover(node: NodeClient, request: RecoverRequest, role: str, is_dry_run: bo
     return Recovered(len(rows), sum(row.size or 0 for row in rows), examples, following)
 
 
+def _authorize(node: NodeClient, backend: Backend, row: FileRow, is_copy: bool) -> None:
+    bucket, key = split_name(name_in(row.path))
+    if not is_copy:
+        for marker in _markers(backend, bucket, key):
+            node.authorize("DeleteObject", bucket, key, marker.version_id)
+        return
+    if tags := backend.object(bucket, key, row.version or "").tags:
+        node.authorize("GetObjectTagging", bucket, key, row.version or "")
+    node.authorize("PutObject", bucket, key, headers={"x-amz-tagging": urlencode(tags)} if tags else None)
+
+
+def _markers(backend: Backend, bucket: str, key: str) -> list[Object]:
+    """Return the delete markers that hide a key, oldest first."""
+    return list(takewhile(lambda it: not it.cid, backend.history(bucket, key)))[::-1]
+
+
 def _recover_object(node: NodeClient, backend: Backend, row: FileRow, is_copy: bool) -> None:
     bucket, key = split_name(name_in(row.path))
     if is_copy:  # as CopyObject does, it leaves the lock and the ACL to the bucket
@@ -61,7 +82,9 @@ def _recover_object(node: NodeClient, backend: Backend, row: FileRow, is_copy: b
         if not old.encryption and backend.cached_bucket(bucket).requires_encryption:
             cid, whole = old.cid, old.replace(parts=[], part_sums=[], sums={})
             old = store_content(node, backend, bucket, lambda _: (it for it in node.read(cid)), whole)
+        if not node.may_overwrite(bucket, key):
+            backend = backend.without_overwrites()
         backend.put(bucket, old.as_copy(lock={}, acl="").replace(at=node.stamp_ms()), None)
         return
-    for marker in reversed(list(takewhile(lambda it: not it.cid, backend.history(bucket, key)))):
+    for marker in _markers(backend, bucket, key):
         backend.delete_version(bucket, key, marker.version_id)

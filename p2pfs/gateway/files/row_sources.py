@@ -36,7 +36,7 @@ class Filter(NamedTuple):
 
 def visible_buckets(node: NodeClient, after: str = "") -> Iterator[BucketInfo]:
     """Yield the buckets that the caller may list, from this node's replica, so that pins never need a Raft leader."""
-    return (it for it in node.local_buckets(after) if node.may_show(f"{SCHEME}{it.name}/"))
+    return (it for it in node.local_buckets(after) if node.may_list_bucket(it.name))
 
 
 def buckets(node: NodeClient, selected: Filter, position: str, limit: int) -> Page:
@@ -46,7 +46,7 @@ def buckets(node: NodeClient, selected: Filter, position: str, limit: int) -> Pa
         if selected.matches(bucket.name):
             if len(rows) == limit:
                 return rows, rows[-1].name
-            count, size = node.row_usage(OBJECT, bucket.name)
+            count, size = (None, None) if node.principal.prefix else node.row_usage(OBJECT, bucket.name)
             path = f"{SCHEME}{bucket.name}/"
             rows.append(FileRow(bucket.name, path, "folder", "bucket", size, bucket.at / 1000, objects=count))
     return rows, None

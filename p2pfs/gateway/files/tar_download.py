@@ -10,7 +10,7 @@ from itertools import chain
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
-from p2pfs.core.buckets.names import SCHEME
+from p2pfs.core.buckets.names import SCHEME, split_name
 from p2pfs.core.ipld.directory import DirEntry
 from p2pfs.gateway.common import block_loader, file_names, tar_response
 from p2pfs.gateway.common.node_client import NodeClient
@@ -33,7 +33,9 @@ def respond(request: Request, node: NodeClient, folder: str, select: Sequence[st
     if folder and any(path.startswith((SCHEME, BY_CID)) != folder.startswith((SCHEME, BY_CID)) for path in paths):
         raise errors.UsageError(f"the selection is not inside {folder[:200]!r}")
     for path in paths:  # afterwards, an error can only abort the download
-        if not lookup.in_bucket(node, path) or not is_folder(path):
+        if (place := lookup.in_bucket(node, path)) and is_folder(path):
+            node.authorize_listing("ListBucket", place.bucket.name, place.key)
+        else:
             rows, following = selection.expand(node, path)("", 1)
             if not rows and following is None:
                 raise errors.NotFound(f"there is no {path[:200]!r}")
@@ -62,7 +64,7 @@ def _pieces(node: NodeClient, rows: Iterator[FileRow], folder: str, top: str) ->
         name = top + (name if folder else name.removeprefix(SCHEME).removeprefix(BY_CID))
         if (first := name.partition("/")[0]).lstrip("_") == NOTE:
             taken.add(first)
-        if reason := _obstacle(row, name):
+        if reason := _denial(node, row) or _obstacle(row, name):
             omitted += 1
             notes += [f"{file_names.display_name(name)}: {reason}\n"] if omitted <= MAX_NOTED else []
         elif row.type == "file" and name.endswith("/"):  # an S3 client's mark for a folder
@@ -77,6 +79,15 @@ def _pieces(node: NodeClient, rows: Iterator[FileRow], folder: str, top: str) ->
         note = "_" + max(taken, key=len) if NOTE in taken else NOTE  # it must not replace a stored file
         yield partial(tar_response.generated_entry, note, tarfile.REGTYPE, "".join(notes).encode())
     yield partial(bytes, tar_response.END_OF_ARCHIVE)
+
+
+def _denial(node: NodeClient, row: FileRow) -> str:
+    if row.kind == "object" and node.principal.access_key:
+        try:
+            node.authorize("GetObject", *split_name(name_in(row.path)))
+        except (errors.Forbidden, errors.NotFound):
+            return "your access key may not read it"
+    return ""
 
 
 def _obstacle(row: FileRow, name: str) -> str:

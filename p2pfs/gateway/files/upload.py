@@ -99,6 +99,9 @@ def _put_object(
             raise ConditionFailed(f"{SCHEME}{bucket}/{key} already exists")
 
     check_key(key)
+    node.authorize("PutObject", bucket, key)
+    if not node.may_overwrite(bucket, key):
+        backend = backend.without_overwrites()
     if content_type in UNKNOWN_TYPES:
         content_type = type_by_name(key) or "application/octet-stream"
     obj = store_content(node, backend, bucket, source, Object(key, 0, 0, 0, headers={"Content-Type": content_type}))

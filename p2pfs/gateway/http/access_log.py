@@ -15,7 +15,8 @@ from datetime import UTC, datetime
 from typing import Any
 from urllib.parse import unquote
 
-from p2pfs.core.auth import share_links, tokens
+from p2pfs.core.auth import sessions, share_links, tokens
+from p2pfs.core.auth.principal import Principal
 from p2pfs.gateway.http.log_writer import LogWriter
 
 log = logging.getLogger(__name__)
@@ -26,7 +27,9 @@ response. Empty values are omitted."""
 MAX_TEXT_CHARS = 1024
 FLUSH_S = 1.0
 """How long a process that stops waits for its last lines to be written."""
-_CREDENTIAL = re.compile(rf"((?:signature|token|#k|%23k)(?:=|%(?:25)*3d)|{tokens.PREFIX}).*", re.IGNORECASE | re.DOTALL)
+_CREDENTIAL = re.compile(
+    rf"((?:signature|token|#k|%23k)(?:=|%(?:25)*3d)|{tokens.PREFIX}|{sessions.PREFIX}).*", re.IGNORECASE | re.DOTALL
+)
 _SHARE_SECRET = re.compile(rf"^(/*{share_links.URL_PREFIX.strip('/')}/+[^/]{{32}})[^/]+", re.IGNORECASE)
 """Unlike `share_links.redacted`, this also covers a mistyped link."""
 
@@ -34,6 +37,11 @@ _SHARE_SECRET = re.compile(rf"^(/*{share_links.URL_PREFIX.strip('/')}/+[^/]{{32}
 def redacted(path: str) -> str:
     """Return a decoded path without a share link's secret, or the credentials of a URL that was escaped as a whole."""
     return _SHARE_SECRET.sub(r"\1...", _CREDENTIAL.sub(r"\1...", share_links.redacted(path)))
+
+
+def caller_fields(principal: Principal) -> dict[str, str]:
+    """Return the fields that say who made a request."""
+    return {"access_key": principal.access_key, "token_id": principal.id, "user": principal.user}
 
 
 class AccessLog:

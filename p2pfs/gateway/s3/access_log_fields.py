@@ -9,7 +9,7 @@ from typing import Any
 from urllib.parse import unquote
 
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.http.access_log import redacted
+from p2pfs.gateway.http.access_log import caller_fields, redacted
 from p2pfs.gateway.s3 import routing
 from p2pfs.gateway.s3.handlers.copy_object import SOURCE, parse_source
 from p2pfs.gateway.s3.request import S3Request
@@ -23,8 +23,8 @@ HIDDEN = "(hidden)"
 def describe(request: S3Request, response: S3Response) -> Iterator[dict[str, Any]]:
     """Yield the fields of the request's line, and of a further line for each object of a DeleteObjects."""
     fields = {"request_id": request.id, **_caller(request, response.error_code), "error": response.error_code}
-    if response.operation:
-        yield fields | {"operation": response.operation}
+    if operation := response.operation or request.sts_action:
+        yield fields | {"operation": operation}
         return
     with contextlib.suppress(S3Error):  # a malformed request has only some of these
         fields |= {"bucket": request.bucket, "object": request.key, **({"path": ""} if request.bucket else {})}
@@ -49,8 +49,8 @@ def describe(request: S3Request, response: S3Response) -> Iterator[dict[str, Any
 
 
 def _caller(request: S3Request, error_code: str) -> dict[str, str]:
-    if key := request.verified_access_key:
-        return {"access_key": key}
+    if any(principal := request.verified_principal):
+        return caller_fields(principal)
     match = _CLAIM.search(request.headers.get("authorization", "")) or _CLAIM.search(unquote(request.raw_query))
     if match is None:
         return {"claimed_key": HIDDEN if error_code in ("SignatureDoesNotMatch", "InvalidAccessKeyId") else ""}

@@ -10,14 +10,16 @@ from typing import Any
 from p2pfs import errors
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.error_codes import NODE_ERROR_CODES, S3Error
+from p2pfs.gateway.common.credentials import Credentials
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http import access_log, metrics
 from p2pfs.gateway.http.server import refuse_overload
-from p2pfs.gateway.s3 import access_log_fields, minio_endpoints, routing, xml_documents
+from p2pfs.gateway.oidc.federation import Federation
+from p2pfs.gateway.s3 import access_log_fields, minio_endpoints, routing, sts, xml_documents
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
 from p2pfs.gateway.s3.auth import authorization
 from p2pfs.gateway.s3.handlers import cors, post_object
-from p2pfs.gateway.s3.request import AccessKeyCache, S3Request
+from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
 
 log = logging.getLogger(__name__)
@@ -31,18 +33,20 @@ class S3Application:
     def __init__(self, node: NodeClient) -> None:
         self._node = node
         self._backend = Backend(node)
-        self._access_keys = AccessKeyCache(node)
+        self._credentials = Credentials(node)
+        self._federation = Federation()
         self._domains: list[str] = []
         self._minio = minio_endpoints.MinioEndpoints()
 
     def configure(self, config: dict[str, Any]) -> None:
         """Apply the configuration sent by the node."""
         self._domains = config["domains"].split()
+        self._federation.configure(config.get("oidc", {}))
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Handle one request, add the common response headers and record metrics."""
         started = time.monotonic()
-        request = S3Request(environ, self._node, self._backend, self._access_keys, self._domains)
+        request = S3Request(environ, self._node, self._backend, self._credentials, self._domains)
         response = self._respond(request, environ)
         response.headers["x-amz-request-id"] = request.id
         response.headers.setdefault("Server", "p2pfs")
@@ -58,7 +62,7 @@ class S3Application:
             refuse_overload(environ)
             if request.path.startswith(minio_endpoints.PREFIX) and (response := self._minio.respond(request)):
                 return response
-            return _handle(request)
+            return sts.respond(request, self._federation) if sts.is_for_sts(request) else _handle(request)
         except S3Error as error:
             return _error_response(request, _with_hint(request, error))
         except errors.P2pfsError as error:
@@ -100,6 +104,8 @@ def _with_hint(request: S3Request, error: S3Error) -> S3Error:
 
 
 def _error_response(request: S3Request, error: S3Error) -> S3Response:
+    if request.sts_action:
+        return sts.error_response(request, error)
     if error.status == 304:
         return S3Response(status=304, headers=error.headers)
     body = b"" if request.method == "HEAD" else xml_documents.error_document(error, request.path, request.id)

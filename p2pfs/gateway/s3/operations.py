@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
+from p2pfs.core.auth.principal import NO_RIGHTS
 from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.s3.checksums import ALGORITHMS
@@ -28,7 +29,7 @@ from p2pfs.gateway.s3.handlers import (
     put_object,
     website,
 )
-from p2pfs.gateway.s3.request import NO_RIGHTS, S3Request
+from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.s3.website_config import REDIRECT_LOCATION
 
@@ -214,7 +215,7 @@ OPERATIONS = (
 _ALWAYS_IGNORED = (
     "x-amz-api-version",  # S3 has one version of its API
     "x-amz-user-agent",  # browsers do not let an SDK set User-Agent
-    "x-amz-security-token",  # there are no temporary credentials, so the signature alone decides
+    "x-amz-security-token",  # a session's token is checked with the signature, and another service's means nothing
     "x-amz-request-payer",  # nobody is charged
     "x-amz-transition-default-minimum-object-size",  # lifecycle rules with transitions are refused
     "x-amz-bucket-object-lock-token",  # object lock can be enabled without a token

@@ -1,22 +1,21 @@
-"""Represents an S3 request: its bucket and key, the access key that signed it, and that key's permissions."""
+"""Represents an S3 request: its bucket and key, its inputs, and who signed it."""
 
 from __future__ import annotations
 
 import functools
-import logging
 import random
 from datetime import UTC, datetime
 from typing import Any
 
 from werkzeug.wrappers import Request
 
-from p2pfs import errors, green
-from p2pfs.core.auth.rights import BACKUP, KEY_ROLES, Right
+from p2pfs import errors
+from p2pfs.core.auth.principal import ANONYMOUS, Principal
 from p2pfs.core.meta.ledger import MAX_ORIGIN_CHARS, Origin
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.common.credentials import Credentials, SessionExpired, Signer, UnknownKey
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.http.body import Body
 from p2pfs.gateway.http.gather import gather
 from p2pfs.gateway.http.server import FIELDS
@@ -27,68 +26,30 @@ from p2pfs.gateway.s3.payload import Payload
 from p2pfs.gateway.s3.signing import SignatureClaim, SigningKey, parse_signature
 from p2pfs.gateway.s3.xml_documents import MAX_BYTES
 
-log = logging.getLogger(__name__)
-
-MAX_CACHED_KEYS = 1024
-NO_RIGHTS = Right(0)
+SESSION_TOKEN = "x-amz-security-token"
 ENTITY_HEADERS = ("content-", "cache-control", "expires")
 """In a form upload, these headers describe the form and not the file in it."""
 FORM_HEADERS = (*ENTITY_HEADERS, "x-amz-", "if-")
 
 
-class AccessKeyCache:
-    """A short-lived cache of access keys."""
-
-    def __init__(self, node: NodeClient) -> None:
-        self._node = node
-        self._cache: TtlCache[dict[str, Any]] = TtlCache(MAX_CACHED_KEYS)
-        self._group = green.Group("key-use")
-
-    def find(self, access_key: str) -> dict[str, Any]:
-        """Return the key's role, buckets and secret. Raises S3Error InvalidAccessKeyId, also if it has expired."""
-        entry = self._cache.get(access_key)
-        if entry is None:
-            try:
-                entry = self._node.signer(access_key)
-            except errors.NotFound:
-                raise S3Error("InvalidAccessKeyId", AWSAccessKeyId=access_key) from None
-            entry.setdefault("buckets", [entry["bucket"]] if entry["bucket"] else [])  # an older node omits it
-            self._cache.put(access_key, entry)
-        if entry.get("expires") is not None and entry["expires"] * 1000 <= self._node.stamp_ms():
-            raise S3Error("InvalidAccessKeyId", "This access key has expired", AWSAccessKeyId=access_key)
-        return entry
-
-    def note_use(self, entry: dict[str, Any]) -> None:
-        """Record a valid signature in the background, if the node asked for that when `find` fetched the entry."""
-        if entry.pop("is_use_due", False):
-            self._group.spawn("record", self._record_use, entry["access_key"])
-
-    def _record_use(self, access_key: str) -> None:
-        try:
-            self._node.record_key_use(access_key)
-        except errors.P2pfsError as error:  # the node asks again when the entry has expired
-            log.info("cannot record the use of the access key %s: %s", access_key, error)
-
-
-ANONYMOUS = {"access_key": "", "role": "", "buckets": ["-"]}
-"""The identity of an anonymous caller: it has no role and is limited to an invalid bucket name."""
-
-
 class S3Request:
     """The state of one S3 request. The address is parsed and the signature verified on first use."""
 
+    sts_action = ""
+    """Set if the request is for STS, which has its own form of errors."""
+    _signing_key: SigningKey | None = None
+
     def __init__(
-        self, environ: dict[str, Any], node: NodeClient, backend: Backend, access_keys: AccessKeyCache,
-        domains: list[str]
+        self, environ: dict[str, Any], node: NodeClient, backend: Backend, credentials: Credentials, domains: list[str]
     ) -> None:
-        self._environ = environ
+        self.environ = environ
         self.body: Body = environ["wsgi.input"]
         self.node = node
         self.backend = backend
         self.method: str = environ["REQUEST_METHOD"]
         self.id = f"{random.getrandbits(64):016X}"
         """Identifies the request in responses and in the log."""
-        self._access_keys = access_keys
+        self.credentials = credentials
         self._domains = domains
         self.path, _, self.raw_query = environ["RAW_URI"].partition("?")
         self.headers: dict[str, str] = environ[FIELDS]
@@ -115,7 +76,7 @@ class S3Request:
     @property
     def wsgi(self) -> Request:
         """A werkzeug request, for the few operations that need the client's address or the URL."""
-        return Request(self._environ)
+        return Request(self.environ)
 
     @functools.cached_property
     def address(self) -> S3Address:
@@ -137,80 +98,50 @@ class S3Request:
         """The unverified signature from the header or URL, or None if there is none. Raises S3Error."""
         host_bucket = self.address.bucket if self.address.is_virtual_hosted else ""
         return parse_signature(
-            self.method, self.path, self.raw_query, self._environ[FIELDS], datetime.now(UTC), host_bucket=host_bucket
+            self.method, self.path, self.raw_query, self.environ[FIELDS], datetime.now(UTC), host_bucket=host_bucket
         )
 
     @functools.cached_property
-    def _identity(self) -> tuple[dict[str, Any], SigningKey | None]:
+    def principal(self) -> Principal:
+        """The caller. Raises S3Error for invalid credentials."""
         if self.claim is None:
-            return ANONYMOUS, None
-        signer = self._access_keys.find(self.claim.access_key)
-        signing_key = self.claim.check(signer["secret_key"])
-        self._access_keys.note_use(signer)
-        return signer, signing_key
+            return ANONYMOUS
+        principal, secret = self._signer(self.claim, self.headers.get(SESSION_TOKEN, ""))
+        self._signing_key = self.claim.check(secret)
+        self.credentials.note_use(principal.access_key)
+        return principal
 
-    def authenticate(self, claim: SignatureClaim) -> None:
-        """Verify a form's signature and make its signer the caller. Raises S3Error SignatureDoesNotMatch."""
-        signer = self._access_keys.find(claim.access_key)
-        claim.verify(signer["secret_key"])
-        self._access_keys.note_use(signer)
-        self.claim, self._identity = claim, (signer, None)
+    def authenticate(self, claim: SignatureClaim, session_token: str) -> None:
+        """Verify the signature of a form or of a call to STS, and make its signer the caller. Raises S3Error."""
+        principal, secret = self._signer(claim, session_token)
+        claim.verify(secret)
+        self.credentials.note_use(principal.access_key)
+        self.claim, self.principal = claim, principal
 
-    @property
-    def access_key(self) -> str:
-        """The access key that signed the request, or an empty string if it is anonymous."""
-        name: str = self._identity[0]["access_key"]
-        return name
-
-    @property
-    def verified_access_key(self) -> str:
-        """Like `access_key`, but never raises: empty unless a signature has been verified already."""
-        return self.access_key if "_identity" in vars(self) else ""
+    def _signer(self, claim: SignatureClaim, session_token: str) -> Signer:
+        try:
+            return self.credentials.signer(claim.access_key, session_token)
+        except UnknownKey as error:
+            raise S3Error.of("InvalidAccessKeyId", error, AWSAccessKeyId=claim.access_key) from None
+        except errors.IdentityRefused as error:
+            raise S3Error.of("ExpiredToken" if isinstance(error, SessionExpired) else "InvalidToken", error) from None
 
     @property
-    def bucket_scope(self) -> list[str]:
-        """The buckets to which the access key is restricted, or an empty list if it is unrestricted."""
-        names: list[str] = self._identity[0]["buckets"]
-        return names
-
-    @property
-    def key_prefix(self) -> str:
-        """The prefix of the object keys to which the access key is restricted, or an empty string."""
-        prefix: str = self._identity[0].get("prefix", "")
-        return prefix
-
-    @property
-    def is_write_once(self) -> bool:
-        """Whether the access key has the role that cannot delete or overwrite."""
-        role: str = self._identity[0]["role"]
-        return role == BACKUP
-
-    def is_in_scope(self, bucket: str) -> bool:
-        """Return whether the access key is for this bucket."""
-        return not self.bucket_scope or bucket in self.bucket_scope
-
-    def may(self, right: Right) -> bool:
-        """Return whether the access key's role has this right. Raises S3Error for an invalid signature."""
-        return right in KEY_ROLES.get(self._identity[0]["role"], NO_RIGHTS)
-
-    def denial(self, right: Right, bucket: str) -> S3Error | None:
-        """Return the error if the access key does not have this right on the bucket, or None. Raises like `may`."""
-        if not self.access_key:
-            return S3Error("AccessDenied", "Sign the request: p2pfs-cli s3 key new makes an access key")
-        if not self.may(right):
-            return S3Error("AccessDenied", f"This access key has the role {self._identity[0]['role']}")
-        if bucket and not self.is_in_scope(bucket):
-            scope = f"bucket{'s' * (len(self.bucket_scope) > 1)} {', '.join(self.bucket_scope)}"
-            return S3Error("AccessDenied", f"This access key is for the {scope} only")
-        return None
+    def verified_principal(self) -> Principal:
+        """Like `principal`, but never raises: anonymous unless the credentials have been verified already."""
+        return self.principal if "principal" in vars(self) else ANONYMOUS
 
     def origin(self, operation: str) -> Origin:
         """Return what events say about this request. Raises S3Error for an invalid signature."""
-        return Origin(operation, self.access_key, self._environ.get("REMOTE_ADDR", "")[:MAX_ORIGIN_CHARS], self.id)
+        address = self.environ.get("REMOTE_ADDR", "")[:MAX_ORIGIN_CHARS]
+        return Origin(operation, self.principal.access_key, address, self.id, self.principal.user)
+
+    def _chunk_key(self) -> SigningKey | None:
+        return None if self.principal.is_anonymous else self._signing_key
 
     def payload(self, *extra: str) -> Payload:
         """Return the body as a verifying stream that also computes the checksums named in `extra`."""
-        return Payload(self.body, self.headers, self._identity[1], extra)
+        return Payload(self.body, self.headers, self._chunk_key(), extra)
 
     def document(self, ignore_prefix: str = "\0") -> bytes:
         """Read and verify a short body, ignoring headers with the prefix `ignore_prefix`. Raises S3Error."""
@@ -220,7 +151,7 @@ class S3Request:
 
     def _read_document(self, ignore_prefix: str) -> bytes:
         headers = {name: value for name, value in self.headers.items() if not name.startswith(ignore_prefix)}
-        payload = Payload(self.body, headers, self._identity[1])
+        payload = Payload(self.body, headers, self._chunk_key())
         document = gather(lambda size: self.body.read(size, payload), MAX_BYTES + 1)
         if len(document) > MAX_BYTES:
             raise S3Error("MalformedXML", f"The document is longer than {MAX_BYTES} bytes")

@@ -116,16 +116,16 @@ class SignatureClaim(NamedTuple):
 
 
 def parse_signature(method: str, path: str, query: str, headers: Mapping[str, str], now: datetime, *,
-               host_bucket: str = "") -> SignatureClaim | None:
+               host_bucket: str = "", service: str = "s3", body_sha256: str = "") -> SignatureClaim | None:
     """Extract the access key and signature from a request, or return None if it is anonymous.
 
     `path` and `query` are undecoded. `headers` has lowercase names, repeated values joined by commas, and bytes as
-    Latin-1. `host_bucket` is the bucket of a virtual-hosted-style request. Raises S3Error if the signature is
-    malformed, expired or not yet valid.
+    Latin-1. `host_bucket` is the bucket of a virtual-hosted-style request. Services other than S3 sign `body_sha256`
+    without sending it. Raises S3Error if the signature is malformed, expired or not yet valid.
     """
     parameters = _parameters(query) if query else []
     names = dict(reversed(parameters))  # the first value of a repeated name wins
-    request = _SignedRequest(method, path, parameters, names, headers, now, host_bucket)
+    request = _SignedRequest(method, path, parameters, names, headers, now, host_bucket, service, body_sha256)
     authorization = headers.get("authorization", "")
     sources = [bool(authorization), "X-Amz-Algorithm" in names, "AWSAccessKeyId" in names]
     if sum(sources) > 1:
@@ -178,6 +178,8 @@ class _SignedRequest(NamedTuple):
     headers: Mapping[str, str]
     now: datetime
     host_bucket: str
+    service: str
+    body_sha256: str
 
     def parameter(self, name: str) -> str:
         return self.by_name.get(name, "")
@@ -199,12 +201,12 @@ def _v4_in_header(request: _SignedRequest, text: str) -> SignatureClaim:
     missing = {"Credential", "SignedHeaders", "Signature"} - fields.keys()
     if missing:
         raise S3Error(code, f"The Authorization header has no {' and no '.join(sorted(missing))}")
-    payload = request.headers.get("x-amz-content-sha256")
+    payload = request.body_sha256 or request.headers.get("x-amz-content-sha256")
     if payload is None:
         raise S3Error("InvalidRequest", "Missing required header for this request: x-amz-content-sha256")
     time = _signing_time(request.headers)
     _check_skew(time, request.now)
-    access_key, scope = _credential(fields["Credential"], time, code)
+    access_key, scope = _credential(fields["Credential"], time, code, request.service)
     return _v4_claim(request, access_key, scope, time, fields["SignedHeaders"], payload, fields["Signature"])
 
 
@@ -224,13 +226,13 @@ def _v4_in_url(request: _SignedRequest) -> SignatureClaim:
     expires = request.parameter("X-Amz-Expires")
     if not (_SECONDS.fullmatch(expires.removeprefix("-")) and int(expires) <= MAX_EXPIRES_S):
         raise S3Error(code, f"X-Amz-Expires must be a number of seconds, up to {MAX_EXPIRES_S} (a week)")
-    access_key, scope = _credential(request.parameter("X-Amz-Credential"), time, code)
+    access_key, scope = _credential(request.parameter("X-Amz-Credential"), time, code, request.service)
     if (time - request.now).total_seconds() > MAX_SKEW_S:
         raise S3Error("AccessDenied", "Request is not valid yet", ServerTime=_iso(request.now))
     if int(expires) <= 0:
         raise S3Error("AccessDenied", "Request has expired: X-Amz-Expires is not above 0")
     _check_expiry(time + timedelta(seconds=int(expires)), request.now)
-    sent = request.headers.get("x-amz-content-sha256", UNSIGNED_PAYLOAD)
+    sent = request.body_sha256 or request.headers.get("x-amz-content-sha256", UNSIGNED_PAYLOAD)
     payload = request.parameter("X-Amz-Content-Sha256") or sent
     if payload != sent:  # the body is verified against the header only
         raise S3Error("AccessDenied", "The URL is for a request with the header x-amz-content-sha256: " + payload)
@@ -268,7 +270,7 @@ def _signed_names(signed: str, sent: tuple[str, ...]) -> tuple[str, ...]:
 
 
 @functools.lru_cache(32)
-def _credential(text: str, time: datetime, code: str) -> tuple[str, str]:
+def _credential(text: str, time: datetime, code: str, expected_service: str = "s3") -> tuple[str, str]:
     """Split a credential into the access key, which may contain slashes, and the scope."""
     parts = text.rsplit("/", 4)
     if len(parts) != 5 or not parts[0]:
@@ -276,8 +278,8 @@ def _credential(text: str, time: datetime, code: str) -> tuple[str, str]:
     access_key, day, _, service, end = parts
     if day != _format_time(time)[:8]:
         raise S3Error(code, f"The date of the credential, {day}, does not match the request")
-    if (service, end) != ("s3", "aws4_request"):
-        raise S3Error(code, f"The credential is for {service}/{end}; s3/aws4_request is required")
+    if (service, end) != (expected_service, "aws4_request"):
+        raise S3Error(code, f"The credential is for {service}/{end}; {expected_service}/aws4_request is required")
     return access_key, "/".join(parts[1:])
 
 

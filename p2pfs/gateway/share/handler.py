@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import hashlib
 import logging
 
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
 from p2pfs.core.auth import share_links
+from p2pfs.core.auth.principal import LINK_HOLDER
 from p2pfs.core.buckets.rows import parse_object
 from p2pfs.gateway.common import file_names, html_template
 from p2pfs.gateway.common.error_status import ConditionFailed, error_response
@@ -17,7 +17,7 @@ from p2pfs.gateway.common.file_response import SANDBOX
 from p2pfs.gateway.common.html_template import accepts_html
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
-from p2pfs.gateway.files.download import file_response
+from p2pfs.gateway.files.download import file_response, opaque_etag
 from p2pfs.gateway.files.file_rows import FileRow, object_row
 from p2pfs.gateway.share import folder_listing, pages
 from p2pfs.gateway.share.link_lookup import Opened, open_link
@@ -30,6 +30,7 @@ METHODS = ("GET", "HEAD")
 
 def handle(ctx: RequestContext) -> Response:
     """Serve a shared file, a page of a shared folder, or its archive."""
+    ctx.principal = LINK_HOLDER
     try:
         response = _respond(ctx)
     except errors.P2pfsError as error:
@@ -41,7 +42,7 @@ def handle(ctx: RequestContext) -> Response:
 
 def _respond(ctx: RequestContext) -> Response:
     """Unknown query parameters are ignored, because other sites add their own to the links that they show."""
-    request, node = ctx.request, ctx.unguarded_node
+    request, node = ctx.request, ctx.node
     if request.method not in METHODS:
         return Response("a share link is read-only\n", 405, headers={"Allow": ", ".join(METHODS)})
     secret, path = share_links.parse_request(ctx.segments[1:])
@@ -62,12 +63,10 @@ def _respond(ctx: RequestContext) -> Response:
 
 
 def _file(request: Request, node: NodeClient, opened: Opened, name: str) -> Response:
-    # Not the CID, which would outlast the link wherever anonymous clients may read /ipfs/.
-    etag = hashlib.sha256(f"share {opened.cid}".encode()).hexdigest()[:32]
     row = FileRow(name, name, "file", "entry", opened.size, cid=opened.cid, content_type=file_names.type_by_name(name))
     if opened.object:
         row = object_row("", parse_object(name, opened.object), 0)
-    return file_response(request, node, row, "download" in request.args, etag)
+    return file_response(request, node, row, "download" in request.args, opaque_etag(row))
 
 
 def _error_response(request: Request, error: errors.P2pfsError) -> Response:

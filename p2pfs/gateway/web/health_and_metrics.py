@@ -18,14 +18,14 @@ def healthz(ctx: RequestContext) -> Response:
 
 def readyz(ctx: RequestContext) -> Response:
     """Readiness probe: check that the node responds. Raises Unreachable."""
-    ctx.node.metrics()
+    ctx.unguarded_node.metrics()
     return Response("ok\n", content_type="text/plain")
 
 
 def metrics(ctx: RequestContext) -> Response:
     """Serve the node's Prometheus metrics, which include those of its gateways."""
     SIBLINGS.report_counts()
-    text = ctx.node.metrics()
+    text = ctx.unguarded_node.metrics()
     if HTTP_REQUESTS.row.name not in text:  # an older node, between an upgrade and its restart
         text += render_http().decode()
     return Response(text, content_type=PROMETHEUS)

@@ -1,51 +1,152 @@
-"""Browser login: /login exchanges a token from the URL or a form for a cookie, and POST /logout clears it."""
+"""Browser login: a token, an access key or an identity provider gives a cookie, and POST /logout clears it."""
 
 from __future__ import annotations
 
+import hmac
+import logging
+import secrets
 import time
+from typing import NamedTuple
 
-from werkzeug.wrappers import Response
+from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
+from p2pfs.core.auth.key_format import ACCESS_KEY
+from p2pfs.core.auth.principal import Principal
+from p2pfs.gateway.common.authentication import PRINCIPAL, check_origin
+from p2pfs.gateway.common.credentials import UnknownKey
+from p2pfs.gateway.common.error_status import error_response
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.common.session_cookie import cookie_name, is_embedded
-from p2pfs.gateway.web.assets import console_address, login_page
+from p2pfs.gateway.oidc.provider import ProviderClient
+from p2pfs.gateway.web.guess_limit import GuessLimit
+from p2pfs.gateway.web.html_pages import LOGIN_OPTIONS, console_address, login_page
+
+log = logging.getLogger(__name__)
 
 MAX_FORM_BYTES = 4096
 """The size limit of the login form. A larger body gets a 413."""
+KEY_SESSION_S = 12 * 3600
+FLOW_S = 15 * 60
+"""How long a person may take at the provider."""
 HEADERS = {
     "Cache-Control": "no-store",
     "Content-Security-Policy": "default-src 'none'; form-action 'self'; frame-ancestors 'none'; base-uri 'none'",
 }
+GUESSES = GuessLimit()
+
+
+class _Bearer(NamedTuple):
+    token: str
+    expires: int
 
 
 def login(ctx: RequestContext) -> Response:
-    """Set the token as a cookie and redirect to the console, dropping it from the URL. Raises IdentityRefused."""
+    """Handle all below /login. A browser gets a failure as the login page with its cause."""
     request = ctx.request
-    if ctx.segments != ["login"]:
-        raise errors.NotFound(f"there is nothing at {request.path}")
-    if request.method == "POST":
-        request.max_content_length = request.max_form_memory_size = MAX_FORM_BYTES
+    check_origin(request)
+    request.max_content_length = request.max_form_memory_size = MAX_FORM_BYTES
     fields = request.form if request.method == "POST" else request.args
-    token, destination = fields.get("token", "").strip(), console_address(fields.get("next", ""))
-    if not token:
-        return login_page(200, destination)
+    destination, providers = console_address(fields.get("next", "")), LOGIN_OPTIONS.providers
     if is_embedded(request):
         raise errors.Forbidden("a page of another origin may link to the login, but not load it")
     try:
-        token_info = ctx.node.admit(token)
-    except errors.IdentityRefused as error:
-        if "text/html" not in request.headers.get("Accept", ""):
-            raise
-        return login_page(401, destination, str(error))
+        match ctx.segments:
+            case ["login"] if token := fields.get("token", "").strip():
+                return _logged_in(ctx, _Bearer(token, ctx.unguarded_node.admit(token).expires), destination)
+            case ["login"] if request.method == "POST" and "access_key" in fields:
+                bearer = _admit_key(ctx, fields["access_key"].strip(), fields.get("secret_key", "").strip())
+                return _logged_in(ctx, bearer, destination)
+            case ["login"]:
+                return login_page(200, destination)
+            case ["login", "oidc", name] if name in providers:
+                return _begin_flow(request, providers[name], destination)
+            case ["login", "oidc", name, "callback"] if name in providers:
+                secret, _, address = request.cookies.get(_flow_cookie(request), "").partition(".")
+                destination = console_address(address)
+                response = _logged_in(ctx, _finish_flow(ctx, providers[name], secret), destination, is_cross_site=True)
+                response.delete_cookie(_flow_cookie(request), secure=_is_secure(request))
+                return response
+    except errors.P2pfsError as error:
+        response = error_response(error, request, 429 if isinstance(error, errors.Busy) else None)
+        is_browser = "text/html" in request.headers.get("Accept", "")
+        return login_page(response.status_code, destination, str(error)) if is_browser else response
+    raise errors.NotFound(f"there is nothing at {request.path[:200]}")
+
+
+def _admit_key(ctx: RequestContext, access_key: str, secret: str) -> _Bearer:
+    if not LOGIN_OPTIONS.accepts_keys:
+        raise errors.Forbidden("access keys cannot log in here: [gateway] key_login is off")
+    with GUESSES.attempt(ctx.request.remote_addr or "", access_key):
+        try:
+            expected = ctx.credentials.signer(access_key).secret if ACCESS_KEY.fullmatch(access_key) else None
+        except UnknownKey:
+            expected = None
+        if expected is None or not hmac.compare_digest(expected.encode(), secret.encode()):
+            raise errors.IdentityRefused("the access key or its secret is wrong, or the key has expired")
+    session = ctx.credentials.new_session(access_key, "console", KEY_SESSION_S)
+    return _Bearer(session.token, session.claims.expires)
+
+
+def _begin_flow(request: Request, provider: ProviderClient, destination: str) -> Response:
+    from p2pfs.gateway.oidc.code_flow import CodeFlow  # most gateways never need PyJWT
+
+    flow = CodeFlow(provider, _redirect_uri(request, provider), secrets.token_hex(32))
+    response = Response(status=303, headers={**HEADERS, "Location": flow.authorization_url()})
+    response.set_cookie(  # a Strict cookie would not come back with the provider's redirect
+        _flow_cookie(request), f"{flow.secret}.{destination if len(destination) < 2048 else '/'}", max_age=FLOW_S,
+        httponly=True, samesite="Lax", secure=_is_secure(request),
+    )
+    return response
+
+
+def _finish_flow(ctx: RequestContext, provider: ProviderClient, secret: str) -> _Bearer:
+    from p2pfs.gateway.oidc.code_flow import CodeFlow
+
+    request, rules = ctx.request, LOGIN_OPTIONS.federation.rules
+    if not secret:
+        raise errors.IdentityRefused("the login took too long, or began at another address or browser; begin again")
+    identity = CodeFlow(provider, _redirect_uri(request, provider), secret).finish(request.args, rules)
+    request.environ[PRINCIPAL] = Principal(user=identity.user)
+    rule = identity.first_rule(rules, "in [oidc] console_rules")
+    log.info("a login", extra={"user": identity.user, "subject": identity.subject, "as": rule.role or rule.key})
+    if rule.role:
+        subject = f"{provider.settings.issuer} {identity.subject}"
+        return _Bearer(*ctx.unguarded_node.personal_token(rule.role, rule.lifetime_s, identity.user, subject))
+    try:
+        session = ctx.credentials.new_session(rule.key, "console", rule.lifetime_s, identity.user)
+    except UnknownKey as error:
+        raise errors.Forbidden(f"[oidc] console_rules gives you the access key {rule.key}, but {error}") from None
+    return _Bearer(session.token, session.claims.expires)
+
+
+def _redirect_uri(request: Request, provider: ProviderClient) -> str:
+    """Each provider has its own, so that one cannot pass its answer off as another's."""
+    origin = LOGIN_OPTIONS.federation.console_url or request.host_url.rstrip("/")
+    return f"{origin}/login/oidc/{provider.settings.name}/callback"
+
+
+def _flow_cookie(request: Request) -> str:
+    return f"{cookie_name(request)}-login"
+
+
+def _is_secure(request: Request) -> bool:
+    """Return whether the browser uses HTTPS, which a proxy may have terminated."""
+    return request.scheme == "https" or LOGIN_OPTIONS.federation.console_url == f"https://{request.host}"
+
+
+def _logged_in(ctx: RequestContext, bearer: _Bearer, destination: str, is_cross_site: bool = False) -> Response:
+    """Set the cookie and lead to the console, which drops any credential from the URL."""
+    request = ctx.request
+    request.environ[PRINCIPAL] = ctx.credentials.bearer(bearer.token)
     response = Response("logged in\n", 303, {**HEADERS, "Location": destination}, content_type="text/plain")
-    if request.headers.get("Sec-Fetch-Site") == "cross-site":
+    if is_cross_site or request.headers.get("Sec-Fetch-Site") == "cross-site":
         # After a cross-site link, as in an email, the SameSite cookie is not sent on a redirect, but is on a refresh.
         headers = {**HEADERS, "Refresh": f"0; url={destination}"}
         response = Response("logged in\n", 200, headers, content_type="text/plain")
     response.set_cookie(
-        cookie_name(request), token, max_age=max(1, int(token_info.expires - time.time())), httponly=True,
-        samesite="Strict", secure=request.scheme == "https",
+        cookie_name(request), bearer.token, max_age=max(1, int(bearer.expires - time.time())), httponly=True,
+        samesite="Strict", secure=_is_secure(request),
     )
     return response
 
@@ -53,10 +154,11 @@ def login(ctx: RequestContext) -> Response:
 def logout(ctx: RequestContext) -> Response:
     """Clear the cookie without revoking the token. Only POST is accepted, so that a link cannot log anyone out."""
     request = ctx.request
+    check_origin(request)
     if ctx.segments != ["logout"]:
         raise errors.NotFound(f"there is nothing at {request.path}")
     if request.method != "POST":
         return Response("use POST to log out\n", 405, {"Allow": "POST"}, content_type="text/plain")
     response = Response("logged out\n", 303, {**HEADERS, "Location": "/login"}, content_type="text/plain")
-    response.delete_cookie(cookie_name(request), httponly=True, samesite="Strict", secure=request.scheme == "https")
+    response.delete_cookie(cookie_name(request), httponly=True, samesite="Strict", secure=_is_secure(request))
     return response

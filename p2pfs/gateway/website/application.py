@@ -14,12 +14,13 @@ from p2pfs import errors
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.error_codes import ERROR_CODES, NODE_ERROR_CODES, S3Error
 from p2pfs.gateway.common import html_template
+from p2pfs.gateway.common.credentials import Credentials
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http import access_log, metrics
 from p2pfs.gateway.http.server import FIELDS, refuse_overload
 from p2pfs.gateway.s3.addressing import S3Address, decode_key
 from p2pfs.gateway.s3.handlers import cors
-from p2pfs.gateway.s3.request import AccessKeyCache, S3Request
+from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.website.hosts import Hosts
 from p2pfs.gateway.website.redirects import Url
@@ -40,7 +41,7 @@ class WebsiteApplication:
     def __init__(self, node: NodeClient) -> None:
         self._node = node
         self._backend = Backend(node)
-        self._access_keys = AccessKeyCache(node)
+        self._credentials = Credentials(node)
         self._hosts = Hosts()
 
     def configure(self, config: dict[str, Any]) -> None:
@@ -50,7 +51,7 @@ class WebsiteApplication:
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Handle one request, add the common response headers and record metrics."""
         started = time.monotonic()
-        request = S3Request(environ, self._node, self._backend, self._access_keys, [])
+        request = S3Request(environ, self._node, self._backend, self._credentials, [])
         request.claim, request.address = None, S3Address()
         request.headers = {name: value for name, value in request.headers.items() if name in VISITOR_HEADERS}
         try:

@@ -1,7 +1,8 @@
 """Authorizes S3 requests.
 
 An access key's role grants permissions, within its buckets and its prefix. ACLs and the bucket policy grant more, also
-to anonymous callers. A Deny in the policy overrides all of them.
+to anonymous callers. A Deny in the policy overrides all of them. A session gets only what both its parent key and its
+session policy allow.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3 import object_lock_xml
 from p2pfs.gateway.s3.auth import acls, key_limits, policies
 from p2pfs.gateway.s3.auth.policy_actions import BUCKET_CHANGES
-from p2pfs.gateway.s3.auth.policy_context import AccessCheck, decide_for, upload_tags
+from p2pfs.gateway.s3.auth.policy_context import AccessCheck, decide_for, session_allows, upload_tags
 from p2pfs.gateway.s3.paging import ListRequest
 from p2pfs.gateway.s3.request import S3Request
 
@@ -55,9 +56,11 @@ def _make_check(request: S3Request, action: str, bucket: str, key: str, version_
 
 def _enforce(check: AccessCheck, right: Right) -> None:
     request, action = check.request, check.action
-    denial = request.denial(right, check.bucket) or key_limits.denial(check, right)
+    if not session_allows(check):
+        raise S3Error("AccessDenied", f"The session's policy does not allow s3:{action}")
+    denial = key_limits.denial(check, right)
     if denial is None:
-        is_exempt = not check.bucket or (action in POLICY_ACTIONS and request.may(Right.ADMINISTER))
+        is_exempt = not check.bucket or (action in POLICY_ACTIONS and request.principal.may(Right.ADMINISTER))
         if not is_exempt and _decide(check, request.backend.policy(check.bucket)) is False:
             raise S3Error("AccessDenied", f"The bucket's policy denies s3:{action}")
         return
@@ -76,7 +79,7 @@ def authorize_inputs(request: S3Request, action: str) -> None:
     """
     headers = request.headers
     if action == "PutObject":
-        if request.is_write_once and not _policy_allows(request, "DeleteObject"):
+        if not may_overwrite(request):
             request.backend = request.backend.without_overwrites()
         if acls.from_headers(headers):
             authorize(request, Right.STORE, "PutObjectAcl", request.bucket, request.key)
@@ -100,20 +103,34 @@ def authorize_inputs(request: S3Request, action: str) -> None:
         _authorize_bucket_deletion(request, request.backend.bucket(request.bucket))
 
 
+def may_overwrite(request: S3Request) -> bool:
+    """Return whether the caller's upload may replace an object."""
+    return not request.principal.is_write_once or _policy_allows(request, "DeleteObject")
+
+
 def authorize_upload_change(request: S3Request, upload: Object) -> None:
     """Check that the caller may add parts to a multipart upload, complete it or abort it. Raises S3Error."""
-    is_foreign = request.is_write_once and upload.initiator != request.access_key
+    is_foreign = request.principal.is_write_once and upload.initiator != request.principal.access_key
     if is_foreign and not _policy_allows(request, "AbortMultipartUpload"):
         raise S3Error("AccessDenied", "This access key has the role backup, and another key started this upload")
 
 
 def narrow_listing(request: S3Request, action: str, params: ListRequest) -> ListRequest:
     """Limit a listing that starts above the access key's prefix to that prefix, unless the bucket grants it all."""
-    if params.prefix.startswith(request.key_prefix) or _is_granted(
+    bound = listing_bound(request, action, params.prefix)
+    return params._replace(within=bound) if bound else params
+
+
+def listing_bound(request: S3Request, action: str, prefix: str) -> str:
+    """Return the prefix to which `narrow_listing` limits a listing, or an empty string."""
+    is_whole = prefix.startswith(request.principal.prefix) or _is_granted(
         AccessCheck(request, action, request.bucket), request.backend.bucket(request.bucket)
-    ):
-        return params
-    return params._replace(within=request.key_prefix)
+    )
+    return "" if is_whole else request.principal.prefix
+
+
+def _is_admin(request: S3Request, bucket: BucketInfo) -> bool:
+    return key_limits.role_denial(request.principal, Right.ADMINISTER, bucket.name) is None
 
 
 def _policy_allows(request: S3Request, action: str) -> bool:
@@ -145,15 +162,19 @@ def may_bypass_governance(request: S3Request, key: str, version_id: str) -> bool
 def redact(request: S3Request, obj: Object) -> Object:
     """Return the object without the tags, retention and legal hold that a Deny hides from the caller of GetObject.
 
-    Amazon S3 also hides them when nothing allows them. We do not, because released versions showed them to every
-    reader.
+    Amazon S3 also hides them when nothing allows them. We do that only for session policies, because released versions
+    showed them to every reader.
     """
-    if not (obj.tags or obj.lock) or not (policy := request.backend.policy(request.bucket)):
+    if not (obj.tags or obj.lock):
+        return obj
+    policy = request.backend.policy(request.bucket)
+    if not (policy or request.principal.policy):
         return obj
     version_id = request.query.get("versionId", "")
 
     def may(action: str) -> bool:
-        return _decide(_make_check(request, action, request.bucket, request.key, version_id), policy) is not False
+        check = _make_check(request, action, request.bucket, request.key, version_id)
+        return session_allows(check) and _decide(check, policy) is not False
 
     return obj.replace(tags=obj.tags if obj.tags and may("GetObjectTagging") else {}, lock={
         name: value for name, value in obj.lock.items()
@@ -163,18 +184,19 @@ def redact(request: S3Request, obj: Object) -> Object:
 
 def _authorize_bucket_deletion(request: S3Request, bucket: BucketInfo) -> None:
     """Deleting a bucket removes its settings, so the caller must be allowed to remove them."""
-    is_admin = request.denial(Right.ADMINISTER, bucket.name) is None
-    if bucket.quota and (not is_admin or request.bucket_scope):
+    is_admin = _is_admin(request, bucket)
+    if bucket.quota and (not is_admin or request.principal.buckets):
         raise S3Error("AccessDenied", "Deleting a bucket with a quota requires an admin key for all buckets")
     if is_admin:
         return
-    if settings := bucket.admin_settings(may_create=not request.bucket_scope):
+    if settings := bucket.admin_settings(may_create=not request.principal.buckets):
         raise S3Error("AccessDenied", f"Deleting a bucket with settings ({', '.join(settings)}) needs the role admin")
 
 
 def precheck(request: S3Request, right: Right) -> None:
     """Reject the request early if the caller cannot have this right on any key. Each key is checked later."""
-    bucket, denial = request.backend.bucket(request.bucket), request.denial(right, request.bucket)
+    bucket = request.backend.bucket(request.bucket)
+    denial = key_limits.role_denial(request.principal, right, request.bucket)
     if denial is not None and not bucket.acl and not bucket.policy:
         raise denial
 
@@ -186,11 +208,11 @@ def _is_granted(check: AccessCheck, bucket: BucketInfo, explicit_only: bool = Fa
         return bool(decision)
     request, action = check.request, check.action
     if action in OBJECT_ACL_ACTIONS:
-        return acls.allows(_object_acl(check, bucket), "READ", bool(request.access_key))
+        return acls.allows(_object_acl(check, bucket), "READ", bool(request.principal.access_key))
     if action in ("PutObjectAcl", "PutObjectTagging") and request.query.keys().isdisjoint(("acl", "tagging")):
         action = "PutObject"  # these are inputs of an upload, and in Amazon S3 the writer owns the new object
     return action in BUCKET_ACL_ACTIONS and acls.allows(
-        bucket.acl, BUCKET_ACL_ACTIONS[action], bool(request.access_key)
+        bucket.acl, BUCKET_ACL_ACTIONS[action], bool(request.principal.access_key)
     )
 
 
@@ -209,14 +231,14 @@ def _decide(check: AccessCheck, policy: str, explicit_only: bool = False) -> boo
         return None
     request = check.request
     return decide_for(
-        request.wsgi, policy, request.access_key, check.action, check.resource, check.value, explicit_only
+        request.wsgi, policy, request.principal.access_key, check.action, check.resource, check.value, explicit_only
     )
 
 
 def _decide_grant(check: AccessCheck, bucket: BucketInfo, explicit_only: bool = False) -> bool | None:
     """Like `_decide`, with the public access block applied."""
     decision = _decide(check, bucket.policy, explicit_only)
-    is_restricted = bucket.block.get("RestrictPublicBuckets") and not check.request.access_key
+    is_restricted = bucket.block.get("RestrictPublicBuckets") and not check.request.principal.access_key
     return None if decision and is_restricted and policies.is_public(bucket.policy) else decision
 
 
@@ -231,9 +253,7 @@ def authorize_acl(request: S3Request, bucket: BucketInfo, acl: str) -> str:
         raise S3Error("AccessControlListNotSupported", "The bucket has no ACLs")
     if bucket.block.get("BlockPublicAcls"):
         raise S3Error("AccessDenied", "The bucket's public access block forbids public ACLs")
-    if not (
-        bucket.acl or request.denial(Right.ADMINISTER, bucket.name) is None or _policy_permits_acl(request, bucket)
-    ):
+    if not (bucket.acl or _is_admin(request, bucket) or _policy_permits_acl(request, bucket)):
         raise S3Error("AccessDenied", "A public ACL needs the role admin, unless the bucket's ACL or policy is public "
                                       "for this key")
     return acl

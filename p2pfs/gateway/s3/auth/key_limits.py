@@ -1,12 +1,13 @@
-"""Restricts an access key that is limited to a prefix, or that has the role `backup`.
+"""What an access key allows by itself: its role, within its buckets and its prefix.
 
-Both list what stays allowed, so an action that is added later is denied.
+A prefix and the role `backup` list what stays allowed, so an action that is added later is denied.
 """
 
 from __future__ import annotations
 
 import contextlib
 
+from p2pfs.core.auth.principal import Principal
 from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.auth.policy_actions import LISTINGS
@@ -29,12 +30,26 @@ UPLOAD_INPUTS = {
 """Actions that an upload may include, each with the subresource that applies it to an existing object instead."""
 
 
+def role_denial(principal: Principal, right: Right, bucket: str) -> S3Error | None:
+    """Return the error if the caller's role does not give it this right on the bucket, or None."""
+    if principal.is_anonymous:
+        return S3Error("AccessDenied", "Sign the request: p2pfs-cli s3 key new makes an access key")
+    if not principal.may(right):
+        return S3Error("AccessDenied", f"This access key has the role {principal.role}")
+    if bucket and not principal.is_in_scope(bucket):
+        scope = f"bucket{'s' * (len(principal.buckets) > 1)} {', '.join(principal.buckets)}"
+        return S3Error("AccessDenied", f"This access key is for the {scope} only")
+    return None
+
+
 def denial(check: AccessCheck, right: Right) -> S3Error | None:
-    """Return the error if a limit of the access key forbids what its role and its buckets would allow, or None."""
-    request = check.request
-    if request.key_prefix and not _is_within(check, request.key_prefix):
-        return _outside_error(check, request.key_prefix)
-    if request.is_write_once and right is not Right.READ and not _only_adds(check):
+    """Return the error if the access key itself does not allow this, or None."""
+    principal = check.request.principal
+    if error := role_denial(principal, right, check.bucket):
+        return error
+    if principal.prefix and not _is_within(check, principal.prefix):
+        return _outside_error(check, principal.prefix)
+    if principal.is_write_once and right is not Right.READ and not _only_adds(check):
         return S3Error("AccessDenied", "This access key has the role backup, which cannot delete or change anything")
     return None
 

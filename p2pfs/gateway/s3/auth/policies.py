@@ -1,4 +1,4 @@
-"""Bucket policies, evaluated as IAM defines them. Access keys are the users of one account.
+"""Bucket and session policies, evaluated as IAM defines them. Access keys are the users of one account.
 
 `validate` refuses a new policy that would not be enforced as written. A stored one may come from another version, so
 evaluation accepts anything: what it cannot evaluate counts as a match in a Deny, and as a mismatch in an Allow.
@@ -15,10 +15,12 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
+from p2pfs.core.auth.sessions import MAX_POLICY_BYTES
 from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.common.wildcards import as_pattern, matches
 from p2pfs.gateway.s3.auth.acls import OWNER_ID
 from p2pfs.gateway.s3.auth.policy_actions import BUCKET_ACTIONS, BUCKET_CHANGES, OBJECT_ACTIONS
-from p2pfs.gateway.s3.auth.policy_conditions import Condition, Context, PolicyValue, any_of, as_pattern, matches, negate
+from p2pfs.gateway.s3.auth.policy_conditions import Condition, Context, PolicyValue, any_of, negate
 
 ARN = "arn:aws:s3:::"
 MAX_BYTES = 12 * 1024
@@ -27,13 +29,14 @@ VERSIONS = ("2008-10-17", "2012-10-17")
 _ELEMENTS = frozenset(("Sid", "Effect", "Principal", "Action", "NotAction", "Resource", "NotResource", "Condition"))
 _ACCOUNT = re.compile(f"arn:aws:iam::[^:*?]*:root|[0-9]{{12}}|{OWNER_ID}")
 _USER = re.compile("(?:(?:arn:aws:iam::[^:]*:)?user/(?:[^*?]*/)?)?([A-Za-z0-9._-]+)")
+_OTHER_SERVICE = re.compile("(?!s3:)[a-z0-9-]+:")
 
 RoleLookup = Callable[[str], str | None]
 """Returns the role of an access key, or None if the key does not exist."""
 
 
 class Statement(NamedTuple):
-    """One statement of a bucket policy."""
+    """One statement of a policy."""
 
     is_allow: bool
     principals: tuple[str, ...]
@@ -47,13 +50,16 @@ class Statement(NamedTuple):
         """Return whether the statement applies to a request. `caller` is the access key, or empty if anonymous."""
         return (
             self._resolve(any_of(self._is_principal(it, caller) for it in self.principals))
-            and self.covers(action, resource, context)
-            and all(self._resolve(it.holds(context)) for it in self.conditions)
+            and self.has_action(action) and self.applies_to(resource, context)
         )
 
-    def covers(self, action: str, resource: str, context: Context) -> bool:
-        """Return whether the action and resource match, regardless of principal and conditions."""
-        return self._has_action(action) and self._resolve(*(
+    def applies_to(self, resource: str, context: Context) -> bool:
+        """Return whether the resource matches and the conditions hold."""
+        return self.has_resource(resource, context) and all(self._resolve(it.holds(context)) for it in self.conditions)
+
+    def has_resource(self, resource: str, context: Context) -> bool:
+        """Return whether the resource matches."""
+        return self._resolve(*(
             negate(any_of(it.test(ARN + resource, matches, context) for it in values), is_negated)
             for is_negated, values in self.resources.items()
         ))
@@ -67,7 +73,8 @@ class Statement(NamedTuple):
         """Whether the statement grants public access, by Amazon's definition."""
         return self.is_allow and "*" in self.principals and not any(it.limits_callers for it in self.conditions)
 
-    def _has_action(self, action: str) -> bool:
+    def has_action(self, action: str) -> bool:
+        """Return whether the action matches."""
         return self._resolve(*(
             is_negated != any(matches(f"s3:{action}".lower(), it) for it in patterns)
             for is_negated, patterns in self.actions.items()
@@ -88,27 +95,42 @@ class Statement(NamedTuple):
 
     def errors(self, bucket: str, get_role: RoleLookup) -> Iterator[str]:
         """Yield the reasons why this statement is invalid in a new policy for the bucket."""
-        if len(self.actions) > 1 or len(self.resources) > 1:
-            yield "A statement needs either Action or NotAction, and either Resource or NotResource"
-        for pattern in (it for patterns in self.actions.values() for it in patterns):
-            if not any(matches(f"s3:{it}".lower(), pattern) for it in BUCKET_ACTIONS | OBJECT_ACTIONS):
-                yield f"Policy has invalid action {pattern}"
+        yield from self._element_errors(BUCKET_ACTIONS | OBJECT_ACTIONS)
         for value in (it for values in self.resources.values() for it in values):
-            yield from value.errors()
             if not _is_in_bucket(value.text, bucket):
                 yield f"Policy has invalid resource {value.text}: expected {ARN}{bucket} or {ARN}{bucket}/KEY"
         if not self.is_allow and False in self.resources and not self._has_target(bucket):
             yield f"Action does not apply to any resource in a Deny: objects are {ARN}{bucket}/*"
-        for condition in self.conditions:
-            yield from condition.errors()
         for principal in self.principals:
             yield from self._principal_errors(principal, get_role)
+
+    def session_errors(self) -> Iterator[str]:
+        """Yield the reasons why this statement is invalid in a session policy."""
+        # Catalogs also allow the actions of other services, such as KMS. That grants nothing here.
+        is_plain_allow = self.is_allow and True not in self.actions and True not in self.resources
+        yield from self._element_errors(BUCKET_ACTIONS | OBJECT_ACTIONS | {"ListAllMyBuckets"}, is_plain_allow)
+        for value in (it for values in self.resources.values() for it in values):
+            if value.text != "*" and not value.text.startswith("arn:" if is_plain_allow else ARN):
+                yield f"Policy has invalid resource {value.text}: expected {ARN}BUCKET or {ARN}BUCKET/KEY"
+
+    def _element_errors(self, actions: frozenset[str], skips_other_services: bool = False) -> Iterator[str]:
+        if len(self.actions) > 1 or len(self.resources) > 1:
+            yield "A statement needs either Action or NotAction, and either Resource or NotResource"
+        patterns = [it for patterns in self.actions.values() for it in patterns]
+        patterns = [it for it in patterns if not (skips_other_services and _OTHER_SERVICE.match(it))]
+        for pattern in patterns:
+            if not any(matches(f"s3:{it}".lower(), pattern) for it in actions):
+                yield f"Policy has invalid action {pattern}"
+        for value in (it for values in self.resources.values() for it in values):
+            yield from value.errors()
+        for condition in self.conditions if patterns else ():
+            yield from condition.errors()
 
     def _has_target(self, bucket: str) -> bool:
         texts = [it.text for it in self.resources[False]]
         return (
-            any(matches(ARN + bucket, as_pattern(it)) for it in texts) and any(map(self._has_action, BUCKET_ACTIONS))
-        ) or (any("/" in it or "*" in it for it in texts) and any(map(self._has_action, OBJECT_ACTIONS)))
+            any(matches(ARN + bucket, as_pattern(it)) for it in texts) and any(map(self.has_action, BUCKET_ACTIONS))
+        ) or (any("/" in it or "*" in it for it in texts) and any(map(self.has_action, OBJECT_ACTIONS)))
 
     def _principal_errors(self, principal: str, get_role: RoleLookup) -> Iterator[str]:
         if _ACCOUNT.fullmatch(principal):
@@ -152,6 +174,17 @@ def decide(
     return allowed or None
 
 
+def session_allows(policy: str, action: str, resource: str, context: Context) -> bool:
+    """Return whether a statement of a session policy allows this, and none denies it."""
+    effects = {it.is_allow for it in _session_statements(policy, action) if it.applies_to(resource, context)}
+    return effects == {True}
+
+
+@functools.lru_cache(256)
+def _session_statements(policy: str, action: str) -> list[Statement]:
+    return [it for it in _parse_statements(_load(policy, None), has_principals=False) if it.has_action(action)]
+
+
 def is_public(policy: str) -> bool:
     """Return whether the policy allows anything to everyone."""
     return any(it.is_public for statements in _interpretations(policy) for it in statements)
@@ -160,7 +193,8 @@ def is_public(policy: str) -> bool:
 def is_public_object(policy: str, resource: str) -> bool:
     """Return whether the policy allows everyone to read this object."""
     return all(
-        any(it.is_public and it.covers("GetObject", resource, lambda key: None) for it in statements)
+        any(it.is_public and it.has_action("GetObject") and it.has_resource(resource, lambda key: None)
+            for it in statements)
         for statements in _interpretations(policy)
     )
 
@@ -187,18 +221,31 @@ def validate(policy: str, bucket: str, get_role: RoleLookup) -> None:
     """Validate the policy of a PutBucketPolicy request. Raises S3Error MalformedPolicy."""
     if len(policy) > MAX_BYTES:
         raise _malformed(f"The policy is longer than {MAX_BYTES} bytes")
+    get_role = functools.cache(get_role)
+    for statement in _parse_new(policy, has_principals=True):
+        for error in statement.errors(bucket, get_role):
+            raise _malformed(error)
+
+
+def validate_for_session(policy: str) -> None:
+    """Validate a session policy. Raises S3Error MalformedPolicy or PackedPolicyTooLarge."""
+    if len(policy.encode()) > MAX_POLICY_BYTES:
+        raise S3Error("PackedPolicyTooLarge", f"The policy is longer than {MAX_POLICY_BYTES} bytes")
+    for statement in _parse_new(policy, has_principals=False):
+        for error in statement.session_errors():
+            raise _malformed(error)
+
+
+def _parse_new(policy: str, has_principals: bool) -> tuple[Statement, ...]:
     document = _load(policy, None)
-    statements = _parse_statements(document)
+    statements = _parse_statements(document, has_principals)
     if not statements:  # older releases stored such policies, which have no effect
         raise _malformed("The policy has no Statement")
     if unknown := document.keys() - {"Version", "Id", "Statement"}:
         raise _malformed(f"Unknown element {min(unknown)}")
     if document.get("Version", VERSIONS[0]) not in VERSIONS:
         raise _malformed(f"Version must be {' or '.join(VERSIONS)}")
-    get_role = functools.cache(get_role)
-    for statement in statements:
-        for error in statement.errors(bucket, get_role):
-            raise _malformed(error)
+    return statements
 
 
 def _malformed(message: str) -> S3Error:
@@ -221,11 +268,16 @@ def _load(policy: str, choice: int | None) -> dict[str, Any]:
         raise _malformed("The policy is not valid JSON") from None
 
 
-def _parse_statements(document: dict[str, Any]) -> tuple[Statement, ...]:
+def _parse_statements(document: dict[str, Any], has_principals: bool = True) -> tuple[Statement, ...]:
     if "Statement" not in document:
         raise _malformed("The policy has no Statement")
     has_variables = document.get("Version", VERSIONS[0]) != VERSIONS[0]
-    return tuple(_parse_statement(_as_dict(it, "A statement"), has_variables) for it in _as_list(document["Statement"]))
+    elements = [_as_dict(it, "A statement") for it in _as_list(document["Statement"])]
+    if not has_principals:
+        if any("Principal" in it for it in elements):
+            raise _malformed("A session policy has no Principal")
+        elements = [it | {"Principal": "*"} for it in elements]
+    return tuple(_parse_statement(it, has_variables) for it in elements)
 
 
 def _parse_statement(element: dict[str, Any], has_variables: bool) -> Statement:

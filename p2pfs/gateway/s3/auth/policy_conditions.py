@@ -7,7 +7,6 @@ Source: "IAM JSON policy elements: Condition operators" and "Variables and tags"
 
 from __future__ import annotations
 
-import functools
 import operator
 import re
 from collections.abc import Callable, Iterable, Iterator
@@ -17,6 +16,7 @@ from ipaddress import ip_address, ip_network
 from typing import Any, NamedTuple
 
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
+from p2pfs.gateway.common.wildcards import as_pattern, matches
 
 Context = Callable[[str], str | list[str] | None]
 """Returns a request's value for a condition key normalized by `normalize_key`, or None if it has none."""
@@ -62,31 +62,7 @@ def negate(result: bool | None, is_negated: bool = True) -> bool | None:
     return None if result is None else result != is_negated
 
 
-# --- wildcards and variables -------------------------------------------------------------------------
-
-def matches(text: str, pattern: str) -> bool:
-    """Match a pattern in which `*` is any characters, `?` is one, and a backslash escapes the next character."""
-    return _compile(pattern).fullmatch(text) is not None
-
-
-@functools.lru_cache(1024)
-def _compile(pattern: str) -> re.Pattern[str]:
-    runs = [""]
-    for token in re.findall(r"\\.|.", pattern, re.DOTALL):
-        if token == "*":
-            runs.append("")
-        else:
-            runs[-1] += "." if token == "?" else re.escape(token[-1])
-    first, *middle = runs
-    last = [".*" + middle.pop()] if middle else []
-    # Atomic groups: backtracking over several stars takes exponential time.
-    return re.compile("".join([first, *(f"(?>.*?{run})" for run in middle), *last]), re.DOTALL)
-
-
-def as_pattern(text: str) -> str:
-    """Convert policy text to a pattern by escaping backslashes, since policies have no escape character."""
-    return text.replace("\\", "\\\\")
-
+# --- variables ---------------------------------------------------------------------------------------
 
 class PolicyValue(NamedTuple):
     """A string in a policy, which may contain variables."""

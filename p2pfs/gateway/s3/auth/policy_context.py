@@ -38,12 +38,24 @@ def decide_for(
     explicit_only: bool = False
 ) -> bool | None:
     """Call `policies.decide` for each address that the request may come from, and return the strictest result."""
-    def decide_from(address: str) -> bool | None:
-        return policies.decide(policy, caller, action, resource,
-                               lambda name: address or None if name == "aws:sourceip" else context(name), explicit_only)
-
-    results = set(map(decide_from, source_addresses(request.environ)))
+    results = {
+        policies.decide(policy, caller, action, resource, _from_address(address, context), explicit_only)
+        for address in source_addresses(request.environ)
+    }
     return False if False in results else None if None in results else True
+
+
+def session_allows(check: AccessCheck) -> bool:
+    """Return whether the caller has no session policy, or one that allows this from each of its possible addresses."""
+    policy = check.request.principal.policy
+    return not policy or all(
+        policies.session_allows(policy, check.action, check.resource, _from_address(address, check.value))
+        for address in source_addresses(check.request.environ)
+    )
+
+
+def _from_address(address: str, context: Context) -> Context:
+    return lambda name: address or None if name == "aws:sourceip" else context(name)
 
 
 def global_value(name: str, request: Request, caller: str, node: NodeClient) -> str | None:
@@ -83,7 +95,7 @@ class AccessCheck(NamedTuple):
         if name in HEADER_KEYS:
             return request.headers.get(HEADER_KEYS[name])
         if name.startswith("aws:"):
-            return global_value(name, request.wsgi, request.access_key, request.node)
+            return global_value(name, request.wsgi, request.principal.access_key, request.node)
         if detail == "versionid":
             return self.version_id or None
         if detail.startswith("existingobjecttag/"):

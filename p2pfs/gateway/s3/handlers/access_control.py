@@ -32,7 +32,7 @@ def acl(request: S3Request) -> S3Response:
     if obj is not None:
         update_version(request, lambda it: it if it.acl == new_acl else it.replace(acl=new_acl))
     elif new_acl != bucket.acl:
-        if not request.may(Right.ADMINISTER):
+        if not request.principal.may(Right.ADMINISTER):
             raise S3Error("AccessDenied", "Changing access to a bucket requires the role admin")
         request.backend.change_bucket(request.bucket, lambda it: {"acl": authorize_acl(request, it, new_acl)})
     return S3Response(status=200)

@@ -72,7 +72,7 @@ def _overrides(request: S3Request) -> dict[str, str]:
     """Return the headers that `response-*` parameters set. Without a signature, they could turn an image into a page.
     """
     headers = {_OVERRIDES[name]: check_value(name, it) for name, it in request.query.items() if name in _OVERRIDES}
-    if headers and not request.access_key:
+    if headers and not request.principal.access_key:
         raise S3Error("InvalidRequest", "Only a signed request may override response headers")
     return headers
 

@@ -37,7 +37,7 @@ def buckets(request: S3Request) -> S3Response:
     visible, after = [], params.marker
     is_our_region = request.query.get("bucket-region", "") in ("", REGION)
     while is_our_region and (batch := request.backend.buckets(after)):
-        visible += [it for it in batch if it.name.startswith(params.prefix) and request.is_in_scope(it.name)]
+        visible += [it for it in batch if it.name.startswith(params.prefix) and request.principal.is_in_scope(it.name)]
         after = batch[-1].name
     listed = visible[: params.max_entries]
     return xml_response("ListAllMyBucketsResult", [

@@ -83,8 +83,8 @@ def create(request: S3Request) -> S3Response:
         key=request.key, at=request.node.stamp_ms(), id=number, sums=sums, conditions=conditions,
         encryption=sse.upload_metadata(request.node, key),
     )
-    if request.is_write_once:
-        upload = upload.replace(initiator=request.access_key)
+    if request.principal.is_write_once:
+        upload = upload.replace(initiator=request.principal.access_key)
     row_key = _upload_row_key(request, number)
     bucket = rows.bucket_row_key(request.bucket)
     change = Txn(((row_key, upload.value()),), ((bucket, EXISTS), (row_key, ABSENT)))

@@ -25,7 +25,7 @@ from p2pfs.gateway.s3.form_parser import Form
 from p2pfs.gateway.s3.handlers.put_object import MAX_BYTES, new_key, parse_metadata, store_body
 from p2pfs.gateway.s3.object_responses import version_header
 from p2pfs.gateway.s3.payload import Payload
-from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.request import SESSION_TOKEN, S3Request
 from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.s3.xml_documents import document
 
@@ -47,7 +47,7 @@ def read_form(request: S3Request) -> None:
     """Read the fields before the file, verify their signature, and make them the request's inputs. Raises S3Error."""
     form = Form(request.body, request.headers.get("content-type", ""))
     if not SIGNATURE_FIELDS.isdisjoint(form.fields):
-        request.authenticate(signing.parse_form_signature(form.fields))
+        request.authenticate(signing.parse_form_signature(form.fields), form.fields.get(SESSION_TOKEN, ""))
         _reject_unsigned(request.headers, form)
     key = form.fields.get("key", "").replace("${filename}", form.filename)
     if not key:

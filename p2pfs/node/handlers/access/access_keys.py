@@ -11,6 +11,7 @@ import string
 from typing import Any
 
 from p2pfs import errors
+from p2pfs.core.auth import sessions
 from p2pfs.core.auth.key_format import ACCESS_KEY, ACCESS_KEY_RULE, REGION, SECRET_KEY, SECRET_KEY_RULE
 from p2pfs.core.auth.rights import KEY_ROLES
 from p2pfs.core.buckets.names import SCHEME, is_bucket_name
@@ -49,10 +50,10 @@ def signer(services: Services, session: Session, line: Line) -> None:
     row = services.access_keys.find(str(request.get("access_key")))
     if row.row_key.kind == RESTRICTED_KEY and not request.get("restricted"):  # a gateway process after a downgrade
         raise errors.NotFound(f"the access key {row.row_key.key} has a prefix or the role backup")
-    used_ms = services.access_keys.last_use_of(row)
+    used_ms, secret, value = services.access_keys.last_use_of(row), services.access_keys.decrypt(row), value_of(row)
     session.reply(wire.dump_json({
-        **_describe(row, used_ms), "secret_key": services.access_keys.decrypt(row),
-        "is_use_due": services.access_keys.is_use_due(used_ms),
+        **_describe(row, used_ms), "secret_key": secret, "is_use_due": services.access_keys.is_use_due(used_ms),
+        "session_key": sessions.derive_key(secret, value["secret"], value["at"]).hex(),
     }))
 
 

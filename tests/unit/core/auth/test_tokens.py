@@ -21,7 +21,7 @@ TEXT, TOKEN = tokens.issue(KEY, "store", 1_800_000_000, bytes(range(20)))
 @given(st.sampled_from(list(ROLES)), st.integers(1, 2**40 - 1), st.binary(min_size=20, max_size=20))
 def test_round_trip(role: str, expires: int, id_bytes: bytes) -> None:
     text, made = tokens.issue(KEY, role, expires, id_bytes)
-    assert len(text) <= tokens.MAX_TEXT
+    assert len(text) <= 128
     assert tokens.verify([OTHER, KEY], text, expires - 1) == made
     assert (made.role, made.expires, tokens.id_bytes(made.id)) == (role, expires, id_bytes)
 

@@ -1,0 +1,70 @@
+"""The authenticated caller of an HTTP or S3 request, whatever credential it presented."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from p2pfs.core.auth.rights import BACKUP, KEY_ROLES, Right
+
+NO_RIGHTS = Right(0)
+MAX_USER_BYTES = 128
+
+
+class Principal(NamedTuple):
+    """An access key, a session of one, a token, a share link, or nobody."""
+
+    role: str = ""
+    id: str = ""
+    """Names a token or a session in logs."""
+    user: str = ""
+    """`PROVIDER/NAME` if a provider vouched for it. Without a slash, it is the name that the caller gave a session."""
+    access_key: str = ""
+    """For a session, its parent."""
+    buckets: tuple[str, ...] = ()
+    """Empty for all."""
+    prefix: str = ""
+    expires: float | None = None
+    """When the access key expires, in Unix seconds."""
+    policy: str = ""
+    """A session's policy, which must allow each action too."""
+
+    @property
+    def is_anonymous(self) -> bool:
+        """Whether there is no valid credential."""
+        return not (self.id or self.access_key)
+
+    @property
+    def is_write_once(self) -> bool:
+        """Whether it has the role that cannot delete or overwrite."""
+        return self.role == BACKUP
+
+    @property
+    def is_limited(self) -> bool:
+        """Whether it is confined to buckets, as every access key is but one of an admin without any limit."""
+        return bool(self.access_key) and (
+            self.role != "admin" or any((self.buckets, self.prefix, self.expires, self.policy))
+        )
+
+    @property
+    def cluster_rights(self) -> Right:
+        """Its rights outside buckets: to pins, CIDs and the cluster."""
+        return NO_RIGHTS if self.is_limited else KEY_ROLES.get(self.role, NO_RIGHTS)
+
+    def may(self, right: Right) -> bool:
+        """Return whether its role has this right."""
+        return right in KEY_ROLES.get(self.role, NO_RIGHTS)
+
+    def is_in_scope(self, bucket: str) -> bool:
+        """Return whether its role applies to this bucket."""
+        return not self.buckets or bucket in self.buckets
+
+
+ANONYMOUS = Principal()
+LINK_HOLDER = Principal(id="share")
+"""The visitor of a share link has no role. It gets only what the node finds under the link."""
+
+
+def user_name(text: str) -> str:
+    """Return a name in the form of `Principal.user`: printable and of bounded length."""
+    printable = "".join(it if it.isprintable() else "?" for it in text[:MAX_USER_BYTES])
+    return printable.encode()[:MAX_USER_BYTES].decode(errors="ignore")

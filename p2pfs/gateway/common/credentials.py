@@ -1,0 +1,148 @@
+"""Turns access keys, sessions and tokens into principals. The node's answers are cached for a few seconds."""
+
+from __future__ import annotations
+
+import functools
+import logging
+import secrets
+import time
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from p2pfs import errors, green
+from p2pfs.core.auth import sessions
+from p2pfs.core.auth.principal import Principal
+from p2pfs.core.auth.sessions import Audience, Claims, Session
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
+
+log = logging.getLogger(__name__)
+
+MAX_CACHED = 1024
+
+# A client sends the same token with each request.
+_parse = functools.lru_cache(256)(sessions.parse)
+
+
+class UnknownKey(errors.IdentityRefused):
+    """An access key does not exist, or has expired."""
+
+
+class SessionExpired(errors.IdentityRefused):
+    """A session is authentic, but its time is over."""
+
+
+class Signer(NamedTuple):
+    """A principal, and the secret with which a caller proves to be it."""
+
+    principal: Principal
+    secret: str
+
+
+@dataclass(slots=True)
+class _Key:
+    signer: Signer
+    session_key: bytes
+    """Empty if the node is older than its gateway."""
+    is_use_due: bool
+
+
+class Credentials:
+    """Looks up and issues credentials. All greenlets can share an instance."""
+
+    def __init__(self, node: NodeClient) -> None:
+        self._node = node
+        self._keys: TtlCache[_Key] = TtlCache(MAX_CACHED)
+        self._tokens: TtlCache[Principal] = TtlCache(MAX_CACHED)
+        self._group = green.Group("key-use")
+
+    def signer(self, access_key: str, token: str = "") -> Signer:
+        """Return an access key, or the session with this ID and token. Raises IdentityRefused.
+
+        Another service's token is ignored, because SDKs send whatever is left in AWS_SESSION_TOKEN.
+        """
+        if not token.startswith(sessions.PREFIX):
+            return self._key(access_key).signer
+        signer = self._session(token, "s3")
+        if signer.principal.id != access_key:
+            raise errors.IdentityRefused("the session token belongs to another access key ID")
+        return signer
+
+    def bearer(self, token: str) -> Principal:
+        """Return the holder of a token or of a console's session. Raises IdentityRefused."""
+        if token.startswith(sessions.PREFIX):
+            return self._session(token, "console").principal
+        principal = self._tokens.get(token)
+        if principal is None:
+            claims = self._node.admit(token)
+            principal = Principal(claims.role, claims.id, claims.user)
+            self._tokens.put(token, principal, ttl_s=min(MAX_STALE_S, claims.expires - time.time()))
+        return principal
+
+    def new_session(self, parent: str, audience: Audience, seconds: int, user: str = "", policy: str = "") -> Session:
+        """Issue a session, which ends no later than its parent. Raises UnknownKey."""
+        key = self._parent(parent)
+        expires = self._node.stamp_ms() // 1000 + seconds
+        expires = int(min(expires, key.signer.principal.expires or expires))
+        self.note_use(parent)
+        return sessions.issue(key.session_key, Claims(audience, parent, expires, user, secrets.token_hex(8)), policy)
+
+    def note_use(self, access_key: str) -> None:
+        """Record an authenticated use in the background, if the node asked for that when the key was fetched."""
+        key = self._keys.get(access_key)
+        if key is not None and key.is_use_due:
+            key.is_use_due = False
+            self._group.spawn("record", self._record_use, access_key)
+
+    def _record_use(self, access_key: str) -> None:
+        try:
+            self._node.record_key_use(access_key)
+        except errors.P2pfsError as error:  # the node asks again when the entry has expired
+            log.info("cannot record the use of the access key %s: %s", access_key, error)
+
+    def _session(self, token: str, audience: Audience) -> Signer:
+        claims, _ = _parse(token)
+        key = self._parent(claims.parent)
+        signer = _verify(key.signer.principal, key.session_key, token)
+        if claims.audience != audience:
+            raise errors.IdentityRefused(f"this session is for {claims.audience} only")
+        if claims.expires * 1000 <= self._node.stamp_ms():
+            raise SessionExpired("the session has expired")
+        return signer
+
+    def _parent(self, access_key: str) -> _Key:
+        key = self._key(access_key)
+        if not key.session_key:
+            raise errors.Unready("the node is older than its gateway, and has no sessions; restart it")
+        return key
+
+    def _key(self, access_key: str) -> _Key:
+        key = self._keys.get(access_key)
+        if key is None:
+            self._keys.put(access_key, key := self._fetch(access_key))
+        expires = key.signer.principal.expires
+        if expires is not None and expires * 1000 <= self._node.stamp_ms():
+            raise UnknownKey("this access key has expired")
+        return key
+
+    def _fetch(self, access_key: str) -> _Key:
+        try:
+            found = self._node.signer(access_key)
+        except errors.NotFound:
+            raise UnknownKey("this access key does not exist") from None
+        buckets = found.get("buckets", [found["bucket"]] if found["bucket"] else [])  # an older node omits fields
+        principal = Principal(
+            found["role"], access_key=found["access_key"], buckets=tuple(buckets), prefix=found.get("prefix", ""),
+            expires=found.get("expires"),
+        )
+        return _Key(
+            Signer(principal, found["secret_key"]), bytes.fromhex(found.get("session_key", "")),
+            found.get("is_use_due", False),
+        )
+
+
+@functools.lru_cache(256)
+def _verify(parent: Principal, key: bytes, token: str) -> Signer:
+    session = sessions.verify(key, token)
+    principal = parent._replace(id=session.access_key, user=session.claims.user, policy=session.policy)
+    return Signer(principal, session.secret)

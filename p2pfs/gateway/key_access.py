@@ -1,0 +1,81 @@
+"""Authorizes the console's requests of an access key, by asking what the equivalent S3 request would be told."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from werkzeug.wrappers import Request
+
+from p2pfs import errors
+from p2pfs.core.auth.principal import Principal
+from p2pfs.core.buckets.names import SCHEME
+from p2pfs.core.meta.folder_scan import Scan
+from p2pfs.gateway.buckets.backend import Backend
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.common.caller_node import CallerNode
+from p2pfs.gateway.common.credentials import Credentials
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.s3.addressing import S3Address
+from p2pfs.gateway.s3.auth import authorization
+from p2pfs.gateway.s3.auth.policy_context import HEADER_KEYS
+from p2pfs.gateway.s3.operations import OPERATIONS
+from p2pfs.gateway.s3.request import S3Request
+
+_RIGHTS = {it.action: it.right for it in sorted(OPERATIONS, key=lambda it: it.right.value)}
+"""The highest right that an operation with each action needs."""
+
+
+class KeyNode(CallerNode):
+    """A node client for one request of a caller who logged in with an access key."""
+
+    def __init__(self, node: NodeClient, request: Request, principal: Principal, credentials: Credentials) -> None:
+        super().__init__(node, request, principal)
+        self._key_lookup = credentials
+        self._backend = Backend(node)
+
+    def authorize(
+        self, action: str, bucket: str, key: str = "", version: str = "", headers: Mapping[str, str] | None = None
+    ) -> None:
+        """Raise Forbidden unless an S3 request with these headers may perform the action."""
+        request = self._s3_request(bucket, key)
+        request.headers |= headers or {}
+        self._enforce(request, action, version)
+
+    def may_overwrite(self, bucket: str, key: str) -> bool:
+        """Return whether an upload may replace an object."""
+        return authorization.may_overwrite(self._s3_request(bucket, key))
+
+    def authorize_listing(self, action: str, bucket: str, prefix: str, delimiter: str = "") -> str:
+        """Return the prefix that is to be listed in place of `prefix`. Raises Forbidden."""
+        request = self._s3_request(bucket)
+        request.query = {"prefix": prefix, **({"delimiter": delimiter} if delimiter else {})}
+        self._enforce(request, action)
+        return authorization.listing_bound(request, action, prefix) or prefix
+
+    def browse(self, scan: Scan, bucket: str = "", state: str = "live") -> tuple[list[dict[str, Any]], str | None]:
+        """Return what the key may list of a page."""
+        if not bucket:
+            return ([], None) if self.principal.is_limited else super().browse(scan, bucket, state)
+        action = "ListBucket" if state == "live" else "ListBucketVersions"
+        prefix = self.authorize_listing(action, bucket, scan.folder + scan.begins, "" if scan.is_recursive else "/")
+        return super().browse(scan._replace(begins=prefix.removeprefix(scan.folder)), bucket, state)
+
+    def may_list_bucket(self, bucket: str) -> bool:
+        """Return whether the bucket is among the caller's, as in ListBuckets."""
+        return self.principal.is_in_scope(bucket)
+
+    def _s3_request(self, bucket: str, key: str = "") -> S3Request:
+        request = S3Request(self._request.environ, self._shared, self._backend, self._key_lookup, [])
+        request.principal, request.address, request.method = self.principal, S3Address(bucket, key), "POST"
+        # Any other header would satisfy a policy's condition without having an effect.
+        request.headers = {name: value for name, value in request.headers.items() if name in HEADER_KEYS.values()}
+        return request
+
+    def _enforce(self, request: S3Request, action: str, version: str = "") -> None:
+        try:
+            authorization.authorize(request, _RIGHTS[action], action, request.bucket, request.key, version)
+            authorization.authorize_inputs(request, action)
+        except S3Error as error:
+            kind = errors.NotFound if error.status == 404 else errors.Forbidden
+            raise kind(f"{SCHEME}{request.bucket[:63]}/{request.key[:200]}: {error.message}") from None

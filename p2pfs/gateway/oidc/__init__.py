@@ -1,0 +1,1 @@
+"""OpenID Connect: verifies the tokens of configured providers, and logs people in with them."""

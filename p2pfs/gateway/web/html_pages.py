@@ -1,0 +1,88 @@
+"""The console's two HTML pages: the console itself, or the login form with the ways that are configured."""
+
+from __future__ import annotations
+
+import functools
+import html
+import re
+from dataclasses import dataclass, field
+from urllib.parse import urlencode
+
+from werkzeug.wrappers import Response
+
+from p2pfs import errors
+from p2pfs.core.auth.principal import Principal
+from p2pfs.core.auth.rights import Right
+from p2pfs.gateway.common.request_context import RequestContext
+from p2pfs.gateway.oidc.federation import Federation
+from p2pfs.gateway.oidc.provider import ProviderClient
+from p2pfs.gateway.web import assets
+
+PAGES = ("files", "shares", "buckets", "keys", "cluster")
+"""The first path segments at which the console is served. pages/router.js has the same."""
+_HTML = assets.CONTENT_TYPES[".html"]
+
+
+@dataclass
+class LoginOptions:
+    """The ways to log in besides a token."""
+
+    accepts_keys: bool = False
+    federation: Federation = field(default_factory=Federation)
+
+    @property
+    def providers(self) -> dict[str, ProviderClient]:
+        """The providers at which the console is a client."""
+        return {name: it for name, it in self.federation.providers.items() if it.settings.client_id}
+
+
+LOGIN_OPTIONS = LoginOptions()
+
+
+def home(ctx: RequestContext) -> Response:
+    """Serve the console, or the login form, at the address of any page. As the catch-all route, give others a 404."""
+    request = ctx.request
+    if ctx.segments != [""] and ctx.segments[0] not in PAGES:
+        raise errors.NotFound(f"there is nothing at {request.path[:200]}")
+    address = console_address(f"{request.path}?{request.query_string.decode('latin-1')}".removesuffix("?"))
+    try:
+        principal = ctx.principal
+    except errors.Unreachable as error:  # a key needs the Raft majority, and a token does not
+        return login_page(503, address, f"your login cannot be checked now, but a token may work: {error}")
+    return assets.send(request, _console(principal)) if principal.may(Right.READ) else login_page(401, address)
+
+
+@functools.lru_cache(64)
+def _console(principal: Principal) -> assets.Asset:
+    """Return the console's page with the caller's rights filled in, so that it offers only permitted actions."""
+    may = [str(it.name).lower() for it in (Right.READ, Right.STORE, Right.ADMINISTER) if principal.may(it)]
+    may += [] if principal.is_anonymous else ["login"]
+    scope = "prefix" if principal.prefix else "buckets" if principal.is_limited else "cluster"
+    user = html.escape(principal.user or principal.access_key)
+    page = _fill("index.html", may=" ".join(may), role=principal.role, scope=scope, user=user)
+    return assets.make_asset(page.encode(), _HTML)
+
+
+def login_page(status: int, destination: str, error: str = "") -> Response:
+    """Return the login form, which leads to the console's address `destination`."""
+    origin, query = html.escape(LOGIN_OPTIONS.federation.console_url), urlencode({"next": destination})
+    providers = "".join(
+        f'<a class="button primary" href="{origin}/login/oidc/{name}?{query}">Log in with {name}</a>'
+        for name in LOGIN_OPTIONS.providers
+    )
+    page = _fill(
+        "entrance.html", next=html.escape(destination), error=html.escape(error), providers=providers,
+        keys="" if LOGIN_OPTIONS.accepts_keys else "hidden",
+    )
+    # Under the default no-referrer policy, the form would be posted without its origin.
+    headers = {"Cache-Control": "no-store", "Content-Security-Policy": assets.CSP, "Referrer-Policy": "same-origin"}
+    return Response(page, status, headers, content_type=_HTML)
+
+
+def console_address(address: str) -> str:
+    """Return `address` if it is a page of the console, and otherwise /, so that a login never leads elsewhere."""
+    return address if re.fullmatch(rf"/({'|'.join(PAGES)})(/[\w.-]*)*(\?[!-~]*)?", address, re.ASCII) else "/"
+
+
+def _fill(template: str, **markup: str) -> str:
+    return re.sub(r"\{\{(\w+)\}\}", lambda match: markup[match[1]], assets.files()[template].body.decode())
