@@ -9,8 +9,9 @@ from werkzeug.wrappers import Request
 
 from p2pfs.client.answers import Transfer
 from p2pfs.client.reports import LostPin
-from p2pfs.gateway.anonymous_access import GuardedNode
+from p2pfs.core.auth.principal import Principal
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.router import Router
 from tests.unit.core.dags import raw
 
 CID = raw(b"secret").cid
@@ -35,6 +36,6 @@ def test_names(monkeypatch: pytest.MonkeyPatch, is_anonymous: bool, lost: list[s
         NodeClient, "status", lambda _: FakeStatus([LostPin(CID, it, 1, 1) for it in ("a-pin/k", "closed/k")])
     )
     monkeypatch.setattr(NodeClient, "transfers", lambda _: [Transfer("get", str(CID), 0, None, 0, "")])
-    node = GuardedNode(NodeClient.__new__(NodeClient), Request({}), lambda: is_anonymous)
+    node = Router(NodeClient.__new__(NodeClient))._guard(Request({}), Principal("read", "" if is_anonymous else "id"))
     assert [it.name for it in node.status().lost_pins or []] == lost
     assert [it.name for it in node.transfers()] == [transfer]

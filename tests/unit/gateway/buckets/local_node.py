@@ -8,6 +8,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
+from p2pfs.core.auth.principal import ANONYMOUS
 from p2pfs.core.buckets.rows import BucketInfo, Object
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.core.protocol import wire
@@ -88,8 +89,8 @@ class LocalNode(NodeClient):
     def request(self, method: str, query: dict[str, str], body: bytes = b"", **headers: str) -> S3Request:
         """Return an admin's request for the key `k`."""
         return cast(S3Request, SimpleNamespace(
-            node=self, backend=self.backend, method=method, bucket=BUCKET, key="k", query=query, key_prefix="",
-            headers={name.replace("_", "-"): text for name, text in headers.items()}, is_write_once=False,
+            node=self, backend=self.backend, method=method, bucket=BUCKET, key="k", query=query, principal=ANONYMOUS,
+            headers={name.replace("_", "-"): text for name, text in headers.items()},
             document=lambda **_: body, address=SimpleNamespace(is_virtual_hosted=False),
             wsgi=SimpleNamespace(scheme="http"),
         ))

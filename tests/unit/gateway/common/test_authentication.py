@@ -41,7 +41,7 @@ def rights(
     given = {name.replace("_", "-"): value for name, value in headers.items()}
     builder = EnvironBuilder(method=method, headers={"Host": host, **given}, base_url=f"{scheme}://{host}/")
     node: Any = FakeNode()
-    return Authenticator(node, anonymous, names).rights(Request(builder.get_environ()))
+    return Authenticator(node, anonymous, names).principal(Request(builder.get_environ())).cluster_rights
 
 
 @pytest.mark.parametrize(
@@ -106,13 +106,13 @@ def test_revoked_token_expires_from_cache(monkeypatch: pytest.MonkeyPatch) -> No
     node: Any = FakeNode()
     authenticator = Authenticator(node, "none")
     request = Request(EnvironBuilder(headers={"Authorization": "Bearer good"}).get_environ())
-    assert authenticator.rights(request) == authenticator.rights(request) == ROLES["admin"]
+    assert authenticator.principal(request).role == authenticator.principal(request).role == "admin"
     assert node.calls == 1
     node.good = ""
     now = time.monotonic()
     monkeypatch.setattr(ttl_cache.time, "monotonic", lambda: now + ttl_cache.MAX_STALE_S + 1)
     with pytest.raises(errors.IdentityRefused):
-        authenticator.rights(request)
+        authenticator.principal(request)
 
 
 def test_a_cookie_does_not_count_for_other_pages_of_the_same_site() -> None:

@@ -35,7 +35,7 @@ def test_requests_share_what_was_found_out(monkeypatch):
     monkeypatch.setattr(NodeClient, "peers", lambda _: responses.pop())
     node = NodeClient("/nowhere")
     for _ in range(2):
-        assert GuardedNode(node, Request({}), lambda: False).supports(Feature.DECRYPTION)
+        assert GuardedNode(node, Request({})).supports(Feature.DECRYPTION)
 
 
 def test_a_node_whose_disk_has_failed_is_tried_instead(monkeypatch):

@@ -13,6 +13,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from p2pfs.core.auth.principal import ANONYMOUS
 from p2pfs.core.buckets.events import EVENT
 from p2pfs.core.buckets.rows import Object, bucket_row_key
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn
@@ -176,7 +177,7 @@ def test_a_version_that_is_written_during_a_transaction_is_not_passed_over(monke
 
 
 def list_versions(ledger: FakeLedger, query: dict[str, str]) -> tuple[list[tuple[str, str]], ElementTree.Element]:
-    request = SimpleNamespace(backend=ledger.backend, bucket="b", query=query, headers={}, key_prefix="")
+    request = SimpleNamespace(backend=ledger.backend, bucket="b", query=query, headers={}, principal=ANONYMOUS)
     page = ElementTree.fromstring(cast(bytes, handlers_list_versions.listing(cast(S3Request, request)).content))
     found = [it for it in page if it.tag in (NS + "Version", NS + "DeleteMarker")]
     return [(it.findtext(NS + "Key", ""), it.findtext(NS + "VersionId", "")) for it in found], page
