@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple, TypeVar
 from urllib.parse import urlsplit
 
-from p2pfs import errors
-from p2pfs.config import value_types
+from p2pfs import errors, ini
+from p2pfs.config import list_syntax, value_types
 from p2pfs.config.value_types import Kind, is_url
 
 MAX_CHARS = 16_384
@@ -16,6 +16,7 @@ FILES = ("secret_file", "ca_file", "jwks_file")
 """The fields of a provider that are paths."""
 LIFETIME = value_types.duration("1m", "7d")
 _ROLE = value_types.choice("read", "store", "admin")
+_QUOTING = 'write field=value, and a value with spaces or commas as field="a b"'
 _WORD = re.compile(r'(?:[^\s,"]|"[^"\n]*")+|[,\n"]')
 
 
@@ -31,6 +32,11 @@ class Provider(NamedTuple):
     scopes: str = ""
     groups_claim: str = ""
     name_claim: str = ""
+
+    @property
+    def files(self) -> dict[str, str]:
+        """The paths that it names, by field."""
+        return {field: path for field in FILES if (path := getattr(self, field))}
 
 
 class Rule(NamedTuple):
@@ -54,13 +60,16 @@ class Rule(NamedTuple):
 Entry = TypeVar("Entry", Provider, Rule)
 
 
-def _split(text: str) -> Iterator[list[str]]:
-    """Yield the words of each entry, which begins with the one word that is no `field=value`."""
+def _check_length(text: str) -> None:
     if len(text) > MAX_CHARS:
         raise errors.UsageError(f"the value is longer than {MAX_CHARS} characters")
+
+
+def _split(text: str) -> Iterator[list[str]]:
+    """Yield the words of each entry, which begins with the one word that is no `field=value`."""
     words: list[str] = []
     is_separated = True
-    for word in _WORD.findall(text):
+    for word in _WORD.findall(list_syntax.unwrap(text)):
         if word == '"':
             raise errors.UsageError("a quotation mark is not closed")
         if word in (",", "\n"):
@@ -68,7 +77,7 @@ def _split(text: str) -> Iterator[list[str]]:
             continue
         if words and "=" not in word:
             if not is_separated:
-                raise errors.UsageError('write field=value, and a value with spaces or commas as field="a b"')
+                raise errors.UsageError(_QUOTING)
             yield words
             words = []
         words.append(word.replace('"', ""))
@@ -81,12 +90,16 @@ def _parse_entry(shape: type[Entry], name: str, *words: str) -> Entry:
     # Messages quote no value: a secret may have been written in place of its file.
     if not re.fullmatch(r"\w[\w.-]{0,31}", name, re.ASCII):
         raise errors.UsageError("each entry begins with a provider's name: up to 32 letters, digits and _.-")
+    if not words:
+        raise errors.UsageError(f"an entry has no fields; {_QUOTING}")
     fields: dict[str, str] = {}
     for field, _, value in (word.partition("=") for word in words):
         if field not in shape._fields[1:]:
             raise errors.UsageError(f"{name} has an unknown field; there are: {', '.join(shape._fields[1:])}")
         if field in fields or not value or not value.isprintable():
             raise errors.UsageError(f"{name}: {field} needs one printable value")
+        if ini.unquote(value) != value:  # it would silently match nobody
+            raise errors.UsageError(f'{name}: {field} can only be quoted as {field}="a b"')
         fields[field] = str(value_types.PATH.parse(value)) if field in FILES else value
     return shape(name, **fields)
 
@@ -136,10 +149,12 @@ def _show(entries: Iterable[Provider | Rule]) -> str:
 
 def _entries(shape: type[Entry], mistakes: Callable[[Entry], Iterator[str]], allowed: str) -> Kind[tuple[Entry, ...]]:
     def parse(text: str) -> tuple[Entry, ...]:
+        _check_length(text)
         entries = tuple(_parse_entry(shape, *words) for words in _split(text))
         for entry in entries:
             for mistake in mistakes(entry):
                 raise errors.UsageError(f"{entry[0]}: {mistake}")
+        _check_length(_show(entries))  # a written configuration must load again
         return entries
 
     return Kind(f"{shape.__name__.lower()}s", f"{allowed}, separated by commas or lines; or empty", parse, _show)
@@ -148,7 +163,8 @@ def _entries(shape: type[Entry], mistakes: Callable[[Entry], Iterator[str]], all
 def _parse_origin(text: str) -> str:
     if text and (not is_url(text) or urlsplit(text).path.strip("/") or "?" in text):
         raise errors.UsageError("give a URL without a path, such as https://files.example.org")
-    return text.rstrip("/")
+    origin = text.rstrip("/").lower()  # as browsers write it, since it is compared with their Host
+    return origin.removesuffix(":443" if origin.startswith("https:") else ":80")
 
 
 def inconsistencies(
