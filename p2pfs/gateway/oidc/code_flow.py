@@ -59,7 +59,8 @@ class CodeFlow(NamedTuple):
         if not isinstance(tokens.get("id_token"), str):
             raise self.provider.error("it sent no ID token; allow the scope openid")
         claims = id_tokens.verify(self.provider, tokens["id_token"], [settings.client_id])
-        if claims.get("nonce") != self._derive("nonce") or claims.get("azp", settings.client_id) != settings.client_id:
+        party = claims.get("azp", claims["aud"])  # with several audiences, it must say for which it was made
+        if claims.get("nonce") != self._derive("nonce") or party not in (settings.client_id, [settings.client_id]):
             raise id_tokens.refusal("the ID token was made for another login or client")
         return self._complete(Identity(settings, claims), str(tokens.get("access_token", "")), rules)
 
@@ -88,7 +89,7 @@ class CodeFlow(NamedTuple):
 
     def _complete(self, identity: Identity, access_token: str, rules: Sequence[Rule]) -> Identity:
         """Add the claims that some providers give only at the userinfo endpoint."""
-        if identity.groups and identity.email:
+        if (identity.groups and identity.email) or not self.provider.has("userinfo_endpoint"):
             return identity
         try:
             info = self.provider.request(self.provider.endpoint("userinfo_endpoint"), f"Bearer {access_token}")
@@ -103,7 +104,8 @@ class CodeFlow(NamedTuple):
             raise self.provider.error("its userinfo endpoint describes another subject than the ID token")
         source = identity.claims if identity.email else info  # an address and its verification belong together
         email = {name: source.get(name) for name in ("email", "email_verified")}
-        return identity._replace(claims=info | identity.claims | email)
+        groups = {} if identity.groups else {identity.groups_claim: identity._replace(claims=info).groups}
+        return identity._replace(claims=info | identity.claims | groups | email)
 
 
 def _hash(text: str) -> str:

@@ -31,9 +31,14 @@ class Identity(NamedTuple):
         return email if isinstance(email, str) and self.claims.get("email_verified") in (True, "true") else ""
 
     @property
+    def groups_claim(self) -> str:
+        """The claim that lists its groups."""
+        return self.provider.groups_claim or "groups"
+
+    @property
     def groups(self) -> list[str]:
         """The names of its groups."""
-        return self.values(self.provider.groups_claim or "groups")
+        return self.values(self.groups_claim)
 
     @property
     def user(self) -> str:
@@ -84,8 +89,8 @@ class Federation:
         self.console_url = ""
 
     def configure(self, section: Mapping[str, Any]) -> None:
-        """Apply what the node sent. An unchanged provider keeps its cached keys."""
-        known = {it.settings: it for it in self.providers.values()}
+        """Apply what the node sent. An unchanged provider keeps the keys that it sent, since it may be down."""
+        known = {it.settings: it for it in self.providers.values() if not it.settings.jwks_file}
         self.rules = [Rule(*it) for it in section.get("rules", ())]
         self.providers = {
             it.name: known.get(it) or ProviderClient(it) for it in map(Provider._make, section.get("providers", ()))

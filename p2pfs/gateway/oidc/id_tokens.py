@@ -39,11 +39,13 @@ def verify(provider: ProviderClient, token: str, audiences: list[str]) -> Json:
     header, claimed = peek(token)
     if header.get("alg") not in ALGORITHMS:
         raise refusal(f"the token's algorithm, {header.get('alg')!r}, is not one of {', '.join(ALGORITHMS)}")
+    if claimed.get("sub") == "":
+        raise refusal("the token's subject is empty")
     for is_outdated in (False, True):  # the provider may have a new key
         for key in _candidates(provider.keys(is_outdated), header):
             try:
                 return jwt.decode(
-                    token, key, ALGORITHMS, {"require": ["exp", "sub"], "enforce_minimum_key_length": True},
+                    token, key, ALGORITHMS, {"require": ["exp", "iat", "sub"], "enforce_minimum_key_length": True},
                     audience=audiences, issuer=[provider.settings.issuer], leeway=LEEWAY_S,
                 )
             except (jwt.InvalidSignatureError, jwt.InvalidKeyError):

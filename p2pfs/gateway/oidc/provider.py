@@ -51,7 +51,9 @@ class _Document:
 
     def get(self, is_outdated: bool = False) -> Json:
         """Return the document. With `is_outdated`, the caller has missed something in it. Raises ProviderError."""
-        if is_outdated or time.monotonic() - self._fetched >= REFRESH_S:
+        # While one caller waits for a provider that may hang, the others use what there is.
+        max_age_s = MAX_STALE_S if self._fetching.locked() else REFRESH_S
+        if is_outdated or time.monotonic() - self._fetched >= max_age_s:
             with self._fetching:
                 if time.monotonic() - self._tried >= RETRY_S:
                     self._refresh()
@@ -93,6 +95,10 @@ class ProviderClient:
         """Return whether a list in the discovery document has this value."""
         values = self._discovery.get().get(f"{field}_supported")
         return isinstance(values, list) and value in values
+
+    def has(self, field: str) -> bool:
+        """Return whether the discovery document has an optional field."""
+        return bool(self._discovery.get().get(field))
 
     def endpoint(self, field: str) -> str:
         """Return a URL from the discovery document."""
