@@ -11,6 +11,7 @@ from pathlib import Path
 
 from p2pfs import errors
 from p2pfs.config import ALL_OPTIONS, Config, load, new_secret, split_address, to_ini, value_types
+from p2pfs.config.oidc import PROVIDERS, Provider
 from p2pfs.config.webhooks import WEBHOOKS
 from p2pfs.core.recovery_kit import Kit
 from p2pfs.net.certificates import derive_authority, read_pem
@@ -116,12 +117,24 @@ class RestoredConfig:
                 ca_file=it.ca_file and self._file(it.ca_file, str(it.ca_file), f"webhook-{it.name}.pem"),
             ) for it in WEBHOOKS.parse(settings.get("s3.webhooks", ""))
         ))
+        if "oidc.providers" in settings.keys() - self._given:
+            providers = PROVIDERS.parse(settings["oidc.providers"])
+            settings["oidc.providers"] = PROVIDERS.show(tuple(map(self._with_files, providers)))
         for name, text in list(settings.items()):
             is_output = ALL_OPTIONS[name].kind in _OUTPUTS and name not in (*_OWN_CA, *_HTTPS, SECRET_OPTION)
             folder = Path(text).parent
             if is_output and name not in self._given and folder != self._data_dir and not os.path.isdir(folder):
                 self.remarks.append(f"There is no directory {folder}, so {name} has its default.")
                 del settings[name]
+
+    def _with_files(self, provider: Provider) -> Provider:
+        """A lost file keeps its path: without a ca_file or jwks_file, other keys would be trusted."""
+        for field, path in provider.files.items():
+            if found := self._file(Path(path), path, f"oidc-{provider.name}.{field.removesuffix('_file')}"):
+                provider = provider._replace(**{field: str(found)})
+            else:
+                self.remarks.append(f"Not recovered: the {field} of {provider.name} in [oidc] providers.")
+        return provider
 
     def _is_own_certificate(self, path: str) -> bool:
         """The id follows from the key, so a node with a new key would find its disks foreign."""

@@ -161,13 +161,21 @@ def provision(config: Config, settings: S3Settings) -> S3Credentials:
             transaction = write_bucket(BucketInfo(name, ABSENT, time.time_ns() // 1_000_000, policy=policy))
             # an existing bucket is left unchanged
             connection.request("CHANGE", body=wire.dump_json(transaction.to_wire()))
-        return key
+    if config.gateway.listen and config.gateway.key_login == "on":  # standard output is for a shell's variables
+        log.info(
+            "log in to the console at %s://%s/ with the access key %s and its secret",
+            "https" if config.gateway.tls_cert else "http", config.gateway.listen, key.access_key,
+        )
+    return key
 
 
 def _ensure_key(connection: Connection, settings: S3Settings) -> S3Credentials:
     """Return the requested key, or else the oldest unrestricted admin key. Creates or replaces the key if needed."""
     keys = list_keys(lambda body: connection.request("KEYS", body=body))["keys"]
-    admin_keys = sorted((it["created"], it["access_key"]) for it in keys if it["role"] == ROLE and not it["bucket"])
+    admin_keys = sorted(
+        (it["created"], it["access_key"]) for it in keys
+        if it["role"] == ROLE and not any(map(it.get, ("bucket", "prefix", "expires")))
+    )
     name = settings.access_key or next((it for _, it in admin_keys if _secret_of(connection, it)), "")
     if name in {it["access_key"] for it in keys}:
         secret = _secret_of(connection, name)

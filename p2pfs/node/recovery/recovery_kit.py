@@ -47,6 +47,9 @@ def make_kit(services: Services, keys: list[Key]) -> Kit:
     config = services.config
     own_secret = "" if config.secrets else services.local.run(load_own_secret, config.node.data_dir)
     files = {str(path): services.local.run(_read, path) for path in _named_files(config)}
+    for path in (path for it in config.oidc.providers for path in it.files.values()):
+        with contextlib.suppress(errors.P2pfsError):  # a node runs without these, and the provider can replace them
+            files[path] = services.local.run(_read, Path(path))
     secrets = [it.reveal() for it in config.secrets]
     return Kit(services.cluster.id, settings_of(config), secrets, own_secret, files, keys)
 
