@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import logging
 import secrets
 import time
@@ -19,9 +18,7 @@ from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
 log = logging.getLogger(__name__)
 
 MAX_CACHED = 1024
-
-# A client sends the same token with each request.
-_parse = functools.lru_cache(256)(sessions.parse)
+MAX_CACHED_SESSION_CHARS = 1024 * 1024
 
 
 class UnknownKey(errors.IdentityRefused):
@@ -47,6 +44,13 @@ class _Key:
     is_use_due: bool
 
 
+class _Verified(NamedTuple):
+    signer: Signer
+    audience: Audience
+    parent: _Key
+    """The result holds only while this is the cached key."""
+
+
 class Credentials:
     """Looks up and issues credentials. All greenlets can share an instance."""
 
@@ -54,6 +58,7 @@ class Credentials:
         self._node = node
         self._keys: TtlCache[_Key] = TtlCache(MAX_CACHED)
         self._tokens: TtlCache[Principal] = TtlCache(MAX_CACHED)
+        self._sessions: TtlCache[_Verified] = TtlCache(MAX_CACHED_SESSION_CHARS)
         self._group = green.Group("key-use")
 
     def signer(self, access_key: str, token: str = "") -> Signer:
@@ -79,13 +84,26 @@ class Credentials:
             self._tokens.put(token, principal, ttl_s=min(MAX_STALE_S, claims.expires - time.time()))
         return principal
 
-    def new_session(self, parent: str, audience: Audience, seconds: int, user: str = "", policy: str = "") -> Session:
-        """Issue a session, which ends no later than its parent. Raises UnknownKey."""
+    def new_session(
+        self, parent: str, audience: Audience, seconds: int, user: str = "", policy: str = "", *,
+        proven_secret: str | None = None,
+    ) -> Session:
+        """Issue a session, which ends no later than its parent. Raises UnknownKey.
+
+        Pass the secret that authenticated the caller, if any: the name may belong to another key by now.
+        """
         key = self._parent(parent)
+        if proven_secret not in (None, key.signer.secret):
+            raise UnknownKey("this access key was replaced")
         expires = self._node.stamp_ms() // 1000 + seconds
         expires = int(min(expires, key.signer.principal.expires or expires))
         self.note_use(parent)
         return sessions.issue(key.session_key, Claims(audience, parent, expires, user, secrets.token_hex(8)), policy)
+
+    def forget(self, access_key: str) -> None:
+        """Make the next use of an access key ask the node."""
+        if (key := self._keys.get(access_key)) is not None:
+            self._keys.put(access_key, key, ttl_s=0)
 
     def note_use(self, access_key: str) -> None:
         """Record an authenticated use in the background, if the node asked for that when the key was fetched."""
@@ -101,14 +119,24 @@ class Credentials:
             log.info("cannot record the use of the access key %s: %s", access_key, error)
 
     def _session(self, token: str, audience: Audience) -> Signer:
-        claims, _ = _parse(token)
+        known = self._sessions.get(token)
+        if known is None or known.parent is not self._keys.get(known.signer.principal.access_key):
+            known = self._verify(token)
+        if known.audience != audience:
+            raise errors.IdentityRefused(f"this session is for {known.audience} only")
+        return known.signer
+
+    def _verify(self, token: str) -> _Verified:
+        claims, _ = sessions.parse(token)
         key = self._parent(claims.parent)
-        signer = _verify(key.signer.principal, key.session_key, token)
-        if claims.audience != audience:
-            raise errors.IdentityRefused(f"this session is for {claims.audience} only")
-        if claims.expires * 1000 <= self._node.stamp_ms():
+        session = sessions.verify(key.session_key, token)
+        principal = key.signer.principal._replace(id=session.access_key, user=claims.user, policy=session.policy)
+        left_ms = min(claims.expires, principal.expires or claims.expires) * 1000 - self._node.stamp_ms()
+        if left_ms <= 0:
             raise SessionExpired("the session has expired")
-        return signer
+        verified = _Verified(Signer(principal, session.secret), claims.audience, key)
+        self._sessions.put(token, verified, len(token), min(MAX_STALE_S * 1000, left_ms) / 1000)
+        return verified
 
     def _parent(self, access_key: str) -> _Key:
         key = self._key(access_key)
@@ -139,10 +167,3 @@ class Credentials:
             Signer(principal, found["secret_key"]), bytes.fromhex(found.get("session_key", "")),
             found.get("is_use_due", False),
         )
-
-
-@functools.lru_cache(256)
-def _verify(parent: Principal, key: bytes, token: str) -> Signer:
-    session = sessions.verify(key, token)
-    principal = parent._replace(id=session.access_key, user=session.claims.user, policy=session.policy)
-    return Signer(principal, session.secret)

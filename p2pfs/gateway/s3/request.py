@@ -111,12 +111,13 @@ class S3Request:
         self.credentials.note_use(principal.access_key)
         return principal
 
-    def authenticate(self, claim: SignatureClaim, session_token: str) -> None:
+    def authenticate(self, claim: SignatureClaim, session_token: str) -> Signer:
         """Verify the signature of a form or of a call to STS, and make its signer the caller. Raises S3Error."""
         principal, secret = self._signer(claim, session_token)
         claim.verify(secret)
         self.credentials.note_use(principal.access_key)
         self.claim, self.principal = claim, principal
+        return Signer(principal, secret)
 
     def _signer(self, claim: SignatureClaim, session_token: str) -> Signer:
         try:

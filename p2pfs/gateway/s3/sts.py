@@ -18,7 +18,7 @@ from p2pfs import errors
 from p2pfs.core.auth.principal import Principal
 from p2pfs.core.auth.sessions import Session
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.common.credentials import SessionExpired, UnknownKey
+from p2pfs.gateway.common.credentials import SessionExpired, Signer, UnknownKey
 from p2pfs.gateway.http.gather import gather
 from p2pfs.gateway.oidc.federation import Federation
 from p2pfs.gateway.oidc.provider import ProviderError
@@ -115,7 +115,7 @@ def parse_parameters(query: str, body: bytes) -> dict[str, str]:
 
 
 def _assume_role(call: _Call) -> Fields:
-    caller = _authenticate(call)
+    caller, secret = _authenticate(call)
     if caller.id:
         raise S3Error("AccessDenied", "Temporary credentials cannot make other credentials")
     # SDKs demand an ARN, so programs for MinIO send any text. One that means another key must not get this one.
@@ -125,7 +125,7 @@ def _assume_role(call: _Call) -> Fields:
     name = call.parameters.get("RoleSessionName", "")
     if name and not _SESSION_NAME.fullmatch(name):
         raise S3Error("ValidationError", "RoleSessionName can have up to 64 letters, digits and _+=,.@-")
-    return _describe(_issue(call, caller.access_key, name, MAX_DURATION_S))
+    return _describe(_issue(call, caller.access_key, name, MAX_DURATION_S, secret))
 
 
 def _assume_role_with_web_identity(call: _Call) -> Fields:
@@ -154,13 +154,13 @@ def _assume_role_with_web_identity(call: _Call) -> Fields:
 
 
 def _get_caller_identity(call: _Call) -> Fields:
-    caller = _authenticate(call)
+    caller = _authenticate(call).principal
     key = caller.access_key
     arn, id = _session_names(key, caller.user or caller.id) if caller.id else (f"{ACCOUNT_ARN}user/{key}", key)
     return [("Arn", arn), ("UserId", id), ("Account", ACCOUNT)]
 
 
-def _authenticate(call: _Call) -> Principal:
+def _authenticate(call: _Call) -> Signer:
     request = call.request
     claim = signing.parse_signature(
         request.method, request.path, request.raw_query, request.headers, datetime.now(UTC),
@@ -168,19 +168,21 @@ def _authenticate(call: _Call) -> Principal:
     )
     if claim is None or claim.version != 4:  # version 2 signs neither the service nor the parameters
         raise S3Error("AccessDenied", "Sign the request with an access key and Signature Version 4")
-    request.authenticate(claim, request.headers.get(SESSION_TOKEN) or call.parameters.get("X-Amz-Security-Token", ""))
-    return request.principal
+    token = request.headers.get(SESSION_TOKEN) or call.parameters.get("X-Amz-Security-Token", "")
+    return request.authenticate(claim, token)
 
 
-def _issue(call: _Call, parent: str, user: str, max_duration_s: int) -> Session:
+def _issue(call: _Call, parent: str, user: str, max_duration_s: int, proven_secret: str | None = None) -> Session:
     """Make a session. It may be shorter than requested: clients go by its Expiration."""
     text, policy = call.parameters.get("DurationSeconds", str(DEFAULT_DURATION_S)), call.parameters.get("Policy")
     if not re.fullmatch("[0-9]{1,10}", text) or int(text) < MIN_DURATION_S:
         raise S3Error("ValidationError", f"DurationSeconds must be a number from {MIN_DURATION_S}")
     if policy is not None:
         policies.validate_for_session(policy)
+    credentials, seconds = call.request.credentials, min(int(text), max_duration_s)
+    credentials.forget(parent)  # a replaced key's session would fail within seconds, yet its client would keep it
     try:
-        session = call.request.credentials.new_session(parent, "s3", min(int(text), max_duration_s), user, policy or "")
+        session = credentials.new_session(parent, "s3", seconds, user, policy or "", proven_secret=proven_secret)
     except UnknownKey as error:
         raise S3Error("AccessDenied", f"The role is the access key {parent}, but {error}") from None
     call.request.principal = Principal(id=session.access_key, user=user, access_key=parent)  # for the access log

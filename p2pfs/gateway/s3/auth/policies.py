@@ -29,6 +29,7 @@ VERSIONS = ("2008-10-17", "2012-10-17")
 _ELEMENTS = frozenset(("Sid", "Effect", "Principal", "Action", "NotAction", "Resource", "NotResource", "Condition"))
 _ACCOUNT = re.compile(f"arn:aws:iam::[^:*?]*:root|[0-9]{{12}}|{OWNER_ID}")
 _USER = re.compile("(?:(?:arn:aws:iam::[^:]*:)?user/(?:[^*?]*/)?)?([A-Za-z0-9._-]+)")
+_PREFIX = re.compile(rf"(?:{ARN}([^*?$]*))?\*")
 _OTHER_SERVICE = re.compile("(?!s3:)[a-z0-9-]+:")
 
 RoleLookup = Callable[[str], str | None]
@@ -178,6 +179,19 @@ def session_allows(policy: str, action: str, resource: str, context: Context) ->
     """Return whether a statement of a session policy allows this, and none denies it."""
     effects = {it.is_allow for it in _session_statements(policy, action) if it.applies_to(resource, context)}
     return effects == {True}
+
+
+@functools.lru_cache(1024)
+def session_prefixes(policy: str, action: str) -> tuple[str, ...]:
+    """Return prefixes of the resources for which `session_allows` is true in any context. They are quick to test."""
+    statements = _session_statements(policy, action)
+    if not all(it.is_allow for it in statements):
+        return ()
+    texts = (
+        value.text for it in statements if not it.conditions and True not in it.resources
+        for value in it.resources[False]
+    )
+    return tuple(match[1] or "" for match in map(_PREFIX.fullmatch, texts) if match)
 
 
 @functools.lru_cache(256)

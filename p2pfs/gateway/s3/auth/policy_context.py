@@ -48,7 +48,7 @@ def decide_for(
 def session_allows(check: AccessCheck) -> bool:
     """Return whether the caller has no session policy, or one that allows this from each of its possible addresses."""
     policy = check.request.principal.policy
-    return not policy or all(
+    return not policy or check.resource.startswith(policies.session_prefixes(policy, check.action)) or all(
         policies.session_allows(policy, check.action, check.resource, _from_address(address, check.value))
         for address in source_addresses(check.request.environ)
     )
