@@ -20,6 +20,7 @@ from pathlib import Path
 
 from docopt import docopt
 
+from devtools.differential import sessions
 from devtools.differential.comparison import Comparison, compare, record
 from devtools.differential.sequences import sequence
 from devtools.differential.transcripts import Exchange, transcript
@@ -41,6 +42,9 @@ def main() -> None:
         cluster[0].options["s3.listen"] = f"127.0.0.1:{port}"
         with cluster:
             make_key(cluster[0].control)
+            minio_sessions = sessions.outcomes(minio_port)
+            session_differences = sessions.unknown_differences(sessions.outcomes(port), minio_sessions)
+            print(*session_differences, f"{len(minio_sessions)} uses of sessions compared", sep="\n", flush=True)
             for seed in range(first, first + seeds):
                 bucket = f"seed-{seed}"
                 transcripts[seed] = list(transcript(minio_port, bucket, sequence(seed, steps), read_state=True))
@@ -49,7 +53,8 @@ def main() -> None:
                     print(f"seed {seed}, {difference}", flush=True)
     if options["--record"]:
         record(transcripts)
-    unknown = sum(len(result.unknown) for result in results)
+        sessions.record(minio_sessions)
+    unknown = len(session_differences) + sum(len(result.unknown) for result in results)
     print(f"{sum(result.steps for result in results)} requests compared; {sum(it.is_complete for it in results)} of "
           f"{seeds} sequences up to their final state; {unknown} differences that known.py does not list")
     sys.exit(bool(unknown))

@@ -162,6 +162,31 @@ EVENT_FIELDS = {
 }
 """The fields in which events may differ, by their prefix. tests/cluster/test_s3_events_minio.py compares the rest."""
 
+SESSIONS = (
+    Known("STS, ", "status", "400 (ValidationError|InvalidAction|MalformedPolicyDocument|PackedPolicyTooLarge)",
+          "400 (InvalidParameterValue|MissingParameter)", "", "Both refuse. Ours are the more specific codes of STS."),
+    Known("STS, (signed for S3|wrong secret|unknown key)", "status", "40[03] .+", "403 AccessDenied", "",
+          "Both refuse. Our code names the cause."),
+    Known("(no|a shortened|another) token", "status", "400 InvalidToken|403 InvalidAccessKeyId", "403 InvalidTokenId",
+          "", "Both refuse. InvalidTokenId is MinIO's own code."),
+    Known("STS, GetCallerIdentity", "status", "200", "400 .+",
+          "Returns details about the IAM user or role whose credentials are used to call the operation."),
+    Known("STS, (managed policy|empty policy|policy without statements|policy with a principal)", "status", "400 .+",
+          "200 .+", "", "The caller meant a restriction. Ignoring it would give the session more rights."),
+    Known("STS, duration 99999999", "status", "200 .+", "400 .+", "",
+          "MinIO allows longer sessions than our week. We shorten one, so that its client keeps working."),
+    Known("STS, policy of 3000 bytes", "status", "200 .+", "400 .+", "",
+          "We allow twice the 2,048 of Amazon and MinIO, since catalogs repeat each table's long location."),
+    Known("STS, policy without a version", "status", "200 .+", "400 .+", "", "It is optional, as in a bucket policy."),
+    Known("ListBuckets under (Lakekeeper|Polaris)", "status", "403 AccessDenied", "200",
+          "you must add the s3:ListAllMyBuckets policy action"),
+    Known("ListObjectVersions in under (Lakekeeper|Polaris)", "status", "403 AccessDenied", "200",
+          "you must have permission to perform the s3:ListBucketVersions action"),
+    Known("PutObject tagged in under (Lakekeeper|Polaris|writing)", "status", "403 AccessDenied", "200",
+          "To successfully set the tag-set with your PutObject request, you must have the s3:PutObjectTagging"),
+)
+"""The differences in sessions.py. `request` matches the name of a case. Quotations may come from the model of STS."""
+
 AVOIDED = {
     "A copy inherits the source's storage class.":
         "The copy uses the destination bucket's default storage class and does not inherit the storage class of the "

@@ -9,8 +9,9 @@ from typing import Any
 
 import pytest
 
+from devtools.differential import sessions
 from devtools.differential.comparison import compare, recorded
-from devtools.differential.known import AVOIDED, KNOWN
+from devtools.differential.known import AVOIDED, KNOWN, SESSIONS
 from devtools.differential.transcripts import Exchange
 from tests.cluster.buckets import serving
 
@@ -30,6 +31,10 @@ def test_every_difference_from_minio_is_listed(port: int) -> None:
     unknown = [f"seed {seed}, {difference}" for seed, result in results.items() for difference in result.unknown]
     assert not unknown, "\n".join(unknown)
     assert sum(result.is_complete for result in results.values()) > len(results) / 2
+
+
+def test_every_difference_in_sessions_is_listed(port: int) -> None:
+    assert sessions.unknown_differences(sessions.outcomes(port), sessions.recorded()) == []
 
 
 def test_other_content_is_a_difference(port: int) -> None:
@@ -52,7 +57,7 @@ def texts(model: Any) -> Iterator[str]:
 @pytest.mark.slow  # Amazon may reword a sentence any day, which should not fail CI
 def test_the_quotations_are_amazons() -> None:
     loader = pytest.importorskip("botocore.loaders").Loader()
-    reference = "\n".join(texts(loader.load_service_model("s3", "service-2")))
-    quotations = [*(row.quotation for row in KNOWN), *AVOIDED.values()]
+    reference = "\n".join(text for it in ("s3", "sts") for text in texts(loader.load_service_model(it, "service-2")))
+    quotations = [*(row.quotation for row in KNOWN + SESSIONS), *AVOIDED.values()]
     assert [quotation for quotation in quotations if quotation not in reference] == []
-    assert all(row.quotation or row.note for row in KNOWN)
+    assert all(row.quotation or row.note for row in KNOWN + SESSIONS)
