@@ -140,7 +140,7 @@ def parse_access_token(text: bytes) -> tokens.Token:
 
 def check_access_token(token: tokens.Token) -> None:
     """Check that only a genuine token is accepted."""
-    assert tokens.issue(bytes(32), token.role, token.expires, tokens.id_bytes(token.id))[1] == token
+    assert tokens.issue(bytes(32), token.role, token.expires, tokens.id_bytes(token.id), token.user)[1] == token
 
 
 def parse_share_path(text: bytes) -> tuple[str, str]:

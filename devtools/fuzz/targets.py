@@ -11,6 +11,7 @@ from functools import partial
 from devtools.fuzz import (
            backup,
            content,
+           credentials,
            encrypted,
            files,
            gateway,
@@ -456,7 +457,24 @@ TARGETS: dict[str, Target] = {
             (errors.IdentityRefused,),
             files.check_access_token,
             (tokens.PREFIX, "a" * 69, "=", "\n"),
-            max_bytes=256,
+            max_bytes=400,
+        ),
+        Target("named-token", credentials.parse_user, (), credentials.check_named_token, max_bytes=400),
+        Target(
+            "session-token", credentials.parse_session, (errors.IdentityRefused,), credentials.check_session,
+            ('"console"', "\n", "=", *_JSON), max_bytes=8000,
+        ),
+        Target(
+            "session-policy", credentials.parse_session_policy, (S3Error,), credentials.check_session_policy,
+            ('"Deny"', "Not", '"Condition"', '"Principal"', "kms:", "IfExists", "${aws:username}", "*", *_JSON),
+        ),
+        Target(
+            "sts-parameters", credentials.parse_sts_parameters, (S3Error,), credentials.check_sts_parameters,
+            ("&", "=", "\n", "%ff", "%00", "+", "Action=", "Policy="),
+        ),
+        Target(
+            "oidc-option", credentials.parse_oidc_option, (errors.UsageError,), credentials.check_oidc_option,
+            ('"', ",", "\n", "https://[", "~", *credentials.OIDC_FIELDS),
         ),
         Target(
             "share-path", files.parse_share_path, (errors.NotFound,), files.check_share_path,
