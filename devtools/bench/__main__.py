@@ -41,6 +41,7 @@ from devtools.bench.references import ids, loopback
 from devtools.bench.reflink import shared
 from devtools.bench.s3 import lists, s3
 from devtools.bench.s3_encryption import sse
+from devtools.bench.sessions import sessions
 from devtools.bench.slow_clients import slow_clients
 from devtools.bench.small_files import small
 from devtools.bench.starting import overhead, ready
@@ -58,7 +59,7 @@ SLOW: dict[str, Callable[[Bench], None]] = {
     for row in (
         heal, audit, doubling, sparse, holes, attack, delay, workers, http, inside, s3, sse, lists, aws, shared,
         daily, failover, hdds, hdds_slow, hdd_nodes, hang, parity, parity_space, parity_repair, large_get, events,
-        slow_clients, raft_leader, mirror, mirror_far, mirror_idle, mirror_s3,
+        slow_clients, raft_leader, mirror, mirror_far, mirror_idle, mirror_s3, sessions,
     )
 }
 """Benchmarks that take minutes per run or need extra programs. They run only when named."""
