@@ -13,6 +13,7 @@ from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.meta.folder_scan import Scan
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.common.authentication import token_of
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.common.credentials import Credentials
 from p2pfs.gateway.common.node_client import NodeClient
@@ -73,6 +74,8 @@ class KeyNode(CallerNode):
         return request
 
     def _enforce(self, request: S3Request, action: str, version: str = "") -> None:
+        # One tar is many S3 requests, and its sender could keep it open long after the key was removed.
+        self._key_lookup.bearer(token_of(self._request) or "")
         try:
             authorization.authorize(request, _RIGHTS[action], action, request.bucket, request.key, version)
             authorization.authorize_inputs(request, action)

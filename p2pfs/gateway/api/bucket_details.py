@@ -65,8 +65,8 @@ class BucketDetails(NamedTuple):
     """Unfinished multipart uploads."""
     bytes: int
     """The size of all versions and parts, which is what the quota counts."""
-    quota: int
-    """In bytes, or 0 for none."""
+    quota: int | None
+    """In bytes, or 0 for none. Null for a limited access key, like `redundancy`."""
     versioning: str
     """`off`, `enabled` or `suspended`."""
     lock: BucketLock | None
@@ -78,7 +78,7 @@ class BucketDetails(NamedTuple):
     """What else decides who can read the bucket, or empty."""
     policy: str | None
     """The text of the policy; null without one, and for roles below admin."""
-    redundancy: BucketRedundancy
+    redundancy: BucketRedundancy | None
     lifecycle: list[LifecycleRule]
     encryption: BucketEncryption
     website: BucketWebsite | None
@@ -102,14 +102,16 @@ def access_of(bucket: BucketInfo) -> str:
 def describe(ctx: RequestContext, bucket: BucketInfo) -> BucketDetails:
     """Describe a bucket that was just read, so that this node's replica of the ledger is recent enough."""
     usage = {kind: ctx.node.row_usage(kind, bucket.name) for kind in (OBJECT, VERSION, UPLOAD, PART)}
+    is_limited = ctx.principal.is_limited
     return BucketDetails(
         bucket.name, bucket.at / 1000, usage[OBJECT][0], usage[VERSION][0], usage[UPLOAD][0],
-        sum(usage[kind][1] for kind in (OBJECT, VERSION, PART)), bucket.quota, bucket.versioning.lower() or "off",
+        sum(usage[kind][1] for kind in (OBJECT, VERSION, PART)), None if is_limited else bucket.quota,
+        bucket.versioning.lower() or "off",
         BucketLock(*map(bucket.lock.get, BucketLock._fields)) if bucket.lock else None,
         access_of(bucket), public_access.is_public(bucket), _access_note(ctx, bucket),
         (bucket.policy or None) if ctx.principal.may(Right.ADMINISTER) else None,
-        _redundancy(ctx, bucket.name), list(map(from_stored, bucket.lifecycle)), _encryption(bucket),
-        _website(bucket.website),
+        None if is_limited else _redundancy(ctx, bucket.name), list(map(from_stored, bucket.lifecycle)),
+        _encryption(bucket), _website(bucket.website),
     )
 
 

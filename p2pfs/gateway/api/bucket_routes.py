@@ -27,15 +27,16 @@ from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.checks import check_bucket_name
 from p2pfs.gateway.s3 import object_lock_xml
 from p2pfs.gateway.s3.auth import public_access
+from p2pfs.gateway.s3.auth.policy_actions import LISTINGS
 from p2pfs.gateway.s3.xml_documents import document
 from p2pfs.units import format_size
 
 PAGE_SIZE = 100
 _DETAIL_ACTIONS = (
-    "ListBucket", "GetBucketVersioning", "GetBucketObjectLockConfiguration", "GetBucketPolicyStatus",
-    "GetLifecycleConfiguration", "GetEncryptionConfiguration", "GetBucketWebsite",
+    "GetBucketAcl", "GetBucketVersioning", "GetBucketObjectLockConfiguration", "GetBucketPolicyStatus",
+    "GetLifecycleConfiguration", "GetEncryptionConfiguration", "GetBucketWebsite", "GetBucketPublicAccessBlock",
 )
-"""What an S3 client would need to learn a bucket's details."""
+"""What an S3 client would need to learn a bucket's details, besides the listings."""
 _SETTING_NAMES = {
     "versioning": "versioning", "lock": "Object Lock", "quota": "quota", "lifecycle": "lifecycle rules",
     "policy": "policy", "acl": "ACL", "block": "public access block", "ownership": "ownership controls",
@@ -118,12 +119,10 @@ def _may_show(call: ApiCall, bucket: str) -> bool:
     node = call.ctx.node
     if not node.may_list_bucket(bucket):
         return False
-    try:
-        for action in _DETAIL_ACTIONS if node.principal.is_limited else ():
-            node.authorize(action, bucket)
-    except (errors.Forbidden, errors.NotFound):
-        return False
-    return True
+    return not node.principal.is_limited or (
+        all(node.may(action, bucket) for action in _DETAIL_ACTIONS)
+        and all(node.may_list_all(action, bucket) for action in LISTINGS)
+    )
 
 
 def _list(call: ApiCall) -> BucketPage:

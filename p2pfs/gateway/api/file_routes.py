@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import gzip
 import hashlib
-from typing import Any, TypeVar
+from typing import Any
 
 from werkzeug.wrappers import Response
 
@@ -16,6 +16,7 @@ from p2pfs.gateway.api.json_body import MAX_BYTES, parse_body
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
 from p2pfs.gateway.files import deletion, download, history, listing, lookup, restore, tar_download, upload
 from p2pfs.gateway.files.file_rows import FileRow
+from p2pfs.gateway.files.redaction import redact
 from p2pfs.gateway.http.conditional import Validators, matches
 
 PATH = Parameter("path", str, "a pin's name, `s3://BUCKET/KEY` or `ipfs://CID`; a folder's ends with a slash")
@@ -25,18 +26,12 @@ LIMIT = Parameter("limit", int, "page size; default 100", minimum=1, maximum=lis
 AFTER = Parameter("after", str, "the `next` value of the previous page")
 SELECT = Parameter("select", str, "a JSON array of paths, each without the folder's; default: the whole folder")
 TAR = "application/x-tar"
-_WithCid = TypeVar("_WithCid", FileRow, upload.Uploaded)
-
-
-def _shown(call: ApiCall, result: _WithCid) -> _WithCid:
-    """Hide the CID from a limited key: it would open the content wherever anonymous clients may read."""
-    return result._replace(cid=None) if call.ctx.principal.is_limited else result
 
 
 def _folder(call: ApiCall) -> Response:
     query = dict(call.query)
     folder = listing.list_folder(call.ctx.node, query.pop("path", ""), listing.Query(**query))
-    folder = folder._replace(rows=[_shown(call, it) for it in folder.rows])
+    folder = folder._replace(rows=[redact(call.ctx.node, it) for it in folder.rows])
     body, request = dump_json(encode(folder)), call.ctx.request
     etag = hashlib.blake2s(body, digest_size=16).hexdigest()
     headers = {"ETag": f'W/"{etag}"', "Cache-Control": "private, no-cache", "Vary": "Accept-Encoding"}
@@ -74,13 +69,13 @@ def _upload(call: ApiCall) -> upload.Uploaded:
     if "If-Match" in ctx.request.headers or "If-None-Match" in ctx.request.headers:
         raise errors.UsageError("conditional headers are not supported here; use replace=false")
     uploaded = upload.upload(ctx.request, ctx.node, call.query["path"], ctx.role, call.query.get("replace", True))
-    return _shown(call, uploaded)
+    return uploaded._replace(cid=None) if ctx.principal.is_limited else uploaded
 
 
 def _history(call: ApiCall) -> history.History:
     query = call.query
     page = history.list_versions(call.ctx.node, query["path"], query.get("limit", 100), query.get("after"))
-    return page._replace(rows=[_shown(call, it) for it in page.rows])
+    return page._replace(rows=[redact(call.ctx.node, it) for it in page.rows])
 
 
 _ROUTES = (
@@ -100,8 +95,8 @@ _ROUTES = (
         headers=(("If-None-Match", "an ETag: 304 if the page has not changed"),),
     ),
     Route(
-        "GET", "file", Right.READ, lambda call: _shown(call, _file(call)), "the row of one file or stored directory",
-        FileRow, (FILE, VERSION),
+        "GET", "file", Right.READ, lambda call: redact(call.ctx.node, _file(call), is_readable=True),
+        "the row of one file or stored directory", FileRow, (FILE, VERSION),
     ),
     Route(
         "GET", "content", Right.READ, _content, "the bytes of a file with its content type, sandboxed for a browser",

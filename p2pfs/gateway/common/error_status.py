@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import json
+import re
 
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
+from p2pfs.core.auth.principal import ANONYMOUS
+from p2pfs.gateway.common.authentication import PRINCIPAL
 
 
 class ConditionFailed(errors.Refused):
@@ -37,6 +40,7 @@ ERROR_TOKEN = "p2pfs.error"
 """The WSGI environ key for the name of the error with which a request was refused."""
 RETRY_AFTER_S = 5
 """The `Retry-After` value of a 503 response."""
+_CID = re.compile(r"\b(ba[a-z2-7]{50,}|Qm[1-9A-Za-z]{44})\b")
 
 
 def http_status(error: errors.P2pfsError) -> int:
@@ -46,14 +50,17 @@ def http_status(error: errors.P2pfsError) -> int:
 
 def error_response(error: errors.P2pfsError, request: Request | None = None, status: int | None = None) -> Response:
     """Build the error response: JSON for requests under /api/, plain text otherwise."""
-    status = status or http_status(error)
+    status, message = status or http_status(error), str(error)
     if request is not None:
         request.environ[ERROR_TOKEN] = error.token
+        if request.environ.get(PRINCIPAL, ANONYMOUS).is_limited:  # the node names the blocks that it cannot read
+            message = _CID.sub("(hidden)", message)
     if request is not None and request.path.startswith("/api/"):
-        body = json.dumps({"error": error.token, "message": str(error)}).encode()
+        body = json.dumps({"error": error.token, "message": message}).encode()
         response = Response(body, status, content_type="application/json")
     else:
-        response = Response(f"{error}\n".encode("utf-8", "replace"), status, content_type="text/plain; charset=utf-8")
+        body = f"{message}\n".encode("utf-8", "replace")
+        response = Response(body, status, content_type="text/plain; charset=utf-8")
     if status == 401:
         response.headers["WWW-Authenticate"] = "Bearer"
     if status == 503:

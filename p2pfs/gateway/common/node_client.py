@@ -235,6 +235,21 @@ class NodeClient(Client):
         """Like `authorize`. Return the prefix that is to be listed, which may be a longer one."""
         return prefix
 
+    def may(self, action: str, bucket: str, key: str = "", version: str = "") -> bool:
+        """Return whether `authorize` passes."""
+        try:
+            self.authorize(action, bucket, key, version)
+        except (errors.Forbidden, errors.NotFound):
+            return False
+        return True
+
+    def may_list_all(self, action: str, bucket: str, prefix: str = "") -> bool:
+        """Return whether `authorize_listing` passes for all keys with this prefix."""
+        try:
+            return self.authorize_listing(action, bucket, prefix) == prefix
+        except (errors.Forbidden, errors.NotFound):
+            return False
+
     def may_overwrite(self, bucket: str, key: str) -> bool:
         """Return whether the caller's upload may replace an object."""
         return True

@@ -119,6 +119,7 @@ class _Plan:
         if versioning and (row.version or self._is_permanent):
             self._add_versions(row, bucket, key)
             return
+        self._node.authorize("DeleteObject", bucket, key, row.version or "")
         self._objects[bucket].append(DeleteOp(key))
         row = row._replace(versions=1)
         if versioning == "Suspended" and (null := self._null_version(bucket, key)):
@@ -138,6 +139,8 @@ class _Plan:
             versions = [self._backend.object(bucket, key, row.version)]
         else:
             versions = list(self._backend.history(bucket, key))
+        for version in versions:
+            self._node.authorize("DeleteObject", bucket, key, version.version_id)
         now_ms = self._node.confirmed_ms() if any(it.lock for it in versions) else 0
         if any(object_lock.is_locked(it.lock, now_ms) for it in versions):
             self.locked += 1
@@ -148,9 +151,6 @@ class _Plan:
 
     def apply(self, is_dry_run: bool) -> float | None:
         """Delete what was added, and return the time until which the pins can be restored."""
-        for bucket, ops in self._objects.items():
-            for op in ops:
-                self._node.authorize("DeleteObject", bucket, op.key, op.version_id)
         if is_dry_run:
             return self._node.unpin_exactly([], is_dry_run=True) if self._pins else None
         until = None

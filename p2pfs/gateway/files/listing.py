@@ -106,8 +106,11 @@ def _open(node: NodeClient, path: str, selected: Filter) -> tuple[Folder, Source
             [("unnamed", partial(row_sources.unnamed_pins, node, selected))] if has_pins else []
         )]
     if place := lookup.in_bucket(node, path):
-        objects = partial(row_sources.names, node, place.bucket.name, place.key, selected)
-        return Folder(path, "bucket", True, versioning=place.bucket.versioning == "Enabled"), [("objects", objects)]
+        bucket = place.bucket.name
+        objects = partial(row_sources.names, node, bucket, place.key, selected)
+        is_writable = place.key.startswith(node.principal.prefix) or node.may("PutObject", bucket, f"{place.key}file")
+        is_versioned = place.bucket.versioning == "Enabled" and node.may("GetBucketVersioning", bucket)
+        return Folder(path, "bucket", is_writable, versioning=is_versioned), [("objects", objects)]
     pinned = lookup.in_pin(node, path)
     found: Sources = [] if path.startswith(BY_CID) else [("names", pins)]
     stored = pinned and lookup.entry_at(node, pinned)

@@ -9,6 +9,7 @@ from urllib.parse import urlencode
 from p2pfs import errors
 from p2pfs.core.buckets.names import split_name
 from p2pfs.core.buckets.rows import Object
+from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files import lookup, selection
@@ -65,9 +66,16 @@ def _authorize(node: NodeClient, backend: Backend, row: FileRow, is_copy: bool) 
         for marker in _markers(backend, bucket, key):
             node.authorize("DeleteObject", bucket, key, marker.version_id)
         return
-    if tags := backend.object(bucket, key, row.version or "").tags:
+    if row.encrypted and node.principal.is_limited:
+        raise errors.Forbidden(f"{row.path[:200]!r} is encrypted with SSE-C; copy it through S3 with its key")
+    old = backend.object(bucket, key, row.version or "")
+    if old.tags:
         node.authorize("GetObjectTagging", bucket, key, row.version or "")
-    node.authorize("PutObject", bucket, key, headers={"x-amz-tagging": urlencode(tags)} if tags else None)
+    kept = {  # an S3 client would have to ask for these, so a policy's conditions apply to them
+        "x-amz-tagging": urlencode(old.tags), "x-amz-storage-class": old.storage,
+        sse.ALGORITHM: old.encryption.get("sse"), sse.KEY_ID: old.encryption.get("kms"),
+    }
+    node.authorize("PutObject", bucket, key, headers={name: value for name, value in kept.items() if value})
 
 
 def _markers(backend: Backend, bucket: str, key: str) -> list[Object]:

@@ -46,7 +46,8 @@ def buckets(node: NodeClient, selected: Filter, position: str, limit: int) -> Pa
         if selected.matches(bucket.name):
             if len(rows) == limit:
                 return rows, rows[-1].name
-            count, size = (None, None) if node.principal.prefix else node.row_usage(OBJECT, bucket.name)
+            is_counted = not node.principal.is_limited or node.may_list_all("ListBucket", bucket.name)
+            count, size = node.row_usage(OBJECT, bucket.name) if is_counted else (None, None)
             path = f"{SCHEME}{bucket.name}/"
             rows.append(FileRow(bucket.name, path, "folder", "bucket", size, bucket.at / 1000, objects=count))
     return rows, None

@@ -82,11 +82,8 @@ def _pieces(node: NodeClient, rows: Iterator[FileRow], folder: str, top: str) ->
 
 
 def _denial(node: NodeClient, row: FileRow) -> str:
-    if row.kind == "object" and node.principal.access_key:
-        try:
-            node.authorize("GetObject", *split_name(name_in(row.path)))
-        except (errors.Forbidden, errors.NotFound):
-            return "your access key may not read it"
+    if row.kind == "object" and not node.may("GetObject", *split_name(name_in(row.path))):
+        return "your access key may not read it"
     return ""
 
 
