@@ -155,8 +155,9 @@ def test_first_page_is_small_local_and_fits_every_width(page: DashboardPage) -> 
 def test_addresses_survive_login_back_and_reload(page: DashboardPage) -> None:
     page.log_in("read")
     page.element("#logout").click()
-    page.wait_text("h1", "requires a token")
+    page.wait_text("h1", "Log in to p2pfs")
     page.driver.get(f"{page.url}/files?path=docs/&search=notes")
+    page.element("summary").click()
     page.element("#token").send_keys("mistyped", Keys.ENTER)
     page.wait_text(".error", "token")
     page.element("#token").send_keys(page.api.tokens["read"], Keys.ENTER)
@@ -362,7 +363,7 @@ def test_a_first_day_without_a_terminal(driver: Browser, tmp_path: Path) -> None
             guest.get(link)
             assert "tent and stove" in guest.page_source
             guest.get(f"{page.url}/files?path=s3://photos/")
-            assert "requires a token" in guest.page_source
+            assert "Log in to p2pfs" in guest.page_source
             page.press("Revoke")
             page.wait_text(".loss", "loses access")
             page.press("Revoke")

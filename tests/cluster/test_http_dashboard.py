@@ -22,7 +22,8 @@ from p2pfs.core.placement import SHARDS
 from p2pfs.core.status.dashboard_stats import HEALTHY, UNKNOWN
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.web.assets import FOLDER, PAGES, console_address
+from p2pfs.gateway.web.assets import FOLDER
+from p2pfs.gateway.web.html_pages import PAGES, console_address
 from tests.cluster.test_http_access import http_request
 from tests.cluster.test_http_api import Api
 

@@ -47,7 +47,7 @@ def home(ctx: RequestContext) -> Response:
     address = console_address(f"{request.path}?{request.query_string.decode('latin-1')}".removesuffix("?"))
     try:
         principal = ctx.principal
-    except errors.Unreachable as error:  # a key needs the Raft majority, and a token does not
+    except (errors.Unreachable, errors.DeadlinePassed, errors.TooFewNodes) as error:  # a key needs the Raft majority
         return login_page(503, address, f"your login cannot be checked now, but a token may work: {error}")
     return assets.send(request, _console(principal)) if principal.may(Right.READ) else login_page(401, address)
 
@@ -58,21 +58,24 @@ def _console(principal: Principal) -> assets.Asset:
     may = [str(it.name).lower() for it in (Right.READ, Right.STORE, Right.ADMINISTER) if principal.may(it)]
     may += [] if principal.is_anonymous else ["login"]
     scope = "prefix" if principal.prefix else "buckets" if principal.is_limited else "cluster"
-    user = html.escape(principal.user or principal.access_key)
-    page = _fill("index.html", may=" ".join(may), role=principal.role, scope=scope, user=user)
+    user, prefix = html.escape(principal.user or principal.access_key), html.escape(principal.prefix)
+    page = _fill("index.html", may=" ".join(may), role=principal.role, scope=scope, user=user, prefix=prefix)
     return assets.make_asset(page.encode(), _HTML)
 
 
 def login_page(status: int, destination: str, error: str = "") -> Response:
     """Return the login form, which leads to the console's address `destination`."""
     origin, query = html.escape(LOGIN_OPTIONS.federation.console_url), urlencode({"next": destination})
+    has_keys = LOGIN_OPTIONS.accepts_keys
     providers = "".join(
         f'<a class="button primary" href="{origin}/login/oidc/{name}?{query}">Log in with {name}</a>'
         for name in LOGIN_OPTIONS.providers
     )
     page = _fill(
         "entrance.html", next=html.escape(destination), error=html.escape(error), providers=providers,
-        keys="" if LOGIN_OPTIONS.accepts_keys else "hidden",
+        keys="" if has_keys else "hidden", key_focus="autofocus" if has_keys and not providers else "",
+        key_button="" if providers else "primary",
+        token="open" if "token" in error or not (has_keys or providers) else "",
     )
     # Under the default no-referrer policy, the form would be posted without its origin.
     headers = {"Cache-Control": "no-store", "Content-Security-Policy": assets.CSP, "Referrer-Policy": "same-origin"}

@@ -2,9 +2,36 @@
 
 import { useCallback, useEffect, useRef, useState } from "./lib.js";
 
-// "read", "store" or "administer"
-export const may = (right) => document.body.dataset.may.split(" ").includes(right);
-export const isLoggedIn = () => may("login");
+export const { prefix, role, scope, user } = document.body.dataset;
+// A limited access key reaches only buckets, and its role means what it does in S3.
+export const isLimited = scope !== "cluster";
+
+const has = (right) => document.body.dataset.may.split(" ").includes(right);
+const mayOverwrite = has("store") && role !== "backup";
+const ACTIONS = {
+  overwrite: mayOverwrite,
+  restore: mayOverwrite,
+  delete: isLimited ? mayOverwrite : has("administer"),
+  share: has("store") && !isLimited,
+  "manage keys": has("administer") && !isLimited,
+  "see buckets": scope !== "prefix",
+  "see cluster": !isLimited,
+};
+
+// "read", "store", "administer", or one of ACTIONS
+export const may = (right) => ACTIONS[right] ?? has(right);
+export const isLoggedIn = () => has("login");
+export const loginUrl = () => withQuery("/login", { next: location.pathname + location.search });
+
+// Leads to the login page if the login has ended. Where anonymous clients may read, no 401 tells of that.
+export async function checkLogin() {
+  if (!isLoggedIn()) return;
+  try {
+    const answer = await fetch("/");
+    if (answer.status === 401) location.reload();
+    else if (answer.ok && !/data-may="[^"]*login/.test(await answer.text())) location.assign(loginUrl());
+  } catch { /* the node is down; the next check will tell */ }
+}
 
 // Leaves out parameters that are null, undefined, false or empty.
 export function withQuery(path, query = {}) {
@@ -29,7 +56,7 @@ export async function api(path, { method = "GET", query, body, signal } = {}) {
   const answer = await fetch(apiUrl(path, query), { method, signal, ...json }).catch(() => { throw errorOf(0, ""); });
   const text = await answer.text();
   if (answer.ok) return text ? JSON.parse(text) : null;
-  if (answer.status === 401 && isLoggedIn()) location.reload(); // the login has expired
+  if ([401, 403].includes(answer.status)) checkLogin();
   throw errorOf(answer.status, text);
 }
 

@@ -48,13 +48,13 @@ export function Bucket({ name }) {
     <a class="back" href="/buckets"><${Icon} name="left" />Buckets</a>
     <${PageHeader} title=${name} help=${details.data && `Created ${date(details.data.created)}`}>
       ${details.data && html`
-        ${may("administer") && html`<${Button} icon="key" href=${withQuery("/keys", { bucket: name })}>Create key<//>`}
+        ${may("manage keys") && html`<${Button} icon="key" href=${withQuery("/keys", { bucket: name })}>Create key<//>`}
         <${Button} kind="primary" icon="folder" href=${filesUrl(name)}>Browse<//>`}
     <//>
     <div class="cards"><${Loaded} from=${details}>${(bucket) => html`
       <${Usage} bucket=${bucket} />
       <${Settings} bucket=${bucket} onChange=${details.reload} />
       <${Lifecycle} bucket=${bucket} onChange=${details.reload} />
-      ${may("administer") && html`<${Deletion} name=${name} />`}`}
+      ${may("delete") && html`<${Deletion} name=${name} />`}`}
     <//></div>`;
 }

@@ -1,6 +1,6 @@
 // A bucket's settings, from access to website: what each is now, and how it is changed.
 
-import { api, may } from "./api.js";
+import { api, isLimited, may } from "./api.js";
 import { change, Choice, confirmChange, FormDialog } from "./changes.js";
 import { Badge, Button, Field, toast, toastError } from "./components.js";
 import { openDialog } from "./dialogs.js";
@@ -195,7 +195,7 @@ const SETTINGS = [
   ["access", "Access", access], ["versioning", "Versioning", versioning], ["lock", "Object lock", lock],
   ["quota", "Quota", quota], ["redundancy", "Redundancy", redundancy], ["encryption", "Encryption", encryption],
   ["website", "Website", website],
-];
+].filter(([id]) => !isLimited || !["quota", "redundancy"].includes(id));
 
 function Setting({ id, title, value, help, more, actions, onChange }) {
   async function perform(run) {

@@ -1,6 +1,6 @@
 // The list of buckets. /buckets/NAME is in bucket.js.
 
-import { api, may, useApi, withQuery } from "./api.js";
+import { api, isLimited, may, useApi, withQuery } from "./api.js";
 import { Bucket, filesUrl } from "./bucket.js";
 import { redundancyText } from "./bucket_settings.js";
 import { FormDialog } from "./changes.js";
@@ -45,12 +45,12 @@ const COLUMNS = [
   { title: "Objects", class: "number", cell: (bucket) => count(bucket.objects) },
   { title: "Size", class: "number", cell: (bucket) => html`<${Usage} bucket=${bucket} />` },
   { title: "Settings", class: "unlabelled spaced", cell: (bucket) => html`<${Badges} bucket=${bucket} />` },
-  { title: "Redundancy", class: "wide widest nowrap", cell: (bucket) => redundancyText(bucket.redundancy) },
+  !isLimited && { title: "Redundancy", class: "wide widest nowrap", cell: (it) => redundancyText(it.redundancy) },
   { title: "Created", class: "wide widest", cell: (bucket) => html`<${Time} at=${bucket.created} />` },
   { title: "Actions", class: "actions", cell: ({ name }) => html`
     <${IconButton} icon="folder" label="Browse" of=${name} href=${filesUrl(name)} />
     <${IconButton} icon="right" label="Settings" of=${name} href="/buckets/${name}" />` },
-];
+].filter(Boolean);
 
 function BucketList({ after }) {
   const list = useApi("buckets", { after }, { everyMs: REFRESH_MS });

@@ -25,10 +25,10 @@ function Version({ row, isCurrent, close }) {
     ${row.removed && html`<${Badge}>${isMarker ? "delete marker" : "removed"}<//>`}
     ${row.locked && html`<${Badge} tone="warn">locked<//>`}
     <span class="tools">
-      ${may("store") && !isCurrent && !isMarker && html`<${IconButton} icon="restore" label="Restore this version" of=${when}
+      ${may("restore") && !isCurrent && !isMarker && html`<${IconButton} icon="restore" label="Restore this version" of=${when}
         onClick=${() => restoreRows([row], { version })} />`}
       ${isReadable && html`<${IconButton} icon="download" label="Download" of=${when} href=${downloadUrl(row)} download="" />`}
-      ${may("administer") && !row.removed && !row.locked && row.kind !== "entry" && html`
+      ${may("delete") && !row.removed && !row.locked && row.kind !== "entry" && html`
         <${IconButton} icon="remove" label="Delete this version" of=${when} onClick=${() => deleteRows([row], { version })} />`}
     </span>
   </li>`;
@@ -85,7 +85,7 @@ function Details({ row, close }) {
     ]} />
     ${hasHistory && html`<${Versions} path=${row.path} close=${close} />`}
     ${row.cid && !row.removed && html`<${Placement} row=${row} />`}
-    ${isObject && may("administer") && (row.removed || row.versions > 1) && html`
+    ${isObject && may("delete") && (row.removed || row.versions > 1) && html`
       <div class="buttons"><${Button} icon="remove" onClick=${purge}>Delete all versions<//></div>`}
   <//>`;
 }

@@ -1,6 +1,6 @@
 // The rows of a folder, with their selection and actions.
 
-import { may, withQuery } from "./api.js";
+import { may, prefix, withQuery } from "./api.js";
 import { Badge, Button, IconButton, Table, Time } from "./components.js";
 import { deleteRows, restoreRows } from "./file_actions.js";
 import { showDetails } from "./file_details.js";
@@ -14,7 +14,9 @@ import { count, many, size } from "./text.js";
 const MAX_VERSIONS = 1000;
 
 function Name({ row, link }) {
-  const address = row.type === "folder" ? withQuery("/files", { path: row.path }) : link({ file: row.path });
+  // No listing would lead to an access key's folder while that is empty.
+  const path = row.kind === "bucket" ? row.path + prefix : row.path;
+  const address = row.type === "folder" ? withQuery("/files", { path }) : link({ file: row.path });
   const name = html`<bdi title=${row.name}>${row.name || "/"}</bdi>`;
   return html`<div class="file-name">
     <${Icon} name=${iconOf(row)} />
@@ -30,14 +32,14 @@ function Actions({ row }) {
   const action = (icon, label, run) => html`<${IconButton} icon=${icon} label=${label} of=${row.name} onClick=${run} />`;
   const details = !["bucket", "prefix"].includes(row.kind) && action("info", "Details and versions", () => showDetails(row));
   if (row.removed) {
-    return html`${details}${may("store") && html`
+    return html`${details}${may("restore") && html`
       <${Button} icon="restore" aria-label="Restore: ${row.name}" onClick=${() => restoreRows([row])}>Restore<//>`}`;
   }
   const isReadable = !row.encrypted && row.type !== "symlink";
   return html`${details}
     ${isReadable && html`<${IconButton} icon="download" label="Download" of=${row.name} href=${downloadUrl(row)} download="" />`}
-    ${isReadable && may("store") && action("share", "Share", () => shareRow(row))}
-    ${may("administer") && !/^ipfs:\/\/[^/]+\/./.test(row.path) && action("remove", "Delete", () => deleteRows([row]))}`;
+    ${isReadable && may("share") && action("share", "Share", () => shareRow(row))}
+    ${may("delete") && !/^ipfs:\/\/[^/]+\/./.test(row.path) && action("remove", "Delete", () => deleteRows([row]))}`;
 }
 
 export function FileTable({ rows, view, link, chosen, setChosen }) {

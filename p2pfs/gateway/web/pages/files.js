@@ -1,6 +1,6 @@
 // The Files page: one folder of pins or objects. Its address holds the folder, search, order, page and previewed file.
 
-import { api, apiUrl, may, useLoad, withQuery } from "./api.js";
+import { api, apiUrl, isLimited, may, useLoad, withQuery } from "./api.js";
 import { Button, Empty, Field, Form, IconButton, Loaded, SearchBox, toast } from "./components.js";
 import { Dialog, openDialog } from "./dialogs.js";
 import { deleteRows, restoreRows } from "./file_actions.js";
@@ -76,9 +76,9 @@ function Selection({ view, folder, rows, clear }) {
     <${IconButton} icon="close" label="Clear the selection" onClick=${clear} />
     <b role="status">${count(rows.length)} selected</b>
     <div class="buttons">
-      ${view.removed ? may("store") && html`<${Button} icon="restore" onClick=${act(restoreRows)}>Restore<//>`
+      ${view.removed ? may("restore") && html`<${Button} icon="restore" onClick=${act(restoreRows)}>Restore<//>`
         : html`<${Button} icon="download" href=${archive} download="" onClick=${checkLength}>Download<//>`}
-      ${!view.removed && may("administer") && !view.path.startsWith("ipfs://") && html`
+      ${!view.removed && may("delete") && !view.path.startsWith("ipfs://") && html`
         <${Button} icon="remove" onClick=${act(deleteRows)}>Delete<//>`}
     </div>
   </div>`;
@@ -95,8 +95,9 @@ function Toolbar({ view, link }) {
     ${!path.startsWith("ipfs://") && html`<nav class="tabs" aria-label="View">${tab(false, "Current")}${tab(true, "Removed")}</nav>`}
     ${path && html`<div class="tools">
       <${IconButton} icon="download" label="Download this folder" href=${apiUrl("archive", { path })} download="" />
-      ${may("store") && html`<${IconButton} icon="share" label="Share this folder" onClick=${() => shareRow({ path })} />`}
-      ${bucket && html`<${IconButton} icon="settings" label="Bucket settings" href="/buckets/${bucket}" />`}
+      ${may("share") && html`<${IconButton} icon="share" label="Share this folder" onClick=${() => shareRow({ path })} />`}
+      ${bucket && may("see buckets") && html`
+        <${IconButton} icon="settings" label="Bucket settings" href="/buckets/${bucket}" />`}
     </div>`}
   </div>`;
 }
@@ -110,6 +111,10 @@ function Nothing({ view, folder }) {
       isFinal ? "This bucket has no versioning, so deleted objects are gone at once."
         : folder.pin ? `Files deleted here remain in the earlier versions of ${folder.pin}.`
           : "Deleted files appear here for as long as they can be restored."}</p><//>`;
+  }
+  if (isLimited && !view.path) {
+    return html`<${Empty} icon="bucket" title="This access key has no bucket yet">
+      ${may("store") && may("see buckets") && html`<p>Create one under <a href="/buckets">Buckets</a>.</p>`}<//>`;
   }
   const canUpload = may("store") && folder.writable;
   return html`<${Empty} icon=${canUpload ? "upload" : "folder"} title=${view.path ? "This folder is empty" : "Nothing is stored yet"}>
@@ -155,7 +160,7 @@ export default function Files({ query }) {
   return html`
     <header class="page-header">
       <${Heading} path=${path} />
-      ${may("store") && html`<div class="buttons">
+      ${may("store") && (path || !isLimited) && html`<div class="buttons">
         <${Button} icon="new-folder" disabled=${folder?.writable === false} onClick=${() => openDialog(NewFolder, { path })}>New folder<//>
         <${UploadControls} path=${path} disabled=${folder?.writable === false} />
       </div>`}

@@ -17,7 +17,8 @@ const ROLES = [
   ["read", "Read", "List and download objects."],
   ["backup", "Backup", "Also upload new objects and create buckets, but not delete or overwrite."],
   ["store", "Store", "Also overwrite and delete objects, and delete buckets."],
-  ["admin", "Admin", "Also change the settings of buckets, and bypass governance locks."],
+  ["admin", "Admin", "Also change the settings of buckets, and bypass governance locks."
+    + " Without any limit, it also administers the cluster in this console."],
 ];
 const LIFETIMES = [["", "Never"], ["1", "In a day"], ["7", "In 7 days"], ["30", "In 30 days"], ["90", "In 90 days"],
   ["365", "In a year"], ["other", "After a number of days …"]];

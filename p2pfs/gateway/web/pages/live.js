@@ -1,8 +1,10 @@
 // The node's event stream, as one store that every page may read.
 
+import { checkLogin, isLimited } from "./api.js";
 import { createStore, useEffect } from "./lib.js";
 
 const RETRY_MS = 5000;
+const POLL_MS = 15_000;
 const HIDDEN_MS = 30_000;
 // The node's answers are at most 2 s apart, also while it waits for a member that hangs.
 const STALE_MS = 4000;
@@ -81,7 +83,18 @@ function pause() {
   timer = setTimeout(resume, HIDDEN_MS);
 }
 
+async function poll() {
+  if (document.hidden) return;
+  await checkLogin();
+  filesChanged();
+}
+
 export function listen() {
+  if (isLimited) { // the stream is about the whole cluster
+    document.addEventListener("visibilitychange", poll);
+    setInterval(poll, POLL_MS);
+    return;
+  }
   document.addEventListener("visibilitychange", () => (document.hidden ? pause() : resume()));
   resume();
 }

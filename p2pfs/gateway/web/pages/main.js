@@ -1,6 +1,6 @@
 // The frame around every page: the navigation, the verdict, and the page that the address names.
 
-import { isLoggedIn, may, useLoad, withQuery } from "./api.js";
+import { isLimited, isLoggedIn, loginUrl, may, role, useLoad, user } from "./api.js";
 import { Empty, ErrorNote, Loaded, Toasts } from "./components.js";
 import { closeDialogs, Dialogs } from "./dialogs.js";
 import { Icon } from "./icons.js";
@@ -19,18 +19,18 @@ async function logOut() {
 }
 
 function Navigation({ page }) {
-  const role = may("administer") ? "admin" : may("store") ? "store" : "read";
   return html`<header id="side">
     <a class="brand" href="/"><img src="/pages/icon.svg" alt="" width="28" height="28" />p2pfs</a>
-    <${VerdictBadge} />
+    ${!isLimited && html`<${VerdictBadge} />`}
     <nav aria-label="Pages">${Object.entries(PAGES).filter(([name]) => isAllowed(name)).map(([name, { title }]) => html`
       <a href="/${name}" aria-current=${name === page ? "page" : null}><${Icon} name=${ICONS[name]} />${title}</a>`)}
     </nav>
     <div class="account">
+      ${user && html`<p id="user" title="Logged in as ${user}"><${Icon} name="user" /><bdi>${user}</bdi></p>`}
       <a href="/api/v1/" title="API"><${Icon} name="code" /><span>API</span></a>
       ${isLoggedIn() ? html`<button id="logout" type="button" title="Log out" onClick=${logOut}>
           <${Icon} name="logout" /><span>Log out</span><small>${role}</small></button>`
-        : html`<a href=${withQuery("/login", { next: location.pathname + location.search })} title="Log in">
+        : html`<a href=${loginUrl()} title="Log in">
           <${Icon} name="lock" /><span>Log in</span></a>`}
     </div>
   </header>`;
@@ -65,8 +65,10 @@ function Console() {
     <${Title} page=${page} />
     <${Navigation} page=${page} />
     <main id="main" ref=${main} tabindex="-1" data-page=${page}>
-      ${page !== "cluster" && html`<${VerdictNotice} />`}
+      ${page !== "cluster" && !isLimited && html`<${VerdictNotice} />`}
       ${isAllowed(page) ? html`<${Page} key=${page} page=${page} rest=${rest} query=${query} />`
+        : isLimited ? html`<${Empty} icon="lock" title="Your access key does not include this page">
+          <p>It opens the <a href="/files">files</a> in its buckets.</p><//>`
         : html`<${Empty} icon="lock" title="Your role does not include this page">
           <p>On the machine of the node, <code>p2pfs-cli web</code> prints a link that logs you in.</p><//>`}
     </main>

@@ -84,7 +84,7 @@ export function Preview({ path, version, rows, show }) {
     ${isReadable && html`
       <${IconButton} icon="external" label="Open in a new tab" href=${contentUrl(row)} target="_blank" rel="noopener" />
       <${IconButton} icon="download" label="Download" href=${downloadUrl(row)} download="" />
-      ${may("store") && !version && html`<${IconButton} icon="share" label="Share" onClick=${() => shareRow(row)} />`}`}`;
+      ${may("share") && !version && html`<${IconButton} icon="share" label="Share" onClick=${() => shareRow(row)} />`}`}`;
   const title = nameOf(path) + (version && row?.modified ? `, as of ${dateTime(row.modified)}` : "");
   return html`<${Dialog} id="preview" title=${title} size="full" tools=${tools} onClose=${() => show(null)} onKeyDown=${onKeyDown}>
     <div class="stage"><${Loaded} from=${file}>${() => html`<${Content} key=${contentUrl(row)} row=${row} />`}<//></div>

@@ -2,13 +2,13 @@
 
 import { createStore } from "./lib.js";
 
-// assets.py serves the console at the same paths.
+// html_pages.py serves the console at the same paths.
 export const PAGES = {
   files: { title: "Files", load: () => import("./files.js") },
-  shares: { title: "Share links", right: "store", load: () => import("./shares.js") },
-  buckets: { title: "Buckets", load: () => import("./buckets.js") },
-  keys: { title: "Keys", right: "administer", load: () => import("./keys.js") },
-  cluster: { title: "Cluster", load: () => import("./cluster.js") },
+  shares: { title: "Share links", right: "share", load: () => import("./shares.js") },
+  buckets: { title: "Buckets", right: "see buckets", load: () => import("./buckets.js") },
+  keys: { title: "Keys", right: "manage keys", load: () => import("./keys.js") },
+  cluster: { title: "Cluster", right: "see cluster", load: () => import("./cluster.js") },
 };
 
 function parse({ pathname, search }) {

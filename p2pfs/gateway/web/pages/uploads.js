@@ -1,6 +1,6 @@
 // The queue of uploads and its panel. Uploads continue while the user visits other pages of the console.
 
-import { api, apiUrl, errorOf } from "./api.js";
+import { api, apiUrl, checkLogin, errorOf, may } from "./api.js";
 import { Button, IconButton } from "./components.js";
 import { Icon } from "./icons.js";
 import { createStore, html } from "./lib.js";
@@ -75,6 +75,7 @@ async function run(job, part) {
   running--;
   job.active.delete(part);
   if (!isBusy(job)) filesChanged();
+  if (!isBusy(job) && job.failed.length) checkLogin();
   if (isStored(job)) setTimeout(() => dismiss(job), LINGER_MS);
   advance();
 }
@@ -124,8 +125,8 @@ function Outcome({ job }) {
     </p>`}
     ${existing.length > 0 && html`<p class="help" role="alert">
       <span>${job.parts > 1 ? many(existing.length, "file exists", "files exist") : "It exists"} already.${" "}
-        This bucket keeps no earlier versions.</span>
-      <${Button} onClick=${() => resend(job, "existing", { replace: true })}>Replace<//>
+        ${may("overwrite") ? "This bucket keeps no earlier versions." : "Your access key cannot replace files."}</span>
+      ${may("overwrite") && html`<${Button} onClick=${() => resend(job, "existing", { replace: true })}>Replace<//>`}
     </p>`}`;
 }
 
