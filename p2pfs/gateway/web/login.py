@@ -84,7 +84,7 @@ def _admit_key(ctx: RequestContext, access_key: str, secret: str) -> _Bearer:
             expected = None
         if expected is None or not hmac.compare_digest(expected.encode(), secret.encode()):
             raise errors.IdentityRefused("the access key or its secret is wrong, or the key has expired")
-    session = ctx.credentials.new_session(access_key, "console", KEY_SESSION_S)
+    session = ctx.credentials.new_session(access_key, "console", KEY_SESSION_S, proven_secret=secret)
     return _Bearer(session.token, session.claims.expires)
 
 
