@@ -17,6 +17,7 @@ COMMANDS = {
     "store": "commands.upload:store",
     "get": "commands.download:get",
     "cat": "commands.download:cat",
+    "mount": "commands.download:mount",
     "ls": "commands.pins:ls",
     "stat": "commands.pins:stat",
     "df": "commands.pins:df",

@@ -17,6 +17,10 @@ EXAMPLES = {
   p2pfs-cli get s3://backups/2024/ photos             download a folder of a bucket
   p2pfs-cli get src.tar -o - | tar x                  pipe it into a program
 """,
+    "mount": """\
+  p2pfs-cli mount ~/p2pfs
+  p2pfs-cli mount s3://media/films/ ~/films
+""",
     "cat": """\
   p2pfs-cli cat notes.txt
   p2pfs-cli cat backup.img --offset=1GiB --length=4KiB | xxd

@@ -31,7 +31,8 @@ class Invocation:
     def __init__(self, options: dict[str, Any], output: Output) -> None:
         self.options = options
         self.output = output
-        self.timeout_s: float | None = self._parse_option("--timeout", units.parse_duration)
+        self.timeout_s = None if options.get("mount") else self.duration("--timeout")
+        """The limit of the whole command. A mount applies `--timeout` to each request instead."""
         self._start_s = time.monotonic()
         self._client: Client | None = None
 

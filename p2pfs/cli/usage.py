@@ -18,6 +18,7 @@ Usage:
                             [--parity=CODE] [--exclude=PATTERN]... [--exclude-from=FILE]... [--] PATH...
   p2pfs-cli [options] get [--output=PATH] [--force] [--update] [--delete] [--dry-run] [--] REF [TARGET]
   p2pfs-cli [options] cat [--offset=SIZE] [--length=SIZE] [--] REF
+  p2pfs-cli [options] mount [--allow-other] [--cache=SIZE] [--] (REF DIR | DIR)
   p2pfs-cli [options] ls [--versions] [--recursive] [--sort=COLUMN] [--reverse] [--] [REF]
   p2pfs-cli [options] ls --removed [--sort=COLUMN] [--reverse] [--] [PATTERN]...
   p2pfs-cli [options] diff [--exclude=PATTERN]... [--exclude-from=FILE]... [--] OLD NEW
@@ -101,6 +102,8 @@ Verbs for content:
   get       download and verify a file or directory; it appears complete or not at all. With --update,
             synchronize an existing directory with REF and download only the differences
   cat       write a file, or a range of it, to standard output
+  mount     show a directory, a bucket or everything as a read-only file system, until Ctrl-C;
+            --timeout, by default 30s, is then for each read
   ls        list stored names, or the entries of a directory or bucket; `ls 'photo*'` filters by pattern
             and `ls s3://` lists the buckets. Into a pipe it prints `CID  SIZE  NAME` for each pin, or
             with --removed `CID  SIZE  UNTIL  NAME`
@@ -290,6 +293,8 @@ Options of some verbs:
   --expires=TIME     lifetime, such as 10m or 90d; defaults to 365d (grant), 1h (invite),
                      30d (token), 1d (web), 7d (share); stored data and access keys do not expire
                      by default
+  --allow-other      let other users read the mount, as far as the modes allow
+  --cache=SIZE       the memory for a mount's blocks; by default 64MiB
   --offset=SIZE      first byte, such as 1048576 or 1MiB; defaults to 0
   --length=SIZE      number of bytes; defaults to the rest of the file
 

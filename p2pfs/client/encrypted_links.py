@@ -74,21 +74,21 @@ class EncryptedRef:
 
     def stat(self) -> Stat:
         """Return the Stat. `blocks` and `bytes` count ciphertext: the entry's own if it has any, else the root's."""
-        target = self._resolve()
+        target = self.resolve()
         info = self._stat(target.node_ref)._replace(
             type=target.type, size=None, entries=None, target=target.symlink, sha256=None, **_attr_fields(target.attrs)
         )
         if target.type == "file":
             return info._replace(size=self.open_file().size)
         if target.type == "directory":
-            return info._replace(entries=sum(depth == 0 and row.kind != "leave" for depth, row in self._rows_inside()))
+            return info._replace(entries=sum(depth == 0 and row.kind != "leave" for depth, row in self.rows_inside()))
         return info
 
     def ls(self, recursive: bool = False) -> Generator[Entry, None, bytes]:
         """Yield the entries of a directory. Raises UsageError if the link does not refer to a directory."""
         self._resolve_as("directory", ", not a directory")
         path: list[str] = []
-        for depth, row in self._rows_inside():
+        for depth, row in self.rows_inside():
             if (recursive or depth == 0) and row.kind != "leave":
                 path[depth:] = [row.name]
                 link = self.link._replace(path=(*self.link.path, *path))
@@ -98,7 +98,7 @@ class EncryptedRef:
 
     def get(self, path: str | None, force: bool, progress: OnProgress | None) -> str:
         """Download and decrypt the content, publish it atomically, and return its local path."""
-        target = self._resolve()
+        target = self.resolve()
         info = self._stat(str(self.link.cid))
         full_ref = "/".join((str(self.link.cid), *self.link.path))
         dest = download_get.choose_target(full_ref, info, path)
@@ -144,7 +144,7 @@ class EncryptedRef:
         from p2pfs.client.download import compare
         from p2pfs.client.download.update_directory import EncryptedDirUpdate
 
-        target = self._resolve()
+        target = self.resolve()
         compare.check_same_type(target.type, path)
         if target.type == "directory":
             update = EncryptedDirUpdate(self._calls, self._deadline, None, None, target.key, self.link.path)
@@ -167,11 +167,12 @@ class EncryptedRef:
 
     def _resolve_as(self, type: str, complaint: str) -> LinkTarget:
         """Resolve the link. If it has another type, raise a UsageError that ends with `complaint`."""
-        if (target := self._resolve()).type != type:
+        if (target := self.resolve()).type != type:
             raise errors.UsageError(f"{self.link.public} is a {target.type}{complaint}")
         return target
 
-    def _resolve(self) -> LinkTarget:
+    def resolve(self) -> LinkTarget:
+        """Return what the link refers to. Raises NotFound."""
         link, root = self.link, str(self.link.cid)
         key = self._secrets.root_key(link)
         if self._stat(root).type == "file":
@@ -195,9 +196,9 @@ class EncryptedRef:
 
     def _total_size(self) -> int:
         """Return the size of all files below the directory that the link refers to."""
-        return sum(row.size for _, row in self._rows_inside() if row.kind == "file")
+        return sum(row.size for _, row in self.rows_inside() if row.kind == "file")
 
-    def _rows_inside(self) -> Iterator[tuple[int, IndexRow]]:
+    def rows_inside(self) -> Iterator[tuple[int, IndexRow]]:
         """Return the index rows inside the directory that the link refers to."""
         rows = self._rows()
         if self.link.path:

@@ -55,6 +55,7 @@ class Feature(enum.Enum):
     MIRRORS = "a mirror", (0, 5), "FOLLOW MIRRORS PULL"
     BOUND_PARTS = "binding the parts of encrypted objects", (0, 5), ""
     SESSIONS = "temporary credentials and single sign-on", (0, 6), ""
+    MOUNTS = "mounts", (0, 7), "FOLDER"
 
     def __init__(self, title: str, since: tuple[int, int], adds: str) -> None:
         self.title, self.since, self.adds = title, since, adds.split()

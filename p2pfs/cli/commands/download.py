@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
+import signal
 import sys
 from collections.abc import Iterable
 from functools import partial
@@ -125,6 +127,25 @@ def cat(call: Invocation) -> int:
     """Write a file, or a range of it, to standard output."""
     offset, length = call.size("--offset"), call.size("--length")
     write_file(call, offset or 0, length)
+    return 0
+
+
+def mount(call: Invocation) -> int:
+    """Serve a mount until it is unmounted or a signal arrives."""
+    path, client = call.options["DIR"], call.client
+    client.timeout_s = call.duration("--timeout")
+
+    def announce() -> None:
+        call.output.result({"mounted": path}, f"mounted at {path}; Ctrl-C or `fusermount3 -u` ends it")
+        sys.stdout.flush()
+
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # as under nohup
+        signal.signal(signal.SIGHUP, signal.default_int_handler)
+    with contextlib.suppress(KeyboardInterrupt):
+        client.mount(
+            path, call.ref if call.options["REF"] else None, allow_other=call.options["--allow-other"],
+            cache_bytes=call.size("--cache"), on_ready=announce, on_error=call.output.finding,
+        )
     return 0
 
 

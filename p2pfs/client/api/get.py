@@ -23,6 +23,9 @@ if TYPE_CHECKING:
     from p2pfs.crypt.encrypted_content import EncryptedContent
 
 BUFFER_BYTES = 128 * 1024
+MOUNT_CACHE_BYTES, MIN_MOUNT_CACHE_BYTES = 64 * 1024 * 1024, 16 * 1024 * 1024
+MOUNT_TIMEOUT_S = 30.0
+MOUNT_CONNECTIONS = 16
 
 
 @checks_arguments
@@ -102,6 +105,30 @@ class GetApi(ClientBase):
             else:
                 return io.BufferedReader(RemoteFile(info.cid, info.size, partial(self.read, info.cid)), BUFFER_BYTES)
         return io.BufferedReader(RemoteFile(file.cid, file.size, partial(self._decrypt, file)), BUFFER_BYTES)
+
+    def mount(
+        self, path: str | os.PathLike[str], ref: Ref | None = None, *, allow_other: bool = False,
+        cache_bytes: int | None = None, on_ready: Callable[[], object] | None = None,
+        on_error: Callable[[str], object] | None = None,
+    ) -> None:
+        """Show a directory, a bucket's prefix or by default everything at the empty directory `path`, read only.
+
+        It returns after `umount`, and unmounts on KeyboardInterrupt. A request that fails for the client's `timeout_s`,
+        by default 30 s, gives the program EIO and `on_error` the cause. Only other processes may use the mount: a page
+        fault in this one would wait for itself.
+        """
+        from p2pfs.client.mount import blocks, device, remote, roots, server
+
+        if cache_bytes is not None and cache_bytes < MIN_MOUNT_CACHE_BYTES:
+            raise errors.UsageError(f"the cache of a mount must have at least {MIN_MOUNT_CACHE_BYTES >> 20} MiB")
+        self._calls.pool.max_idle = MOUNT_CONNECTIONS
+        node = remote.Remote(self._calls, self.timeout_s or MOUNT_TIMEOUT_S)
+        text = None if ref is None else ref_text(ref)
+        source = self._encrypted(text) if text and is_link(text) else text
+        root = roots.find_root(blocks.Blocks(node, cache_bytes or MOUNT_CACHE_BYTES), source)
+        node.is_patient = True
+        with device.mounted(local_path(path), allow_other) as fd:
+            server.Server(fd, root, on_error or (lambda text: None)).run(on_ready or (lambda: None))
 
     def _decrypt(self, file: EncryptedContent, offset: int, length: int | None) -> Iterator[memoryview]:
         from p2pfs.client.download import decrypt

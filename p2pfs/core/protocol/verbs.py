@@ -106,6 +106,7 @@ VERBS: dict[str, Verb] = table(
     Verb("PINS", (), READ, "what is pinned", streams_out=True),
     Verb("PAGE", (), READ, "a page of pins, newest first, continuing from a previous page", MAX_MESSAGE),
     Verb("BROWSE", (), ADMINISTER | LOCAL, "a page of a folder of pins or objects", MAX_MESSAGE),
+    Verb("FOLDER", (), READ, "a page of a folder of pins or objects, as a mount shows it", MAX_MESSAGE),
     Verb("REPIN", (), ADMINISTER | LOCAL, "pin an earlier version again, or a changed copy of a directory", MAX_MESSAGE,
          streams_out=True),
     Verb("UNPINS", (), ADMINISTER | LOCAL, "remove the pins with exactly these names", MAX_MESSAGE),

@@ -30,7 +30,7 @@ from p2pfs.node.handlers.content import (
     transfers,
 )
 from p2pfs.node.handlers.peers import blocks, catalog, membership, raft
-from p2pfs.node.handlers.pins import browse, edit_pins, list_pins, remove_and_restore
+from p2pfs.node.handlers.pins import browse, edit_pins, folder, list_pins, remove_and_restore
 from p2pfs.node.handlers.requests import Handler
 from p2pfs.node.services import Services
 
@@ -71,6 +71,7 @@ HANDLERS: dict[str, Handler] = {
     "PINS": list_pins.pins,
     "PAGE": list_pins.page,
     "BROWSE": browse.browse,
+    "FOLDER": folder.folder,
     "REPIN": edit_pins.repin,
     "UNPINS": edit_pins.unpin_exactly,
     "VERSIONS": list_pins.versions,

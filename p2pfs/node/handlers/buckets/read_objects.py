@@ -4,20 +4,17 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterable, Iterator
 from stat import S_ISSOCK
-from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.buckets import encryption
-from p2pfs.core.buckets.names import check_text, split_name, version_name
-from p2pfs.core.buckets.rows import OBJECT, Object, object_of
+from p2pfs.core.buckets.names import check_text, split_name
+from p2pfs.core.buckets.rows import OBJECT, object_of
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.protocol import object_batch, wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
-from p2pfs.node.buckets.encryption import content_of
+from p2pfs.node.buckets.listed_objects import listed_objects
 from p2pfs.node.handlers.responses import send_rows
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.send_leaves import LeafRange, send_leaves
@@ -99,36 +96,5 @@ def list_objects(services: Services, session: Session, line: Line) -> None:
             raise errors.ProtocolError("LISTOBJECTS requires a prefix, and whether to include versions")
     backend = services.objects
     rows = (backend.list_versions if with_versions else backend.list_objects)(bucket, prefix)
-    send_rows(session, _listed(services, rows, with_keys=request.get("keys") is True))
+    send_rows(session, listed_objects(services.master_keys, rows, with_keys=request.get("keys") is True))
     session.reply()
-
-
-def _listed(services: Services, rows: Iterable[Row], with_keys: bool) -> Iterator[dict[str, Any]]:
-    last_key = None
-    unavailable: dict[str, str] = {}
-    for row in rows:
-        obj = object_of(row)
-        fields = {
-            "name": obj.key, "cid": obj.cid or None, "size": obj.length, "created": obj.at / 1000,
-            "version": obj.version_id, "is_latest": obj.key != last_key, "is_encrypted": bool(obj.encryption),
-        }
-        if obj.encryption:
-            ref = version_name(row.row_key.bucket, obj.key, obj.id)
-            fields |= {"encryption": encryption.mode(obj.encryption), "ref": ref}
-            if with_keys and encryption.is_managed(obj.encryption):
-                fields |= _content_or_error(services, obj, unavailable)
-        yield fields
-        last_key = obj.key
-
-
-def _content_or_error(services: Services, obj: Object, unavailable: dict[str, str]) -> dict[str, Any]:
-    """`unavailable` collects the errors by master key, so that the members are asked only once for each."""
-    master = str(obj.encryption.get("master"))
-    if master not in unavailable:
-        try:
-            return {"content": content_of(services.master_keys, obj).to_wire()}
-        except errors.Corrupt as error:
-            return {"error": str(error)}
-        except errors.Unready as error:
-            unavailable[master] = str(error)
-    return {"error": unavailable[master]}

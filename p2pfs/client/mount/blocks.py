@@ -1,0 +1,116 @@
+"""Fetches, verifies and caches blocks: singly, in batches of small ones, or as the leaves of a range of a file."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import itertools
+import threading
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from functools import partial
+
+from p2pfs import errors
+from p2pfs.client.answers import ReadEnd
+from p2pfs.client.download import matching_ranges
+from p2pfs.client.download.dir_blocks import fetch_batch
+from p2pfs.client.mount.cache import Cache
+from p2pfs.client.mount.nodes import FRESH_S, Directory, Node
+from p2pfs.client.mount.remote import Remote
+from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.core.ipld import branch
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.dag import Span
+from p2pfs.core.ipld.multihash import digest_of, matches
+from p2pfs.core.protocol.block_batch import MAX_BLOCKS_PER_BATCH
+
+ENTRY_OVERHEAD_BYTES = 400
+MAX_SPANS = 16_384
+MAX_LISTED = 300_000
+"""The entries of stored directories that are kept, at about 120 bytes each."""
+MAX_NODES = 10_000
+AHEAD_THREADS = 2
+
+
+class Blocks:
+    """The content that a mount has in memory."""
+
+    def __init__(self, remote: Remote, cache_bytes: int) -> None:
+        self.remote = remote
+        self.cache_bytes = cache_bytes
+        self.cache: Cache[Hashable, bytes] = Cache(cache_bytes, lambda it: len(it) + ENTRY_OVERHEAD_BYTES)
+        """Blocks by their multihash, and decrypted segments."""
+        self.spans: Cache[tuple[CID, int], list[Span]] = Cache(MAX_SPANS, lambda it: len(it) + 1)
+        self.listings: Cache[CID, list[bytes]] = Cache(MAX_LISTED, lambda it: len(it) + 4, min_entries=4)
+        self.pages: Cache[tuple[Directory, int], list[Node]] = Cache(MAX_NODES, len)
+        self.recent: Cache[tuple[Directory, bytes], Node] = Cache(MAX_NODES, lambda _: 1, FRESH_S)
+        """Entries of folders that can change."""
+        self.refreshed: Cache[Directory, Directory] = Cache(64, lambda _: 1, FRESH_S)
+        self._tasks: collections.deque[Callable[[], None]] = collections.deque(maxlen=2 * AHEAD_THREADS)
+        self._threads = threading.Semaphore(AHEAD_THREADS)
+
+    def load(self, cid: CID) -> bytes:
+        """Return a block."""
+        if cid.is_identity:
+            return digest_of(cid.multihash)
+        return self.cache.get_or_fetch(
+            cid.multihash, lambda: self.remote.ask(lambda *call: matching_ranges.loader(*call)(cid))
+        )
+
+    def prefetch(self, cids: Iterable[CID]) -> None:
+        """Fetch the small ones among these blocks in few requests."""
+        wanted = {it.multihash: it for it in cids if not it.is_identity}
+        with self.cache.claiming(wanted) as claimed:
+            missing = (cid for key, cid in wanted.items() if key in claimed)
+            while len(batch := list(itertools.islice(missing, MAX_BLOCKS_PER_BATCH))) > 1:
+                for key, block in self.remote.ask(partial(fetch_batch, cids=batch)).items():
+                    self.cache.put(key, block)
+
+    def leaf(self, root: CID, span: Span) -> bytes:
+        """Return the block of a span. It is read through its file, since only that leads the node to its parity."""
+        if not _is_range(span):
+            return self.load(span.cid)
+        return self.cache.get_or_fetch(span.cid.multihash, lambda: self.remote.ask(partial(self._read, root, [span])))
+
+    def prefetch_leaves(self, root: CID, spans: Sequence[Span]) -> None:
+        """Fetch consecutive leaves of a file, with a request for each run of missing ones."""
+        with self.cache.claiming(it.cid.multihash for it in spans if _is_range(it)) as claimed:
+            for is_missing, run in itertools.groupby(spans, lambda it: it.cid.multihash in claimed):
+                if is_missing:
+                    self.remote.ask(partial(self._read, root, list(run)))
+
+    def _read(self, root: CID, spans: list[Span], calls: Calls, deadline: Deadline) -> bytes:
+        """Cache each leaf as it arrives, and return the last."""
+        sizes = [it.size or 0 for it in spans]
+        parts = calls.parts(deadline, ReadEnd, "READ", str(root), spans[0].offset - spans[0].skip, sum(sizes))
+        block = rest = b""
+        with contextlib.closing(parts):
+            for span, size in zip(spans, sizes, strict=True):
+                while len(rest) < size and (part := next(parts, None)) is not None:
+                    rest += part
+                block, rest = rest[:size], rest[size:]  # no copy if a part is one leaf
+                if not matches(span.cid.multihash, block):
+                    raise errors.Corrupt(f"{span.cid}: the node sent different bytes than requested")
+                self.cache.put(span.cid.multihash, block)
+            if rest or any(parts):
+                raise errors.ProtocolError(f"{root}: the node sent more bytes than requested")
+        return block
+
+    def in_background(self, task: Callable[[], None]) -> None:
+        """Fetch ahead. The task may be dropped or fail: a reader that needs its result fetches it itself."""
+        self._tasks.append(task)
+        if self._threads.acquire(blocking=False):
+            threading.Thread(target=self._run_tasks, name="read-ahead", daemon=True).start()
+
+    def _run_tasks(self) -> None:
+        try:
+            with contextlib.suppress(IndexError, errors.P2pfsError):
+                while True:
+                    self._tasks.popleft()()
+        finally:
+            self._threads.release()
+
+
+def _is_range(span: Span) -> bool:
+    """Return whether a span's block is nothing but a range of its file."""
+    return branch.is_plain(span.cid) and not span.cid.is_identity

@@ -1,0 +1,150 @@
+"""Answers FUSE requests from a tree of nodes."""
+
+from __future__ import annotations
+
+import collections
+import itertools
+import mmap
+import os
+import stat
+from collections.abc import Callable, Iterator, Sequence
+from typing import cast
+
+from p2pfs import errors
+from p2pfs.client.mount import abi
+from p2pfs.client.mount.abi import Opcode
+from p2pfs.client.mount.inodes import Inodes
+from p2pfs.client.mount.names import MAX_NAME_BYTES
+from p2pfs.client.mount.nodes import FOREVER_S, Chunk, Directory, File, Node, Symlink, Unreadable
+
+MAX_READ_BYTES = 1024 * 1024
+BLOCK_BYTES = 128 * 1024
+"""The size of the reads that programs should make."""
+MAX_BACKGROUND = 32
+_NO_ATTRIBUTES = bytes(abi.ATTR.size)
+_ENTRY_BYTES = abi.ENTRY_OUT.size + abi.ATTR.size + abi.DIRENT.size
+
+Reply = Sequence[Chunk] | None
+
+
+class _Cursor:
+    """An open directory. The kernel may take only part of a reply, and then asks for the rest again."""
+
+    def __init__(self, directory: Directory) -> None:
+        self._directory = directory
+        self._rest: Iterator[tuple[bytes, Node | None]] | None = None
+        self._pending: collections.deque[tuple[bytes, Node | None]] = collections.deque()
+        self._offset = 0
+
+    def read(self, offset: int, max_bytes: int) -> list[tuple[bytes, Node | None]]:
+        """Return the entries from an offset that fit into a reply."""
+        rest, self._rest = self._rest, None  # after an error, a generator would look like the end of the directory
+        if rest is None or offset < max(1, self._offset):
+            rest = itertools.chain([(b".", None), (b"..", None)], self._directory.entries())
+            self._pending.clear()
+            self._offset = 0
+        while self._offset < offset and (self._pending.popleft() if self._pending else next(rest, None)):
+            self._offset += 1
+        self._pending += itertools.islice(rest, max(0, max_bytes // _ENTRY_BYTES - len(self._pending)))
+        self._rest = rest
+        ends = itertools.accumulate(_ENTRY_BYTES + len(_padded(name)) for name, _ in self._pending)
+        return [entry for entry, end in zip(self._pending, ends, strict=True) if end <= max_bytes]
+
+
+class FileSystem:
+    """Each handler takes a node ID and a request's body, and raises P2pfsError."""
+
+    def __init__(self, inodes: Inodes) -> None:
+        self._inodes = inodes
+        self._owner = os.getuid(), os.getgid()
+        self._cursors: dict[int, _Cursor] = {}
+        self._handles = itertools.count(1)
+        self.handlers: dict[int, Callable[[int, bytes], Reply]] = {
+            Opcode.INIT: self._init, Opcode.STATFS: self._statfs, Opcode.LOOKUP: self._lookup,
+            Opcode.FORGET: self._forget, Opcode.BATCH_FORGET: self._batch_forget, Opcode.GETATTR: self._getattr,
+            Opcode.READLINK: self._readlink, Opcode.READ: self._read, Opcode.OPENDIR: self._opendir,
+            Opcode.READDIRPLUS: self._readdir, Opcode.RELEASEDIR: self._releasedir,
+        }
+
+    def _init(self, _: int, body: bytes) -> Reply:
+        major, minor, read_ahead, offered = abi.INIT_IN.unpack_from(body)
+        if (major, minor) < (7, 23):
+            raise errors.Unsupported(f"the kernel has FUSE {major}.{minor}; a mount needs Linux 3.15 or newer")
+        return [abi.INIT_OUT.pack(
+            *abi.VERSION, read_ahead, offered & sum(abi.Capability), MAX_BACKGROUND, MAX_BACKGROUND,
+            abi.MAX_WRITE_BYTES, 1, MAX_READ_BYTES // mmap.PAGESIZE,
+        )]
+
+    def _statfs(self, _: int, body: bytes) -> Reply:
+        return [abi.STATFS_OUT.pack(BLOCK_BYTES, MAX_NAME_BYTES, BLOCK_BYTES)]
+
+    def _lookup(self, parent: int, body: bytes) -> Reply:
+        name = body[:-1]
+        node = self._directory(parent).lookup(name)
+        if isinstance(node, Unreadable):
+            raise errors.Corrupt(f"{os.fsdecode(name)}: {node.reason}")
+        return [self._entry(parent, name, node)[1]]
+
+    def _entry(self, parent: int, name: bytes, node: Node | None) -> tuple[int, bytes]:
+        """Return a node ID and its entry. With the ID 0, a name is absent, or in a listing has no attributes."""
+        valid_s = self._directory(parent).valid_s
+        if node is None or isinstance(node, Unreadable):
+            return 0, abi.ENTRY_OUT.pack(0, valid_s, 0) + _NO_ATTRIBUTES
+        number = self._inodes.remember(parent, name, node)
+        return number, abi.ENTRY_OUT.pack(number, valid_s, FOREVER_S) + self._attributes(number)
+
+    def _attributes(self, number: int) -> bytes:
+        node = self._inodes[number].node
+        seconds, nanoseconds = divmod(node.mtime_ns, 10**9)
+        return abi.ATTR.pack(  # one link tells `find` not to count on the number of subdirectories
+            number, node.size, -(-node.size // 512), seconds, seconds, seconds, nanoseconds, nanoseconds, nanoseconds,
+            node.mode, 1, *self._owner, BLOCK_BYTES,
+        )
+
+    def _forget(self, number: int, body: bytes) -> None:
+        self._inodes.forget(number, *abi.NUMBER_IN.unpack_from(body))
+
+    def _batch_forget(self, _: int, body: bytes) -> None:
+        for number, lookups in abi.FORGET_ONE.iter_unpack(body[8:]):
+            self._inodes.forget(number, lookups)
+
+    def _getattr(self, number: int, body: bytes) -> Reply:
+        return [abi.ATTR_OUT.pack(FOREVER_S), self._attributes(number)]
+
+    def _readlink(self, number: int, body: bytes) -> Reply:
+        return [cast("Symlink", self._inodes[number].node).target]
+
+    def _read(self, number: int, body: bytes) -> Reply:
+        _, offset, size = abi.READ_IN.unpack_from(body)
+        file = cast("File", self._inodes[number].node)
+        stop = min(offset + size, file.size)
+        chunks = list(file.read(offset, stop)) if offset < stop else []
+        if sum(map(len, chunks)) != max(0, stop - offset):  # the kernel would take a short reply for the end
+            raise errors.Corrupt(f"the content does not have the {file.size} bytes with which it is listed")
+        return chunks
+
+    def _opendir(self, number: int, body: bytes) -> Reply:
+        handle = next(self._handles)
+        self._cursors[handle] = _Cursor(self._directory(number))
+        return [abi.OPEN_OUT.pack(handle)]
+
+    def _readdir(self, parent: int, body: bytes) -> Reply:
+        handle, offset, size = abi.READ_IN.unpack_from(body)
+        chunks = []
+        for following, (name, node) in enumerate(self._cursors[handle].read(offset, size), offset + 1):
+            number, entry = self._entry(parent, name, node)
+            ino = number or (self._inodes[parent].parent if name == b".." else parent)
+            kind = (node.mode if node else stat.S_IFDIR) >> 12
+            chunks.append(entry + abi.DIRENT.pack(ino, following, len(name), kind) + _padded(name))
+        return chunks
+
+    def _releasedir(self, _: int, body: bytes) -> Reply:
+        del self._cursors[abi.NUMBER_IN.unpack_from(body)[0]]
+        return []
+
+    def _directory(self, number: int) -> Directory:
+        return cast("Directory", self._inodes[number].node)
+
+
+def _padded(name: bytes) -> bytes:
+    return name + bytes(-len(name) % 8)

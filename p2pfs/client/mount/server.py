@@ -1,0 +1,111 @@
+"""Reads the kernel's requests and writes the replies, with a thread for each request that waits for the node."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import logging
+import os
+import threading
+from collections.abc import Callable, Sequence
+
+from p2pfs import errors
+from p2pfs.client.mount import abi
+from p2pfs.client.mount.file_system import FileSystem
+from p2pfs.client.mount.inodes import Inodes
+from p2pfs.client.mount.nodes import Chunk, Directory
+
+log = logging.getLogger(__name__)
+
+MAX_THREADS = 64
+MAX_CHUNKS = 512
+"""Below IOV_MAX."""
+TRIM_S = 0.25
+
+
+class Server:
+    """Serves one mount. It owns the descriptor, which its last thread closes."""
+
+    def __init__(self, fd: int, root: Directory, on_error: Callable[[str], object]) -> None:
+        self._fd = fd
+        self._inodes = Inodes(root)
+        self._handlers = FileSystem(self._inodes).handlers
+        self._on_error = on_error
+        self._last_error = ""
+        self._lock = threading.Lock()
+        self._threads, self._idle = 1, 0
+        self._ended = threading.Event()
+
+    def run(self, on_ready: Callable[[], object]) -> None:
+        """Serve until the file system is unmounted, or an exception such as KeyboardInterrupt arrives."""
+        try:
+            self._add_idle(0)
+            on_ready()
+            while not self._ended.wait(TRIM_S):
+                for parent, name in self._inodes.surplus():
+                    self._send(abi.NOTIFY_INVAL_ENTRY, 0, [abi.INVAL_ENTRY_OUT.pack(parent, len(name)), name, b"\0"])
+        finally:
+            self._leave()
+
+    def _add_idle(self, count: int) -> None:
+        """Keep a thread free for the next request, which the cache may be able to answer."""
+        with self._lock:
+            self._idle += count
+            if not self._idle and self._threads < MAX_THREADS:
+                self._idle, self._threads = 1, self._threads + 1
+                threading.Thread(target=self._serve, name="fuse", daemon=True).start()
+
+    def _leave(self) -> None:
+        self._ended.set()
+        with self._lock:
+            self._threads -= 1
+            if not self._threads:
+                os.close(self._fd)
+
+    def _serve(self) -> None:
+        try:
+            while request := self._receive():
+                self._add_idle(-1)
+                self._handle(request)
+                self._add_idle(1)
+        finally:
+            self._leave()
+
+    def _receive(self) -> bytes:
+        """Return the next request, or nothing once the file system is unmounted."""
+        while True:
+            try:
+                return os.read(self._fd, abi.MAX_REQUEST_BYTES)
+            except OSError as error:
+                if error.errno in (errno.ENODEV, errno.ECONNABORTED):
+                    return b""
+                if error.errno != errno.ENOENT:  # which means that the request was withdrawn
+                    raise
+
+    def _handle(self, request: bytes) -> None:
+        opcode, unique, node_id = abi.IN_HEADER.unpack_from(request)
+        handler = self._handlers.get(opcode)
+        try:
+            code, reply = (0, handler(node_id, request[abi.IN_HEADER.size :])) if handler else (errno.ENOSYS, [])
+        except errors.P2pfsError as error:
+            self._report(f"{self._inodes.path(node_id)}: {error}")
+            code, reply = errno.EIO, []
+        except Exception:  # without a reply, the caller would hang
+            log.exception("FUSE request %d failed", opcode)
+            code, reply = errno.EIO, []
+        if reply is not None:
+            self._send(-code, unique, reply)
+
+    def _report(self, text: str) -> None:
+        if text != self._last_error:  # the kernel repeats a failed read
+            self._last_error = text
+            with contextlib.suppress(OSError):
+                self._on_error(text)
+
+    def _send(self, code: int, unique: int, chunks: Sequence[Chunk]) -> None:
+        header = abi.OUT_HEADER.pack(abi.OUT_HEADER.size + sum(map(len, chunks)), code, unique)
+        try:
+            os.writev(self._fd, [header, *(chunks if len(chunks) <= MAX_CHUNKS else [b"".join(chunks)])])
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, errno.ENODEV):  # the request, the name or the mount is gone
+                self._report(f"the kernel refused a reply: {error.strerror}")
