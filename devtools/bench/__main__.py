@@ -34,6 +34,7 @@ from devtools.bench.many_clients import crowd
 from devtools.bench.many_files import daily
 from devtools.bench.mirror import mirror, mirror_far, mirror_idle
 from devtools.bench.mirror_s3 import mirror_s3
+from devtools.bench.mount import mount
 from devtools.bench.one_node import one
 from devtools.bench.parity import parity, parity_repair, parity_space
 from devtools.bench.raft_leader import raft_leader
@@ -59,7 +60,7 @@ SLOW: dict[str, Callable[[Bench], None]] = {
     for row in (
         heal, audit, doubling, sparse, holes, attack, delay, workers, http, inside, s3, sse, lists, aws, shared,
         daily, failover, hdds, hdds_slow, hdd_nodes, hang, parity, parity_space, parity_repair, large_get, events,
-        slow_clients, raft_leader, mirror, mirror_far, mirror_idle, mirror_s3, sessions,
+        slow_clients, raft_leader, mirror, mirror_far, mirror_idle, mirror_s3, sessions, mount,
     )
 }
 """Benchmarks that take minutes per run or need extra programs. They run only when named."""
