@@ -20,7 +20,8 @@ from p2pfs.cli.output import Output, open_stderr, require_stdout, silence_stdout
 from p2pfs.cli.usage_sections import grammar
 
 PATH_OPTIONS = (
-    "PATH", "FILE", "BACKUP", "--exclude-from", "--output", "--key-file", "--passphrase-file", "--tls-dir", "--node",
+    "PATH", "FILE", "BACKUP", "DIR", "--exclude-from", "--output", "--key-file", "--passphrase-file", "--tls-dir",
+    "--node",
 )
 SIGPIPE_EXIT = 128 + signal.SIGPIPE
 

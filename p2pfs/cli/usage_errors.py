@@ -14,7 +14,7 @@ SYNONYMS = {
     "add": "store", "put": "store", "upload": "store", "push": "store", "backup": "store", "pin": "store",
     "save": "store", "write": "store", "cp": "store or get", "copy": "store or get", "sync": "store or get --update",
     "rsync": "store or get --update", "mv": "store --name=NEW, then rm OLD",
-    "rename": "store --name=NEW, then rm OLD", "mount": "get, or `rclone mount` over S3 (p2pfs-cli help s3)",
+    "rename": "store --name=NEW, then rm OLD",
     "fetch": "get", "download": "get", "pull": "get", "read": "cat", "show": "cat", "open": "cat",
     "list": "ls", "dir": "ls", "pins": "ls", "find": "ls 'NAME*'", "search": "ls 'NAME*'", "tree": "ls",
     "versions": "ls --versions", "history": "ls --versions", "log": "ls --versions", "snapshots": "ls --versions",

@@ -22,7 +22,7 @@ NAME_KINDS = {"--name": "NAME", "--cluster": "CLUSTER", "--bucket": "BUCKET", "O
 """Options and placeholders whose values come from the node or client.ini, mapped to the kind passed to `NameLookup`."""
 LOCAL_PATHS = {
     "--output", "--key-file", "--passphrase-file", "--exclude-from", "--tls-dir", "--node", "PATH", "FILE", "TARGET",
-    "BACKUP", "OLD", "NEW",
+    "BACKUP", "DIR", "OLD", "NEW",
 }
 
 NameLookup = Callable[[str, str], Iterable[str]]
@@ -93,10 +93,17 @@ def _usage_words() -> list[list[str]]:
     """Return each usage line's words without options, such as `s3 key rm ACCESS_KEY` or `store PATH...`."""
     option = re.compile(r"\[-[^]]*\](\.\.\.)?|--\S+|\[options\]")
     return [
-        option.sub("", line).split()
+        option.sub("", form).split()
         for line in usage_sections.usages()
         if line.strip() not in usage_sections.BARE_USAGES
+        for form in _alternatives(line)
     ]
+
+
+def _alternatives(line: str) -> list[str]:
+    """Expand a choice of placeholders, such as `(REF DIR | DIR)`."""
+    choice = re.search(r"\(([A-Z |]+)\)", line)
+    return [line.replace(choice[0], it) for it in choice[1].split("|")] if choice else [line]
 
 
 def _matches(line: list[str], positional: list[str]) -> bool:
