@@ -86,7 +86,8 @@ ORDER = {
     "node": "worker gateway_child < members < transfer < stripes meta < keys repair < buckets disks gateway_process "
     "< services < content < pins recovery < mirror < status < conversion < handlers < node",
     "node/handlers": "requests responses < access admin buckets content peers pins < verb_table",
-    "client": "answers reports minio_iam < rpc < download < encrypted_links < upload mount < backup < api < client",
+    "client": "answers reports minio_iam < rpc < download < encrypted_links < upload mount share < backup "
+    "< api < client",
     "gateway": "http < common < buckets oidc < ipfs s3 < files website < api web < share "
     "< anonymous_access key_access < router < main",
     "gateway/s3": "signing xml_documents < request < auth < handlers < operations < routing sts < application",

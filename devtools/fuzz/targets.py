@@ -21,6 +21,7 @@ from devtools.fuzz import (
            mirror,
            s3,
            s3_source,
+           share,
            stripes,
 )
 from devtools.fuzz.harness import Target
@@ -480,6 +481,8 @@ TARGETS: dict[str, Target] = {
             "share-path", files.parse_share_path, (errors.NotFound,), files.check_share_path,
             ("a" * 64, "/", "..", "%2f", "%2e", "%00"),
         ),
+        Target("share-head", share.parse_head, (errors.Corrupt,), share.check_head, ("version", *_JSON)),
+        Target("share-url", share.parse_url, (UsageError,), share.check_url, ("/share/", "@", ":", "[", "%", "#")),
         Target("welcome", parse_join_response, (ProtocolError,), words=("secrets", "seeds", "options", *_JSON)),
         Target(
             "csr",

@@ -15,6 +15,7 @@ EXAMPLES = {
   p2pfs-cli get photos/2024/a.jpg                     download one file into the current directory
   p2pfs-cli get --update --delete photos ~/photos     synchronize ~/photos; fetch only the differences
   p2pfs-cli get s3://backups/2024/ photos             download a folder of a bucket
+  p2pfs-cli get https://HOST/share/SECRET/            download from a share link, without a node
   p2pfs-cli get src.tar -o - | tar x                  pipe it into a program
 """,
     "mount": """\

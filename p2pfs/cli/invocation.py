@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from p2pfs import errors, units
-from p2pfs.cli.output import Output, mentions, silence_stdout
+from p2pfs.cli.output import Output, mentions, silence_stdout, without_secrets
 from p2pfs.crypt import without_key
 
 if TYPE_CHECKING:
@@ -104,8 +104,8 @@ class Invocation:
 
     @property
     def redacted_ref(self) -> str:
-        """The REF without its encryption key, safe to show in messages."""
-        return without_key(self.ref)
+        """The REF without its encryption key or a share link's secret, safe to show in messages."""
+        return without_secrets(without_key(self.ref))
 
     @property
     def encrypt(self) -> bool | str | None:

@@ -80,11 +80,11 @@ class Output:
 
     def error(self, error: errors.P2pfsError, cause: BaseException | None = None) -> None:
         """Print an error as text, and with --json also as JSON. `cause` is the original exception if not ours."""
-        print_stderr(f"p2pfs-cli: error: {message(str(error))}")
+        print_stderr(f"p2pfs-cli: error: {message(without_secrets(str(error)))}")
         for note in notes(cause or error):
             print_stderr(f"p2pfs-cli: {printable(note)}")
         if self.is_json:
-            print_stderr(json.dumps({"error": error.token, "message": str(error)}))
+            print_stderr(json.dumps({"error": error.token, "message": without_secrets(str(error))}))
 
     @contextlib.contextmanager
     def progress(self, label: str) -> Iterator[Callable[[Progress], None] | None]:
@@ -145,6 +145,15 @@ def notes(error: BaseException | None) -> Iterator[str]:
     while error is not None:
         yield from getattr(error, "__notes__", ())
         error = error.__cause__ or error.__context__
+
+
+def without_secrets(text: str) -> str:
+    """Cut the share links in a text after their ids."""
+    if "/share/" not in text:
+        return text
+    from p2pfs.core.auth.share_links import redacted
+
+    return redacted(text)
 
 
 def print_stderr(text: str) -> None:

@@ -308,6 +308,7 @@ REF, the name of something stored:
   s3://BUCKET/PREFIX/       for get: the objects below it, as a directory
   ipfs://bafy...            a CID as an IPFS URL
   p2pfs:bafy...#k=...       a link to encrypted data; p2pfs:bafy.../docs/a.txt#k=... is a path inside it
+  https://HOST/share/...    for get and cat: a share link, which needs no node
   -                         read the REF from standard input, because other users can see arguments
 
 ~/.config/p2pfs/client.ini (or in $XDG_CONFIG_HOME) sets defaults for all commands:

@@ -15,12 +15,14 @@ from p2pfs.cli.commands.diff import change_line
 from p2pfs.cli.commands.upload import SKIPPED_EXIT, report_skipped
 from p2pfs.cli.invocation import Invocation, jsonable, plural
 from p2pfs.cli.output import one_line, print_stderr
+from p2pfs.client.share import is_share_link
 from p2pfs.core.buckets.names import SCHEME, is_folder_name
 from p2pfs.terminal import printable
 
 if TYPE_CHECKING:
     from p2pfs.client.bucket_answers import FetchedObjects
     from p2pfs.client.download.update_directory import Updated
+    from p2pfs.core.file_selection import SkippedEntry
     from p2pfs.core.ipld.tree_change import Change
 
 STDOUT = "-"
@@ -38,6 +40,8 @@ def get(call: Invocation) -> int:
     if is_stdout(target):
         write_file(call)
         return 0
+    if is_share_link(call.ref):
+        return _get_shared(call, target)
     if _is_bucket_folder(call):
         return _get_folder(call, target)
     with call.output.progress(call.redacted_ref) as progress:
@@ -59,6 +63,17 @@ def update(call: Invocation, target: str | None) -> int:
         )
     _report_update(call, result)
     return 0
+
+
+def _get_shared(call: Invocation, target: str | None) -> int:
+    """Download from a share link, and report what cannot be a file."""
+    left_out: list[SkippedEntry] = []
+    with call.output.progress(call.redacted_ref) as progress:
+        path = str(call.client.get(
+            call.ref, target, force=call.options["--force"], progress=progress, on_left_out=left_out.append
+        ))
+    call.output.result({"ref": call.redacted_ref, "path": path, "left_out": jsonable(left_out)}, path)
+    return 0 if report_skipped(call, path, left_out) else SKIPPED_EXIT
 
 
 def _is_bucket_folder(call: Invocation) -> bool:
@@ -154,6 +169,8 @@ def write_file(call: Invocation, offset: int = 0, length: int | None = None) -> 
     try:
         write_chunks(call.client.read(call.ref, offset, length))
     except errors.UsageError:
+        if is_share_link(call.ref):
+            raise
         kind = call.client.stat(call.ref).type
         if kind == "file":
             raise

@@ -11,6 +11,7 @@ from p2pfs import errors
 from p2pfs.client.api.get import GetApi
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.part_files import local_errors, local_path
+from p2pfs.client.share import is_share_link
 from p2pfs.core.buckets.names import SCHEME, is_folder_name
 from p2pfs.crypt import is_link
 
@@ -86,7 +87,7 @@ class DiffApi(GetApi):
 
     def with_time_zone(self, ref: str) -> str:
         """Add this machine's time zone to `NAME@DATE`, as other methods require. A name or other REF is unchanged."""
-        if "@" not in ref or is_link(ref):
+        if "@" not in ref or is_link(ref) or is_share_link(ref):
             return ref
         from p2pfs.core.meta.version_refs import NEEDS_ZONE, DatedRef
 

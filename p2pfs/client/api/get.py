@@ -14,6 +14,8 @@ from p2pfs.client.api.shared_state import ClientBase
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.download import special_files
 from p2pfs.client.part_files import Sha256, local_errors, local_path
+from p2pfs.client.share import is_share_link
+from p2pfs.core.file_selection import SkippedEntry
 from p2pfs.crypt import is_link
 
 if TYPE_CHECKING:
@@ -36,6 +38,7 @@ class GetApi(ClientBase):
     def get(
         self, ref: Ref, path: str | os.PathLike[str] | None = None, *, force: bool = False,
         progress: OnProgress | None = None, update: Literal[False] = False,
+        on_left_out: Callable[[SkippedEntry], object] | None = None,
     ) -> Path: ...
 
     @overload
@@ -47,6 +50,7 @@ class GetApi(ClientBase):
     def get(
         self, ref: Ref, path: str | os.PathLike[str] | None = None, *, force: bool = False,
         progress: OnProgress | None = None, update: bool = False, delete: bool = False, dry_run: bool = False,
+        on_left_out: Callable[[SkippedEntry], object] | None = None,
     ) -> Path | Updated:
         """Download and verify a file or directory, and return its local path.
 
@@ -58,10 +62,15 @@ class GetApi(ClientBase):
         `update` synchronizes the directory `path`, which may exist. Only differences are fetched, and each file is
         replaced atomically. Extra local files are kept unless `delete` is set. `dry_run` only reports the changes,
         and lists them in `changes`.
+
+        A share link needs no node. What its folder has besides files with valid paths is passed to `on_left_out`.
+        Without that function, Refused is raised once the rest is in place.
         """
         from pathlib import Path
 
         ref = ref_text(ref)
+        if update and is_share_link(ref):
+            raise errors.Unsupported("a directory cannot be updated from a share link; get it under a new name")
         if update:
             return self._update(ref, None if path is None else local_path(path), delete, dry_run, progress)
         if delete or dry_run:
@@ -69,12 +78,27 @@ class GetApi(ClientBase):
         if path is not None and special_files.is_special(local_path(path)):
             special_files.write(local_path(path), self.read(ref), force, self._deadline(), progress)
             return Path(path)
+        if is_share_link(ref):
+            return Path(self._get_shared(ref, None if path is None else local_path(path), force, progress, on_left_out))
         if is_link(ref):
             return Path(self._encrypted(ref).get(None if path is None else local_path(path), force, progress))
         from p2pfs.client.download import get as download_get
 
         target = None if path is None else local_path(path)
         return Path(download_get.get(self._calls, ref, target, force, self._deadline(), progress))
+
+    def _get_shared(
+        self, link: str, path: str | None, force: bool, progress: OnProgress | None,
+        on_left_out: Callable[[SkippedEntry], object] | None,
+    ) -> str:
+        from p2pfs.client.share import get as share_get
+
+        target, left_out = share_get.get(link, path, force, self._deadline(), progress)
+        for entry in left_out:
+            if on_left_out is None:
+                raise errors.Refused(f"{target} was downloaded without {len(left_out)} of its entries: {entry.reason}")
+            on_left_out(entry)
+        return target
 
     def _update(
         self, ref: str, path: str | None, delete: bool, dry_run: bool, progress: OnProgress | None
@@ -95,6 +119,8 @@ class GetApi(ClientBase):
         from p2pfs.client.download.remote_file import RemoteFile
 
         ref = ref_text(ref)
+        if is_share_link(ref):
+            raise errors.Unsupported("a share link cannot be opened as a file object; use get or read")
         if is_link(ref):
             file = self._encrypted(ref).open_file()
         else:
@@ -145,6 +171,11 @@ class GetApi(ClientBase):
         if offset < 0 or (length is not None and length < 0):
             raise errors.UsageError(f"offset {offset}, length {length}: both must be 0 or more; omit length for all")
         ref = ref_text(ref)
+        if is_share_link(ref):
+            from p2pfs.client.share import remote
+
+            yield from remote.read(ref, offset, length, self._deadline())
+            return
         if is_link(ref):
             yield from map(bytes, self._decrypt(self._encrypted(ref).file(), offset, length))
             return

@@ -92,6 +92,22 @@ class TreeWriter:
                 path = os.path.join(self._paths[-1], name)
                 raise errors.Refused(f"{quote_name(path)} exists, and is not part of the download; move it away")
 
+    def existing(self) -> list[tuple[bytes, bool]]:
+        """Return the names in the current directory, each with whether it is a directory."""
+        return [(os.fsencode(it.name), it.is_dir(follow_symlinks=False)) for it in os.scandir(self._fds[-1])]
+
+    def remove(self, name: bytes) -> None:
+        """Remove an entry of the current directory, with all that is in it. Raises OSError."""
+        import shutil  # slow to load, and rarely needed
+
+        folder = self._fds[-1]
+        st = os.stat(name, dir_fd=folder, follow_symlinks=False)
+        self._inodes[-1].pop(st.st_ino, None)  # the next file may get this number
+        if stat.S_ISDIR(st.st_mode):
+            shutil.rmtree(os.fsdecode(name), dir_fd=folder)
+        else:
+            os.unlink(name, dir_fd=folder)
+
     def clock_ns(self) -> int:
         """Return the current time according to the target's file system."""
         return clock_ns(self._fds[0])

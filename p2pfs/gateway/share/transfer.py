@@ -1,0 +1,93 @@
+"""Serves `p2pfs-cli get LINK`, in the format of `core/protocol/share_transfer.py`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from functools import partial
+from itertools import chain
+
+from werkzeug.wrappers import Request, Response
+
+from p2pfs import errors
+from p2pfs.core.buckets.names import split_name
+from p2pfs.core.buckets.rows import parse_object
+from p2pfs.core.protocol import share_transfer
+from p2pfs.core.protocol.share_transfer import DIGEST_BYTES, PIECE_BYTES, Entry, Head
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.files import row_sources
+from p2pfs.gateway.files.cursors import decode_cursor, encode_cursor
+from p2pfs.gateway.files.download import opaque_etag
+from p2pfs.gateway.files.file_rows import EncryptedRow, FileRow, entry_row, name_in, object_row
+from p2pfs.gateway.http.streaming import CompositeBody, PieceFactory
+from p2pfs.gateway.http.threads import compute
+from p2pfs.gateway.share.link_lookup import Opened
+
+ROWS_PER_PAGE = 500
+
+
+def respond(request: Request, node: NodeClient, opened: Opened, path: str) -> Response:
+    """Respond with a range of a file, or a page of a folder. Raises UsageError."""
+    name = path.rstrip("/").rpartition("/")[2] or opened.name
+    if opened.cid is None or opened.size is None:
+        return _response(_page(node, opened, name, request.args.get("after")))
+    cid, size = opened.cid, opened.size
+    row = object_row("", parse_object(name, opened.object), 0) if opened.object else entry_row(node, name, cid, size)
+    read = partial(node.read_plain, row.content(node)) if isinstance(row, EncryptedRow) else partial(node.read, cid)
+    stop = min(size, _number(request, "stop", size))
+    start, have = min(stop, _number(request, "start", 0)), _number(request, "have", 0)
+
+    def piece(offset: int, length: int) -> bytes:
+        data = b"".join(read(offset, length))
+        digest = compute(length, share_transfer.digest, offset, data)
+        return digest if offset + length <= have else digest + data
+
+    omitted = stop - start if have >= stop else max(0, have - start) // PIECE_BYTES * PIECE_BYTES
+    return _response(
+        Head(name, size, _modified(row, opened.pinned), opaque_etag(row)),
+        (partial(piece, *span) for span in share_transfer.spans(start, stop)),
+        DIGEST_BYTES * len(range(start, stop, PIECE_BYTES)) + stop - start - omitted,
+    )
+
+
+def _page(node: NodeClient, folder: Opened, name: str, after: str | None) -> Head:
+    start, row = decode_cursor(after)[1], None
+    if folder.cid is not None:
+        row = entry_row(node, name, folder.cid, None)._replace(path=folder.prefix)
+        rows, following = row_sources.directory(node, row, row_sources.Filter(), start, ROWS_PER_PAGE)
+    else:
+        bucket, prefix = split_name(folder.prefix) if folder.is_bucket else ("", folder.prefix)
+        everything = row_sources.Filter(is_recursive=True)  # no URL could name a subfolder such as `..`
+        rows, following = row_sources.names(node, bucket, prefix, everything, prefix + start, ROWS_PER_PAGE)
+        following = following and following.removeprefix(prefix)
+    entries = tuple(
+        Entry(
+            name_in(it.path).removeprefix(folder.prefix), "encrypted" if it.encrypted else it.type, it.size or 0,
+            _modified(it),
+        )
+        for it in rows
+    )
+    cursor = "" if following is None else encode_cursor("", following)
+    return Head(name, modified=_modified(row, folder.pinned), entries=entries, next=cursor)
+
+
+def _modified(row: FileRow | None, pinned: float = 0) -> int | None:
+    """Return the stored time, or else that of the pin. An imported directory may hold a time that is too large."""
+    if row and row.modified is not None and abs(row.modified) < 1 << 53:
+        return int(row.modified)
+    return int(pinned) or None
+
+
+def _number(request: Request, name: str, default: int) -> int:
+    text = request.args.get(name, str(default))
+    if not re.fullmatch("[0-9]{1,20}", text):
+        raise errors.UsageError(f"{name} must be a number of bytes")
+    return int(text)
+
+
+def _response(head: Head, pieces: Iterable[PieceFactory] = (), pieces_bytes: int = 0) -> Response:
+    first = share_transfer.encode_head(head)
+    body = CompositeBody(chain([partial(bytes, first)], pieces), is_chunked=False)
+    response = Response(body, content_type=share_transfer.CONTENT_TYPE, direct_passthrough=True)
+    response.content_length = len(first) + pieces_bytes
+    return response
