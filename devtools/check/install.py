@@ -40,7 +40,7 @@ class Needs:
 
 CI = Needs(
     debian=("btrfs-progs", "curl", "e2fsprogs", "faketime", "fish", "fuse3", "gcc", "git", "iproute2", "jq", "mandoc",
-            "mergerfs", "openssl", "strace", "systemd", "util-linux-extra", "xfsprogs", "zsh"),
+            "mergerfs", "openssl", "strace", "systemd", "unzip", "util-linux-extra", "xfsprogs", "zsh"),
     programs=("promtool",),
     root=True,
 )

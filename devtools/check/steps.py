@@ -53,7 +53,7 @@ STEPS = (
     Step("damage", Needs(), [f"DAMAGE_CASES=all {PYTEST} --numprocesses=4 tests/cluster/trouble/damage"], 3 * 3600),
     # One test at a time, since several of them measure latency or use every core.
     Step("slow", Needs(
-        (*CI.debian, "chromium", "chromium-driver", "restic", "s3cmd", "s3fs", "wrk"),
+        (*CI.debian, "chromium", "chromium-driver", "ffmpeg", "fio", "restic", "rsync", "s3cmd", "s3fs", "wrk"),
         (*CI.programs, "aws", "caddy", "garage", "mc", "minio", "nginx", "node", "npm", "rclone", "s5cmd", "tofu",
          "weed"),
         ["api"], root=True, environments=["s3fs-2023"],
