@@ -21,6 +21,10 @@ MAX_READ_BYTES = 1024 * 1024
 BLOCK_BYTES = 128 * 1024
 """The size of the reads that programs should make."""
 MAX_BACKGROUND = 32
+MAX_NUMBERED = 256
+"""Later entries of a listing have ascending numbers in `d_ino`, which differ from their `st_ino`. `find` and `du` visit
+a large directory in the order of `d_ino`, and in a random order each entry would cost a request."""
+_ABOVE_INODES = 2**57
 _NO_ATTRIBUTES = bytes(abi.ATTR.size)
 _ENTRY_BYTES = abi.ENTRY_OUT.size + abi.ATTR.size + abi.DIRENT.size
 
@@ -133,7 +137,9 @@ class FileSystem:
         chunks = []
         for following, (name, node) in enumerate(self._cursors[handle].read(offset, size), offset + 1):
             number, entry = self._entry(parent, name, node)
-            ino = number or (self._inodes[parent].parent if name == b".." else parent)
+            if node is None:
+                number = self._inodes[parent].parent if name == b".." else parent
+            ino = number if number and following <= MAX_NUMBERED else _ABOVE_INODES + following
             kind = (node.mode if node else stat.S_IFDIR) >> 12
             chunks.append(entry + abi.DIRENT.pack(ino, following, len(name), kind) + _padded(name))
         return chunks

@@ -17,6 +17,8 @@ from p2pfs.core.ipld.unixfs import TYPE_SHARD
 from p2pfs.core.protocol import wire
 
 PAGE_ENTRIES = 128
+NEAR_ENTRIES = 2
+"""A lookup this close to the last one loads its whole page. For a random reader, that would waste time and memory."""
 MAX_FILE_BYTES = 2**63 - 1
 MAX_TARGET_BYTES = 4095
 DAMAGE = (errors.NotFound, errors.Corrupt, errors.Malformed)
@@ -70,6 +72,7 @@ class StoredDirectory(Directory):
         self.cid = cid
         self._blocks = blocks
         self._default_ns = default_ns
+        self._last_index = 0
 
     def entries(self) -> Iterator[tuple[bytes, Node]]:
         """Yield the entries."""
@@ -84,8 +87,12 @@ class StoredDirectory(Directory):
         index = bisect.bisect_left(records, name)
         if index == len(records) or not records[index].startswith(name + b"\0"):
             return None
-        node = self._page(records, index - index % PAGE_ENTRIES)[index % PAGE_ENTRIES]
-        return stored_node(self._blocks, *self._unpack(records[index])) if isinstance(node, Unreadable) else node
+        start = index - index % PAGE_ENTRIES
+        is_near, self._last_index = abs(index - self._last_index) <= NEAR_ENTRIES, index
+        page = self._page(records, start) if is_near else self._blocks.pages.get((self, start))
+        if page and not isinstance(node := page[index - start], Unreadable):
+            return node
+        return stored_node(self._blocks, *self._unpack(records[index]))
 
     def _page(self, records: list[bytes], start: int) -> list[Node]:
         return self._blocks.pages.get_or_fetch((self, start), lambda: stored_nodes(
