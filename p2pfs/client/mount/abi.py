@@ -10,6 +10,8 @@ ROOT_ID = 1
 MAX_REQUEST_BYTES = 16 * 1024
 MAX_WRITE_BYTES = 4096
 NOTIFY_INVAL_ENTRY = 3
+NOTIFY_PRUNE = 9
+"""Of FUSE 7.45. Older kernels answer with EINVAL."""
 
 
 class Opcode(enum.IntEnum):
@@ -52,4 +54,5 @@ NUMBER_IN = Struct("=Q")  # the handle of RELEASEDIR, or the lookups of FORGET
 FORGET_ONE = Struct("=QQ")  # node ID, lookups; BATCH_FORGET has eight bytes before them
 DIRENT = Struct("=QQII")  # ino, offset of the next, length of the name, type; the name follows, padded to eight bytes
 STATFS_OUT = Struct("=40xIII28x")  # block size, longest name, fragment size
+PRUNE_OUT = Struct("=I12x")  # how many node IDs follow
 INVAL_ENTRY_OUT = Struct("=QI4x")  # parent's node ID, length of the name; the name follows, with a zero

@@ -22,7 +22,7 @@ class Cache(Generic[K, V]):
         self._capacity, self._weigh, self._ttl_s, self._min_entries = capacity, weigh, ttl_s, min_entries
         self._weight = 0
         self._entries: collections.OrderedDict[K, tuple[V, float]] = collections.OrderedDict()
-        self._claimed: set[K] = set()
+        self._claims: dict[K, object] = {}
         self._lock = threading.RLock()
         self._changed = threading.Condition(self._lock)
 
@@ -47,9 +47,13 @@ class Cache(Generic[K, V]):
             self._changed.notify_all()
 
     def get_or_fetch(self, key: K, fetch: Callable[[], V]) -> V:
-        """Return a value. If another thread is fetching it, wait for that attempt, which has a deadline."""
+        """Return a value. If another thread is fetching it, wait for that attempt, which has a deadline.
+
+        It waits for no further one: if the waiting threads took turns, their deadlines would add up.
+        """
         with self._lock:
-            while (value := self.get(key)) is None and key in self._claimed:
+            claim = self._claims.get(key)
+            while (value := self.get(key)) is None and claim is not None and self._claims.get(key) is claim:
                 self._changed.wait()
             if value is not None:
                 return value
@@ -61,11 +65,12 @@ class Cache(Generic[K, V]):
     def claiming(self, keys: Iterable[K]) -> Iterator[set[K]]:
         """Yield the keys that are neither cached nor being fetched. Other threads wait for them during the block."""
         with self._lock:
-            claimed = {it for it in keys if it not in self._claimed and self.get(it) is None}
-            self._claimed |= claimed
+            claimed = {it for it in keys if it not in self._claims and self.get(it) is None}
+            self._claims |= dict.fromkeys(claimed, object())
         try:
             yield claimed
         finally:
             with self._lock:
-                self._claimed -= claimed
+                for key in claimed:
+                    del self._claims[key]
                 self._changed.notify_all()

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from p2pfs.client.mount.abi import ROOT_ID
 from p2pfs.client.mount.nodes import Directory, Node
 
-MAX_FILES = 30_000
-"""The kernel keeps inodes until it needs their memory, so it is asked to drop those of more files."""
+MAX_INODES = 30_000
+"""The kernel keeps inodes until it needs their memory, so it is asked to drop those beyond this number."""
 
 
 @dataclass(slots=True)
@@ -29,8 +29,8 @@ class Inodes:
 
     def __init__(self, root: Directory) -> None:
         self._table = {ROOT_ID: Inode(root, ROOT_ID, b"", 1)}
-        self._files: dict[int, None] = {}
-        """The inodes that the kernel has not been asked to drop, oldest first. A directory may be someone's cwd."""
+        self._kept: dict[int, None] = {}
+        """The inodes that the kernel has not been asked to drop, oldest first."""
         self._lock = threading.Lock()
 
     def __getitem__(self, number: int) -> Inode:
@@ -46,8 +46,7 @@ class Inodes:
             ):
                 number += 1
             self._table.setdefault(number, Inode(node, parent, name)).lookups += 1
-            if not isinstance(node, Directory):
-                self._files[number] = None
+            self._kept[number] = None
         return number
 
     def forget(self, number: int, lookups: int) -> None:
@@ -56,15 +55,15 @@ class Inodes:
             self._table[number].lookups -= lookups
             if self._table[number].lookups <= 0:
                 del self._table[number]
-                self._files.pop(number, None)
+                self._kept.pop(number, None)
 
-    def surplus(self) -> list[tuple[int, bytes]]:
-        """Return the parent and name of each file that the kernel should drop. It keeps those that are open."""
+    def surplus(self) -> dict[int, Inode]:
+        """Return the inodes that the kernel should drop, by number. It keeps those that are in use."""
         with self._lock:
-            numbers = list(self._files)[:-MAX_FILES] if len(self._files) > MAX_FILES else []
+            numbers = list(self._kept)[:-MAX_INODES] if len(self._kept) > MAX_INODES else []
             for number in numbers:
-                del self._files[number]
-            return [(self._table[it].parent, self._table[it].name) for it in numbers]
+                del self._kept[number]
+            return {it: self._table[it] for it in numbers}
 
     def path(self, number: int) -> str:
         """Return an inode's path in the mount, for messages."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import array
 import contextlib
 import errno
 import logging
@@ -11,8 +12,9 @@ from collections.abc import Callable, Sequence
 
 from p2pfs import errors
 from p2pfs.client.mount import abi
+from p2pfs.client.mount.cache import Cache
 from p2pfs.client.mount.file_system import FileSystem
-from p2pfs.client.mount.inodes import Inodes
+from p2pfs.client.mount.inodes import Inode, Inodes
 from p2pfs.client.mount.nodes import Chunk, Directory
 
 log = logging.getLogger(__name__)
@@ -21,6 +23,8 @@ MAX_THREADS = 64
 MAX_CHUNKS = 512
 """Below IOV_MAX."""
 TRIM_S = 0.25
+REPEAT_S = 60.0
+"""An error is not reported again for this long, since the kernel and programs repeat a failed read."""
 
 
 class Server:
@@ -31,7 +35,7 @@ class Server:
         self._inodes = Inodes(root)
         self._handlers = FileSystem(self._inodes).handlers
         self._on_error = on_error
-        self._last_error = ""
+        self._reported: Cache[str, bool] = Cache(MAX_THREADS, int, REPEAT_S)
         self._lock = threading.Lock()
         self._threads, self._idle = 1, 0
         self._ended = threading.Event()
@@ -42,10 +46,24 @@ class Server:
             self._add_idle(0)
             on_ready()
             while not self._ended.wait(TRIM_S):
-                for parent, name in self._inodes.surplus():
-                    self._send(abi.NOTIFY_INVAL_ENTRY, 0, [abi.INVAL_ENTRY_OUT.pack(parent, len(name)), name, b"\0"])
+                if surplus := self._inodes.surplus():
+                    self._drop(surplus)
         finally:
             self._leave()
+
+    def _drop(self, inodes: dict[int, Inode]) -> None:
+        """Ask the kernel to forget inodes.
+
+        Older kernels can only invalidate names. That would detach a working directory. It also waits for the parent's
+        lock, which a program holds until it has our reply: after kill -9 at that moment, both may need `umount -f`.
+        """
+        try:
+            self._write(abi.NOTIFY_PRUNE, 0, [abi.PRUNE_OUT.pack(len(inodes)), array.array("Q", inodes).tobytes()])
+        except OSError:
+            for inode in inodes.values():
+                if not isinstance(inode.node, Directory) and not self._ended.is_set():
+                    header = abi.INVAL_ENTRY_OUT.pack(inode.parent, len(inode.name))
+                    self._send(abi.NOTIFY_INVAL_ENTRY, 0, [header, inode.name, b"\0"])
 
     def _add_idle(self, count: int) -> None:
         """Keep a thread free for the next request, which the cache may be able to answer."""
@@ -97,15 +115,18 @@ class Server:
             self._send(-code, unique, reply)
 
     def _report(self, text: str) -> None:
-        if text != self._last_error:  # the kernel repeats a failed read
-            self._last_error = text
+        if not self._reported.get(text):
+            self._reported.put(text, True)
             with contextlib.suppress(OSError):
                 self._on_error(text)
 
-    def _send(self, code: int, unique: int, chunks: Sequence[Chunk]) -> None:
+    def _write(self, code: int, unique: int, chunks: Sequence[Chunk]) -> None:
         header = abi.OUT_HEADER.pack(abi.OUT_HEADER.size + sum(map(len, chunks)), code, unique)
+        os.writev(self._fd, [header, *(chunks if len(chunks) <= MAX_CHUNKS else [b"".join(chunks)])])
+
+    def _send(self, code: int, unique: int, chunks: Sequence[Chunk]) -> None:
         try:
-            os.writev(self._fd, [header, *(chunks if len(chunks) <= MAX_CHUNKS else [b"".join(chunks)])])
+            self._write(code, unique, chunks)
         except OSError as error:
             if error.errno not in (errno.ENOENT, errno.ENODEV):  # the request, the name or the mount is gone
                 self._report(f"the kernel refused a reply: {error.strerror}")
