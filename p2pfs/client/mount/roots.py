@@ -16,7 +16,7 @@ from p2pfs.client.mount.nodes import Attributes, Directory, FixedDirectory
 from p2pfs.client.mount.stored_directories import StoredDirectory, stored_node
 from p2pfs.client.mount.stored_files import StoredFile
 from p2pfs.client.mount.views import Buckets, Refreshed, cluster_root
-from p2pfs.core.buckets.names import SCHEME, is_bucket_name, split_name
+from p2pfs.core.buckets.names import SCHEME, check_text, is_bucket_name, split_name
 from p2pfs.core.ipld.cid import CID, begins_with_cid
 from p2pfs.core.protocol import wire
 
@@ -37,7 +37,9 @@ def find_root(blocks: Blocks, ref: str | EncryptedRef | None) -> Directory:
         if any((folder := Folder(blocks, now_ns, "", f"{ref.removesuffix('/')}/")).entries()):
             return folder
         with contextlib.suppress(errors.NotFound):
-            return _bucket_folder(blocks, ref, now_ns)
+            objects = _bucket_folder(blocks, ref, now_ns)
+            if not split_name(ref)[1] or any(objects.entries()):  # otherwise it may be a mistyped path in a pin
+                return objects
         raise
     return directory if begins_with_cid(ref) else _Newest(blocks, ref, directory)
 
@@ -82,11 +84,11 @@ def _directory(blocks: Blocks, cid: CID, ref: str) -> StoredDirectory:
 
 
 def _bucket_folder(blocks: Blocks, ref: str, now_ns: int) -> Directory:
-    bucket, key = split_name(ref)
+    bucket, key = split_name(check_text(ref))
     if not is_bucket_name(bucket):
         raise errors.NotFound(f"there is no bucket {bucket[:63]!r}")
     parent, slash, name = key.rpartition("/")
-    node = Folder(blocks, now_ns, bucket, parent + slash).lookup(name.encode(errors="surrogateescape"))
+    node = Folder(blocks, now_ns, bucket, parent + slash).lookup(name.encode())
     if node is not None and not isinstance(node, Directory):
         raise _not_a_directory(ref)
     return Folder(blocks, now_ns, bucket, f"{key}/" if name else key)
