@@ -227,6 +227,9 @@ def _check_consistency(config: Config, settings: Mapping[str, Setting]) -> None:
     if (gateway.tls_cert is None) != (gateway.tls_key is None):
         given, absent = ("tls_key", "tls_cert") if gateway.tls_cert is None else ("tls_cert", "tls_key")
         reject(f"gateway.{given}", f"gateway.tls_cert and gateway.tls_key go together; gateway.{absent} is missing")
+    share = gateway.share_listen
+    if share and share in (gateway.listen, config.s3.listen, config.s3.website_listen) and not share.endswith(":0"):
+        reject("gateway.share_listen", f"gateway.share_listen = {share} is taken: it needs a port of its own")
     if website := config.s3.website_listen:
         if website in (gateway.listen, config.s3.listen) and not website.endswith(":0"):
             reject("s3.website_listen", f"s3.website_listen = {website} is taken: websites need a port of their own")

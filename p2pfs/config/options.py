@@ -357,6 +357,18 @@ class GatewaySection:
         are refused to prevent DNS rebinding.""",
         reloadable=True,
     )
+    share_listen: str = _option(
+        value_types.OPTIONAL_LISTEN, "",
+        """An address that serves only share links, without login, API or metrics, such as 0.0.0.0:4883; HTTPS with
+        tls_cert. Links then use it. Empty: disabled.""",
+        reloadable=True,
+    )
+    share_url: str = _option(
+        ORIGIN, "",
+        """The start of share links, if visitors come through a proxy or a public name: https://share.example.org.
+        Empty: the address of share_listen, or else of the gateway.""",
+        reloadable=True,
+    )
     tls_cert: Path | None = _option(
         value_types.OPTIONAL_PATH, "",
         """A certificate (PEM, followed by its chain) that browsers accept. If set, the gateway serves only HTTPS.
@@ -369,7 +381,7 @@ class GatewaySection:
     )
     trusted_proxies: tuple[str, ...] = _option(
         value_types.NETWORKS, "",
-        """The reverse proxies in front of this port and those of [s3]. Only their X-Forwarded-For and
+        """The reverse proxies in front of these ports and those of [s3]. Only their X-Forwarded-For and
         X-Forwarded-Proto set aws:SourceIp and aws:SecureTransport for bucket policies. docs/PROXY.md""",
         reloadable=True,
     )

@@ -96,9 +96,9 @@ def _create_app(section: str, node: NodeClient) -> Router | S3Application | Webs
         from p2pfs.gateway.website.application import WebsiteApplication
 
         return WebsiteApplication(node)
-    from p2pfs.gateway.router import Router
+    from p2pfs.gateway.router import MOUNTS, SHARE_MOUNT, Router
 
-    return Router(node)
+    return Router(node, (SHARE_MOUNT,) if section == "share" else MOUNTS)
 
 
 def _parse_config(line: bytes) -> dict[str, Any] | None:

@@ -43,10 +43,12 @@ class Mount(NamedTuple):
     handler: Callable[[RequestContext], Response]
 
 
+SHARE_MOUNT = Mount(share_links.URL_PREFIX, "share", None, share.handle)
+"""All that `[gateway] share_listen` serves."""
 MOUNTS = (
     Mount("/ipfs/", "ipfs", NO_RIGHTS, ipfs.handle),
     Mount("/pins/", "pins", NO_RIGHTS, ipfs.handle_pin),
-    Mount(share_links.URL_PREFIX, "share", None, share.handle),
+    SHARE_MOUNT,
     Mount("/api/", "api", NO_RIGHTS, api.handle),
     Mount("/login", "login", None, login.login),
     Mount("/logout", "login", None, login.logout),
@@ -68,8 +70,9 @@ class Router:
     authenticator: Authenticator
     """Set by `configure` before the first request, and replaced when the configuration changes."""
 
-    def __init__(self, node: NodeClient) -> None:
+    def __init__(self, node: NodeClient, mounts: tuple[Mount, ...] = MOUNTS) -> None:
         self._node = node
+        self._mounts = mounts
         self._cache = ResponseCache()
 
     def configure(self, config: dict[str, Any]) -> None:
@@ -101,7 +104,7 @@ class Router:
             start_response(cached.status, cached.headers)
             metrics.record_request(cached.route, "GET", 200, time.monotonic() - started)
             return cached.content.clone()
-        mount = next((mount for mount in MOUNTS if request.path.startswith(mount.path)), None)
+        mount = next((mount for mount in self._mounts if request.path.startswith(mount.path)), None)
         response = self._dispatch(mount, ctx)
         for name, value in HEADERS.items():
             response.headers.setdefault(name, value)

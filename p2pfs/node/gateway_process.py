@@ -24,9 +24,12 @@ BIND_RETRY_S = 1.0
 """Interval between attempts to bind an address that is in use, for example by the gateway of a killed node."""
 STOP_TIMEOUT_S = 5.0
 """How long in-flight requests may continue once the processes have to exit."""
-Section = Literal["gateway", "s3", "website"]
-LISTEN_OPTIONS = {"gateway": "[gateway] listen", "s3": "[s3] listen", "website": "[s3] website_listen"}
-AUDIENCES = {"gateway": "browsers and programs", "s3": "S3 clients", "website": "websites"}
+Section = Literal["gateway", "s3", "website", "share"]
+LISTEN_OPTIONS = {
+    "gateway": "[gateway] listen", "s3": "[s3] listen", "website": "[s3] website_listen",
+    "share": "[gateway] share_listen",
+}
+AUDIENCES = {"gateway": "browsers and programs", "s3": "S3 clients", "website": "websites", "share": "share links"}
 
 
 def spool_limits(config: Config) -> SpoolLimits:
@@ -35,9 +38,16 @@ def spool_limits(config: Config) -> SpoolLimits:
     return SpoolLimits(config.node.buffers // 2, directory, config.node.spool, config.storage.reserve_free)
 
 
+def _addresses(config: Config) -> dict[Section, str]:
+    return {
+        "gateway": config.gateway.listen, "s3": config.s3.listen, "website": config.s3.website_listen,
+        "share": config.gateway.share_listen,
+    }
+
+
 def _max_requests(config: Config) -> int:
     """The requests must run out before the control connections, which are not shared by the clients' addresses."""
-    listening = sum(map(bool, (config.gateway.listen, config.s3.listen, config.s3.website_listen)))
+    listening = sum(map(bool, _addresses(config).values()))
     return control_slots(config.node.max_connections) // max(2, listening)
 
 
@@ -61,8 +71,7 @@ class GatewaySupervisor(Worker):
         """Each signal has its own greenlet, and ending the processes takes seconds."""
 
     def _address(self, config: Config) -> str:
-        addresses = {"gateway": config.gateway.listen, "s3": config.s3.listen, "website": config.s3.website_listen}
-        return addresses[self._section]
+        return _addresses(config)[self._section]
 
     def start(self) -> None:
         """Start listening. A port that is in use is not an error: the bind is retried."""

@@ -244,7 +244,7 @@ class Node:
         self._parity_check = ParityCheck(stripes, lambda: self.config.storage.scrub_period)
         scrub_checks = replicated_catalog.check, ledger.scrub, self._parity_check.check_sample
         disk_manager = DiskManager(local, self._disks, cluster, lambda: self.config, audit, stripes)
-        self._gateways = [GatewaySupervisor(config, section) for section in ("gateway", "s3", "website")]
+        self._gateways = [GatewaySupervisor(config, section) for section in ("gateway", "s3", "share", "website")]
         return Services(
             config=config,
             caller=caller,
@@ -287,6 +287,7 @@ class Node:
             invitations=self._invitations,
             http_gateway=self._gateways[0],
             s3_gateway=self._gateways[1],
+            share_gateway=self._gateways[2],
         )
 
     def _scale_to_disks(self) -> None:

@@ -104,6 +104,7 @@ class Services:
     invitations: Invitations
     http_gateway: GatewaySupervisor
     s3_gateway: GatewaySupervisor
+    share_gateway: GatewaySupervisor
     workers: list[Worker] = field(default_factory=list)
     """All workers and their parts."""
     transfers: dict[Session, ActiveTransfer] = field(default_factory=dict)

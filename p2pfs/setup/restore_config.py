@@ -32,7 +32,7 @@ _OWN_CA_REMEDY = (
     "the disks with `p2pfs-cli disk recover`"
 )
 _HTTPS = ("gateway.tls_cert", "gateway.tls_key")
-_LISTENERS = ("gateway.listen", "s3.listen", "s3.website_listen")
+_LISTENERS = ("gateway.listen", "gateway.share_listen", "s3.listen", "s3.website_listen")
 _FIXED = ("node.data_dir", "node.id")
 _OUTPUTS = (value_types.OPTIONAL_PATH, value_types.OUTPUT)
 

@@ -26,6 +26,8 @@ def share(call: Invocation) -> int:
 
 
 def _create(call: Invocation) -> None:
+    from urllib.parse import urlsplit
+
     from p2pfs.config import is_loopback
 
     if call.ref in ("revoke", "rm") and not call.options["--"]:
@@ -38,8 +40,11 @@ def _create(call: Invocation) -> None:
     call.output.remark(f"p2pfs-cli share revoke {made.id} revokes it")
     if not made.url:
         call.output.remark("this node has no HTTP gateway: put the address of one that has before the path")
-    elif is_loopback(made.url.split("/")[2]):
-        call.output.remark("only browsers on the node's machine can reach it ([gateway] listen)")
+    elif is_loopback(f"{urlsplit(made.url).hostname}:0"):  # a URL may have no port
+        call.output.remark(
+            "this link works only on the node's machine. For others, set [gateway] share_listen = 0.0.0.0:4883, which "
+            "serves nothing but links, and share_url = http://HOST:4883 with a name that they reach"
+        )
 
 
 def _revoke(call: Invocation) -> None:

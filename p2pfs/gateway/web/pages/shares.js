@@ -15,10 +15,10 @@ const LIFETIMES = [[3600, "1 hour"], [DAY_S, "1 day"], [7 * DAY_S, "7 days"], [3
 const MAX_ROWS = 200;
 const REFRESH_MS = 15_000;
 
-// The browser knows the address better than a node behind a proxy does.
-const urlOf = (share) => location.origin + share.path;
+// The browser knows the console's address better than a node behind a proxy does.
+const urlOf = (share) => (share.has_own_address ? share.url : location.origin + share.path);
 const pathOf = (share) => (share.follows ? share.ref : `ipfs://${share.ref}`);
-const isLoopback = () => /^(localhost|127\.[\d.]+|\[::1\])$/.test(location.hostname);
+const isLoopback = (url) => /^(localhost|127\.[\d.]+|\[::1\])$/.test(new URL(url).hostname);
 
 function NewShare({ path, close }) {
   const [lifetime, setLifetime] = useState(7 * DAY_S);
@@ -30,8 +30,9 @@ function NewShare({ path, close }) {
   return html`<${Dialog} key=${Boolean(share)} title="Share ${nameOf(path)}" onClose=${close}>${share ? html`
     <${Copyable} label="Link" text=${urlOf(share)}
       help="It works until ${dateTime(share.expires)}${isShortened ? ", when your login ends" : ""}." />
-    ${isLoopback() && html`<p class="advice below">This address works only on this machine. For others, replace
-      ${" "}<code>${location.host}</code> with an address at which they reach a node.</p>`}
+    ${isLoopback(urlOf(share)) && html`<p class="advice below">This link works only on the node's machine. For others,
+      set <code>[gateway] share_listen = 0.0.0.0:4883</code>, which serves nothing but links,
+      and <code>share_url = http://HOST:4883</code> with a name that they reach.</p>`}
     <div class="buttons">
       <${Button} href="/shares" onClick=${close}>All links<//><${Button} kind="primary" onClick=${close}>Done<//>
     </div>` : html`
@@ -70,7 +71,7 @@ export default function Shares({ query: { search = "" } }) {
     {
       title: "Actions", class: "actions",
       cell: (share) => html`<${CopyButton} text=${urlOf(share)} of="the link to ${share.ref}" />
-        <${IconButton} icon="external" label="Open" of=${share.ref} href=${share.path} target="_blank" rel="noopener" />
+        <${IconButton} icon="external" label="Open" of=${share.ref} href=${urlOf(share)} target="_blank" rel="noopener" />
         <${IconButton} icon="remove" label="Revoke" of=${share.ref} onClick=${() => revoke(share, shares.reload)} />`,
     },
   ];

@@ -68,9 +68,10 @@ def shares(services: Services, session: Session, line: Line) -> None:
     action = {"new": _create, "list": _list, "revoke": _revoke}.get(request.do)
     if action is None:
         raise errors.ProtocolError("the SHARES action must be new, list or revoke")
-    url = gateway_url(services, services.http_gateway, False).rstrip("/")  # a link is for other machines
+    own = services.config.gateway.share_url or gateway_url(services, services.share_gateway)
+    url = (own or gateway_url(services, services.http_gateway)).rstrip("/")
     rows = action(services, _caller(services, session, request.token), request)
-    send_rows(session, ({**row, "url": url and url + row["path"]} for row in rows))
+    send_rows(session, ({**row, "url": url and url + row["path"], "has_own_address": bool(own)} for row in rows))
     session.reply()
 
 
