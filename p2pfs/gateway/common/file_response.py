@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import secrets
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -19,6 +20,18 @@ MAX_RANGES = 64
 """The limit per request. Media players and archive readers ask for one range or a few."""
 SANDBOX = "sandbox allow-scripts allow-forms allow-popups allow-downloads allow-modals"
 """Gives a stored page an opaque origin, so that it can neither read the dashboard nor act on the user's behalf."""
+MEDIA_SANDBOX = "sandbox allow-same-origin allow-downloads"
+"""A browser's player fetches the file again, which fails from an opaque origin. It needs no scripts, so none run."""
+_MEDIA_TYPE = re.compile(r'(audio|video)/[\w.-]+( *; *[\w-]+=([\w.-]+|"[\w., -]*"))*', re.ASCII | re.IGNORECASE)
+"""Uploaders choose the type. Browsers render any `+xml` as a page, and of a list they take the last type."""
+
+
+def add_sandbox(response: Response) -> None:
+    """Confine stored content, unless the response has a policy of its own."""
+    if response.status_code == 304 or (response.status_code == 206 and not response.content_type):
+        return  # without a type it is never a page, and its policy would replace the right one in the browser's cache
+    is_media = _MEDIA_TYPE.fullmatch(response.content_type or "")
+    response.headers.setdefault("Content-Security-Policy", MEDIA_SANDBOX if is_media else SANDBOX)
 
 
 def requested_ranges(header: str, size: int) -> list[ByteRange] | None:

@@ -10,7 +10,7 @@ from werkzeug.wrappers import Request, Response
 from p2pfs import errors
 from p2pfs.gateway.common import file_names
 from p2pfs.gateway.common.error_status import ConditionFailed
-from p2pfs.gateway.common.file_response import SANDBOX, respond, set_etag
+from p2pfs.gateway.common.file_response import add_sandbox, respond, set_etag
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files.file_rows import EncryptedRow, FileRow, last_segment
 from p2pfs.gateway.http.conditional import NOT_MODIFIED, Validators, failed_precondition
@@ -49,8 +49,8 @@ def opaque_etag(row: FileRow) -> str:
 
 def sandboxed(response: Response, disposition: str, name: str) -> Response:
     """Add the headers that all stored content gets."""
+    add_sandbox(response)
     response.headers.update({
-        "Content-Security-Policy": SANDBOX, "Cache-Control": "private, no-cache",
-        "Content-Disposition": file_names.disposition(disposition, name),
+        "Cache-Control": "private, no-cache", "Content-Disposition": file_names.disposition(disposition, name),
     })
     return response

@@ -15,7 +15,7 @@ from p2pfs.core.ipld.cid import CBOR, CID, DAG_CBOR, DAG_JSON, DOCUMENT_CODECS, 
 from p2pfs.gateway.common import block_loader, file_names, file_response, html_template, tar_response
 from p2pfs.gateway.common.error_status import ConditionFailed
 from p2pfs.gateway.common.file_names import escaped
-from p2pfs.gateway.common.file_response import SANDBOX, set_etag
+from p2pfs.gateway.common.file_response import add_sandbox, set_etag
 from p2pfs.gateway.common.html_template import accepts_html
 from p2pfs.gateway.common.node_client import Resolved
 from p2pfs.gateway.common.request_context import RequestContext
@@ -71,7 +71,7 @@ def _handle_with_headers(ctx: RequestContext, locate: Callable[[], tuple[Content
         if isinstance(error, errors.NotFound) and request.cache_control.only_if_cached:
             response.status_code = 412
     response.headers.update(headers.CORS)
-    response.headers.setdefault("Content-Security-Policy", SANDBOX)
+    add_sandbox(response)
     return response
 
 
