@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
+import calendar
 import io
 import json
 import re
 import secrets
 import signal
 import tarfile
+import time
+import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 from urllib.parse import parse_qs
 
 import pytest
 
-from devtools.harness.cluster import Cluster, Node, wait_until
+from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from p2pfs import Client, errors
+from p2pfs.cli.commands.share import share as share_command
 from p2pfs.core.auth import share_links
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
@@ -27,7 +32,7 @@ from tests.cluster.test_http_access import http_request as get
 
 ODD = "<b> é#?%.txt"
 HIDDEN = b"not shared"
-OPTIONS = {"gateway__listen": "127.0.0.1:0", "log__level": "debug"}
+OPTIONS: dict[str, Any] = {"gateway__listen": "127.0.0.1:0", "log__level": "debug"}
 
 
 @pytest.fixture(scope="module")
@@ -62,6 +67,15 @@ def archived(url: str) -> dict[str, bytes]:
         return {it.name.rpartition("/")[2]: file.read() for it in tar if it.isfile() and (file := tar.extractfile(it))}
 
 
+def zipped(url: str) -> dict[str, bytes]:
+    response = get(f"{url}?zip")
+    assert int(response.headers["Content-Length"]) == len(response.body)
+    assert not re.search(rb"baf[a-z2-7]{20}", response.body + bytes(response.headers))
+    with zipfile.ZipFile(io.BytesIO(response.body)) as archive:
+        assert all(abs(calendar.timegm(it.date_time) - time.time()) < 3600 for it in archive.filelist)
+        return {name: archive.read(name) for name in archive.namelist()}
+
+
 def row_of(node: Node, id: str) -> Row:
     return next(row for row in buckets.rows(node, share_links.KIND) if row.row_key.key == id)
 
@@ -84,6 +98,8 @@ def test_a_folder_link_opens_that_folder_and_nothing_else(client: Client, root: 
     assert get(url + "sub/" + re.findall(r'<li><a href="./([^"]*)"', inner)[0]).body == b"odd"
     assert get(f"{url}sub?archive").headers["Location"] == "./sub/?archive"
     assert archived(url) == {"a.txt": b"0123456789", ODD: b"odd"}
+    assert zipped(url) == {"pub/": b"", "pub/a.txt": b"0123456789", "pub/sub/": b"", "pub/sub/_b_ é#_%.txt": b"odd"}
+    assert ("<p>2 files, 13 B" in page, "not in the zip: 1" in page) == (True, root == "tree")
     outside = ("../x", "%2e%2e/x", "..%2Fx", "sub/../../x", "sub%2F", "link", "link/", "x", "a.txt/", "%ff", "%00")
     for path in (*(url + it for it in (*outside, str(client.stat("tree").cid))), url[:-1] + "2/x", url[:-1] + ".txt"):
         response = get(path)
@@ -106,6 +122,43 @@ def test_a_file_link_is_sandboxed_private_and_has_ranges(client: Client, root: s
     assert get(url, If_None_Match=whole.headers["Etag"]).status == 304
     assert get(f"{url}?download").headers["Content-Disposition"].startswith("attachment")
     assert [get(url.replace("a.txt", path)).status for path in ("", "sub/", "a.txt/x", "../x")] == [200, 404, 404, 404]
+
+
+def test_only_media_keeps_its_origin_and_runs_no_scripts(node: Node, client: Client) -> None:
+    s3, url = buckets.boto(node), client.share("s3://bucket").url + "media"
+    media = ("video/mp4", "Audio/X-WAV", 'video/webm; codecs="vp8, opus"')
+    for kind in (*media, "text/html", "video/x+xml", "video/mp4,text/html", 'video/mp4;a="b",text/html;c="d"'):
+        s3.put_object(Bucket="bucket", Key="media", Body=b"x", ContentType=kind)
+        first, *allowed = get(url).headers["Content-Security-Policy"].split()
+        assert first == "sandbox"
+        assert ("allow-same-origin" in allowed) == ("allow-scripts" not in allowed) == (kind in media), kind
+    assert "Content-Security-Policy" not in get(url, If_None_Match="*").headers
+
+
+def test_a_zip_has_large_empty_and_decrypted_files(node: Node, client: Client) -> None:
+    s3, files = buckets.boto(node), {"large": secrets.token_bytes(2_500_000), "small": b"x", "empty": b""}
+    for name, data in files.items():
+        s3.put_object(Bucket="bucket", Key=f"plain/{name}", Body=data)
+        s3.put_object(Bucket="bucket", Key=f"sse/{name}", Body=data, ServerSideEncryption="AES256")
+    for top in ("plain/", "sse/"):
+        assert zipped(client.share(f"s3://bucket/{top}").url) == {top: b""} | {top + it: files[it] for it in files}
+
+
+@pytest.mark.parametrize("public", ["", pytest.param("https://share.example.org", marks=pytest.mark.slow)])
+def test_a_port_and_an_address_for_links_alone(tmp_path: Path, public: str) -> None:
+    address = f"127.0.0.1:{free_port()}"
+    cluster = Cluster(tmp_path, 1, gateway__share_listen=address, gateway__share_url=public, **OPTIONS)
+    with cluster, Client(cluster[0].control) as client:
+        cid, admin = put(client, "file", b"data").cid, client.token(role="admin", expires_s=600)
+        port, bearer = f"http://{address}", f"Bearer {admin.token}"
+        call = mock.Mock(client=client, ref="file", options={"ls": False, "revoke": False}, duration=lambda _: None)
+        share_command(call)  # a process makes its remarks only to a terminal
+        (share,) = json.loads(get(f"{admin.url}api/v1/shares", Authorization=bearer).body)
+        assert call.output.result.call_args.args[1] == share["url"] == (public or port) + share["path"]
+        assert ("share_listen" in str(call.output.remark.mock_calls)) == (not public)
+        assert get(port + share["path"]).body == get(admin.url + share["path"][1:]).body == b"data"
+        for path in ("", "login", "metrics", "healthz", "api/v1/status", f"ipfs/{cid}", "share/../metrics"):
+            assert get(f"{port}/{path}", Authorization=bearer).status == 404, path
 
 
 def test_a_link_follows_its_name_but_not_a_cid_and_ends_with_the_file(client: Client, tmp_path: Path) -> None:
@@ -155,6 +208,7 @@ def test_objects_keep_their_type_and_encrypted_ones_are_not_shared(node: Node, c
     url = client.share("s3://bucket/typed/").url
     assert re.findall(r'<li><a href="([^"]*)"', get(url).body.decode()) == ["./picture"]
     assert (get(f"{url}picture").headers["Content-Type"], get(f"{url}sealed").status) == ("image/png", 404)
+    assert zipped(url) == {"typed/": b"", "typed/picture": b"x"}
     with pytest.raises(errors.UsageError, match="encrypted"):
         client.share("s3://bucket/typed/sealed")
 

@@ -6,6 +6,7 @@ outside the link add files to it.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import partial
 
 from werkzeug.wrappers import Request, Response
@@ -38,13 +39,17 @@ def page(node: NodeClient, folder: Opened, after: str | None) -> tuple[list[Item
 
 def as_archive(request: Request, node: NodeClient, folder: Opened, name: str) -> Response:
     """Respond with the folder as a tar archive that unpacks to `name`."""
+    return tar_download.respond_with_rows(request, node, rows_below(node, folder), folder.prefix, f"{name}/", name)
+
+
+def rows_below(node: NodeClient, folder: Opened) -> Iterator[FileRow]:
+    """Return the pins or objects at any depth, by name. A stored directory is a single row."""
     everything = partial(row_sources.names, node, *_place(folder), row_sources.Filter(is_recursive=True))
-    rows = all_rows(everything) if folder.cid is None else iter([_directory(folder)])
-    return tar_download.respond_with_rows(request, node, rows, folder.prefix, f"{name}/", name)
+    return all_rows(everything) if folder.cid is None else iter([_directory(folder)])
 
 
 def _directory(folder: Opened) -> FileRow:
-    return FileRow("", folder.prefix, "folder", "entry", cid=folder.cid)
+    return FileRow("", folder.prefix, "folder", "entry", modified=folder.pinned, cid=folder.cid)
 
 
 def _place(folder: Opened) -> tuple[str, str]:

@@ -13,13 +13,13 @@ from p2pfs.core.buckets.rows import parse_object
 from p2pfs.gateway.common import file_names, html_template
 from p2pfs.gateway.common.error_status import ConditionFailed, error_response
 from p2pfs.gateway.common.file_names import escaped
-from p2pfs.gateway.common.file_response import SANDBOX
+from p2pfs.gateway.common.file_response import add_sandbox
 from p2pfs.gateway.common.html_template import accepts_html
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.files.download import file_response, opaque_etag
 from p2pfs.gateway.files.file_rows import FileRow, object_row
-from p2pfs.gateway.share import folder_listing, pages
+from p2pfs.gateway.share import folder_listing, folder_walk, pages, transfer, zip_download
 from p2pfs.gateway.share.link_lookup import Opened, open_link
 
 log = logging.getLogger(__name__)
@@ -36,7 +36,7 @@ def handle(ctx: RequestContext) -> Response:
     except errors.P2pfsError as error:
         response = _error_response(ctx.request, error)
     response.headers.update(HEADERS)
-    response.headers.setdefault("Content-Security-Policy", SANDBOX)
+    add_sandbox(response)
     return response
 
 
@@ -47,6 +47,8 @@ def _respond(ctx: RequestContext) -> Response:
         return Response("a share link is read-only\n", 405, headers={"Allow": ", ".join(METHODS)})
     secret, path = share_links.parse_request(ctx.segments[1:])
     opened = open_link(node, secret, path)
+    if "transfer" in request.args:
+        return transfer.respond(request, node, opened, path)
     if opened.size is not None:
         return _file(request, node, opened, path.rpartition("/")[2] or opened.name)
     if ctx.segments[-1]:  # the relative links in the page need the trailing slash
@@ -57,9 +59,12 @@ def _respond(ctx: RequestContext) -> Response:
     names = [opened.name, *path.split("/")[:-1]]
     if "archive" in request.args:
         return folder_listing.as_archive(request, node, opened, names[-1] or opened.name)
+    if "zip" in request.args:
+        return zip_download.respond(node, opened, names[-1] or opened.name)
     after = request.args.get("after")
     items, next_after = folder_listing.page(node, opened, after)
-    return _page(Response(), pages.listing(names, opened.expires, items, not after, next_after))
+    total = None if after else folder_walk.total(node, opened)
+    return _page(Response(), pages.listing(names, opened.expires, items, not after, next_after, total))
 
 
 def _file(request: Request, node: NodeClient, opened: Opened, name: str) -> Response:
@@ -76,6 +81,8 @@ def _error_response(request: Request, error: errors.P2pfsError) -> Response:
         is_invalid = str(error) == str(share_links.invalid_link())
         title = "This link does not work" if is_invalid else "Not found"
         text = str(error if is_invalid else share_links.no_such_file())
+    elif isinstance(error, zip_download.TooLarge):
+        title, text = "This folder is too large for a zip", str(error)
     elif response.status_code >= 500:
         log.info("a share link could not be served: %s", error)
         title, text = "Not available now", "The files cannot be read at the moment. Try again later."

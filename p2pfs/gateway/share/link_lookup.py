@@ -26,6 +26,8 @@ class Opened(NamedTuple):
     """Whether `prefix` is in a bucket. Old versions allowed pin names that look so."""
     object: str = ""
     """The value of an object's ledger row."""
+    pinned: float = 0
+    """The Unix time of the pin that contains `cid`."""
 
 
 def open_link(node: NodeClient, secret: str, path: str) -> Opened:

@@ -22,7 +22,8 @@ header{display:flex;flex-wrap:wrap;gap:.75rem 1.5rem;align-items:center;justify-
 h1{font-size:1.35rem;font-weight:600;margin:0;overflow-wrap:anywhere}
 p{color:var(--soft);margin:.25rem 0}
 a{color:var(--link);text-decoration:none}a:hover{text-decoration:underline}
-.button{padding:.6rem 1rem;border-radius:.5rem;background:var(--link);color:var(--card);font-weight:600}
+.button{display:inline-block;margin-right:.4rem;
+padding:.6rem 1rem;border-radius:.5rem;background:var(--link);color:var(--card);font-weight:600}
 ul{list-style:none;margin:0;padding:0;background:var(--card);border:1px solid var(--line);border-radius:.6rem}
 li{display:flex;align-items:center}li+li{border-top:1px solid var(--line)}
 li a{display:flex;align-items:center;gap:.7rem;padding:.75rem .9rem}
@@ -46,7 +47,20 @@ class Item(NamedTuple):
     size: int | None
 
 
-def listing(names: Sequence[str], expires: int, items: Sequence[Item], is_first: bool, after: str | None) -> bytes:
+class Total(NamedTuple):
+    """What a folder holds at any depth."""
+
+    files: int
+    size: int
+    omitted: int
+    """The number of symbolic links and SSE-C objects."""
+    is_complete: bool
+
+
+def listing(
+    names: Sequence[str], expires: int, items: Sequence[Item], is_first: bool, after: str | None,
+    total: Total | None = None,
+) -> bytes:
     """Render a page of a folder. `names` leads from the shared folder to it, and `after` continues the listing."""
     crumbs = [f'<a href="{"../" * (len(names) - depth)}">{_text(name)}</a>' for depth, name in enumerate(names[:-1], 1)]
     until = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(expires))
@@ -54,8 +68,10 @@ def listing(names: Sequence[str], expires: int, items: Sequence[Item], is_first:
     links = '<a href="./">First page</a>' * (not is_first)
     links += f'<a rel="next" href="?{urlencode({"after": after})}">Next page</a>' if after else ""
     return html_template.page(display_name(names[-1]), (
-        f"<header><div><h1>{' / '.join([*crumbs, _text(names[-1])])}</h1>\n<p>Shared until {until}</p></div>\n"
-        f'<a class="button" href="?archive">Download all (.tar)</a></header>\n<main>\n{rows}'
+        f"<header><div><h1>{' / '.join([*crumbs, _text(names[-1])])}</h1>\n"
+        f"{_summary(total) if total else ''}<p>Shared until {until}</p></div>\n"
+        '<p><a class="button" href="?zip">Download all (.zip)</a> or <a href="?archive">as .tar</a></p></header>\n'
+        f"<main>\n{rows}"
         + (f'<nav aria-label="Pages">{links}</nav>\n' if links else "") + "</main>\n"
     ), STYLE)
 
@@ -65,12 +81,18 @@ def message(title: str, text: str) -> bytes:
     return html_template.page(title, f"<main><h1>{escape(title)}</h1>\n<p>{escape(text)}</p></main>\n", STYLE)
 
 
+def _summary(total: Total) -> str:
+    text = f"{'At least ' * (not total.is_complete)}{total.files:,} file{'s' * (total.files != 1)}"
+    omitted = f". Not listed and not in the zip: {total.omitted:,} (symbolic links, or files with a key of their own)"
+    return f"<p>{text}, {size_text(total.size)}{omitted if total.omitted else ''}</p>\n"
+
+
 def _row(item: Item) -> str:
     href = f"./{escaped(item.name)}" + "/" * item.is_folder
     size = "" if item.is_folder or item.size is None else size_text(item.size)
     return (
         f'<li><a href="{href}">{_FOLDER if item.is_folder else _FILE}{_text(item.name)}</a><span>{size}</span>'
-        f'<a href="{href}?{"archive" if item.is_folder else "download"}" '
+        f'<a href="{href}?{"zip" if item.is_folder else "download"}" '
         f'aria-label="Download {escape(display_name(item.name))}">{_SAVE}</a></li>\n'
     )
 

@@ -54,7 +54,7 @@ def _stored_target(services: Services, ref: str, resolved: ResolvedRef, is_folde
     for candidate in () if begins_with_cid(ref) else (name, name.rstrip("/")):
         if (pin := _pin(services, candidate)) and pin.cid == root:
             return Target(PIN, candidate, path, is_folder)
-    if not _is_pinned(services, root):
+    if _pin_of(services, root) is None:
         raise errors.UsageError(f"no pin has the CID {root}; give its name, or a pin's CID and the path inside it")
     return Target(CONTENT, str(root), path, is_folder)
 
@@ -103,22 +103,19 @@ def _find(services: Services, target: Target, path: str) -> Found:
         return _in_bucket(services, target, path)
     if target.source == NAMES:
         return _among_names(services, target.root, path)
-    if target.source == CONTENT:
-        root = CID.parse(target.root) if _is_pinned(services, CID.parse(target.root)) else None
-    else:
-        root = pin.cid if (pin := _pin(services, target.root)) else None
-    if root is None:
+    pin = _pin_of(services, CID.parse(target.root)) if target.source == CONTENT else _pin(services, target.root)
+    if pin is None:
         raise no_such_file()
-    return _below(services, root, path.split("/"))
+    return _below(services, pin, path.split("/"))
 
 
-def _below(services: Services, root: CID, names: Sequence[str]) -> Found:
+def _below(services: Services, pin: Pin, names: Sequence[str]) -> Found:
     path = [name.encode("utf-8", "surrogateescape") for name in names if name]
-    cid = dag.resolve_all(services.fetcher.branch, root, path)[-1]
+    cid = dag.resolve_all(services.fetcher.branch, pin.cid, path)[-1]
     entry = services.reader.entry(cid)
     if entry["type"] not in ("file", "directory"):
         raise no_such_file()
-    return {"cid": str(cid), "size": entry["size"]} if entry["type"] == "file" else {"cid": str(cid)}
+    return {"cid": str(cid), "pinned": pin.created} | ({"size": entry["size"]} if entry["type"] == "file" else {})
 
 
 def _among_names(services: Services, prefix: str, path: str) -> Found:
@@ -131,7 +128,7 @@ def _among_names(services: Services, prefix: str, path: str) -> Found:
     for count in range(len(names) if path else 0, 0, -1):
         if pin := _pin(services, prefix + "/".join(names[:count])):
             try:
-                return _below(services, pin.cid, names[count:])
+                return _below(services, pin, names[count:])
             except errors.NotFound:
                 break
     if not is_folder:
@@ -170,6 +167,6 @@ def _pin(services: Services, name: str) -> Pin | None:
     return catalog.run(catalog.catalog.find_name, name)
 
 
-def _is_pinned(services: Services, cid: CID) -> bool:
+def _pin_of(services: Services, cid: CID) -> Pin | None:
     catalog = services.replicated_catalog
-    return bool(catalog.run(catalog.catalog.find_cid, cid))
+    return next(iter(catalog.run(catalog.catalog.find_cid, cid)), None)
