@@ -35,7 +35,7 @@ ROOT = Path(__file__).resolve().parents[2]
 NODE = ROOT / "bin" / "p2pfs-node"
 CLI = ROOT / "bin" / "p2pfs-cli"
 CONFIG = ROOT / "conf" / "node.ini"
-GATEWAYS = ("gateway.listen", "s3.listen", "s3.website_listen")
+GATEWAYS = ("gateway.listen", "gateway.share_listen", "s3.listen", "s3.website_listen")
 READY_S = 60.0
 MAX_POLL_S = 0.2
 """The maximum interval between polls in `wait_until`."""
