@@ -294,7 +294,7 @@ Options of some verbs:
                      30d (token), 1d (web), 7d (share); stored data and access keys do not expire
                      by default
   --allow-other      let other users read the mount, as far as the modes allow
-  --cache=SIZE       the memory for a mount's blocks; by default 64MiB
+  --cache=SIZE       the memory for a mount's blocks; by default 32MiB
   --offset=SIZE      first byte, such as 1048576 or 1MiB; defaults to 0
   --length=SIZE      number of bytes; defaults to the rest of the file
 

@@ -154,6 +154,7 @@ def mount(call: Invocation) -> int:
         call.output.result({"mounted": path}, f"mounted at {path}; Ctrl-C or `fusermount3 -u` ends it")
         sys.stdout.flush()
 
+    _share_one_heap()
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # as under nohup
         signal.signal(signal.SIGHUP, signal.default_int_handler)
     with contextlib.suppress(KeyboardInterrupt):
@@ -162,6 +163,15 @@ def mount(call: Invocation) -> int:
             cache_bytes=call.size("--cache"), on_ready=announce, on_error=call.output.finding,
         )
     return 0
+
+
+def _share_one_heap() -> None:
+    """glibc gives each thread a heap, each of which would keep the memory of the blocks that it once fetched."""
+    import ctypes
+
+    m_arena_max = -8
+    with contextlib.suppress(AttributeError):  # another C library
+        ctypes.CDLL(None).mallopt(m_arena_max, 1)
 
 
 def write_file(call: Invocation, offset: int = 0, length: int | None = None) -> None:

@@ -91,7 +91,7 @@ class StoredFile(File):
             self._streak = self._ahead = 0
         streak, self._streak, self._position = self._streak, self._streak + stop - start, stop
         if streak >= SEQUENTIAL_BYTES:
-            reach = min(2 * streak, WINDOWS_AHEAD * WINDOW_BYTES, self._blocks.cache_bytes // 8)
+            reach = min(2 * streak, WINDOWS_AHEAD * WINDOW_BYTES, self._blocks.cache_bytes // 4)
             last = min(stop + reach, self.size - 1) // WINDOW_BYTES
             first, self._ahead = max(self._ahead, stop // WINDOW_BYTES), max(self._ahead, last + 1)
             for window in range(first, last + 1):
