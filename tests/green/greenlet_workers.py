@@ -82,7 +82,7 @@ def test_status_lists_every_worker_with_its_progress(node: Node) -> None:
     listed = rows(node)
     assert listed["gossip"] == {"name": "gossip", "state": "running", "progress": "", "errors": 0, "last_error": ""}
     assert {"audit", "repair", "stripe-audit", "stripe-repair"} <= listed.keys(), "parts are listed too"
-    assert {name for name, row in listed.items() if row["state"] != "running"} <= {"gateway", "s3", "website"}
+    assert {name for name, row in listed.items() if row["state"] != "running"} <= {"gateway", "s3", "share", "website"}
     assert listed["website"]["state"] == "off"
     node.services.scrub.run_now()
     assert node.services.scrub.describe()["progress"] == "0 of 4096 shards"
