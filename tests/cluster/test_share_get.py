@@ -18,9 +18,11 @@ from devtools.harness.cluster import CLI, Node, run
 from p2pfs import Client, errors
 from p2pfs.client.share import listing, remote
 from p2pfs.core.file_selection import SkippedEntry
+from p2pfs.core.ipld import car, dagpb
+from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.core.protocol.share_transfer import PIECE_BYTES, Entry, Head, encode_head
 from p2pfs.gateway.files.cursors import encode_cursor
-from p2pfs.gateway.share.transfer import ROWS_PER_PAGE
+from p2pfs.gateway.share.folder_listing import ROWS_PER_PAGE
 from tests.cluster import buckets
 from tests.cluster.test_http_access import http_request
 from tests.cluster.test_share_links import ODD, put
@@ -130,6 +132,15 @@ def test_damage_and_cuts_are_retried(client: Client, proxy: Proxy, tmp_path: Pat
         client.get(url, tmp_path)
 
 
+def test_outages(client: Client, proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
+    url, lengths = proxy.to(client.share("tree/pub/big").url), iter([PIECE_BYTES + 1000, 0, 0, 0, None])
+    proxy.alter = lambda body: body[: next(lengths, 0)]
+    assert b"".join(client.read(url)) == BIG
+    monkeypatch.setattr(remote, "OUTAGE_S", 0.1)
+    with pytest.raises(errors.Unreachable):
+        list(client.read(url))
+
+
 @pytest.mark.parametrize("event", ["nothing", "damaged", "changed"])
 def test_resuming_keeps_only_what_is_right(client: Client, proxy: Proxy, tmp_path: Path, event: str) -> None:
     put(client, f"{event}/a/gone", b"gone")
@@ -168,6 +179,16 @@ def test_pages_and_a_directory_among_pins(client: Client, tmp_path: Path) -> Non
     left_out: list[SkippedEntry] = []
     target = client.get(client.share("mixed/").url, tmp_path, on_left_out=left_out.append)
     assert (files_in(target), len(left_out)) == ({"dir/z": b"last", "dir/pin": b"pin"}, ROWS_PER_PAGE)
+
+
+def test_an_imported_directory_that_states_no_sizes(client: Client, tmp_path: Path) -> None:
+    leaf = CID(RAW, b"\x12\x20" + hashlib.sha256(b"data").digest())
+    block = dagpb.encode([(leaf.encode(), b"a", 0)], b"\x08\x01")
+    root = CID(DAG_PB, b"\x12\x20" + hashlib.sha256(block).digest())
+    frames = car.frame(root, block) + block + car.frame(leaf, b"data") + b"data"
+    (tmp_path / "car").write_bytes(car.header([root]) + frames)
+    client.import_car(tmp_path / "car", name="imported")
+    assert files_in(client.get(client.share("imported").url, tmp_path)) == {"a": b"data"}
 
 
 def test_bad_servers(client: Client, proxy: Proxy, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -22,6 +22,8 @@ from p2pfs.core.protocol.share_transfer import Head
 
 RETRY_PAUSES_S = (0.0, 0.5, 2.0)
 """The pauses after successive failures without progress. The first is often just an idle connection that was closed."""
+OUTAGE_S = 30.0
+"""A server that has answered before is tried for this long, so that a download outlasts its restart."""
 
 
 class Url(NamedTuple):
@@ -60,6 +62,7 @@ class Remote:
         self.received_bytes = 0
         self._deadline = deadline
         self._failures = 0
+        self._failing_since = 0.0
         self._connection = (
             http.client.HTTPSConnection(url.host, url.port, context=ssl.create_default_context())
             if url.is_tls else http.client.HTTPConnection(url.host, url.port)
@@ -110,9 +113,12 @@ class Remote:
             yield
             self._failures = 0
         except (errors.Corrupt, errors.Unreachable) as error:
-            if self._failures == len(RETRY_PAUSES_S):
+            if not self._failures:
+                self._failing_since = time.monotonic()
+            patience_s = OUTAGE_S if self.received_bytes and isinstance(error, errors.Unreachable) else 0
+            if self._failures >= len(RETRY_PAUSES_S) and time.monotonic() - self._failing_since >= patience_s:
                 raise type(error)(f"{self.url.host}:{self.url.port}: {error}") from None
-            time.sleep(self._deadline.wait_s(RETRY_PAUSES_S[self._failures]))
+            time.sleep(self._deadline.wait_s(RETRY_PAUSES_S[min(self._failures, len(RETRY_PAUSES_S) - 1)]))
             self._failures += 1
 
     @contextlib.contextmanager

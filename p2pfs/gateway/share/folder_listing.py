@@ -15,26 +15,37 @@ from p2pfs.core.buckets.names import split_name
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files import row_sources, tar_download
 from p2pfs.gateway.files.cursors import all_rows, decode_cursor, encode_cursor
-from p2pfs.gateway.files.file_rows import FileRow, name_in
+from p2pfs.gateway.files.file_rows import FileRow
 from p2pfs.gateway.share.link_lookup import Opened
 from p2pfs.gateway.share.pages import Item
 
 ROWS_PER_PAGE = 500
 
 
-def page(node: NodeClient, folder: Opened, after: str | None) -> tuple[list[Item], str | None]:
-    """Return a page of what can be opened, and the next cursor, which does not reveal the folders above the link."""
+def page_of_rows(
+    node: NodeClient, folder: Opened, after: str | None, *, is_recursive: bool = False
+) -> tuple[list[FileRow], str | None]:
+    """Return a page, and the next cursor, which does not reveal the folders above the link.
+
+    `is_recursive` lists pins and objects at any depth, but enters no stored directory.
+    """
     start = decode_cursor(after)[1]
     if folder.cid is not None:
         rows, following = row_sources.directory(node, _directory(folder), row_sources.Filter(), start, ROWS_PER_PAGE)
     else:
-        bucket, prefix = _place(folder)
-        rows, following = row_sources.names(node, bucket, prefix, row_sources.Filter(), prefix + start, ROWS_PER_PAGE)
+        (bucket, prefix), wanted = _place(folder), row_sources.Filter(is_recursive=is_recursive)
+        rows, following = row_sources.names(node, bucket, prefix, wanted, prefix + start, ROWS_PER_PAGE)
         following = following and following.removeprefix(prefix)
+    return rows, None if following is None else encode_cursor("", following)
+
+
+def page(node: NodeClient, folder: Opened, after: str | None) -> tuple[list[Item], str | None]:
+    """Return a page of what a browser can open, and the next cursor."""
+    rows, cursor = page_of_rows(node, folder, after)
     items = [item for row in rows if (item := _item(folder, row))]
-    if not after and following is None:
+    if not after and cursor is None:
         items.sort(key=lambda item: (not item.is_folder, item.name.casefold()))
-    return items, None if following is None else encode_cursor("", following)
+    return items, cursor
 
 
 def as_archive(request: Request, node: NodeClient, folder: Opened, name: str) -> Response:
@@ -58,7 +69,7 @@ def _place(folder: Opened) -> tuple[str, str]:
 
 
 def _item(folder: Opened, row: FileRow) -> Item | None:
-    name, is_folder = name_in(row.path).removeprefix(folder.prefix), row.type == "folder"
+    name, is_folder = folder.path_of(row), row.type == "folder"
     name = name.removesuffix("/") if is_folder else name
     is_reachable = "/" not in name and name not in (".", "..") and (bool(name) or is_folder)
     return Item(name, is_folder, row.size) if is_reachable and row.type != "symlink" and not row.encrypted else None

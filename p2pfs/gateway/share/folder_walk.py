@@ -13,7 +13,7 @@ from p2pfs.core.ipld import branch, dag
 from p2pfs.core.ipld.cid import CID, DAG_PB
 from p2pfs.gateway.common import block_loader
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.files.file_rows import EncryptedRow, FileRow, name_in
+from p2pfs.gateway.files.file_rows import EncryptedRow, FileRow
 from p2pfs.gateway.share.folder_listing import rows_below
 from p2pfs.gateway.share.link_lookup import Opened
 from p2pfs.gateway.share.pages import Total
@@ -40,7 +40,7 @@ class Found(NamedTuple):
 
 def walk(node: NodeClient, folder: Opened) -> Iterator[Found]:
     """Yield the entries depth first. Raises the errors of reading, and Malformed."""
-    stack: list[Iterator[Found]] = [(_of_row(row, folder.prefix) for row in rows_below(node, folder))]
+    stack: list[Iterator[Found]] = [(_of_row(row, folder) for row in rows_below(node, folder))]
     steps = 0
     while stack:
         if (steps := steps + 1) % ENTRIES_PER_TURN == 0:
@@ -72,8 +72,8 @@ def total(node: NodeClient, folder: Opened) -> Total:
     return Total(files, size, omitted, is_complete=False)
 
 
-def _of_row(row: FileRow, prefix: str) -> Found:
-    path, mtime = tuple(name_in(row.path).removeprefix(prefix).split("/")), int(row.modified or 0)
+def _of_row(row: FileRow, folder: Opened) -> Found:
+    path, mtime = tuple(folder.path_of(row).split("/")), int(row.modified or 0)
     if row.type == "folder":
         return Found(path[:-1], "directory", mtime, cid=row.cid)
     if not path[-1] and not row.size:  # an S3 client's mark for a folder

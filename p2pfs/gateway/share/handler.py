@@ -9,8 +9,7 @@ from werkzeug.wrappers import Request, Response
 from p2pfs import errors
 from p2pfs.core.auth import share_links
 from p2pfs.core.auth.principal import LINK_HOLDER
-from p2pfs.core.buckets.rows import parse_object
-from p2pfs.gateway.common import file_names, html_template
+from p2pfs.gateway.common import html_template
 from p2pfs.gateway.common.error_status import ConditionFailed, error_response
 from p2pfs.gateway.common.file_names import escaped
 from p2pfs.gateway.common.file_response import add_sandbox
@@ -18,7 +17,6 @@ from p2pfs.gateway.common.html_template import accepts_html
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.files.download import file_response, opaque_etag
-from p2pfs.gateway.files.file_rows import FileRow, object_row
 from p2pfs.gateway.share import folder_listing, folder_walk, pages, transfer, zip_download
 from p2pfs.gateway.share.link_lookup import Opened, open_link
 
@@ -68,9 +66,7 @@ def _respond(ctx: RequestContext) -> Response:
 
 
 def _file(request: Request, node: NodeClient, opened: Opened, name: str) -> Response:
-    row = FileRow(name, name, "file", "entry", opened.size, cid=opened.cid, content_type=file_names.type_by_name(name))
-    if opened.object:
-        row = object_row("", parse_object(name, opened.object), 0)
+    row = opened.row(node, name)
     return file_response(request, node, row, "download" in request.args, opaque_etag(row))
 
 

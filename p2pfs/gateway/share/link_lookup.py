@@ -5,9 +5,11 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.buckets.rows import parse_object
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.files.file_rows import FileRow, entry_row, name_in, object_row
 
 
 class Opened(NamedTuple):
@@ -28,6 +30,17 @@ class Opened(NamedTuple):
     """The value of an object's ledger row."""
     pinned: float = 0
     """The Unix time of the pin that contains `cid`."""
+
+    def path_of(self, row: FileRow) -> str:
+        """Return the path of a row below this folder."""
+        return name_in(row.path).removeprefix(self.prefix)
+
+    def row(self, node: NodeClient, name: str) -> FileRow:
+        """Describe this file or stored directory. Raises the errors of reading."""
+        if self.object:
+            return object_row("", parse_object(name, self.object), 0)
+        assert self.cid is not None
+        return entry_row(node, name, self.cid, self.size)
 
 
 def open_link(node: NodeClient, secret: str, path: str) -> Opened:

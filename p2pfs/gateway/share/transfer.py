@@ -10,20 +10,15 @@ from itertools import chain
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
-from p2pfs.core.buckets.names import split_name
-from p2pfs.core.buckets.rows import parse_object
 from p2pfs.core.protocol import share_transfer
 from p2pfs.core.protocol.share_transfer import DIGEST_BYTES, PIECE_BYTES, Entry, Head
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.files import row_sources
-from p2pfs.gateway.files.cursors import decode_cursor, encode_cursor
 from p2pfs.gateway.files.download import opaque_etag
-from p2pfs.gateway.files.file_rows import EncryptedRow, FileRow, entry_row, name_in, object_row
+from p2pfs.gateway.files.file_rows import EncryptedRow, FileRow
 from p2pfs.gateway.http.streaming import CompositeBody, PieceFactory
 from p2pfs.gateway.http.threads import compute
+from p2pfs.gateway.share.folder_listing import page_of_rows
 from p2pfs.gateway.share.link_lookup import Opened
-
-ROWS_PER_PAGE = 500
 
 
 def respond(request: Request, node: NodeClient, opened: Opened, path: str) -> Response:
@@ -31,8 +26,7 @@ def respond(request: Request, node: NodeClient, opened: Opened, path: str) -> Re
     name = path.rstrip("/").rpartition("/")[2] or opened.name
     if opened.cid is None or opened.size is None:
         return _response(_page(node, opened, name, request.args.get("after")))
-    cid, size = opened.cid, opened.size
-    row = object_row("", parse_object(name, opened.object), 0) if opened.object else entry_row(node, name, cid, size)
+    cid, size, row = opened.cid, opened.size, opened.row(node, name)
     read = partial(node.read_plain, row.content(node)) if isinstance(row, EncryptedRow) else partial(node.read, cid)
     stop = min(size, _number(request, "stop", size))
     start, have = min(stop, _number(request, "start", 0)), _number(request, "have", 0)
@@ -51,24 +45,20 @@ def respond(request: Request, node: NodeClient, opened: Opened, path: str) -> Re
 
 
 def _page(node: NodeClient, folder: Opened, name: str, after: str | None) -> Head:
-    start, row = decode_cursor(after)[1], None
-    if folder.cid is not None:
-        row = entry_row(node, name, folder.cid, None)._replace(path=folder.prefix)
-        rows, following = row_sources.directory(node, row, row_sources.Filter(), start, ROWS_PER_PAGE)
-    else:
-        bucket, prefix = split_name(folder.prefix) if folder.is_bucket else ("", folder.prefix)
-        everything = row_sources.Filter(is_recursive=True)  # no URL could name a subfolder such as `..`
-        rows, following = row_sources.names(node, bucket, prefix, everything, prefix + start, ROWS_PER_PAGE)
-        following = following and following.removeprefix(prefix)
+    rows, cursor = page_of_rows(node, folder, after, is_recursive=True)  # no URL could name a subfolder such as `..`
     entries = tuple(
-        Entry(
-            name_in(it.path).removeprefix(folder.prefix), "encrypted" if it.encrypted else it.type, it.size or 0,
-            _modified(it),
-        )
+        Entry(folder.path_of(it), "encrypted" if it.encrypted else it.type, _size(node, it), _modified(it))
         for it in rows
     )
-    cursor = "" if following is None else encode_cursor("", following)
-    return Head(name, modified=_modified(row, folder.pinned), entries=entries, next=cursor)
+    row = None if folder.cid is None else folder.row(node, name)
+    return Head(name, modified=_modified(row, folder.pinned), entries=entries, next=cursor or "")
+
+
+def _size(node: NodeClient, row: FileRow) -> int:
+    """An imported directory need not state the sizes of its files, but the client accepts no more than is listed."""
+    if not row.size and row.kind == "entry" and row.type == "file":
+        return node.resolve(str(row.cid)).size or 0
+    return row.size or 0
 
 
 def _modified(row: FileRow | None, pinned: float = 0) -> int | None:
