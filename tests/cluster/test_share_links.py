@@ -14,14 +14,12 @@ import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
-from unittest import mock
 from urllib.parse import parse_qs
 
 import pytest
 
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from p2pfs import Client, errors
-from p2pfs.cli.commands.share import share as share_command
 from p2pfs.core.auth import share_links
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
@@ -151,11 +149,11 @@ def test_a_port_and_an_address_for_links_alone(tmp_path: Path, public: str) -> N
     with cluster, Client(cluster[0].control) as client:
         cid, admin = put(client, "file", b"data").cid, client.token(role="admin", expires_s=600)
         port, bearer = f"http://{address}", f"Bearer {admin.token}"
-        call = mock.Mock(client=client, ref="file", options={"ls": False, "revoke": False}, duration=lambda _: None)
-        share_command(call)  # a process makes its remarks only to a terminal
+        done = cluster[0].cli("share", "file")
         (share,) = json.loads(get(f"{admin.url}api/v1/shares", Authorization=bearer).body)
-        assert call.output.result.call_args.args[1] == share["url"] == (public or port) + share["path"]
-        assert ("share_listen" in str(call.output.remark.mock_calls)) == (not public)
+        assert done.stdout.strip() == share["url"] == (public or port) + share["path"]
+        assert ("share_listen" in done.stderr) == (not public)
+        assert not any(cluster[0].cli(flag, "share", "file").stderr for flag in ("--quiet", "--json"))
         assert get(port + share["path"]).body == get(admin.url + share["path"][1:]).body == b"data"
         for path in ("", "login", "metrics", "healthz", "api/v1/status", f"ipfs/{cid}", "share/../metrics"):
             assert get(f"{port}/{path}", Authorization=bearer).status == 404, path

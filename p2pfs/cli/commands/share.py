@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from p2pfs import errors
 from p2pfs.cli.invocation import Invocation, jsonable
+from p2pfs.cli.output import print_stderr
 
 if TYPE_CHECKING:
     from p2pfs.client.api.shares import Share
@@ -39,12 +40,19 @@ def _create(call: Invocation) -> None:
     call.output.remark(f"anyone with the link can read {made.ref}{later}, until {_until(made)}")
     call.output.remark(f"p2pfs-cli share revoke {made.id} revokes it")
     if not made.url:
-        call.output.remark("this node has no HTTP gateway: put the address of one that has before the path")
+        _warn(call, "this node has no HTTP gateway: put the address of one that has before the path")
     elif is_loopback(f"{urlsplit(made.url).hostname}:0"):  # a URL may have no port
-        call.output.remark(
+        _warn(
+            call,
             "this link works only on the node's machine. For others, set [gateway] share_listen = 0.0.0.0:4883, which "
-            "serves nothing but links, and share_url = http://HOST:4883 with a name that they reach"
+            "serves nothing but links, and share_url = http://HOST:4883 with a name that they reach",
         )
+
+
+def _warn(call: Invocation, text: str) -> None:
+    """Unlike a remark, this also reaches the log of a script that would send out a useless link."""
+    if not call.options["--quiet"] and not call.output.is_json:
+        print_stderr(f"p2pfs-cli: {text}")
 
 
 def _revoke(call: Invocation) -> None:
