@@ -30,6 +30,7 @@ MAX_ENTRIES = 200_000
 MAX_BYTES = 1 << 60
 """An imported file may claim any size."""
 RECORDS_PER_PIECE = 64
+QUEUE_S = 30.0
 
 _measuring = green.Semaphore(4)
 """The first walk holds a hash of every name."""
@@ -41,8 +42,12 @@ class TooLarge(errors.UsageError):
 
 def respond(node: NodeClient, folder: Opened, name: str) -> Response:
     """Respond with a zip that unpacks to `name`. Raises TooLarge, and the errors of reading."""
-    with _measuring:
+    if not _measuring.acquire(timeout=QUEUE_S):
+        raise errors.Busy("too many zips are being prepared")
+    try:
         archive = Archive(node, partial(walk, node, folder), name)
+    finally:
+        _measuring.release()
     body = CompositeBody(archive.pieces(), is_chunked=False)
     response = Response(body, content_type="application/zip", direct_passthrough=True)
     response.content_length = archive.length
