@@ -6,7 +6,7 @@ import collections
 import contextlib
 import itertools
 import threading
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from functools import partial
 
 from p2pfs import errors
@@ -21,7 +21,7 @@ from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.ipld import branch
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.dag import Span
-from p2pfs.core.ipld.multihash import digest_of, matches
+from p2pfs.core.ipld.multihash import Multihash, all_match_sha256, digest_of, matches
 from p2pfs.core.protocol.block_batch import MAX_BLOCKS_PER_BATCH
 
 ENTRY_OVERHEAD_BYTES = 400
@@ -80,20 +80,16 @@ class Blocks:
                     self.remote.ask(partial(self._read, root, list(run)))
 
     def _read(self, root: CID, spans: list[Span], calls: Calls, deadline: Deadline) -> bytes:
-        """Cache each leaf as it arrives, and return the last."""
-        sizes = [it.size or 0 for it in spans]
-        parts = calls.parts(deadline, ReadEnd, "READ", str(root), spans[0].offset - spans[0].skip, sum(sizes))
-        block = rest = b""
+        """Cache the leaves as they arrive, and return the last. Two are hashed in the time of one."""
+        length = sum(it.size or 0 for it in spans)
+        parts = calls.parts(deadline, ReadEnd, "READ", str(root), spans[0].offset - spans[0].skip, length)
         with contextlib.closing(parts):
-            for span, size in zip(spans, sizes, strict=True):
-                while len(rest) < size and (part := next(parts, None)) is not None:
-                    rest += part
-                block, rest = rest[:size], rest[size:]  # no copy if a part is one leaf
-                if not matches(span.cid.multihash, block):
-                    raise errors.Corrupt(f"{span.cid}: the node sent different bytes than requested")
-                self.cache.put(span.cid.multihash, block)
-            if rest or any(parts):
-                raise errors.ProtocolError(f"{root}: the node sent more bytes than requested")
+            leaves = _cut_leaves(parts, spans)
+            while pair := list(itertools.islice(leaves, 2)):
+                if not (all_match_sha256(pair) or all(itertools.starmap(matches, pair))):
+                    raise errors.Corrupt(f"{root}: the node sent different bytes than requested")
+                for multihash, block in pair:
+                    self.cache.put(multihash, block)
         return block
 
     def in_background(self, task: Callable[[], None]) -> None:
@@ -109,6 +105,18 @@ class Blocks:
                     self._tasks.popleft()()
         finally:
             self._threads.release()
+
+
+def _cut_leaves(parts: Iterator[bytes], spans: list[Span]) -> Iterator[tuple[Multihash, bytes]]:
+    rest = b""
+    for span in spans:
+        size = span.size or 0
+        while len(rest) < size and (part := next(parts, None)) is not None:
+            rest += part
+        yield span.cid.multihash, rest[:size]  # no copy if a part is one leaf
+        rest = rest[size:]
+    if rest or any(parts):
+        raise errors.ProtocolError("the node sent more bytes than requested")
 
 
 def _is_range(span: Span) -> bool:
