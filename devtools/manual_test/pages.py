@@ -7,7 +7,7 @@ import re
 from devtools.harness.cluster import ROOT
 
 PAGES = ("OPERATIONS", "USING", "MONITORING", "SECURITY", "ENCRYPTION", "S3", "API", "GATEWAY", "DASHBOARD", "STORE",
-         "CONFIGURATION", "MIGRATION", "WEBSITES")
+         "CONFIGURATION", "MIGRATION", "WEBSITES", "MOUNT")
 FENCE = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 COMMAND = re.compile(r"(\w+=\S+ )?(p2pfs-cli|p2pfs-node|systemctl|journalctl|usermod|apt|aws|rclone|curl|promtool|grep"
                      r"|tar|df|python) ")

@@ -88,6 +88,7 @@ def folders_and_links(page: Pages, a: Machine) -> None:
     a.alice("p2pfs-cli store --name=backup/a a.jpg")
     names = {"CID/path": a.alice("p2pfs-cli store photos").split()[0] + "/a.txt", "BUCKET/KEY": "photos/2024/a.jpg"}
     links = [a.alice(page(f"p2pfs-cli share {it}", **names)) for it in ("--expires", "CID", "backup/", "photos/")]
+    a.alice(f"cd $(mktemp -d); {page('p2pfs-cli get LINK', LINK=links[2].split()[0])}; cmp backup/a ~/a.jpg")
     a.alice(page("p2pfs-cli share ls"))
     a.alice(page("p2pfs-cli share revoke", LINK=links[0].split()[0]))
 
@@ -137,7 +138,26 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
     a.alice(f"set -a; . ./restic.env; {copy}; echo >> src/main.c; if {copy} --retries=1; then false; fi\n"
             f"{copy} --ignore-existing")
     a.alice(write_command(".config/p2pfs/s3.env", a.alice(page("p2pfs-cli s3 key new"))))
-    a.alice(write_command(".config/systemd/user/photos.service", page("[Unit]")))
+    a.alice(write_command(".config/systemd/user/photos.service", page("[Unit]\nDescription=The ")))
     a.root("systemctl start user@$(id -u alice)")
-    a.alice(page("systemctl --user") + "; cp db.dump photos/")
+    a.alice(page("systemctl --user enable --now photos") + "; cp db.dump photos/")
     a.until("p2pfs-cli cat s3://photos/db.dump | cmp - ~alice/db.dump")
+    _mounts(page, a)
+
+
+def _mounts(page: Pages, a: Machine) -> None:
+    """MOUNT: by hand, and at login. Only alice can enter her mounts."""
+    def compare(path: str) -> None:
+        a.until(f"runuser -u alice -- cmp ~alice/db.dump ~alice/{path}")
+
+    a.alice("p2pfs-cli store --name=s3://photos/2024/db.dump db.dump; rm -rf 2024; mkdir 2024")
+    for command, top, path in (
+        ("mkdir ~/p2pfs\n", "p2pfs", "buckets/photos/2024/db.dump"), ("p2pfs-cli mount s3:", "2024", "db.dump"),
+    ):
+        a.alice(f"({page(command)}) &> mount.log &")
+        compare(f"{top}/{path}")
+        a.alice(f"fusermount3 -u {top}")
+    a.alice(write_command(".config/systemd/user/p2pfs-mount.service", page("[Unit]\nDescription=p2pfs mount")))
+    a.alice(page("systemctl --user enable --now p2pfs-mount"))
+    compare("p2pfs/buckets/photos/2024/db.dump")
+    a.alice("systemctl --user disable --now p2pfs-mount; rmdir p2pfs")

@@ -18,6 +18,7 @@ ROOT = Path(__file__).parents[2]
 WAIT_S = 60
 MODULES = {
     "docopt-ng": "docopt", "prometheus-client": "prometheus_client", "pycryptodome": "Crypto", "zlib-ng": "zlib_ng",
+    "pyjwt": "jwt",
 }
 """The module names of distributions whose name differs."""
 
@@ -69,7 +70,7 @@ def test_checked_dependencies_match_setup_cfg() -> None:
     modules = {MODULES.get(name, name) for name in required} - {"rich"}  # the one verb that needs it checks for it
     modules.remove("pyeclib")  # it is not imported, and a node works without its ISA-L
     assert needed("p2pfs-node") == modules
-    node_only = {"awscrt", "cbor2", "gevent", "httptools", "prometheus_client", "werkzeug", "zlib_ng"}
+    node_only = {"awscrt", "cbor2", "gevent", "httptools", "jwt", "prometheus_client", "werkzeug", "zlib_ng"}
     assert needed("p2pfs-cli") == modules - node_only, "a client needs no node's packages"
 
 

@@ -32,7 +32,7 @@ function NewShare({ path, close }) {
       help="It works until ${dateTime(share.expires)}${isShortened ? ", when your login ends" : ""}." />
     ${isLoopback(urlOf(share)) && html`<p class="advice below">This link works only on the node's machine. For others,
       set <code>[gateway] share_listen = 0.0.0.0:4883</code>, which serves nothing but links,
-      and <code>share_url = http://HOST:4883</code> with a name that they reach.</p>`}
+      and <code>share_url</code> to the address at which they reach it.</p>`}
     <div class="buttons">
       <${Button} href="/shares" onClick=${close}>All links<//><${Button} kind="primary" onClick=${close}>Done<//>
     </div>` : html`
