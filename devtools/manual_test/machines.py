@@ -120,7 +120,8 @@ class Machine(Started):
         try:
             wait_until(lambda: self._run("root", retried).returncode == 0, seconds, script)
         except TimeoutError as error:
-            state = self._run("root", "p2pfs-cli status; p2pfs-cli peers; journalctl -u p2pfs-node -n 40")
+            journals = "journalctl -u p2pfs-node -n 40; journalctl _UID=$(id -u alice) -n 40"
+            state = self._run("root", f"p2pfs-cli status; p2pfs-cli peers; {journals}")
             error.add_note(state.stdout)
             raise
 
