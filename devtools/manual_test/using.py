@@ -139,7 +139,8 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
             f"{copy} --ignore-existing")
     a.alice(write_command(".config/p2pfs/s3.env", a.alice(page("p2pfs-cli s3 key new"))))
     a.alice(write_command(".config/systemd/user/photos.service", page("[Unit]\nDescription=The ")))
-    a.root("systemctl start user@$(id -u alice)")
+    # She stands for a user who is logged in. Otherwise logind stops her units 10 s after an `su` has ended.
+    a.root("loginctl enable-linger alice; systemctl start user@$(id -u alice)")
     a.alice(page("systemctl --user enable --now photos") + "; cp db.dump photos/")
     a.until("p2pfs-cli cat s3://photos/db.dump | cmp - ~alice/db.dump")
     _mounts(page, a)
