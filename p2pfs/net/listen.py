@@ -27,10 +27,11 @@ def listen_tcp(address: str, option: str = "[node] listen") -> tuple[socket.sock
     minutes after a power cut. Raises UsageError, Refused.
     """
     host, port = split_address(address)
+    if host == "::" and not socket.has_dualstack_ipv6():  # every interface of a kernel without IPv6
+        host = "0.0.0.0"  # noqa: S104
     try:
         family, _, _, _, sockaddr = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
-        is_dualstack = host == "::" and socket.has_dualstack_ipv6()
-        listener = socket.create_server(sockaddr, family=family, backlog=BACKLOG, dualstack_ipv6=is_dualstack)
+        listener = socket.create_server(sockaddr, family=family, backlog=BACKLOG, dualstack_ipv6=host == "::")
     except (OSError, UnicodeError) as error:
         raise _cannot_listen(address, option, error) from None
     ip, bound = listener.getsockname()[:2]

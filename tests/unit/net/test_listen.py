@@ -41,3 +41,10 @@ def test_name_resolving_to_loopback_logs_warning(
         assert listener.getsockname()[0] == "127.0.1.1"
         assert address == f"{name}:{listener.getsockname()[1]}"
     assert ("no other machine can reach" in caplog.text) == is_said
+
+
+def test_every_interface_needs_no_ipv6(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(socket, "has_dualstack_ipv6", lambda: False)
+    listener, address = listen_tcp("[::]:0")
+    with listener:
+        assert listener.family == socket.AF_INET and address.startswith("0.0.0.0:")
