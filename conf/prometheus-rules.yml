@@ -129,6 +129,30 @@ groups:
           description: "`p2pfs-cli status` on any node describes them and what to do."
           runbook: docs/MONITORING.md#problems
 
+      - alert: P2pfsS3Errors
+        # 501 answers a client that probes for a feature.
+        expr: |
+          sum by (job, instance) (rate(p2pfs_s3_requests_total{operation!="HealthCheck",status=~"5..",status!="501"}[5m]))
+          / sum by (job, instance) (rate(p2pfs_s3_requests_total{operation!="HealthCheck"}[5m])) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} fails {{ $value | humanizePercentage }} of its S3 requests"
+          description: "`p2pfs_s3_errors_total` has the error codes; `p2pfs-cli status` and the node's log have the cause."
+          runbook: docs/MONITORING.md#s3-and-buckets
+
+      - alert: P2pfsBucketNearQuota
+        # The second line is for a scrape without a token, which gets no bucket names.
+        expr: |
+          max by (job, bucket) (p2pfs_bucket_bytes / p2pfs_bucket_quota_bytes) > 0.9
+          or on (job) max by (job) (p2pfs_fullest_quota_ratio) > 0.9
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ or $labels.bucket "a bucket" }} uses {{ $value | humanizePercentage }} of its quota'
+          description: "Uploads fail at the quota. Raise it with `p2pfs-cli s3 quota`, or remove objects, old versions and unfinished uploads."
+          runbook: docs/MONITORING.md#s3-and-buckets
+
       - alert: P2pfsWebhookFails
         expr: max by (job, webhook) (p2pfs_webhook_failing) > 0
         for: 5m

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 LATENCY_BUCKETS_S = (0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0)
 """Histogram buckets of `request_seconds`, ranging from a cached block to a file of several gigabytes."""
 HTTP_BUCKETS_S = (0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1.0, 2.5, 5.0, 7.5, 10.0)
+S3_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0)
 
 
 class Number:
@@ -113,14 +114,24 @@ class DerivedMetric(NamedTuple):
 
 
 class RequestStats(Histogram):
-    """Request durations and byte counts since startup, for one kind of caller and one verb."""
+    """Request durations and byte counts since startup, for one kind of request."""
 
     __slots__ = ("received_bytes", "sent_bytes")
 
-    def __init__(self) -> None:
-        super().__init__()
+    def __init__(self, bounds_s: Sequence[float] = LATENCY_BUCKETS_S) -> None:
+        super().__init__(bounds_s)
         self.received_bytes = 0
         self.sent_bytes = 0
+
+    def numbers(self) -> list[Any]:
+        """Return the arguments for `merge`."""
+        return [self.seconds, self.received_bytes, self.sent_bytes, *self.counts]
+
+    def merge(self, seconds: float, received_bytes: int, sent_bytes: int, *counts: int) -> None:
+        """Add the statistics of other requests."""
+        self.add(seconds, counts)
+        self.received_bytes += received_bytes
+        self.sent_bytes += sent_bytes
 
 
 _traffic: dict[tuple[str, str], RequestStats] = {}
@@ -139,6 +150,31 @@ def traffic(listener: str, verb: str) -> RequestStats:
 def all_traffic() -> list[tuple[tuple[str, str], RequestStats]]:
     """Return the statistics of all requests, by kind of caller and verb."""
     return list(_traffic.items())
+
+
+def _s3_table() -> dict[Labels, RequestStats]:
+    return collections.defaultdict(lambda: RequestStats(S3_BUCKETS_S))
+
+
+S3_LABELS = "operation", "status", "code"
+S3_TRAFFIC = _s3_table()
+"""By S3_LABELS; `code` is empty after a success. A request updates one entry, and a scrape derives all metrics."""
+_S3_REPORT = "p2pfs_s3"
+
+
+def _s3_metric(
+    name: str, type: str, help: str, read: Callable[[RequestStats], float | Histogram], *more_labels: str
+) -> DerivedMetric:
+    names = "operation", *more_labels
+
+    def samples() -> Samples:
+        sums = _s3_table()
+        for key, stats in S3_TRAFFIC.items():
+            if all(labels := tuple(key[S3_LABELS.index(it)] for it in names)):
+                sums[labels].merge(*stats.numbers())
+        return [(labels, read(stats)) for labels, stats in sorted(sums.items())]
+
+    return DerivedMetric(MetricInfo(f"p2pfs_s3_{name}", type, names, help), samples)
 
 
 def _counter(name: str, help: str, *labels: str) -> Metric:
@@ -270,6 +306,16 @@ HTTP_SECONDS = DerivedMetric(
     lambda: [((room,), it) for room, it in HTTP_LATENCY.items()],
 )
 HTTP_SENT_BYTES = _counter("http_sent_bytes", "Bytes sent in HTTP responses, by route group", "room")
+S3_REQUESTS = _s3_metric("requests", "counter", "S3 requests, by HTTP status", lambda it: sum(it.counts), "status")
+S3_ERRORS = _s3_metric("errors", "counter", "Failed S3 requests, by error code", lambda it: sum(it.counts), "code")
+S3_SECONDS = _s3_metric("seconds", "histogram", "Time until an S3 response begins, including any upload", lambda it: it)
+S3_RECEIVED_BYTES = _s3_metric("received_bytes", "counter", "Bytes of S3 request bodies", lambda it: it.received_bytes)
+S3_SENT_BYTES = _s3_metric("sent_bytes", "counter", "Bytes of S3 response bodies", lambda it: it.sent_bytes)
+BUCKET_BYTES = _gauge("bucket_bytes", "Size of all versions and unfinished uploads, as a quota counts it", "bucket")
+BUCKET_OBJECTS = _gauge("bucket_objects", "Current objects of a bucket", "bucket")
+BUCKET_VERSIONS = _gauge("bucket_versions", "Older versions and delete markers of a bucket", "bucket")
+BUCKET_QUOTA = _gauge("bucket_quota_bytes", "Quota of a bucket that has one", "bucket")
+FULLEST_QUOTA = _gauge("fullest_quota_ratio", "Highest share of its quota that any bucket uses")
 _GATEWAY_COUNTERS = {it.row.name: it for it in (HTTP_REQUESTS, HTTP_SENT_BYTES, SPOOL_LOSSES)}
 
 
@@ -277,6 +323,8 @@ def take_gateway_counts() -> list[Any]:
     """In a gateway process, return what it has counted since the last call, as a JSON value."""
     counts: list[Any] = [[HTTP_SECONDS.row.name, [room], it.seconds, *it.counts] for room, it in HTTP_LATENCY.items()]
     HTTP_LATENCY.clear()
+    counts += [[_S3_REPORT, labels, *stats.numbers()] for labels, stats in S3_TRAFFIC.items()]
+    S3_TRAFFIC.clear()
     for name, counter in _GATEWAY_COUNTERS.items():
         for labels, value in counter.samples():
             counts += [[name, labels, value]] if value else []
@@ -289,6 +337,8 @@ def add_gateway_counts(counts: list[Any]) -> None:
     for name, labels, value, *buckets in counts:
         if name == HTTP_SECONDS.row.name:
             HTTP_LATENCY[labels[0]].add(value, buckets)
+        elif name == _S3_REPORT:
+            S3_TRAFFIC[tuple(labels)].merge(value, *buckets)
         elif name in _GATEWAY_COUNTERS:
             _GATEWAY_COUNTERS[name].labels(*labels).inc(value)
 

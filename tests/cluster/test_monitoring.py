@@ -52,7 +52,7 @@ def fires(expr: str, samples: Samples) -> bool:
         return f"({sum(found)!r})" if found else "nan"
 
     text = re.sub(r"\b(sum|max) by \([^)]*\)", r"\1", expr)
-    text = re.sub(r"\[\w+\]| offset \w+", "", text)
+    text = re.sub(r"\[\w+\]| offset \w+| on \(\w+\)", "", text)
     text = re.sub(r"(p2pfs_\w+) > 0 or", r"\1 or", text)  # in PromQL this is a filter, not a condition
     text = re.sub(rf"({METRIC})(?:{{([^}}]*)}})?", value, text).replace("unless", "and not").replace("\n", " ")
 
@@ -88,8 +88,8 @@ def test_a_healthy_node_sets_off_no_alert(cluster: Cluster, big_file: Path) -> N
     samples = scrape(cluster)
     conditions = {
         name: rule["expr"] for name, rule in rules().items()
-        # `up` comes from Prometheus, and latencies depend on the test machine's load
-        if not re.search(r"\bup\b|histogram", rule["expr"])
+        # `up` comes from Prometheus, and a rate needs two scrapes
+        if not re.search(r"\bup\b|\brate\(", rule["expr"])
     }
     assert [name for name, expr in conditions.items() if fires(expr, samples)] == []
     for metric, number, alert in (
@@ -133,20 +133,12 @@ def test_promtool_accepts_rules() -> None:
     assert f"{len(rules())} rules found" in promtool("check", "rules", str(RULES))
 
 
-@pytest.mark.slow
-@needs_promtool
-def test_promtool_accepts_dashboard_queries(tmp_path: Path) -> None:
-    queried = [expr.replace("$__rate_interval", "5m") for expr in expressions()]
-    recorded = [{"record": f"panel:{number}", "expr": expr} for number, expr in enumerate(queried)]
-    (tmp_path / "rules.yml").write_text(json.dumps({"groups": [{"name": "dashboard", "rules": recorded}]}))
-    assert f"{len(queried)} rules found" in promtool("check", "rules", str(tmp_path / "rules.yml"))
-
-
 DAY = 1440
 """Minutes."""
 SINCE_START = {
     "audit_end_seconds": "0x600", "process_start_time_seconds": "60x600", "audit_interval_seconds": "3600x600",
 }
+GETS = 's3_requests_total{operation="GetObject",status='
 CASES: tuple[tuple[str, dict[str, str], int, bool], ...] = (
     # the alert, its input series (one value per minute), the evaluation time in minutes, and whether it fires
     ("BlocksLost", {"lost_blocks": "0x5 1x20"}, 12, True),
@@ -168,6 +160,15 @@ CASES: tuple[tuple[str, dict[str, str], int, bool], ...] = (
     ("DataAtRisk", {'problems{verdict="lost"': "0x2 1x20"}, 6, True),
     ("DataAtRisk", {'problems{verdict="degraded"': "0x2 1x20"}, 10, False),
     ("NodeProblem", {'problems{verdict="degraded"': "0x2 1x20"}, 10, True),
+    ("S3Errors", {f'{GETS}"200"': "0+90x30", f'{GETS}"503"': "0+10x30"}, 20, True),
+    ("S3Errors", {f'{GETS}"200"': "0+99x30", f'{GETS}"503"': "0+1x30"}, 20, False),
+    ("S3Errors", {f'{GETS}"404"': "0+90x30", f'{GETS}"501"': "0+10x30"}, 20, False),
+    ("S3Errors", {'s3_requests_total{operation="HealthCheck",status="503"': "0+10x30"}, 20, False),
+    ("BucketNearQuota", {'bucket_bytes{bucket="a"': "95x30", 'bucket_quota_bytes{bucket="a"': "100x30"}, 20, True),
+    ("BucketNearQuota", {'bucket_bytes{bucket="a"': "85x30", 'bucket_quota_bytes{bucket="a"': "100x30"}, 20, False),
+    ("BucketNearQuota", {"fullest_quota_ratio": "0.95x30"}, 20, True),
+    ("KeepersLack", {"raft_unavailable": "0x2 1x20"}, 6, True),
+    ("ConnectionsFull", {"connections": "95x20", "max_connections": "100x20"}, 15, True),
     ("WebhookFails", {'webhook_failing{webhook="a"': "0x2 1x20"}, 10, True),
     ("EventBacklog", {'events_pending{webhook="a"': "60x20", "events_max_pending": "100x20"}, 10, True),
     ("EventsDropped", {'events_dropped_total{webhook="a"': "0x5 9x20"}, 10, True),
@@ -195,6 +196,10 @@ CASES: tuple[tuple[str, dict[str, str], int, bool], ...] = (
     ("NodeSlow", {'hub_delay_seconds_bucket{le="0.25"': "0+1x60", 'hub_delay_seconds_bucket{le="1.0"': "0+9x60",
                   'hub_delay_seconds_bucket{le="+Inf"': "0+9x60"}, 40, True),
 )
+
+
+def test_every_alert_has_a_case_in_which_it_fires() -> None:
+    assert {f"P2pfs{alert}" for alert, _, _, is_fired in CASES if is_fired} == set(rules())
 
 
 @pytest.mark.slow

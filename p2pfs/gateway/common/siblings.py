@@ -11,6 +11,8 @@ from p2pfs import metrics
 
 STAMP_BYTES = 8
 REPORT_S = 1.0
+REPORT_COUNTS = 200
+"""The counts in one message, which must fit into the socket's buffer however many have piled up."""
 
 
 class Siblings:
@@ -38,7 +40,9 @@ class Siblings:
         """Send the new counts to the node, and return the seconds until the next report."""
         if self._counts is not None and (counts := metrics.take_gateway_counts()):
             try:
-                self._counts.send(json.dumps(counts).encode())
+                while counts:
+                    self._counts.send(json.dumps(counts[:REPORT_COUNTS]).encode())
+                    del counts[:REPORT_COUNTS]
             except OSError:  # the node is stalled or gone
                 metrics.add_gateway_counts(counts)
         return REPORT_S

@@ -65,6 +65,7 @@ FIELDS = "p2pfs.fields"
 """The WSGI environ key for all request headers. The standard keys omit headers with an underscore in their name."""
 _ERROR_TEMPLATE = "HTTP/1.1 {}\r\nContent-Type: text/plain\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{}\n"
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+_IPV4_MAPPED = re.compile(r"^::ffff:(?=\d+\.)")  # how a listener on [::] sees clients with IPv4
 _NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 
 Headers = list[tuple[str, str]]
@@ -163,7 +164,7 @@ class HttpConnection:
         self._server = server
         self._sock = sock
         self._reader = RequestReader(sock)
-        self._client = address[0] if address else ""
+        self._client = _IPV4_MAPPED.sub("", address[0]) if address else ""
         self._is_cut_off = False
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
@@ -218,6 +219,8 @@ class HttpConnection:
             if not is_refused:
                 self._server.requests.release(party)
             metrics.record_sent(environ, writer.sent)
+            if outcome := environ.get(metrics.S3_KEY):
+                metrics.record_s3(outcome, body.received, writer.sent - writer.head_bytes, writer.is_cut_off)
             log.debug("%s: %s", self._client, writer)
             if ACCESS_LOG.is_on:
                 ACCESS_LOG.record(environ, self._client, started, bytes_in=body.received, **writer.outcome())
@@ -270,7 +273,7 @@ class ResponseWriter:
         self.must_close = head.wants_close
         self.sent = 0
         """The number of bytes sent so far."""
-        self._head_bytes = 0
+        self.head_bytes = 0
         self.is_cut_off = False
 
     def start(self, status: str, headers: Headers, exc_info: Any = None) -> None:
@@ -348,12 +351,12 @@ class ResponseWriter:
         self._has_started = True  # a send that fails may still have sent a part
         send(self._sock, head + data if head else data, has_more)
         self.sent += len(head) + len(data)
-        self._head_bytes += len(head)
+        self.head_bytes += len(head)
 
     def outcome(self) -> dict[str, Any]:
         """Return the fields of the access log that describe the response."""
         return {
-            "status": int(self._status[:3] or 0), "bytes_out": self.sent - self._head_bytes,
+            "status": int(self._status[:3] or 0), "bytes_out": self.sent - self.head_bytes,
             "aborted": self.is_cut_off or None,
         }
 

@@ -25,6 +25,8 @@ from p2pfs.gateway.s3.response import S3Response
 log = logging.getLogger(__name__)
 
 ROUTE = "s3"
+OPERATION = "p2pfs.operation"
+"""The WSGI environ key for the name of the operation, once the request is routed."""
 
 
 class S3Application:
@@ -54,7 +56,10 @@ class S3Application:
         environ[metrics.ROUTE_KEY] = ROUTE
         if access_log.ACCESS_LOG.is_on:
             environ[access_log.DETAILS] = access_log_fields.describe(request, response)
-        metrics.record_request(ROUTE, request.method, response.status_code, time.monotonic() - started)
+        seconds = time.monotonic() - started
+        metrics.record_request(ROUTE, request.method, response.status_code, seconds)
+        operation = environ.get(OPERATION) or response.operation or request.sts_action or "Unknown"
+        environ[metrics.S3_KEY] = operation, str(response.status_code), response.error_code, seconds
         return response(environ, start_response)
 
     def _respond(self, request: S3Request, environ: dict[str, Any]) -> S3Response:
@@ -62,7 +67,7 @@ class S3Application:
             refuse_overload(environ)
             if request.path.startswith(minio_endpoints.PREFIX) and (response := self._minio.respond(request)):
                 return response
-            return sts.respond(request, self._federation) if sts.is_for_sts(request) else _handle(request)
+            return sts.respond(request, self._federation) if sts.is_for_sts(request) else _handle(request, environ)
         except S3Error as error:
             return _error_response(request, _with_hint(request, error))
         except errors.P2pfsError as error:
@@ -74,9 +79,10 @@ class S3Application:
             return _error_response(request, S3Error("InternalError"))
 
 
-def _handle(request: S3Request) -> S3Response:
+def _handle(request: S3Request, environ: dict[str, Any]) -> S3Response:
     request.read_query()
     operation = routing.find_operation(request.method, request.address, request.query, request.headers)
+    environ[OPERATION] = operation.name
     routing.check_inputs(operation, request.query, request.headers)
     if operation.handler is post_object.post:
         post_object.read_form(request)

@@ -16,7 +16,7 @@ _STATUS_LINES = {int(status): f"{int(status)} {status.phrase}" for status in HTT
 class S3Response:
     """A WSGI application that sends one response."""
 
-    # For the access log:
+    # For the access log and metrics:
     error_code = ""
     operation = ""
     """Set if the request is no S3 operation."""

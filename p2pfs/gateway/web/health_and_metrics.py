@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import re
+
 from werkzeug.wrappers import Response
 
+from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.common.siblings import SIBLINGS
 from p2pfs.metrics import HTTP_REQUESTS, render_http
 
 PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
+_BUCKET_SERIES = re.compile(r"^p2pfs_bucket_.*\n", re.MULTILINE)
 
 
 def healthz(ctx: RequestContext) -> Response:
@@ -23,9 +27,12 @@ def readyz(ctx: RequestContext) -> Response:
 
 
 def metrics(ctx: RequestContext) -> Response:
-    """Serve the node's Prometheus metrics, which include those of its gateways."""
+    """Serve the node's Prometheus metrics, which include those of its gateways. Bucket names need a token."""
     SIBLINGS.report_counts()
     text = ctx.unguarded_node.metrics()
     if HTTP_REQUESTS.row.name not in text:  # an older node, between an upgrade and its restart
         text += render_http().decode()
-    return Response(text, content_type=PROMETHEUS)
+    # Even with `[gateway] anonymous = read`, a policy can hide a bucket from anonymous callers.
+    if ctx.principal.is_anonymous or Right.READ not in ctx.principal.cluster_rights:
+        text = _BUCKET_SERIES.sub("", text)
+    return Response(text, content_type=PROMETHEUS, headers={"Cache-Control": "no-store"})

@@ -10,6 +10,7 @@ from p2pfs.core.problems import VERDICTS
 from p2pfs.core.status.node_shortage import find_shortage
 from p2pfs.node.mirror.report import refresh_mirror_gauges
 from p2pfs.node.services import Services
+from p2pfs.node.status import bucket_gauges
 from p2pfs.node.status.health import query_health
 from p2pfs.node.status.local_problems import own_problems
 from p2pfs.node.status.report import possible_replicas
@@ -54,7 +55,10 @@ def refresh_gauges(services: Services) -> None:
     problems = own_problems(services)
     for verdict in VERDICTS[1:]:
         metrics.PROBLEMS.labels(verdict).set(sum(it.verdict == verdict for it in problems))
-    if not me.fault:  # otherwise the scrape that reports the failed disk would block on it
+    if me.fault:  # the scrape that reports the failed disk must not block on it
+        bucket_gauges.export([])
+    else:
+        bucket_gauges.BUCKET_GAUGES.refresh(services.raft_node)
         metrics.FREE_BYTES.set(services.local.run(services.local.store.free_bytes))
         metrics.QUARANTINED.set(services.local.run(services.local.store.quarantined))
 
