@@ -1,4 +1,4 @@
-"""Parses the INI files node.ini and client.ini.
+"""Parses the INI files: node.ini, client.ini and that of `apply`.
 
 Unambiguous variations are accepted. Obvious mistakes that would otherwise be taken literally, such as a comment after a
 path, are rejected with a message that shows the correct form.
@@ -63,7 +63,13 @@ def decode(data: bytes, description: str, path: str) -> str:
 
 
 def parse(text: str, path: str, known: KnownKeys) -> dict[str, Setting]:
-    """Return a file's settings by `section.key`. `path` is used in messages. Raises ConfigError.
+    """Like `parse_sections`, but return the settings by `section.key`."""
+    sections = parse_sections(text, path, known)
+    return {f"{section}.{key}": it for section, settings in sections.items() for key, it in settings.items()}
+
+
+def parse_sections(text: str, path: str, known: KnownKeys) -> dict[str, dict[str, Setting]]:
+    """Return a file's sections, also the empty ones. `path` is used in messages. Raises ConfigError.
 
     The syntax is that of `configparser`, which takes quadratic time on some files: `[section]`, `key = value` or `key:
     value`, and whole-line comments that start with # or ;. A value continues on lines that are indented further, even
@@ -71,7 +77,7 @@ def parse(text: str, path: str, known: KnownKeys) -> dict[str, Setting]:
     """
     values: dict[str, list[str]] = {}
     locations: dict[str, str] = {}
-    sections: set[str] = set()
+    sections: dict[str, dict[str, Setting]] = {}
     section = name = ""
     depth = 0
     for number, line in enumerate(text.split("\n"), 1):
@@ -83,20 +89,23 @@ def parse(text: str, path: str, known: KnownKeys) -> dict[str, Setting]:
             values[name].append(content)
         elif match := re.match(r"\[(.+)\]", content):
             section, name = _section(match[1], sections, location, known), ""
+            sections[section] = {}
         else:
             key, value = match.groups() if (match := _SETTING.match(content)) else ("", "")
             name, depth = _name(section, key.strip().lower(), values, location, known), indent
             values[name], locations[name] = [value.strip()], location
-    return {name: Setting("\n".join(lines), locations[name]) for name, lines in values.items()}
+    for name, lines in values.items():
+        section, _, key = name.rpartition(".")
+        sections[section][key] = Setting("\n".join(lines), locations[name])
+    return sections
 
 
-def _section(section: str, sections: set[str], location: str, known: KnownKeys) -> str:
+def _section(section: str, sections: Collection[str], location: str, known: KnownKeys) -> str:
     section = " ".join(section.split())
     if section in sections:
         raise errors.ConfigError(f"{location}: [{section}] appears twice")
     if _kind(section, known) not in known:
         raise errors.ConfigError(f"{location}: there is no section [{section[:40]}]{did_you_mean(section, known)}")
-    sections.add(section)
     return section
 
 
@@ -146,6 +155,11 @@ def unquote(text: str) -> str:
     return text[1:-1] if is_quoted else text
 
 
+def has_comment(text: str) -> bool:
+    """Return whether a value seems to end with a comment."""
+    return _COMMENT.search(text) is not None
+
+
 def trim_variable_names(environ: MutableMapping[str, str]) -> None:
     """Rename the variables that an env file gave a byte-order mark or a space, so that they are not overlooked."""
     for name in list(environ):
@@ -166,7 +180,7 @@ def read_value(text: str, parse: Callable[[str], T]) -> T:
             except errors.UsageError as unquoted_error:
                 # Several pairs of quotes belong to the entries of a list.
                 raise (error if unquote(text) == text else unquoted_error) from None
-        if _COMMENT.search(text):
+        if has_comment(text):
             raise errors.UsageError(INLINE_COMMENT_HINT) from None
         raise
 

@@ -59,8 +59,11 @@ LAYERS = {
     "crypt": Layer({"errors", "core", "crypt"}, "crypt is formats and keys: bytes in, bytes out"),
     "s3_source": Layer({"errors", "core", "gateway", "s3_source"},
                        "s3_source reads another server with the gateway's parsers, and knows nothing of a node"),
+    "declared_buckets": Layer({"errors", "units", "core", "gateway"},
+                              "declared_buckets reads settings with the gateway's parsers, and knows no node"),
     "node": Layer(
-        LEAVES | {"core", "crypt", "store", "net", "green", "batcher", "pacing", "node", "local_tree", "s3_source"},
+        LEAVES | {"core", "crypt", "store", "net", "green", "batcher", "pacing", "node", "local_tree", "s3_source",
+                  "declared_buckets"},
         "nothing imports the tops",
     ),
     "client": Layer({"errors", "units", "ini", "sparse", "version", "core", "crypt", "net", "client", "local_tree"},

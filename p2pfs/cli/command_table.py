@@ -28,6 +28,7 @@ COMMANDS = {
     "import": "commands.upload:import_car",
     "export": "commands.download:export_car",
     "snapshot": "commands.buckets:snapshot",
+    "apply": "commands.buckets:apply",
     "diff": "commands.diff:diff",
     "peers": "commands.status:peers",
     "status": "commands.status:status",

@@ -137,11 +137,16 @@ EXAMPLES = {
     "web": """\
   xdg-open "$(p2pfs-cli web --role=read)"
 """,
+    "apply": """\
+  p2pfs-cli apply --dry-run buckets.ini
+  p2pfs-cli apply buckets.ini                         `p2pfs-cli manual s3` describes the file
+""",
     "s3": """\
   p2pfs-cli s3 mb backups
   p2pfs-cli s3 key new --bucket=backups               print credentials for aws, restic and others
   p2pfs-cli s3 key new --name=laptop --bucket=photos,mail --expires=90d
   p2pfs-cli s3 key new --role=backup --bucket=backups --prefix=laptop/
+  p2pfs-cli s3 key new --role=restic --bucket=laptop  restic cannot destroy its backups with it
   p2pfs-cli s3 key import --name=loki --bucket=logs loki.env
   p2pfs-cli s3 key import --dry-run s3-iam-info.zip   show the rights that keys from MinIO would get
   p2pfs-cli s3 key ls

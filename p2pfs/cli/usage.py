@@ -56,6 +56,7 @@ Usage:
   p2pfs-cli [options] token --role=ROLE [--expires=TIME]
   p2pfs-cli [options] web [--role=ROLE] [--expires=TIME]
   p2pfs-cli [options] snapshot [--] BUCKET
+  p2pfs-cli [options] apply [--dry-run] [--] FILE
   p2pfs-cli [options] s3 mb [--] BUCKET
   p2pfs-cli [options] s3 rb [--] BUCKET
   p2pfs-cli [options] s3 key new [--name=NAME] [--bucket=BUCKET] [--role=ROLE] [--expires=TIME]
@@ -160,6 +161,8 @@ Verbs for the cluster (work that they start continues on the node if you do not 
   token     print a token for the HTTP API: curl -H "Authorization: Bearer TOKEN"; it is valid on
             every node of the cluster, and forget --revoke revokes it by its id
   web       print a link that opens the console and logs your browser in; the link contains a token
+  apply     create the buckets and access keys that FILE describes, and give them its settings. It can be
+            repeated, and leaves alone what FILE does not name
   s3 mb     create a bucket
   s3 rb     delete a bucket that has no objects, versions or delete markers
   s3 key    create, list and remove access keys for S3 clients; they are valid on every node. `import`
@@ -238,7 +241,7 @@ Options of some verbs:
                      Identical files are stored once, so nodes see which are identical, and anyone
                      with the key file can test whether you store a known file
   --plain            do not encrypt, regardless of client.ini
-  --dry-run          show what would be stored, fetched, removed, restored, collected or lost; change nothing
+  --dry-run          show what would be stored, fetched, changed, removed, collected or lost; change nothing
   --exclude=PATTERN  skip files that match this .gitignore pattern; may be repeated
   --exclude-from=FILE  read exclude patterns from FILE, one per line
   --one-file-system  skip file systems mounted below PATH
@@ -282,8 +285,8 @@ Options of some verbs:
                      another identity, so replace the secret too
   --role=ROLE        read: read data and cluster status; store: also add data, and remove S3 objects;
                      admin: everything, including removing pins. Access keys default to store, and can be
-                     backup: read and add S3 objects, but not delete or overwrite them. A certificate can be
-                     mirror: copy everything as it is stored, and nothing else
+                     backup: read and add S3 objects, but not delete or overwrite them; or restic: also remove
+                     restic's locks. A certificate can be mirror: only copy everything as it is stored
   --bucket=BUCKET    restrict the access key to this bucket, or to several: photos,backups
   --prefix=PREFIX    restrict the access key to this folder in each of its buckets, such as loki/
   --profile=NAME     the section of an AWS credentials file that has several keys, a user in a CSV file,

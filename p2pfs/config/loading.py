@@ -25,7 +25,7 @@ MAX_SOCKET_PATH = 107
 """The longest path that fits in Linux's sockaddr_un.sun_path before the terminating zero (unix(7))."""
 PROVISION_VARIABLES = (
     "P2PFS_S3_ACCESS_KEY", "P2PFS_S3_ACCESS_KEY_FILE", "P2PFS_S3_SECRET_KEY", "P2PFS_S3_SECRET_KEY_FILE",
-    "P2PFS_S3_BUCKETS",
+    "P2PFS_S3_BUCKETS", "P2PFS_S3_APPLY",
 )
 """Variables that look like options, but name what `p2pfs-node s3` creates in the running node."""
 

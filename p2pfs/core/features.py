@@ -56,6 +56,7 @@ class Feature(enum.Enum):
     BOUND_PARTS = "binding the parts of encrypted objects", (0, 5), ""
     SESSIONS = "temporary credentials and single sign-on", (0, 6), ""
     MOUNTS = "mounts", (0, 7), "FOLDER"
+    ADMINISTRATION = "alerts, apply or the role restic", (0, 8), "ALERTS APPLY"
 
     def __init__(self, title: str, since: tuple[int, int], adds: str) -> None:
         self.title, self.since, self.adds = title, since, adds.split()

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, Protocol
 
 from p2pfs import errors
 from p2pfs.core.auth import share_links
-from p2pfs.core.auth.rights import BACKUP
+from p2pfs.core.auth.rights import WRITE_ONCE_ROLES
 from p2pfs.core.buckets import event_rules, events, object_lock
 from p2pfs.core.buckets.names import SCHEME, is_bucket_name, is_utf8, split_name
 from p2pfs.core.buckets.rows import BUCKET, OBJECT, PARITY, PART, UPLOAD, VERSION, is_foreign_id
@@ -117,7 +117,7 @@ def is_transient(kind: str) -> bool:
 
 def is_restricted(key: dict[str, Any]) -> bool:
     """Return whether an access key with this value is of the kind RESTRICTED_KEY."""
-    return bool(key.get("prefix")) or key.get("role") == BACKUP
+    return bool(key.get("prefix")) or key.get("role") in WRITE_ONCE_ROLES
 
 
 def describe(row: Row) -> dict[str, str]:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from p2pfs import errors, ini
+from p2pfs.client.apply_file import read_declarations
 from p2pfs.config import ALL_OPTIONS, Config, list_syntax, new_secret
 from p2pfs.core.auth import key_format
 from p2pfs.core.buckets.names import is_bucket_name
@@ -51,6 +52,7 @@ class S3Settings(NamedTuple):
     """The policy that each bucket is created with, or an empty string."""
     warnings: Sequence[str] = ()
     master_keys: Sequence[key_text.Key] = ()
+    apply_file: str = ""
 
     def __repr__(self) -> str:
         return f"Wanted({self.access_key!r}, buckets={tuple(self.buckets)})"
@@ -79,7 +81,9 @@ def pop_settings(environ: MutableMapping[str, str]) -> S3Settings:
     buckets |= {name: "" for name in _pop_buckets(environ, "P2PFS_S3_BUCKETS") if name not in buckets}
     minio_variables.translate_domain(environ)
     master_keys = minio_variables.master_keys(ini.unquote(_pop_value(environ, minio_variables.KMS_KEY)))
-    return S3Settings(access_key, secret_key, buckets, minio_variables.pop_ignored(environ), master_keys)
+    if apply_file := ini.unquote(environ.pop("P2PFS_S3_APPLY", "").strip(ini.PADDING)):
+        read_declarations(apply_file)
+    return S3Settings(access_key, secret_key, buckets, minio_variables.pop_ignored(environ), master_keys, apply_file)
 
 
 def _pop_value(environ: MutableMapping[str, str], name: str) -> str:
@@ -161,12 +165,21 @@ def provision(config: Config, settings: S3Settings) -> S3Credentials:
             transaction = write_bucket(BucketInfo(name, ABSENT, time.time_ns() // 1_000_000, policy=policy))
             # an existing bucket is left unchanged
             connection.request("CHANGE", body=wire.dump_json(transaction.to_wire()))
+    if settings.apply_file:
+        _apply(config, settings.apply_file)
     if config.gateway.listen and config.gateway.key_login == "on":  # standard output is for a shell's variables
         log.info(
             "log in to the console at %s://%s/ with the access key %s and its secret",
             "https" if config.gateway.tls_cert else "http", config.gateway.listen, key.access_key,
         )
     return key
+
+
+def _apply(config: Config, path: str) -> None:
+    from p2pfs.client.client import Client
+
+    with Client(str(config.control_path)) as client:
+        client.apply(path, on_result=lambda it: log.info("%s: the %s %s is %s", path, it.kind, it.name, it.outcome))
 
 
 def _ensure_key(connection: Connection, settings: S3Settings) -> S3Credentials:

@@ -1,4 +1,4 @@
-"""Implements the bucket commands: `s3 quota`, `s3 parity`, `snapshot` and `ls s3://`."""
+"""Implements the bucket commands: `s3 quota`, `s3 parity`, `apply`, `snapshot` and `ls s3://`."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from p2pfs.cli.commands.kms import kms
 from p2pfs.cli.commands.s3_keys.access_keys import key
 from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, number, plural
 from p2pfs.core.buckets.rows import DEFAULT_PARITY
+from p2pfs.core.protocol.declarations import Applied
 
 
 def s3(call: Invocation) -> int:
@@ -52,6 +53,19 @@ def _parity(call: Invocation) -> int:
     call.output.result(jsonable(bucket), f"{bucket.name} stores new objects with {policy}{origin}")
     if call.options["SETTING"]:
         call.output.remark("existing objects stay as they are")
+    return 0
+
+
+def apply(call: Invocation) -> int:
+    """Apply a file of buckets and keys, and print what happens to each."""
+    is_dry_run = call.options["--dry-run"]
+
+    def show(it: Applied) -> None:
+        outcome = f"would be {it.outcome}" if is_dry_run and it.outcome != "unchanged" else it.outcome
+        lines = [f"{it.kind} {it.name}: {outcome}", *(f"  {change}" for change in it.changes)]
+        call.output.result(jsonable(it) | {"dry_run": is_dry_run}, "\n".join(lines))
+
+    call.client.apply(call.options["FILE"], dry_run=is_dry_run, on_result=show)
     return 0
 
 

@@ -37,7 +37,7 @@ from p2pfs.client.reports import (
     Status,
 )
 from p2pfs.client.rpc.calls import Tick
-from p2pfs.core.auth.rights import BACKUP
+from p2pfs.core.auth.rights import WRITE_ONCE_ROLES
 from p2pfs.core.buckets.names import is_bucket_name
 from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
@@ -217,8 +217,10 @@ class AdminApi(ClientBase):
         """Create an S3 access key for all buckets, or for those in `bucket`, which are separated by commas.
 
         The key and the secret are random unless given. `name` is a label. `prefix` restricts the key to one folder of
-        its buckets. The role `backup` is `store` without deleting and overwriting. Nodes of older versions reject a key
-        with a limit that they do not know. Raises Refused if the key exists; also UsageError, Forbidden, Unsupported.
+        its buckets. The role `backup` is `store` without deleting and overwriting; `restic` also deletes restic's
+        locks. Nodes of older versions reject a key with a limit that they do not know.
+
+        Raises Refused if the key exists; also UsageError, Forbidden, Unsupported.
         """
         request: dict[str, Any] = {
             "do": "new", "role": role, "bucket": bucket, "access_key": access_key, "secret_key": secret_key,
@@ -226,7 +228,7 @@ class AdminApi(ClientBase):
         if name or expires_s is not None or (bucket and not is_bucket_name(bucket)):
             # With `new`, an older node would ignore these, and make a key that never expires.
             request |= {"do": "create", "name": name, "expires_s": expires_s and check_finite(expires_s)}
-        if prefix is not None or role == BACKUP:
+        if prefix is not None or role in WRITE_ONCE_ROLES:
             request |= {"do": "create-restricted", "prefix": prefix}
         try:
             return decode(NewAccessKey, self._calls.query(self._deadline(), "KEYS", request))

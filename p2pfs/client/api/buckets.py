@@ -14,8 +14,9 @@ from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.bucket_answers import FetchedObjects, ObjectVersion, StoredObjects
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.core.buckets.names import SCHEME, check_text, is_folder_name, split_name
-from p2pfs.core.json_records import decode
+from p2pfs.core.json_records import decode, encode
 from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.declarations import Applied, ApplyRequest
 
 
 @checks_arguments
@@ -37,6 +38,25 @@ class BucketsApi(NamesApi):
         role is not admin.
         """
         return decode(Bucket, self._calls.query(self._deadline(), "DELETEBUCKET", {"bucket": name}))
+
+    def apply(
+        self, path: str | os.PathLike[str], *, dry_run: bool = False,
+        on_result: Callable[[Applied], object] | None = None,
+    ) -> list[Applied]:
+        """Create the buckets and access keys that an INI file describes, and give them its settings.
+
+        All is checked before the first change, and nothing is deleted. After a failure, `on_result` has been told what
+        was done, and the call can be repeated. Raises ConfigError for the file, and Refused.
+        """
+        from p2pfs.client.apply_file import read_declarations
+
+        body = wire.dump_json(encode(ApplyRequest(read_declarations(local_path(path)), bool(dry_run))))
+        results = []
+        for result in self._calls.rows(self._deadline(), Applied, "APPLY", body=body):
+            results.append(result)
+            if on_result is not None:
+                on_result(result)
+        return results
 
     def objects(self, prefix: str, *, versions: bool = False) -> Iterator[ObjectVersion]:
         """Stream the objects whose names begin with `s3://BUCKET/PREFIX`, by key. Raises NotFound.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from p2pfs.core.auth.rights import BACKUP, KEY_ROLES, Right
+from p2pfs.core.auth.rights import KEY_ROLES, WRITE_ONCE_ROLES, Right
 
 NO_RIGHTS = Right(0)
 MAX_USER_BYTES = 128
@@ -35,8 +35,8 @@ class Principal(NamedTuple):
 
     @property
     def is_write_once(self) -> bool:
-        """Whether it has the role that cannot delete or overwrite."""
-        return self.role == BACKUP
+        """Whether it has a role that cannot delete or overwrite."""
+        return self.role in WRITE_ONCE_ROLES
 
     @property
     def is_limited(self) -> bool:

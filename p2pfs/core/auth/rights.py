@@ -35,9 +35,9 @@ ROLES: dict[str, Right] = {
 }
 """The rights of each client role. Each role includes the previous one."""
 CERTIFICATE_ROLES = ROLES | {"mirror": Right.MIRROR}
-BACKUP = "backup"
-KEY_ROLES = {"read": ROLES["read"], BACKUP: ROLES["store"], "store": ROLES["store"], "admin": ROLES["admin"]}
-"""The roles of S3 access keys. `gateway/s3/auth/key_limits.py` keeps BACKUP from deleting and overwriting."""
+BACKUP, RESTIC = WRITE_ONCE_ROLES = "backup", "restic"
+KEY_ROLES = {"read": ROLES["read"]} | dict.fromkeys(WRITE_ONCE_ROLES, ROLES["store"]) | ROLES
+"""The roles of S3 access keys. `gateway/s3/auth/key_limits.py` keeps WRITE_ONCE_ROLES from deleting and overwriting."""
 MEMBER_RIGHTS = ROLES["admin"] | Right.MEMBER
 """A member has access to every block and pin, so restricting its requests would protect nothing."""
 GUEST_RIGHTS = Right.JOIN

@@ -185,6 +185,8 @@ VERBS: dict[str, Verb] = table(
     Verb("SIGNER", (), ADMINISTER | LOCAL, "an access key's rights and secret, for the S3 gateway",
          MAX_MESSAGE),
     Verb("KMS", (), ADMINISTER, "manage master keys, or get one for the S3 gateway", MAX_MESSAGE, streams_out=True),
+    Verb("APPLY", (), ADMINISTER, "create buckets and access keys, and give them settings", MAX_MESSAGE,
+         streams_out=True),
     Verb("KIT", (), ADMINISTER | LOCAL, "the node's configuration, secrets and keys", MAX_MESSAGE, streams_out=True),
     Verb("DUMP", (), ADMINISTER, "buckets, access keys, objects and versions as of one moment", streams_out=True),
     Verb("LOAD", (), ADMINISTER, "merge rows of a backup into the ledger", MAX_MESSAGE, streams_out=True),

@@ -9,7 +9,7 @@ from collections.abc import Collection
 
 from p2pfs import errors
 from p2pfs.core.buckets.rows import DEFAULT_PARITY, bucket_row_key, parity_row_key
-from p2pfs.core.meta.ledger import EXISTS, Txn, value_of
+from p2pfs.core.meta.ledger import EXISTS, RowKey, Txn, value_of
 from p2pfs.core.protocol import wire
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.node.content.redundancy_policy import NO_PARITY, may_code_now, requested_policy, require_capacity
@@ -51,11 +51,15 @@ def check_setting(services: Services, setting: str) -> str:
     return str(policy)
 
 
+def parity_row(bucket: str, setting: str) -> tuple[RowKey, str | None]:
+    """Return the write that stores a checked setting."""
+    return parity_row_key(bucket), None if setting == DEFAULT_PARITY else wire.dump_json({"parity": setting}).decode()
+
+
 def set_bucket_parity(services: Services, bucket: str, setting: str) -> None:
     """Set `K+M`, `off` or `default` for a bucket's new objects. Raises NotFound, and as `check_setting` does."""
     setting = check_setting(services, setting)
     services.objects.bucket(bucket)
-    value = None if setting == DEFAULT_PARITY else wire.dump_json({"parity": setting}).decode()
-    change = Txn(((parity_row_key(bucket), value),), ((bucket_row_key(bucket), EXISTS),))
+    change = Txn((parity_row(bucket, setting),), ((bucket_row_key(bucket), EXISTS),))
     services.proposer.commit(change)
     services.objects.bucket(bucket)  # also brings this node's replica up to date

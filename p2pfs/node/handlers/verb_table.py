@@ -18,7 +18,7 @@ from p2pfs.node.handlers.admin import (
     mirrors,
     status,
 )
-from p2pfs.node.handlers.buckets import ledger_rows, manage_buckets, read_objects, snapshot, write_objects
+from p2pfs.node.handlers.buckets import apply, ledger_rows, manage_buckets, read_objects, snapshot, write_objects
 from p2pfs.node.handlers.content import (
     change_redundancy,
     compose,
@@ -132,6 +132,7 @@ HANDLERS: dict[str, Handler] = {
     "KEYS": access_keys.keys,
     "SIGNER": access_keys.signer,
     "KMS": master_keys.kms,
+    "APPLY": apply.apply,
     "KIT": backup.handle_kit,
     "DUMP": backup.dump,
     "LOAD": backup.load,

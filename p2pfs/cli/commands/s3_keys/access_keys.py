@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 import time
 from operator import itemgetter
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from p2pfs import errors
 from p2pfs.cli.commands.s3_keys.key_summary import describe_rights
 from p2pfs.cli.invocation import Invocation, jsonable
+from p2pfs.core.auth.rights import BACKUP, RESTIC
 
 if TYPE_CHECKING:
     from p2pfs.client.credentials_file import Credentials
@@ -59,6 +61,11 @@ def _print_endpoint(call: Invocation, new: NewAccessKey) -> None:
         return
     region = f" AWS_DEFAULT_REGION={new.region}" if new.region else ""  # an older node names none
     call.output.remark(f"clients also need: export AWS_ENDPOINT_URL={new.endpoint}{region}")
+    if new.role == RESTIC:
+        folder = f"{new.bucket.partition(',')[0] or 'BUCKET'}/{new.prefix}".rstrip("/")
+        call.output.remark(f"restic needs: export RESTIC_REPOSITORY={shlex.quote(f's3:{new.endpoint}/{folder}')}")
+    elif new.role == BACKUP:
+        call.output.remark("restic cannot remove its locks with this key; give it one with --role=restic")
     if is_loopback(new.endpoint.partition("://")[2]):
         call.output.remark("only programs on the node's machine can reach that endpoint; [s3] listen changes it")
 

@@ -6,9 +6,10 @@ A prefix and the role `backup` list what stays allowed, so an action that is add
 from __future__ import annotations
 
 import contextlib
+import re
 
 from p2pfs.core.auth.principal import Principal
-from p2pfs.core.auth.rights import Right
+from p2pfs.core.auth.rights import RESTIC, Right
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.auth.policy_actions import LISTINGS
 from p2pfs.gateway.s3.auth.policy_context import AccessCheck
@@ -28,6 +29,7 @@ UPLOAD_INPUTS = {
     "PutObjectLegalHold": "legal-hold",
 }
 """Actions that an upload may include, each with the subresource that applies it to an existing object instead."""
+RESTIC_LOCK = re.compile(r"(?:^|/)locks/[0-9a-f]{64}\Z")
 
 
 def role_denial(principal: Principal, right: Right, bucket: str) -> S3Error | None:
@@ -49,8 +51,11 @@ def denial(check: AccessCheck, right: Right) -> S3Error | None:
         return error
     if principal.prefix and not _is_within(check, principal.prefix):
         return _outside_error(check, principal.prefix)
-    if principal.is_write_once and right is not Right.READ and not _only_adds(check):
-        return S3Error("AccessDenied", "This access key has the role backup, which cannot delete or change anything")
+    if principal.is_write_once and right is not Right.READ and not (_only_adds(check) or _unlocks(check)):
+        return S3Error("AccessDenied", (
+            f"This access key has the role {principal.role}, which cannot delete or change anything"
+            + (" but restic's locks" if principal.role == RESTIC else "")
+        ))
     return None
 
 
@@ -77,3 +82,8 @@ def _only_adds(check: AccessCheck) -> bool:
     if check.action in UPLOAD_INPUTS:
         return UPLOAD_INPUTS[check.action] not in check.request.query
     return check.action in BACKUP_ACTIONS
+
+
+def _unlocks(check: AccessCheck) -> bool:
+    is_restic = check.request.principal.role == RESTIC
+    return is_restic and check.action == "DeleteObject" and RESTIC_LOCK.search(check.key) is not None

@@ -1,0 +1,171 @@
+"""Handles APPLY: checks all declarations, then commits one conditional transaction for each that differs."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+from p2pfs import errors, green
+from p2pfs.core.auth.rights import KEY_ROLES
+from p2pfs.core.buckets.lifecycle import is_filtered, unpack
+from p2pfs.core.buckets.names import NAME_RULE, is_bucket_name
+from p2pfs.core.buckets.rows import DEFAULT_PARITY, BucketInfo
+from p2pfs.core.buckets.transactions import write_bucket
+from p2pfs.core.features import Feature, require
+from p2pfs.core.json_records import encode
+from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
+from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, value_of
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.declarations import NONE, SETTINGS, Applied, ApplyRequest, Declaration
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.handler_session import Session
+from p2pfs.node.buckets import orphaned_uploads
+from p2pfs.node.content.bucket_parity import check_setting, parity_row, read_settings
+from p2pfs.node.handlers.requests import check_role
+from p2pfs.node.keys.access_keys import row_keys
+from p2pfs.node.keys.key_rows import check_credentials, checked_fields, key_row
+from p2pfs.node.services import Services
+
+ATTEMPTS = 5
+"""Another node may be applying the same file."""
+MAX_SHOWN_CHARS = 200
+
+
+class _Plan(NamedTuple):
+    result: Applied
+    change: Txn
+    needs_default_key: bool = False
+
+
+def apply(services: Services, session: Session, line: Line) -> None:
+    """APPLY: send a part for each bucket and key, as soon as it has its settings."""
+    from p2pfs.declared_buckets import CACHED_S  # it imports much of the S3 gateway
+
+    request = wire.decode_body(ApplyRequest, session.body())
+    declarations = sorted(request.declarations, key=lambda it: it.kind)  # policies before the keys that they limit
+    if len({it[:2] for it in declarations}) < len(declarations):
+        raise errors.ConfigError("a bucket or a key has two sections")
+    planner = _Planner(services, declarations)
+    plans = list(map(planner.plan, declarations))
+    for declaration, plan in zip(declarations, plans, strict=True):
+        result = plan.result if request.dry_run else _commit(services, planner, declaration, plan)
+        session.part(wire.dump_json(encode(result)) + b"\n")
+    if not request.dry_run and any(it.result.outcome == "changed" for it in plans):
+        green.sleep(CACHED_S)
+    session.reply()
+
+
+def _commit(services: Services, planner: _Planner, declaration: Declaration, plan: _Plan) -> Applied:
+    for _ in range(ATTEMPTS):
+        if plan.result.outcome == "unchanged":
+            return plan.result
+        services.raft_cluster.ensure_ledger()
+        if plan.needs_default_key:
+            services.master_keys.current(DEFAULT_KEY)  # created now, it is in the next recovery kit
+        if not isinstance(orphaned_uploads.apply(services.raft_node, services.proposer, plan.change), RowKey):
+            return plan.result
+        plan = planner.plan(declaration)
+    raise errors.Refused(f"others keep changing the {declaration.kind} {declaration.name}; try again")
+
+
+class _Planner:
+    """Compares declarations with the ledger, and changes nothing."""
+
+    def __init__(self, services: Services, declarations: Iterable[Declaration]) -> None:
+        self._services = services
+        self._keys = {it.name: it.settings for it in declarations if it.kind == "key"}
+
+    def plan(self, declaration: Declaration) -> _Plan:
+        """Raises ConfigError, and Refused for what the cluster cannot do."""
+        kind, name, settings = declaration
+        try:
+            if unknown := settings.keys() - SETTINGS[kind]:
+                raise errors.UsageError(f"this node knows no setting {min(unknown)[:40]!r}")
+            return self._key(declaration) if kind == "key" else self._bucket(declaration)
+        except (errors.UsageError, errors.NotFound) as error:
+            raise errors.ConfigError(f"[{kind} {name[:128]}] {error}") from None
+
+    def _bucket(self, declaration: Declaration) -> _Plan:
+        from p2pfs.declared_buckets import DeclaredBucket
+
+        services, (_, name, settings) = self._services, declaration
+        if not is_bucket_name(name):
+            raise errors.UsageError(f"this is not a valid bucket name: {NAME_RULE}")
+        try:
+            old, old_parity = services.objects.bucket(name), read_settings(services, [name])[name]
+        except errors.NotFound:
+            old, old_parity = BucketInfo(name, ABSENT, services.clock.object_stamp_ms()), DEFAULT_PARITY
+        declared = DeclaredBucket(old, self._role_of, [it.name for it in services.config.s3.webhooks])
+        named = [it for it in SETTINGS["bucket"] if it in settings and it != "parity"]
+        changed = [it for it in named if declared.set(it, settings[it])]
+        bucket, change = declared.bucket, write_bucket(declared.bucket)
+        self._check_features(bucket, changed)
+        if (parity := settings.get("parity", old_parity).lower().replace(" ", "")) != old_parity:
+            change = change._replace(rows=(*change.rows, parity_row(name, check_setting(services, parity))))
+            changed.append("parity")
+        has_new_key = "encryption" in changed and bucket.requires_encryption
+        key = bucket.encryption.get("key", DEFAULT_KEY) if has_new_key else ""
+        if key not in ("", DEFAULT_KEY):
+            services.master_keys.current(key)
+        return _Plan(_result(declaration, old.seq == ABSENT, changed), change, key == DEFAULT_KEY)
+
+    def _check_features(self, bucket: BucketInfo, changed: list[str]) -> None:
+        features = [Feature.that_adds(it) for it in changed if getattr(bucket, it)]
+        if "lifecycle" in changed and any(is_filtered(unpack(it)) for it in bucket.lifecycle):
+            features.append(Feature.LIFECYCLE_FILTERS)
+        for feature in filter(None, features):
+            require(feature, self._services.cluster.members())
+
+    def _key(self, declaration: Declaration) -> _Plan:
+        services, (_, name, settings) = self._services, declaration
+        old, old_secret = self._find_key(name), None
+        if old is not None:
+            with contextlib.suppress(errors.Refused):  # its cluster secret is lost
+                old_secret = services.access_keys.decrypt(old)
+        if (secret := settings.get("secret", old_secret)) is None:
+            raise errors.UsageError("this key needs a secret_file; `openssl rand -hex 20` makes a secret")
+        check_credentials(name, secret)
+        before = value_of(old) if old else {"at": services.clock.object_stamp_ms()}
+        value = _key_value(before, settings)
+        if secret != old_secret:
+            value["secret"] = services.access_keys.encrypt(name, secret)
+        changed = [it for it in settings if value.get(_field(it)) != before.get(_field(it))]
+        row = key_row(name, value, services.cluster.members())
+        return _Plan(_result(declaration, old is None, changed), Txn(
+            tuple((it, row.value if it == row.row_key else None) for it in row_keys(name)),
+            tuple((it, old.seq if old and it == old.row_key else ABSENT) for it in row_keys(name)),
+        ))
+
+    def _find_key(self, name: str) -> Row | None:
+        with contextlib.suppress(errors.NotFound):
+            return self._services.access_keys.find(name)
+        return None
+
+    def _role_of(self, name: str) -> str | None:
+        """Return the role that a key will have, or None if there will be no such key."""
+        if (row := self._find_key(name)) is None and name not in self._keys:
+            return None
+        return self._keys.get(name, {}).get("role", value_of(row)["role"] if row else "store").lower()
+
+
+def _field(setting: str) -> str:
+    return "bucket" if setting == "buckets" else setting
+
+
+def _key_value(before: dict[str, Any], settings: dict[str, str]) -> dict[str, Any]:
+    """What the section does not name stays, so that a missing line never widens a key."""
+    value = before | {_field(name): text for name, text in settings.items() if name != "secret"}
+    for name, word in (("buckets", "*"), ("prefix", NONE), ("name", NONE)):
+        if settings.get(name) == word:
+            del value[_field(name)]
+    return value | checked_fields(value) | {"role": check_role(value.get("role", "store").lower(), KEY_ROLES)}
+
+
+def _result(declaration: Declaration, is_new: bool, changed: list[str]) -> Applied:
+    def show(name: str) -> str:
+        text = "(hidden)" if name == "secret" else " ".join(declaration.settings[name].split())
+        return f"{name} = {text[:MAX_SHOWN_CHARS]}{'…' * (len(text) > MAX_SHOWN_CHARS)}"
+
+    outcome = "created" if is_new else "changed" if changed else "unchanged"
+    return Applied(declaration.kind, declaration.name, outcome, list(map(show, changed)))
