@@ -16,7 +16,7 @@ from devtools.dependencies import read_requirements
 
 BIN = programs.ENVIRONMENTS / "bin"
 """Links to the programs that are not installed in the system. The Makefile puts it on PATH."""
-UNPACKED = {"nginx": "nginx/usr/sbin", "promtool": "prometheus/usr/bin"}
+UNPACKED = {"nginx": "nginx/usr/sbin", "prometheus": "prometheus/usr/bin", "promtool": "prometheus/usr/bin"}
 """A program's Debian package and its directory there. Installing these packages would start a public server."""
 PYTHON_ENVIRONMENTS = {"s3fs-2023": ("s3fs==2023.6.0",)}
 """What pip installs into each environment below `.peers`. An old s3fs pins the aiobotocore and botocore of its time."""
