@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.gateway.api import json_body, lifecycle_rules
+from p2pfs.gateway.api import cors_json, json_body, lifecycle_rules
 from p2pfs.gateway.common import file_names, file_response
 from p2pfs.gateway.files.cursors import decode_cursor
 from p2pfs.gateway.http import conditional, proxies
@@ -94,7 +94,9 @@ def check_requests(parsed: Requests) -> None:
 
 
 def parse_api_body(data: bytes) -> object:
-    """Parse the JSON body of an API request, and convert the lifecycle rule in it."""
+    """Parse the JSON body of an API request, and convert the CORS rules or the lifecycle rule in it."""
+    if b"CORSRules" in data:
+        return cors_json.to_text(cors_json.parse(data))
     return lifecycle_rules.with_rule([], json_body.parse_body(data, lifecycle_rules.LifecycleRule))
 
 

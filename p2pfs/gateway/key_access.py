@@ -19,6 +19,7 @@ from p2pfs.gateway.common.credentials import Credentials
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.addressing import S3Address
 from p2pfs.gateway.s3.auth import authorization
+from p2pfs.gateway.s3.auth.key_limits import UPLOAD_INPUTS
 from p2pfs.gateway.s3.auth.policy_context import HEADER_KEYS
 from p2pfs.gateway.s3.operations import OPERATIONS
 from p2pfs.gateway.s3.request import S3Request
@@ -41,6 +42,8 @@ class KeyNode(CallerNode):
         """Raise Forbidden unless an S3 request with these headers may perform the action."""
         request = self._s3_request(bucket, key)
         request.headers |= headers or {}
+        if action in UPLOAD_INPUTS:  # without its subresource it would pass as a part of an upload, which needs less
+            request.query = {UPLOAD_INPUTS[action]: ""}
         self._enforce(request, action, version)
 
     def may_overwrite(self, bucket: str, key: str) -> bool:
@@ -79,6 +82,8 @@ class KeyNode(CallerNode):
         try:
             authorization.authorize(request, _RIGHTS[action], action, request.bucket, request.key, version)
             authorization.authorize_inputs(request, action)
+            if acl := request.headers.get("x-amz-acl"):
+                authorization.authorize_acl(request, self._backend.bucket(request.bucket), acl)
         except S3Error as error:
             kind = errors.NotFound if error.status == 404 else errors.Forbidden
             raise kind(f"{SCHEME}{request.bucket[:63]}/{request.key[:200]}: {error.message}") from None

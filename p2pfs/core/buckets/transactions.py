@@ -175,6 +175,27 @@ def delete_version(state: KeyState, target: Object, now_ms: int | None, may_bypa
     return Change(state.transaction(rows, *older), target)
 
 
+def check_replace(source: KeyState, old: Object, target: KeyState) -> None:
+    """Raise Refused if `old` has changed, or if `replace` would destroy any other content."""
+    if source.current is None or source.current.seq != old.seq:
+        raise errors.Refused(f"{old.key!r} was changed in the meantime; try again")
+    if target is not source and target.current is not None:
+        raise errors.Refused(f"{target.key!r} already exists")
+    for state in (source, target):
+        if (null := _older_null_version(state)) and null.cid:
+            raise errors.Refused(
+                f"this would destroy an older version of {state.key!r}; enable versioning of {state.bucket.name} first"
+            )
+
+
+def replace(source: KeyState, old: Object, target: KeyState, new: Object) -> Change:
+    """Put `new`, and delete the key of `old` unless `target` is `source`. Raises as `check_replace` and `put` do."""
+    check_replace(source, old, target)
+    added, version = put(target, new)
+    removed = NO_CHANGE if target is source else delete(source, new.at).txn
+    return Change(Txn(removed.rows + added.rows, removed.seen + added.seen, first=added.first), version)
+
+
 def rewrite(row_key: RowKey, changed: Object) -> Txn:
     """Write a version or an upload to the row from which it was read, unless that row has changed."""
     return Txn(((row_key, changed.value()),), ((row_key, changed.seq),))
@@ -204,9 +225,13 @@ def _retain_current(state: KeyState) -> Rows:
     return [(current.version_row_key(bucket.name), state.current_value or current.value())]
 
 
-def _drop_null_version(state: KeyState) -> Rows:
-    """Return the row that deletes the old `null` version when a new one is written: a key has at most one."""
+def _older_null_version(state: KeyState) -> Object | None:
+    """Return the noncurrent `null` version that the next write replaces: a key has at most one."""
     if state.bucket.versioning != "Suspended" or (state.current is not None and state.current.is_null):
-        return []
-    null = next((it for it in state.older(ALL_VERSIONS) if it.is_null), None)
+        return None
+    return next((it for it in state.older(ALL_VERSIONS) if it.is_null), None)
+
+
+def _drop_null_version(state: KeyState) -> Rows:
+    null = _older_null_version(state)
     return [] if null is None else [(null.version_row_key(state.bucket.name), None)]

@@ -82,6 +82,8 @@ class BucketDetails(NamedTuple):
     lifecycle: list[LifecycleRule]
     encryption: BucketEncryption
     website: BucketWebsite | None
+    cors_rules: int | None
+    """The number of CORS rules; null if the caller may not read them."""
 
 
 def public_policy(bucket: str) -> str:
@@ -112,6 +114,7 @@ def describe(ctx: RequestContext, bucket: BucketInfo) -> BucketDetails:
         (bucket.policy or None) if ctx.principal.may(Right.ADMINISTER) else None,
         None if is_limited else _redundancy(ctx, bucket.name), list(map(from_stored, bucket.lifecycle)),
         _encryption(bucket), _website(bucket.website),
+        len(bucket.cors) if ctx.node.may("GetBucketCORS", bucket.name) else None,
     )
 
 

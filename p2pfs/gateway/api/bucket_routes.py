@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import json
+from collections.abc import Callable, Iterator
 from typing import Any, Literal, NamedTuple
 
 from p2pfs import errors
@@ -11,7 +12,7 @@ from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.buckets.transactions import write_bucket
 from p2pfs.core.features import Feature, require
-from p2pfs.gateway.api import lifecycle_rules
+from p2pfs.gateway.api import cors_json, lifecycle_rules
 from p2pfs.gateway.api.bucket_details import (
     BucketDetails,
     BucketEncryption,
@@ -25,9 +26,11 @@ from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
 from p2pfs.gateway.buckets import checks, default_encryption
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.checks import check_bucket_name
+from p2pfs.gateway.files.revisions import check_revision, revision_of
 from p2pfs.gateway.s3 import object_lock_xml
-from p2pfs.gateway.s3.auth import public_access
+from p2pfs.gateway.s3.auth import policies, public_access
 from p2pfs.gateway.s3.auth.policy_actions import LISTINGS
+from p2pfs.gateway.s3.handlers.access_control import read_policy
 from p2pfs.gateway.s3.xml_documents import document
 from p2pfs.units import format_size
 
@@ -37,6 +40,7 @@ _DETAIL_ACTIONS = (
     "GetLifecycleConfiguration", "GetEncryptionConfiguration", "GetBucketWebsite", "GetBucketPublicAccessBlock",
 )
 """What an S3 client would need to learn a bucket's details, besides the listings."""
+_NO_LONGER_PUBLIC = "Public URLs will stop working, except for objects that have a public ACL of their own."
 _SETTING_NAMES = {
     "versioning": "versioning", "lock": "Object Lock", "quota": "quota", "lifecycle": "lifecycle rules",
     "policy": "policy", "acl": "ACL", "block": "public access block", "ownership": "ownership controls",
@@ -70,6 +74,16 @@ class NewBucket(NamedTuple):
     name: str
     lock: bool = False
     """Enable Object Lock, and so versioning."""
+    versioning: bool = False
+
+
+class BucketDocument(NamedTuple):
+    """A policy or a CORS configuration."""
+
+    text: str
+    """The JSON that `aws s3api` takes, or empty for none."""
+    revision: str
+    """A change must repeat it, and gets 412 if the document is no longer the same."""
 
 
 class Quota(NamedTuple):
@@ -141,6 +155,9 @@ def _create(call: ApiCall) -> BucketDetails:
     lock_header = {"x-amz-bucket-object-lock-enabled": str(call.body.lock)}
     call.ctx.node.authorize("CreateBucket", call.body.name, headers=lock_header)
     backend, bucket = Backend(call.ctx.node), BucketInfo(call.body.name, 0, call.ctx.node.stamp_ms())
+    if call.body.versioning and not call.body.lock:
+        call.ctx.node.authorize("PutBucketVersioning", bucket.name)
+        bucket = bucket.replace(versioning="Enabled")
     backend.create_bucket(bucket.with_object_lock() if call.body.lock else bucket)
     return describe(call.ctx, backend.bucket(bucket.name))
 
@@ -179,7 +196,8 @@ def _update(plan: Callable[[ApiCall, BucketInfo], _Planned]) -> Callable[[ApiCal
             decide(bucket)
         else:
             Backend(call.ctx.node).change_bucket(bucket.name, decide)
-        return BucketChange(describe(call.ctx, _read(call)), lost, call.is_dry_run)
+            bucket = Backend(call.ctx.node).bucket(bucket.name)  # a new policy may hide it from `_read`
+        return BucketChange(describe(call.ctx, bucket), lost, call.is_dry_run)
 
     return handle
 
@@ -235,8 +253,68 @@ def _set_access(call: ApiCall, bucket: BucketInfo) -> _Planned:
     if policy:
         lost.append(f"Anyone who can reach the S3 endpoint will be able to download every object in {bucket.name}.")
     elif public_access.is_public(bucket):
-        lost.append("Public URLs will stop working, except for objects that have a public ACL of their own.")
+        lost.append(_NO_LONGER_PUBLIC)
     return lost, {"policy": policy, "acl": ""}
+
+
+def _get_document(action: str, text_of: Callable[[BucketInfo], str]) -> Callable[[ApiCall], BucketDocument]:
+    def handle(call: ApiCall) -> BucketDocument:
+        bucket = _read(call)
+        call.ctx.node.authorize(action, bucket.name)
+        return BucketDocument(text := text_of(bucket), revision_of(text))
+
+    return handle
+
+
+def _new_document(call: ApiCall, current: str, subject: str) -> bytes:
+    """Return the document that is to replace `current`, or nothing if that is to be removed."""
+    new: BucketDocument = call.body
+    check_revision(new.revision, revision_of(current), subject)
+    return new.text.strip().encode("utf-8", "surrogatepass")
+
+
+@_update
+def _set_policy(call: ApiCall, bucket: BucketInfo) -> _Planned:
+    if not (body := _new_document(call, bucket.policy, "the policy")):
+        call.ctx.node.authorize("DeleteBucketPolicy", bucket.name)
+        lost = ["The policy will be removed, with all that it allows and denies."]
+        return lost if bucket.policy else [], {"policy": ""}
+    policy = read_policy(call.ctx.node, bucket.name, body)
+    public_access.check_policy(bucket, policy)
+    lost = list(_grants_to_everyone(policy))
+    if policies.is_public(bucket.policy) and not policies.is_public(policy):
+        lost.append(_NO_LONGER_PUBLIC)
+    return lost, {"policy": policy}
+
+
+def _grants_to_everyone(policy: str) -> Iterator[str]:
+    """Describe each statement of a valid policy that allows something without a key."""
+    def listed(value: Any) -> list[Any]:
+        return value if isinstance(value, list) else [value]
+
+    def names(statement: dict[str, Any], field: str) -> str:
+        text = ", ".join(listed(statement.get(field) or statement[f"Not{field}"])).replace("arn:aws:s3:::", "")
+        return text if field in statement else f"everything but {text}"
+
+    whole = json.loads(policy)
+    for it in listed(whole["Statement"]):
+        conditions = it.pop("Condition", None)  # a mistaken one may admit everyone
+        if policies.is_public(json.dumps(whole | {"Statement": [it]})):
+            yield (
+                f"Anyone who can reach the S3 endpoint{' and meets the conditions' if conditions else ''} "
+                f"will be allowed {names(it, 'Action')} on {names(it, 'Resource')}, without a key."
+            )
+
+
+@_update
+def _set_cors(call: ApiCall, bucket: BucketInfo) -> _Planned:
+    body = _new_document(call, cors_json.to_text(bucket.cors), "the CORS configuration")
+    rules = cors_json.parse(body) if body else []
+    lost = ["Scripts of other websites will no longer be able to use the bucket."] if bucket.cors and not rules else []
+    if any(origin.endswith("*") for rule in rules for origin in rule["origins"]):
+        lost.append("Scripts of any website will be able to use what is public in the bucket, through the browser of "
+                    "a visitor who can reach it. Everything else still needs a key.")
+    return lost, {"cors": rules}
 
 
 def _set_redundancy(call: ApiCall) -> BucketChange:
@@ -319,6 +397,13 @@ ROUTES = (
             action="PutBucketObjectLockConfiguration"),
     _change("PUT", "/access", _set_access, "make the bucket public or private", Access,
             action="PutBucketPolicy"),
+    Route("GET", "buckets/{bucket}/policy", Right.ADMINISTER, _get_document("GetBucketPolicy", lambda it: it.policy),
+          "the policy", BucketDocument, admits_keys=True),
+    _change("PUT", "/policy", _set_policy, "replace or remove the policy", BucketDocument, action="PutBucketPolicy"),
+    Route("GET", "buckets/{bucket}/cors", Right.ADMINISTER,
+          _get_document("GetBucketCORS", lambda it: cors_json.to_text(it.cors)), "the CORS rules", BucketDocument,
+          admits_keys=True),
+    _change("PUT", "/cors", _set_cors, "replace or remove the CORS rules", BucketDocument, action="PutBucketCORS"),
     _change("PUT", "/redundancy", _set_redundancy, "choose parity or replicas", RedundancySetting, ()),
     _change("PUT", "/encryption", _set_encryption, "set or remove the default encryption", BucketEncryption,
             action="PutEncryptionConfiguration"),

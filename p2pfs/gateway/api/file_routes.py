@@ -14,7 +14,18 @@ from p2pfs.core.json_records import encode
 from p2pfs.core.protocol.wire import dump_json
 from p2pfs.gateway.api.json_body import MAX_BYTES, parse_body
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
-from p2pfs.gateway.files import deletion, download, history, listing, lookup, restore, tar_download, upload
+from p2pfs.gateway.files import (
+    deletion,
+    download,
+    history,
+    listing,
+    lookup,
+    metadata,
+    move,
+    restore,
+    tar_download,
+    upload,
+)
 from p2pfs.gateway.files.file_rows import FileRow
 from p2pfs.gateway.files.redaction import redact
 from p2pfs.gateway.http.conditional import Validators, matches
@@ -25,6 +36,7 @@ VERSION = Parameter("version", str, "the `version` of a row; default: the curren
 LIMIT = Parameter("limit", int, "page size; default 100", minimum=1, maximum=listing.MAX_ROWS)
 AFTER = Parameter("after", str, "the `next` value of the previous page")
 SELECT = Parameter("select", str, "a JSON array of paths, each without the folder's; default: the whole folder")
+FRESH = Parameter("fresh", str, "any text; it makes a new URL, since a page never loads an image's URL twice")
 TAR = "application/x-tar"
 
 
@@ -100,7 +112,7 @@ _ROUTES = (
     ),
     Route(
         "GET", "content", Right.READ, _content, "the bytes of a file with its content type, sandboxed for a browser",
-        "*/*", (FILE, VERSION, Parameter("download", bool, "send it as an attachment")), other_statuses=(206,),
+        "*/*", (FILE, VERSION, Parameter("download", bool, "send it as an attachment"), FRESH), other_statuses=(206,),
         headers=(("Range", "only these bytes, as `bytes=0-99`"),),
     ),
     Route(
@@ -127,6 +139,25 @@ _ROUTES = (
         lambda call: restore.recover(call.ctx.node, call.body, call.ctx.role, call.is_dry_run),
         "restore removed files, or make a version the current one", restore.Recovered, (DRY_RUN,),
         json_body=restore.RecoverRequest,
+    ),
+    Route(
+        "POST", "move", Right.ADMINISTER, lambda call: move.move(call.ctx.node, call.body, call.is_dry_run),
+        "rename or move files and folders, without overwriting", move.Moved, (DRY_RUN,), json_body=move.MoveRequest,
+    ),
+    Route(
+        "GET", "metadata", Right.READ,
+        lambda call: metadata.read(call.ctx.node, call.query["path"], call.query.get("version", "")),
+        "an object's metadata and tags", metadata.ObjectMetadata, (FILE, VERSION),
+    ),
+    Route(
+        "PUT", "metadata", Right.STORE, lambda call: metadata.set_headers(call.ctx.node, call.query["path"], call.body),
+        "replace an object's metadata, as a new version", metadata.ObjectMetadata, (FILE,),
+        json_body=metadata.NewMetadata,
+    ),
+    Route(
+        "PUT", "tags", Right.STORE,
+        lambda call: metadata.set_tags(call.ctx.node, call.query["path"], call.query.get("version", ""), call.body),
+        "replace an object's tags", metadata.ObjectMetadata, (FILE, VERSION), json_body=metadata.NewTags,
     ),
 )
 ROUTES = tuple(it._replace(admits_keys=True) for it in _ROUTES)

@@ -47,8 +47,8 @@ class NewKey(NamedTuple):
 
     name: str = ""
     """A label for people."""
-    role: Literal["read", "backup", "store", "admin"] = "store"
-    """`backup` is `store` without deleting and overwriting."""
+    role: Literal["read", "backup", "restic", "store", "admin"] = "store"
+    """`backup` is `store` without deleting and overwriting. `restic` may also delete restic's lock files."""
     buckets: list[str] | None = None
     """The only buckets that the key is for. They need not exist yet."""
     expires_s: int | None = None
@@ -132,7 +132,7 @@ def _snippets(new: NewAccessKey, buckets: list[str]) -> Snippets:
     exports += f"export AWS_DEFAULT_REGION={REGION}\n"
     path = f"{folder.removesuffix('/') or 'backups'}/restic"
     repository = shlex.quote(f"s3:{new.endpoint or 'ENDPOINT'}/{path}")
-    locks = f"# restic deletes its locks: allow this key s3:DeleteObject on {path}/locks/* in the bucket's policy\n"
+    locks = f"# restic must delete {path}/locks/* and this key cannot: use a key with the role restic\n"
     return Snippets(
         f"{exports}export AWS_ENDPOINT_URL={endpoint}\n"  # older versions of aws ignore it, and would contact Amazon
         f'aws --endpoint-url "$AWS_ENDPOINT_URL" s3 ls{folder and " " + shlex.quote("s3://" + folder)}',

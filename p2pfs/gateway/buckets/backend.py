@@ -80,6 +80,10 @@ class Backend:
         view.__dict__ = vars(self) | {"_origin": origin}
         return view
 
+    def for_operation(self, operation: str) -> Backend:
+        """Return a view whose writes cause the events of this S3 operation."""
+        return self.for_origin((self._origin or Origin(""))._replace(operation=operation))
+
     def without_overwrites(self) -> Backend:
         """Return a view whose `put` never replaces an object (`write_once.put`)."""
         view = copy.copy(self)
@@ -260,16 +264,18 @@ class Backend:
         """Return the row source for `list_page`. It reads locally, as the caller's bucket lookup synced the replica."""
         return lambda key, limit: to_objects(self._client.rows_after(RowKey(kind, bucket, key, MIN_VERSION), limit))
 
+    def _read_key(self, bucket_name: str, key: str, version_id: str = "") -> tuple[KeyState, Object | None]:
+        bucket, current, version = self._find(bucket_name, key, version_id)
+        return KeyState.of(bucket, key, current, functools.partial(self.versions, bucket_name, key)), version
+
     def _change_key(
         self, bucket_name: str, key: str, decide: Callable[[KeyState, Object | None], Change], version_id: str = ""
     ) -> Object | None:
         """Commit what `decide` makes of a key's state and of the version with this ID, and again after a conflict."""
-        older = functools.partial(self.versions, bucket_name, key)
-
         def plan() -> Change:
-            bucket, current, version = self._find(bucket_name, key, version_id)
-            change, result = decide(KeyState.of(bucket, key, current, older), version)
-            return Change(self._with_origin(bucket, change), result)
+            state, version = self._read_key(bucket_name, key, version_id)
+            change, result = decide(state, version)
+            return Change(self._with_origin(state.bucket, change), result)
 
         return self.commit_in_turn(RowKey(rows.OBJECT, bucket_name, key), plan)
 
@@ -320,6 +326,22 @@ class Backend:
         result = self._change_key(bucket_name, new.key, decide)
         assert result is not None, "a put always has a result"
         return result
+
+    def replace(self, bucket: str, old: Object, to_bucket: str, new: Object) -> Object:
+        """Replace a current version by one with the same key or a free one, in one transaction. Raises Refused."""
+        def decide(target: KeyState, _: Object | None) -> Change:
+            source = target if (bucket, old.key) == (to_bucket, new.key) else self._read_key(bucket, old.key)[0]
+            _check_encrypted(target.bucket, new)
+            change, written = transactions.replace(source, old, target, new)
+            return Change(self._with_origin(source.bucket, change), written)
+
+        result = self._change_key(to_bucket, new.key, decide)
+        assert result is not None, "a put always has a result"
+        return result
+
+    def check_replace(self, bucket: str, old: Object, to_bucket: str, to_key: str) -> None:
+        """Raise Refused if `replace` would, for another key."""
+        transactions.check_replace(self._read_key(bucket, old.key)[0], old, self._read_key(to_bucket, to_key)[0])
 
     def delete(self, bucket_name: str, key: str, conditions: DeleteConditions = NO_CONDITIONS) -> Object | None:
         """Delete a key. In a versioned bucket, write a delete marker and return it.

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 from itertools import takewhile
 from typing import NamedTuple
-from urllib.parse import urlencode
 
 from p2pfs import errors
 from p2pfs.core.buckets.names import split_name
 from p2pfs.core.buckets.rows import Object
-from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files import lookup, selection
 from p2pfs.gateway.files.file_rows import FileRow, name_in, pin_name
-from p2pfs.gateway.files.upload import store_content
+from p2pfs.gateway.files.object_copy import NEEDS_CUSTOMER_KEY, ObjectCopy
 
 
 class RecoverRequest(NamedTuple):
@@ -67,15 +65,9 @@ def _authorize(node: NodeClient, backend: Backend, row: FileRow, is_copy: bool) 
             node.authorize("DeleteObject", bucket, key, marker.version_id)
         return
     if row.encrypted and node.principal.is_limited:
-        raise errors.Forbidden(f"{row.path[:200]!r} is encrypted with SSE-C; copy it through S3 with its key")
+        raise errors.Forbidden(f"{row.path[:200]!r} {NEEDS_CUSTOMER_KEY}")
     old = backend.object(bucket, key, row.version or "")
-    if old.tags:
-        node.authorize("GetObjectTagging", bucket, key, row.version or "")
-    kept = {  # an S3 client would have to ask for these, so a policy's conditions apply to them
-        "x-amz-tagging": urlencode(old.tags), "x-amz-storage-class": old.storage,
-        sse.ALGORITHM: old.encryption.get("sse"), sse.KEY_ID: old.encryption.get("kms"),
-    }
-    node.authorize("PutObject", bucket, key, headers={name: value for name, value in kept.items() if value})
+    ObjectCopy(bucket, old, bucket, key).authorize(node, backend, row.version or "")
 
 
 def _markers(backend: Backend, bucket: str, key: str) -> list[Object]:
@@ -85,14 +77,11 @@ def _markers(backend: Backend, bucket: str, key: str) -> list[Object]:
 
 def _recover_object(node: NodeClient, backend: Backend, row: FileRow, is_copy: bool) -> None:
     bucket, key = split_name(name_in(row.path))
-    if is_copy:  # as CopyObject does, it leaves the lock and the ACL to the bucket
-        old = backend.object(bucket, key, row.version or "")
-        if not old.encryption and backend.cached_bucket(bucket).requires_encryption:
-            cid, whole = old.cid, old.replace(parts=[], part_sums=[], sums={})
-            old = store_content(node, backend, bucket, lambda _: (it for it in node.read(cid)), whole)
+    if is_copy:
+        copy = ObjectCopy(bucket, backend.object(bucket, key, row.version or ""), bucket, key)
         if not node.may_overwrite(bucket, key):
             backend = backend.without_overwrites()
-        backend.put(bucket, old.as_copy(lock={}, acl="").replace(at=node.stamp_ms()), None)
+        backend.put(bucket, copy.build(node, backend), None)
         return
     for marker in _markers(backend, bucket, key):
         backend.delete_version(bucket, key, marker.version_id)

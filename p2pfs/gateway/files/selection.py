@@ -32,7 +32,8 @@ def outermost(paths: Sequence[str]) -> list[str]:
 
 
 def next_rows(
-    node: NodeClient, paths: Sequence[str], version: str, state: str, after: str | None, is_dry_run: bool
+    node: NodeClient, paths: Sequence[str], version: str, state: str, after: str | None, is_dry_run: bool,
+    limit: int = ROWS_PER_REQUEST,
 ) -> Page:
     """Return the rows that one request to change a selection handles, and the cursor for the next request."""
     if version:
@@ -42,7 +43,7 @@ def next_rows(
     found = [(f"{number:04}", expand(node, path, state)) for number, path in enumerate(outermost(paths))]
     rows: list[FileRow] = []
     for _ in range(DRY_RUN_PAGES if is_dry_run else 1):
-        page, after = read_page(found, after, ROWS_PER_REQUEST, MAX_PATHS)
+        page, after = read_page(found, after, limit, MAX_PATHS)
         rows += page
         if after is None:
             break

@@ -8,6 +8,7 @@ from p2pfs import errors
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.auth import acls, policies, public_access
 from p2pfs.gateway.s3.auth.authorization import authorize_acl
 from p2pfs.gateway.s3.object_responses import requested_version
@@ -45,7 +46,7 @@ def policy(request: S3Request) -> S3Response:
         if not bucket.policy:
             raise S3Error("NoSuchBucketPolicy", BucketName=request.bucket)
         return S3Response(bucket.policy.encode(), content_type="application/json")
-    new_policy = _read_policy(request) if request.method == "PUT" else ""
+    new_policy = read_policy(request.node, request.bucket, request.document()) if request.method == "PUT" else ""
 
     def decide(current: BucketInfo) -> dict[str, Any]:
         public_access.check_policy(current, new_policy)
@@ -55,18 +56,19 @@ def policy(request: S3Request) -> S3Response:
     return S3Response(status=204)
 
 
-def _read_policy(request: S3Request) -> str:
+def read_policy(node: NodeClient, bucket: str, body: bytes) -> str:
+    """Return the text of a valid policy. Raises S3Error MalformedPolicy."""
     def get_role(access_key: str) -> str | None:
         try:
-            return str(request.node.signer(access_key)["role"])
+            return str(node.signer(access_key)["role"])
         except errors.NotFound:
             return None
 
     try:
-        text = request.document().decode()
+        text = body.decode()
     except UnicodeDecodeError:
         raise S3Error("MalformedPolicy", "The policy is not UTF-8") from None
-    policies.validate(text, request.bucket, get_role)
+    policies.validate(text, bucket, get_role)
     return text
 
 

@@ -17,6 +17,7 @@ from p2pfs.gateway.buckets.checks import check_key as check_key_length
 from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
 from p2pfs.gateway.buckets.preconditions import check_read, write_check
 from p2pfs.gateway.buckets.sse_c import CustomerKey, check_key, read_key
+from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.upload_body import Upload
 from p2pfs.gateway.http.threads import compute
 from p2pfs.gateway.s3 import checksums
@@ -106,9 +107,9 @@ def copy_range(
     return stored, {algorithm: encode(hashes[algorithm].digest())} if algorithm else {}
 
 
-def share_content(request: S3Request, obj: Object, template: Object) -> Object:
-    """Return `template` with the source's content and stripe map, under the policy of the request's bucket."""
-    policy = request.node.bucket_policy(request.bucket) or Redundancy.of_replicas(obj.replicas)
+def share_content(node: NodeClient, bucket: str, obj: Object, template: Object) -> Object:
+    """Return `template` with the source's content and stripe map, under the policy of this bucket."""
+    policy = node.bucket_policy(bucket) or Redundancy.of_replicas(obj.replicas)
     coding = shared_coding(CID.parse(obj.cid), Coding.parse(obj.coding) if obj.coding else None, policy)
     return template.replace(
         cid=obj.cid, size=obj.size, blocks=obj.blocks, coding=str(coding or ""),
@@ -155,7 +156,7 @@ def copy(request: S3Request) -> S3Response:
         new, sums = copy_range(request, obj, range(obj.length), new, key, algorithm)
         new = new.replace(sums=sums)
     else:
-        new, source_key = share_content(request, obj, new), _source_key(request, obj)
+        new, source_key = share_content(request.node, request.bucket, obj, new), _source_key(request, obj)
         if algorithm:
             new = new.replace(sums=get_checksums(request, obj, source_key, [algorithm]), part_sums=[])
         if key is not None and source_key is not None:

@@ -156,7 +156,7 @@ def _copy_part(request: S3Request, row_key: RowKey, upload: Object, part: Object
         # the MD5 or the encryption differs from the source's
         part, sums = copy_range(request, origin, span, part, key, algorithm)
     else:
-        part = share_content(request, origin, part).replace(etag=origin.etag)
+        part = share_content(request.node, request.bucket, origin, part).replace(etag=origin.etag)
         sums = get_checksums(request, origin, None, [algorithm] if algorithm else [])
     _write_part(request, row_key, part_checksums.with_sums(part, sums, key))
     return xml_response("CopyPartResult", [

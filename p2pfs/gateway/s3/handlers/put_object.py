@@ -119,11 +119,9 @@ def parse_metadata(request: S3Request, headers: Mapping[str, str]) -> Object:
     acl = acls.from_headers(headers)
     if acl:
         authorization.authorize_acl(request, request.backend.bucket(request.bucket), acl)
-    stored = {name: check_value(name, headers.get(key, "")) for key, name in STORED_HEADERS.items()}
-    stored["Content-Encoding"] = stored_encoding(headers)
     return _BLANK.replace(
-        headers={name: value for name, value in stored.items() if value} | redirect_header(headers),
-        meta=_user_metadata(headers),
+        headers=stored_headers(headers),
+        meta=user_metadata(headers),
         tags=_tags(headers),
         lock=object_lock_xml.from_headers(headers, request.node.stamp_ms()),
         acl=acl,
@@ -131,7 +129,15 @@ def parse_metadata(request: S3Request, headers: Mapping[str, str]) -> Object:
     )
 
 
-def _user_metadata(headers: Mapping[str, str]) -> dict[str, str]:
+def stored_headers(headers: Mapping[str, str]) -> dict[str, str]:
+    """Return the standard headers that an object keeps. Raises S3Error."""
+    stored = {name: check_value(name, headers.get(key, "")) for key, name in STORED_HEADERS.items()}
+    stored["Content-Encoding"] = stored_encoding(headers)
+    return {name: value for name, value in stored.items() if value} | redirect_header(headers)
+
+
+def user_metadata(headers: Mapping[str, str]) -> dict[str, str]:
+    """Return the `x-amz-meta-` headers without that prefix. Raises S3Error."""
     meta = {key.removeprefix(META): value for key, value in headers.items() if key.startswith(META)}
     if sum(len(key) + len(value) for key, value in meta.items()) > MAX_META_BYTES:
         raise S3Error("MetadataTooLarge", MaxSizeAllowed=str(MAX_META_BYTES))

@@ -16,7 +16,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.directory import DirEntry, build_directory
 from p2pfs.core.ipld.directory_edit import Change, edit_tree
 from p2pfs.core.json_records import decode
-from p2pfs.core.meta.pins import Pin
+from p2pfs.core.meta.pins import Pin, check_name
 from p2pfs.core.meta.tree_size import content_size
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
@@ -30,6 +30,7 @@ from p2pfs.node.transfer.ingest import Ingest
 
 MAX_WAIT_S = 600.0
 """How long a change waits for other changes to the same name."""
+_REPIN_FORMS = ({"version"}, {"changes"}, {"changes", "base"}, {"to"}, {"to", "dry_run"})
 _locks: weakref.WeakValueDictionary[tuple[str, str], Any] = weakref.WeakValueDictionary()
 
 
@@ -39,12 +40,66 @@ class _Unpins(NamedTuple):
 
 
 def repin(services: Services, session: Session, line: Line) -> None:
-    """REPIN: give a name a new current version: an earlier one (`version`), or its directory after `changes`."""
-    options = read_options(session.body(), {"version": str, "changes": list})
-    if options.keys() - {"role"} not in ({"name", "version"}, {"name", "changes"}):
-        raise errors.UsageError("REPIN requires a name, and either version or changes")
+    """REPIN: give a name a new current version, or move its versions to the name `to`."""
+    options = read_options(session.body(), {"version": str, "changes": list, "base": str, "to": str})
+    if "name" not in options or options.keys() - {"name", "role"} not in _REPIN_FORMS:
+        raise errors.UsageError("REPIN requires a name, and either version, changes or to")
+    services.replicated_catalog.check_space()
+    pin = (_rename if "to" in options else _add_version)(services, session, options)
+    session.reply(wire.dump_json({"cid": str(pin.cid), "name": pin.name}))
+
+
+def _rename(services: Services, session: Session, options: dict[str, Any]) -> Pin:
+    """Pin all versions under the new name, and only then remove the old ones. Their blocks stay pinned throughout."""
+    catalog, name, to = services.replicated_catalog, options["name"], options["to"]
+    try:
+        check_name(to)
+    except errors.ProtocolError as error:
+        raise errors.Refused(str(error)) from None
+    if not name or to in ("", name):
+        raise errors.UsageError("a rename needs two different names")
+    current = _base(services, options)
+    if options.get("dry_run"):
+        _versions_to_rename(services, name, to)
+        return current._replace(name=to)
+    ingest = new_ingest(services, {"replicas": current.replicas})
+    first, second = sorted((name, to))  # opposite renames must not wait for each other
+    with run_ingest(session, ingest), _exclusive(services, ingest, first), _exclusive(services, ingest, second):
+        versions = _versions_to_rename(services, name, to)
+        renamed = [it._replace(name=to, origin=services.cluster.id) for it in reversed(versions)]
+        for start in range(0, len(renamed), pin_versions.PAGE):
+            page = renamed[start : start + pin_versions.PAGE]
+            publish_pins(services, ingest, page, effective_rights(session, options))
+        if list(pin_versions.live(catalog, name)) != versions or not _is_free(services, to, versions):
+            raise errors.Refused(f"{name!r} or {to!r} was changed in the meantime; both names stay, see their versions")
+        pin_versions.remove_versions(catalog, versions, services.cluster.id)
+    return renamed[-1]
+
+
+def _versions_to_rename(services: Services, name: str, to: str) -> list[Pin]:
+    versions = list(pin_versions.live(services.replicated_catalog, name))
+    if not versions:
+        raise errors.Refused(f"{name!r} was removed in the meantime")
+    if not _is_free(services, to, versions):
+        raise errors.Refused(f"{to!r} already exists")
+    return versions
+
+
+def _is_free(services: Services, name: str, versions: list[Pin]) -> bool:
+    """Return whether a name has nothing but what an interrupted rename of these versions may have left."""
+    catalog, ours = services.replicated_catalog, {(it.cid, it.created) for it in versions}
+    for place, pin in enumerate(pin_versions.live(catalog, name)):
+        if (pin.cid, pin.created) not in ours:
+            # The old name loses its oldest versions first, so the current one is never among those.
+            removed = catalog.run(catalog.catalog.record, (pin.cid, versions[0].name))
+            if place == 0 or removed is None or removed.created != pin.created:
+                return False
+    return True
+
+
+def _add_version(services: Services, session: Session, options: dict[str, Any]) -> Pin:
+    """Pin an earlier `version` again, or the directory after `changes`, if its root still is `base`."""
     catalog = services.replicated_catalog
-    catalog.check_space()
     old = Protection.of(_base(services, options))
     if old.map is not None:
         services.stripes.preload(old.map)
@@ -66,7 +121,7 @@ def repin(services: Services, session: Session, line: Line) -> None:
         publish_pins(services, ingest, [pin], effective_rights(session, options))
         if "changes" in options:
             _check_no_other_change(services, base, pin)
-    session.reply(wire.dump_json({"cid": str(pin.cid), "name": pin.name}))
+    return pin
 
 
 def _base(services: Services, options: dict[str, Any]) -> Pin:
@@ -78,6 +133,8 @@ def _base(services: Services, options: dict[str, Any]) -> Pin:
         pin = catalog.run(catalog.catalog.find_name, name)
     if pin is None:
         raise errors.NotFound(f"{name[:200]!r} has no such version")
+    if "base" in options and pin.cid != CID.parse(options["base"]):
+        raise errors.Refused(f"{name!r} got another version in the meantime; try again")
     return pin
 
 
