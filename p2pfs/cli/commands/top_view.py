@@ -26,6 +26,7 @@ STYLES = {"healthy": "bold green", "degraded": "bold yellow", "at-risk": "bold r
           "alive": "green", "draining": "cyan", "suspect": "yellow", "dead": "red", "no-disk": "red"}
 BARS = " ▁▂▃▄▅▆▇█"
 USAGE_BAR_WIDTH = 10
+NEARLY_FULL = 0.9
 MAX_REASONS = 4
 OTHER_LINES = 13
 """Screen lines used by everything other than nodes and reasons."""
@@ -76,11 +77,16 @@ def _verdict(history: NodeHistory, status: Status, peers: Sequence[Peer]) -> Ite
     unhealthy = sum(peer.state not in ("alive", "draining") for peer in peers)
     first = _line(status.verdict, STYLES.get(status.verdict, ""))
     first.append(f"  {plural(len(peers), 'node')}{f', {unhealthy} of them unhealthy' if unhealthy else ''}", "default")
+    if full := sum(peer.state == "alive" and _used_share(peer) > NEARLY_FULL for peer in peers):
+        first.append(f", {full} nearly full", "bold yellow")  # its reason is among the last, which may not fit
     seen = time.strftime("%H:%M:%S", time.localtime(time.time() - ago_s))
     first.append(f"; as {printable(status.node)} sees it, {seen}", "dim")
     yield first
-    for reason in status.reasons[:MAX_REASONS]:
+    shown = status.reasons if len(status.reasons) <= MAX_REASONS else status.reasons[: MAX_REASONS - 1]
+    for reason in shown:
         yield _line(f"  {reason}")
+    if more := len(status.reasons) - len(shown):
+        yield _line(f"  and {more} more; p2pfs-cli status lists them", "dim")
 
 
 def _nodes(peers: Sequence[Peer], max_rows: int, width: int) -> Table:
@@ -106,12 +112,16 @@ def _nodes(peers: Sequence[Peer], max_rows: int, width: int) -> Table:
     return table
 
 
+def _used_share(peer: Peer) -> float:
+    return peer.used / (peer.used + peer.free) if peer.used and peer.free is not None else 0.0
+
+
 def _usage_bar(peer: Peer) -> Text:
     if peer.used is None or peer.free is None or not peer.used + peer.free:
         return _line("-" if peer.used is None else f"{size(peer.used)} used")
-    fraction = peer.used / (peer.used + peer.free)
+    fraction = _used_share(peer)
     full = round(fraction * USAGE_BAR_WIDTH)
-    bar = Text("█" * full, "red" if fraction > 0.9 else "blue", no_wrap=True)
+    bar = Text("█" * full, "red" if fraction > NEARLY_FULL else "blue", no_wrap=True)
     bar.append("░" * (USAGE_BAR_WIDTH - full), "dim")
     return bar.append(f" {size(peer.free)} free", "default")
 
@@ -126,6 +136,8 @@ def _background_work(history: NodeHistory, status: Status) -> Iterator[Text]:
         yield _line(f"repair  {size(status.left_bytes)} to copy or move, {eta}{local_rate}")
     elif status.shortage:
         yield _line("repair  not possible until there is another node")
+    elif status.stripes and (status.stripes.degraded or status.stripes.at_risk):
+        yield _line("repair  not possible until there is another disk or node")
     else:
         yield _line("repair  nothing to do")
     if stripes := stripes_text(status.stripes):

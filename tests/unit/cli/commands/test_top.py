@@ -9,7 +9,7 @@ from typing import Any, cast
 import pytest
 
 from p2pfs import errors
-from p2pfs.cli.commands import top
+from p2pfs.cli.commands import top, top_view
 from p2pfs.cli.commands.top_state import NodeCounters, NodeHistory, Sample, parse_counters
 from p2pfs.cli.commands.top_view import sparkline
 
@@ -61,3 +61,17 @@ def test_without_rich_top_says_how_to_get_it(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setitem(sys.modules, "p2pfs.cli.commands.top_view", None)
     with pytest.raises(errors.UsageError, match="pip install rich"):
         top._load_view()
+
+
+def test_many_reasons_do_not_hide_that_a_node_is_nearly_full() -> None:
+    history = NodeHistory()
+    history.record(sample(0.0))
+    status: Any = SimpleNamespace(verdict="degraded", node="a", reasons=list("uvwxyz"))
+    peers: Any = [SimpleNamespace(state="alive", used=95, free=free) for free in (5, 50, None)]
+    first, *_, last = top_view._verdict(history, status, peers)
+    assert "3 nodes, 1 nearly full" in first.plain and "and 3 more" in last.plain
+
+
+def test_stripes_without_a_spare_disk_are_not_nothing_to_do() -> None:
+    status: Any = SimpleNamespace(left_bytes=0, shortage="", stripes=SimpleNamespace(degraded=0, at_risk=3))
+    assert "another disk" in next(top_view._background_work(NodeHistory(), status)).plain
