@@ -54,6 +54,7 @@ from p2pfs.node.meta.replicated_catalog import PinResponse
 from p2pfs.node.status.health import NodeHealth
 from p2pfs.s3_source.server import UNREADABLE
 from p2pfs.setup.join_request import parse_join_response
+from p2pfs.store.capacity_file import parse_samples
 from p2pfs.store.disks.metadata_position import parse_starts
 from p2pfs.store.disks.settings_file import parse_settings
 from p2pfs.store.json_checksum import add_checksum
@@ -437,6 +438,7 @@ TARGETS: dict[str, Target] = {
         Target("recovery-kit", recovery_kit.parse, (errors.Corrupt,), words=(recovery_kit.FORMAT, "sha256", *_JSON)),
         Target("starts", lambda data: parse_starts(add_checksum(data)), (), words=("sequence", "stamp", *_JSON)),
         Target("settings", lambda data: parse_settings(add_checksum(data)), (), words=("settings", *_JSON)),
+        Target("capacity", parse_samples, ()),
         Target("clock", parse_checkpoint, (), max_bytes=64),
         Target("master-keys", key_text.parse, (), encrypted.check_master_keys, ("p2pfs master keys 1 ", " ", "\n")),
         Target(

@@ -53,6 +53,7 @@ from p2pfs.node.repair.scrub import Scrub
 from p2pfs.node.services import Services
 from p2pfs.node.status.drain import DRAINING, await_drained
 from p2pfs.node.status.health_monitor import HealthMonitor
+from p2pfs.node.status.usage import CapacityRecorder
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.blocks_in_flight import scale_pools
 from p2pfs.node.transfer.buffers import BufferPool
@@ -305,7 +306,7 @@ class Node:
         return [
             HealthMonitor(services), *self._gateways,
             self._server.close, local.store.stop_recount, self._connections.close,
-            MirrorWorker(services), ConversionWorker(services),
+            MirrorWorker(services), ConversionWorker(services), CapacityRecorder(services),
             services.audit, services.scrub, services.traffic,
             DiskMonitor(local, cluster.membership, lambda: self.config, self._fail, self._disks),
             MasterKeyWorker(services.master_keys, clock.confirmed_ms),

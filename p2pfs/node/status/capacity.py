@@ -44,10 +44,13 @@ class NodeCapacity(NamedTuple):
 _parse_capacity = partial(wire.decode_body, NodeCapacity)
 
 
-def cluster_capacity(services: Services) -> dict[str, Any]:
-    """Return the disk usage of all members, and how much more the cluster can store."""
+def cluster_capacity(services: Services, should_recount: bool = True) -> dict[str, Any]:
+    """Return the disk usage of all members, and how much more the cluster can store.
+
+    Callers that poll do without the recount of recent removals, which makes every member walk its pins.
+    """
     cluster = services.cluster
-    reported, unresponsive = _all_capacities(services)
+    reported, unresponsive = _all_capacities(services, should_recount)
     members: list[dict[str, Any]] = []
     for member in cluster.members():
         report = reported.get(member.id)
@@ -92,15 +95,16 @@ def node_capacity(services: Services) -> NodeCapacity:
     )
 
 
-def _all_capacities(services: Services) -> tuple[dict[str, NodeCapacity], set[str]]:
+def _all_capacities(services: Services, should_recount: bool) -> tuple[dict[str, NodeCapacity], set[str]]:
     """Return the members' reports by ID, and the IDs of the live members that did not respond."""
     responses = services.cluster.query_peers(_parse_capacity, "ROOM", "node")
     others = list(responses.results.values())
-    with contextlib.closing(green.Group("recount")) as group:
-        group.spawn("own", services.audit.count_removals, RECOUNT_S)
-        if any(it.is_counting for it in others):  # an older peer refuses this scope, and its first report stands
-            others += services.cluster.query_peers(_parse_capacity, "ROOM", RECOUNT).results.values()
-        group.join(RECOUNT_S)
+    if should_recount:
+        with contextlib.closing(green.Group("recount")) as group:
+            group.spawn("own", services.audit.count_removals, RECOUNT_S)
+            if any(it.is_counting for it in others):  # an older peer refuses this scope, and its first report stands
+                others += services.cluster.query_peers(_parse_capacity, "ROOM", RECOUNT).results.values()
+            group.join(RECOUNT_S)
     return {report.id: report for report in [node_capacity(services), *others]}, responses.unresponsive
 
 

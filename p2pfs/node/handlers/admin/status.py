@@ -22,6 +22,7 @@ from p2pfs.node.status.gauges import refresh_gauges
 from p2pfs.node.status.health import node_health
 from p2pfs.node.status.report import peer_rows
 from p2pfs.node.status.report import status_report as status_report
+from p2pfs.node.status.usage import USAGE, cluster_usage
 
 _gather_lock = green.Semaphore(1)
 
@@ -98,6 +99,9 @@ def metrics_text(services: Services, session: Session, line: Line) -> None:
 
 def capacity(services: Services, session: Session, line: Line) -> None:
     """ROOM: report the disk usage of this node, or that of all members and how much more the cluster can store."""
+    if line.args[0] == USAGE:
+        session.reply(wire.dump_json(encode(cluster_usage(services))))
+        return
     if is_recount := line.args[0] == RECOUNT:
         services.audit.count_removals(RECOUNT_S)
     report = node_capacity if is_recount or not is_cluster_scope(line) else cluster_capacity

@@ -12,6 +12,8 @@ from typing import NamedTuple
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.raft import await_voters
 from p2pfs import Client
+from p2pfs.core.status.capacity_trend import SpaceSample
+from p2pfs.store.capacity_file import save_samples
 from p2pfs.store.datadir import WITH_LEDGER, has_feature
 from p2pfs.store.disks.metadata_copy import JOURNALS, LEDGER, read_manifests
 from p2pfs.store.meta.catalog_dump import write_snapshot
@@ -101,6 +103,7 @@ class Template:
         for node in self.cluster:
             _plant_leftovers(node.data_dir)
             write_snapshot(node.data_dir / "catalog-dropped-1750000000000.jsonl", [], 0)
+            save_samples(node.data_dir, [SpaceSample(1750000000, 1, 2, 3)])
         for disk in self.disks:
             _plant_leftovers(disk)
             _write(disk / "incoming" / _GARBAGE_NAME, GARBAGE)

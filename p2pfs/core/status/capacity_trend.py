@@ -1,0 +1,96 @@
+"""The history of the cluster's used space, and the forecast of when it is full. All sizes include redundancy."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Sequence
+from typing import Literal, NamedTuple
+
+from p2pfs.core.json_records import Count
+
+HOUR_S, DAY_S = 3600, 86400
+HOURLY_SAMPLES, DAILY_SAMPLES = 8 * 24, 366
+WINDOW_S = 7 * DAY_S
+"""A whole week, so that daily and weekly cycles of backups and pruning cancel out."""
+MIN_OBSERVED_S = 2 * DAY_S
+MOVING = 0
+"""The layout of a sample that was taken while blocks were repaired, moved or converted."""
+
+
+class SpaceSample(NamedTuple):
+    """The space of the cluster at one time, with redundancy."""
+
+    at: Count
+    """Unix time in seconds."""
+    used_bytes: Count
+    usable_bytes: Count
+    """What `used_bytes` can grow to before stores fail."""
+    layout: Count
+    """A hash of the members, their disks and the redundancy; 0 while blocks are being moved."""
+
+
+class Forecast(NamedTuple):
+    """When the cluster is full if it grows as in the last week."""
+
+    state: Literal["growing", "steady", "learning", "incomplete", "full"]
+    """`learning`: there is too little history. `incomplete`: a node or a disk is away."""
+    observed_s: int = 0
+    bytes_per_day: int | None = None
+    full_in_s: int | None = None
+
+
+class ClusterUsage(NamedTuple):
+    """What the cluster holds, and how its space develops."""
+
+    buckets: int | None
+    """Null, like the next two, if the node cannot read its ledger."""
+    objects: int | None
+    object_bytes: int | None
+    """The size of all versions and uploaded parts, before deduplication and redundancy."""
+    fits_bytes: int
+    """How much more content fits, as in `p2pfs-cli df`."""
+    policy: str
+    """The redundancy that `fits_bytes` assumes."""
+    held_bytes: int
+    """The space that removed files still take."""
+    now: SpaceSample
+    history: list[SpaceSample]
+    """Oldest first: daily for a year, and hourly for the last eight days."""
+    forecast: Forecast
+
+
+def with_sample(samples: Sequence[SpaceSample], new: SpaceSample) -> list[SpaceSample]:
+    """Append a sample, and thin out the earlier ones. The limits are counts, so a wrong clock expires nothing."""
+    samples = [*samples, new]
+    daily = {it.at // DAY_S: it for it in samples[:-HOURLY_SAMPLES]}
+    return [*list(daily.values())[-DAILY_SAMPLES:], *samples[-HOURLY_SAMPLES:]]
+
+
+def timeline(samples: Sequence[SpaceSample], now_s: int) -> list[SpaceSample]:
+    """Return the samples of the year up to `now_s` in order. Where the clock was set back, the later ones count."""
+    kept: list[SpaceSample] = []
+    for sample in reversed(samples):
+        if now_s - DAILY_SAMPLES * DAY_S <= sample.at < (kept[-1].at if kept else now_s + 1):
+            kept.append(sample)
+    return kept[::-1]
+
+
+def forecast(history: Sequence[SpaceSample], now: SpaceSample) -> Forecast:
+    """Extrapolate the mean growth in a `timeline`.
+
+    A change of the layout changes the used space although nobody stored anything, so such steps are left out.
+    """
+    if now.used_bytes >= now.usable_bytes:
+        return Forecast("full")
+    settled = [it for it in history if it.layout != MOVING and it.at >= history[-1].at - WINDOW_S]
+    steps = [
+        (old, new) for old, new in itertools.pairwise(settled)
+        if old.layout == new.layout and new.at >= now.at - WINDOW_S
+    ]
+    observed_s = sum(new.at - old.at for old, new in steps)
+    if observed_s < MIN_OBSERVED_S:
+        return Forecast("learning", observed_s)
+    per_day = sum(new.used_bytes - old.used_bytes for old, new in steps) * DAY_S // observed_s
+    if per_day <= 0:
+        return Forecast("steady", observed_s, per_day)
+    return Forecast("growing", observed_s, per_day, (now.usable_bytes - now.used_bytes) * DAY_S // per_day)
