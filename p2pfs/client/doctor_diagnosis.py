@@ -2,19 +2,46 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Sequence
+
 from p2pfs import errors
 from p2pfs.client.client import Client
 from p2pfs.client.doctor_findings import Finding, findings
-from p2pfs.client.reports import Facts
+from p2pfs.client.reports import Facts, Status
+
+_SUMMARY = "stored data is"
+_IN_STATUS = {
+    "it is dead": "^dead: NODE",
+    "it did not report": "^no answer from .*NODE",
+    "it is nearly full": "^NODE is nearly full",
+    "its disk accepts no writes": "^the disk of NODE rejects writes|^on NODE, no disk",
+    "its clock is": "clock of NODE",
+    "cannot reach it": "^NODE reaches ",
+    "members are called": "members are called",
+}
+"""Words of a finding, and the pattern of the reason in which `status` says the same."""
 
 
-def diagnose(client: Client) -> tuple[list[Facts], list[Finding]]:
+def diagnose(client: Client, status: Status | None = None) -> tuple[list[Facts], list[Finding]]:
     """Check all members through one node, and return their facts and all findings."""
     nodes = _facts(client)
-    results = [*findings(nodes), *_health_findings(client)]
+    results = [*findings(nodes), *_health_findings(status or client.status())]
     if nodes[0].is_older:
         results.append(Finding(nodes[0].name, "it cannot check the other nodes", "use a newer node", False))
     return nodes, results
+
+
+def beyond_status(results: Sequence[Finding], reasons: Sequence[str]) -> list[Finding]:
+    """Leave out the findings that repeat a reason of `status`. The two have other thresholds, so each is looked up."""
+    def is_repeated(finding: Finding) -> bool:
+        node = rf"(?<![\w.-]){re.escape(finding.node)}(?![\w.-])"
+        patterns = [it.replace("NODE", node) for words, it in _IN_STATUS.items() if words in finding.what]
+        return any(
+            reason.startswith(finding.what) or any(re.search(it, reason) for it in patterns) for reason in reasons
+        )
+
+    return [it for it in results if not it.what.startswith(_SUMMARY) and not is_repeated(it)]
 
 
 def _facts(client: Client) -> list[Facts]:
@@ -28,8 +55,7 @@ def _facts(client: Client) -> list[Facts]:
         ]
 
 
-def _health_findings(client: Client) -> list[Finding]:
-    status = client.status()
+def _health_findings(status: Status) -> list[Finding]:
     others = [
         Finding(it.node, f"its disk {it.path} is full", "free some space on it, add a disk, or raise its limits")
         for it in status.disks or [] if it.state == "full"
@@ -42,5 +68,5 @@ def _health_findings(client: Client) -> list[Finding]:
     if not status.reasons or status.reasons[0] not in texts:
         reason = f": {status.reasons[0]}" if status.reasons else ""
         advice = "`p2pfs-cli status` shows the details"
-        results.insert(0, Finding("", f"stored data is {status.verdict}{reason}", advice))
+        results.insert(0, Finding("", f"{_SUMMARY} {status.verdict}{reason}", advice))
     return results + others

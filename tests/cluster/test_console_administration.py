@@ -353,7 +353,7 @@ def test_controls_follow_the_role(page: Page, s3: Any, role: str, offered: str) 
     assert not page.all("main button")
     page.press("Cluster", "nav")
     page.wait_text("#node-list", "node-a")
-    assert page.text("main button") == "Check again"
+    assert not page.all("main button")
     assert "Keys" not in page.text("nav")
 
 
@@ -376,7 +376,7 @@ def test_pages_fit_every_width_without_errors_or_other_hosts(page: Page, s3: Any
 
 
 def test_a_frozen_node_is_marked_stale(page: Page) -> None:
-    page.open("cluster", "read")
+    page.open("", "read")
     page.wait_text("#headline", "Healthy")
     page.driver.execute_async_script(AWAIT_BEATS)  # the first status may be a cached one, which has no time
     page.node.signal(signal.SIGSTOP)
@@ -396,12 +396,12 @@ def test_a_node_is_invited_drained_and_forgotten(driver: Browser, tmp_path: Path
         make_key(cluster[0].control)
         page = Page(cluster[0], driver)
         page.open("cluster")
-        page.wait_text("#headline", "Healthy")
+        page.wait_text("#health", "Healthy")
         page.wait_text("#legend", "1 fully replicated")
         page.wait_text("#ledger", "voters node-a, node-b, node-c")
         page.wait_text("#node-list", "leader, lag 0")
         page.wait_text("#node-list", "voter, lag 0")
-        page.wait_text("#throughput", "peak")
+        page.wait_text("#latency", "min ago")
         page.element('[aria-label="Open its console: node-b"]')
 
         page.press("Scrub now")
@@ -419,7 +419,7 @@ def test_a_node_is_invited_drained_and_forgotten(driver: Browser, tmp_path: Path
         page.element('[aria-label="Drain: node-a"]')
 
         cluster[2].kill()
-        page.wait_text("#doctor li", "node-c")
+        page.wait_text("#notice", "node-c")
         page.press("Forget: node-c")
         page.element(".loss ~ .field input").send_keys("node-c")
         page.finish()
@@ -431,16 +431,21 @@ def test_a_dead_node_is_shown(driver: Browser, tmp_path: Path) -> None:
         with Client(cluster[0].control) as client:
             client.store(io.BytesIO(b"text"), name="notes.md")
         page = Page(cluster[0], driver)
-        page.open("cluster", "read")
+        page.open("", "read")
         page.wait_text("#headline", "Healthy")
         cluster[2].kill()
         page.wait_text("#headline", "Degraded: 2 of 3 replicas")
+        page.wait_text("#problems", "node-c is dead")
+        page.wait_text("#forecast", "while a node or a disk is away")
+        page.wait(lambda: "Checking" not in page.text("#problems"), "doctor has answered")
+        assert page.text("main").count("dead") == 1
+        page.press("Nodes and disks")
         page.wait_text("#node-list", "dead")
         page.wait_text("#legend", "2 of 3 replicas, no node for more")
         page.wait_text("#repair", "Not possible")
         assert not page.all("#node-list button")
         cluster[0].kill()
-        page.wait_text("#headline", "The node does not answer")
+        page.wait_text("#notice", "The node does not answer")
 
 
 def test_each_disk_is_shown(driver: Browser, tmp_path: Path) -> None:
@@ -453,8 +458,7 @@ def test_each_disk_is_shown(driver: Browser, tmp_path: Path) -> None:
             client.store(io.BytesIO(b"text"), name="notes.md")
         page = Page(cluster[0], driver)
         page.open("cluster", "read")
-        page.wait_text("#reasons", "1 node, 2 replicas of each block")
         page.wait_text(".disks", str(disks[2]))
         disks[1].rename(tmp_path / "away")
         page.wait_text(".disks", "missing")
-        page.wait_text("#reasons", "p2pfs-cli disk forget")
+        page.wait_text("#notice", "is missing")

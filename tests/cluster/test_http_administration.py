@@ -14,7 +14,7 @@ from botocore.exceptions import ClientError
 
 from devtools.harness.cluster import Cluster, wait_until
 from p2pfs.core.meta.ledger import RowKey
-from p2pfs.gateway.api import bucket_routes, cluster_routes, key_routes
+from p2pfs.gateway.api import bucket_routes, cluster_disks, cluster_routes, key_routes
 from p2pfs.gateway.api.route_types import Route
 from p2pfs.gateway.api.routes import ROUTES
 from tests.cluster.buckets import boto, change, listed_keys, rows, serving
@@ -24,6 +24,7 @@ from tests.cluster.test_http_api import Api
 OPEN = {
     "GET buckets": "read", "GET buckets/{bucket}": "read", "POST buckets": "store", "GET status": "read",
     "GET peers": "read", "GET transfers": "read", "GET cluster": "read", "GET doctor": "read", "GET drain": "read",
+    "GET usage": "read",
 }
 """The routes that need less than the role admin."""
 
@@ -59,7 +60,7 @@ def s3_status(api: Api, access_key: str, secret_key: str, bucket: str) -> str:
 
 
 @pytest.mark.parametrize(
-    "route", [*bucket_routes.ROUTES, *key_routes.ROUTES, *cluster_routes.ROUTES],
+    "route", [*bucket_routes.ROUTES, *key_routes.ROUTES, *cluster_routes.ROUTES, *cluster_disks.ROUTES],
     ids=lambda route: f"{route.method} {route.path}",
 )
 def test_route_needs_its_role(api: Api, route: Route) -> None:

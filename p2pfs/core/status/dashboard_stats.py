@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Iterable
-from typing import Annotated, NamedTuple
+from collections.abc import Iterable, Sequence
+from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.audit_counts import AuditCounts
@@ -78,20 +78,35 @@ class TrafficSample(NamedTuple):
     """Blocks read for those requests."""
     read_ms: int = 0
     """Total time spent waiting for those blocks."""
+    http_requests: int = 0
+    http_refused: int = 0
+    """Those of them with a status from 400 to 499."""
+    http_failed: int = 0
+    """Those with a status of 500 or more."""
 
 
 class _Traffic(NamedTuple):
     steps: Annotated[list[tuple[_Sum, _Sum, _Sum, _Sum, _Sum]], at_most(STEPS)]
+    http: Annotated[tuple[tuple[_Sum, _Sum, _Sum], ...], at_most(STEPS)] = ()
+    """The rest of each step. It is apart because older versions accept only steps of five numbers."""
 
 
 def parse_traffic(body: bytes) -> list[TrafficSample]:
     """Validate and decode a TRAFFIC response. Raises ProtocolError."""
-    return list(map(TrafficSample._make, wire.decode_body(_Traffic, body).steps))
+    steps, http = wire.decode_body(_Traffic, body)
+    if http and len(http) != len(steps):
+        raise errors.ProtocolError("a TRAFFIC response must have an entry in `http` for each step")
+    return [TrafficSample(*step, *rest) for step, rest in zip(steps, http or [(0, 0, 0)] * len(steps), strict=True)]
 
 
-def traffic_to_wire(steps: Iterable[TrafficSample]) -> bytes:
+def traffic_to_json(steps: Sequence[TrafficSample]) -> dict[str, Any]:
+    """Return the fields of a TRAFFIC response."""
+    return {"step_s": STEP_S, "steps": [step[:5] for step in steps], "http": [step[5:] for step in steps]}
+
+
+def traffic_to_wire(steps: Sequence[TrafficSample]) -> bytes:
     """Encode a TRAFFIC response."""
-    return wire.dump_json({"step_s": STEP_S, "steps": [list(step) for step in steps]})
+    return wire.dump_json(traffic_to_json(steps))
 
 
 def sum_traffic(all_series: Iterable[list[TrafficSample]]) -> list[TrafficSample]:

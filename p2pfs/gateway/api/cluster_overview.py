@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from p2pfs.client.doctor_diagnosis import diagnose
+from p2pfs.client.doctor_diagnosis import beyond_status, diagnose
 from p2pfs.client.doctor_findings import Finding
 from p2pfs.client.reports import ScrubState
 from p2pfs.config import is_loopback
@@ -56,6 +56,8 @@ class Diagnosis(NamedTuple):
     findings: list[Finding]
     consoles: dict[str, str]
     """The URL of each node's console, by node ID, as far as it is known and can be reached from this node."""
+    beyond_status: list[Finding]
+    """The findings that are not among the reasons of `status`."""
 
 
 def overview(call: ApiCall) -> ClusterOverview:
@@ -76,11 +78,14 @@ def overview(call: ApiCall) -> ClusterOverview:
 def doctor(call: ApiCall) -> Diagnosis:
     """Check all members, which takes a few seconds."""
     call.ctx.node.require_token("the findings of doctor")  # it writes to every disk, and describes the machines
-    nodes, findings = diagnose(call.ctx.node)
+    status = call.ctx.node.status()
+    nodes, findings = diagnose(call.ctx.node, status)
     # Another machine's loopback URL would lead the browser to the wrong node.
     here = {it.id for it in call.ctx.node.peers() if it.self or (it.address and is_loopback(it.address))}
     consoles = {
         it.id: it.console_url for it in nodes
         if it.console_url and (match := _URL.fullmatch(it.console_url)) and (it.id in here or not is_loopback(match[1]))
     }
-    return Diagnosis(not any(it.is_wrong for it in findings), findings, consoles)
+    return Diagnosis(
+        not any(it.is_wrong for it in findings), findings, consoles, beyond_status(findings, status.reasons)
+    )

@@ -2,6 +2,7 @@
 
 from p2pfs.gateway.api import (
     bucket_routes,
+    cluster_disks,
     cluster_routes,
     content_routes,
     file_routes,
@@ -16,4 +17,5 @@ ROUTES = (
     *key_routes.ROUTES,
     *share_routes.ROUTES,
     *cluster_routes.ROUTES,
+    *cluster_disks.ROUTES,
 )

@@ -29,6 +29,7 @@ from p2pfs.core.meta.ledger import Origin, RowKey, Txn
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.status import dashboard_stats
+from p2pfs.core.status.capacity_trend import ClusterUsage
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.gateway.common.master_keys import MasterKeyCache
 from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
@@ -47,6 +48,7 @@ ENTRY_OVERHEAD_BYTES = 512
 """The memory overhead of a cached file, in addition to its content."""
 CLOCK_TTL_S = 1.0
 """How long the node's time is extrapolated with the monotonic clock before it is fetched again."""
+OLDER_NODE = "the node is older than its gateway; restart it to finish the upgrade"
 
 
 class Resolved(NamedTuple):
@@ -271,6 +273,13 @@ class NodeClient(Client):
         """Return the cluster's traffic over the last hour."""
         return dashboard_stats.parse_traffic(self._calls.request(self._deadline(), "TRAFFIC", "cluster"))
 
+    def cluster_usage(self) -> ClusterUsage:
+        """Return the cluster's totals, its space over time, and the forecast."""
+        try:
+            return decode(ClusterUsage, self._calls.object(self._deadline(), "ROOM", "usage"))
+        except errors.UsageError:
+            raise errors.Unready(OLDER_NODE) from None
+
     def small_blocks(self, cids: list[CID]) -> dict[CID, bytes]:
         """Fetch up to `block_batch.MAX_BLOCKS_PER_BATCH` verified raw blocks of at most 64 KiB each. The result may
         omit some.
@@ -298,7 +307,7 @@ class NodeClient(Client):
         try:
             page = self._call_json("BROWSE", {**scan._asdict(), "bucket": bucket, "state": state})
         except errors.UnknownVerb:
-            raise errors.Unready("the node is older than its gateway; restart it to finish the upgrade") from None
+            raise errors.Unready(OLDER_NODE) from None
         return page["entries"], page["next"]
 
     def one_pin(self, name: str, cid: CID) -> dict[str, Any] | None:

@@ -13,9 +13,10 @@ from werkzeug.wrappers import Response
 from p2pfs import errors, green
 from p2pfs.client.parity_text import parity_text, stripes_text
 from p2pfs.core.json_records import encode
-from p2pfs.core.status.dashboard_stats import STEP_S
+from p2pfs.core.status.dashboard_stats import STEP_S, traffic_to_json
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
+from p2pfs.gateway.web.status_digest import digest
 
 log = logging.getLogger(__name__)
 
@@ -37,6 +38,7 @@ def _status(node: NodeClient) -> Any:
     status = node.status()
     return {key: value for key, value in encode(status).items() if key not in OMITTED_FIELDS} | {
         "stripes_text": stripes_text(status.stripes), "parity_text": status.parity and parity_text(status.parity),
+        "digest": encode(digest(status)),
     }
 
 
@@ -45,16 +47,12 @@ def _peers(node: NodeClient) -> Any:
     return [{key: row.get(key) for key in fields} for row in map(encode, node.peers())]
 
 
-def _traffic(node: NodeClient) -> Any:
-    return {"step_s": STEP_S, "steps": [list(step) for step in node.traffic()]}
-
-
 QUERIES: tuple[tuple[str, float, Callable[[NodeClient], Any]], ...] = (
     ("peers", 1.0, _peers),
     ("status", 1.0, _status),
     ("files", 1.0, lambda node: node.files_stamp()),
     ("shards", 3.0, lambda node: node.shards()),
-    ("traffic", float(STEP_S), _traffic),
+    ("traffic", float(STEP_S), lambda node: traffic_to_json(node.traffic())),
 )
 """Each event's name, polling interval in seconds, and query function."""
 

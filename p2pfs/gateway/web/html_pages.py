@@ -18,8 +18,8 @@ from p2pfs.gateway.oidc.federation import Federation
 from p2pfs.gateway.oidc.provider import ProviderClient
 from p2pfs.gateway.web import assets
 
-PAGES = ("files", "shares", "buckets", "keys", "cluster")
-"""The first path segments at which the console is served. pages/router.js has the same."""
+PAGES = ("overview", "files", "shares", "buckets", "keys", "cluster")
+"""The first path segments at which the console is served, besides /. pages/router.js has the same."""
 _HTML = assets.CONTENT_TYPES[".html"]
 
 

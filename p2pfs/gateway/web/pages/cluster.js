@@ -1,39 +1,18 @@
-// The cluster as this node sees it: the verdict, mirrors, nodes, shards, maintenance, traffic, and what doctor finds.
+// The cluster in detail, as this node sees it: nodes and disks, mirrors, shards, maintenance and Raft.
 
-import { api, may, useLoad } from "./api.js";
-import { Doctor } from "./cluster_doctor.js";
+import { api, may } from "./api.js";
+import { DiskGuide } from "./cluster_disks.js";
+import { useDoctor } from "./cluster_doctor.js";
 import { Mirrors } from "./cluster_mirrors.js";
 import { Invitation, Nodes } from "./cluster_nodes.js";
 import { Shards } from "./cluster_shards.js";
+import { isStuck, repairText, scrubText } from "./cluster_work.js";
 import { Button, PageHeader, toast, toastError } from "./components.js";
 import { openDialog } from "./dialogs.js";
 import { html } from "./lib.js";
 import { live } from "./live.js";
-import { Latency, Throughput } from "./plots.js";
-import { duration, many, sentence, size } from "./text.js";
-import { Verdict } from "./verdict.js";
-
-const isStuck = (status) => !status.left_bytes && Boolean(status.stripes?.degraded || status.stripes?.at_risk);
-
-function repairText(status) {
-  if (status.left_bytes) {
-    const time = status.time_to_go_s == null ? "time unknown" : `${duration(status.time_to_go_s)} to go`;
-    return `${size(status.left_bytes)} to copy, ${time}`;
-  }
-  if (status.shortage) return "Not possible until there is another node";
-  return isStuck(status) ? "Not possible until there is another disk or node" : "Nothing to do";
-}
-
-function scrubText(state) {
-  if (!state) return "Not known";
-  const bad = state.bad_blocks ? `; ${many(state.bad_blocks, "bad block")} found` : "";
-  const progress = state.total ? `, ${Math.floor((100 * state.done) / state.total)} % done` : "";
-  if (state.is_running) return `Running now${progress}${bad}`;
-  if (state.oldest_s == null) return `First round under way, done within ${duration(state.period_s)}${bad}`;
-  const left = state.period_s - state.oldest_s;
-  const next = left > 0 ? `next round done in ${duration(left)}` : "behind schedule";
-  return `All blocks verified in the last ${duration(Math.max(60, state.oldest_s))}, ${next}${bad}`;
-}
+import { Latency } from "./plots.js";
+import { many, sentence, size } from "./text.js";
 
 function parityText(status) {
   const notes = (status.parity_notes ?? []).filter((note) => !note.is_wrong).map((note) => `${note.what}; ${note.do}`);
@@ -74,16 +53,13 @@ function shardLabels(status) {
 }
 
 function Panels({ status, peers, shards, traffic }) {
-  // Doctor asks every node, so it runs again only on request, or when the verdict or a node's state changes.
-  const doctor = useLoad((signal) => api("doctor", { signal }), [status.verdict, peers.map((peer) => peer.state)]);
+  const doctor = useDoctor(status, peers, peers.length > 1); // for the addresses of the other consoles
   return html`<div id="panels">
     <${Mirrors} status=${status} />
     <${Nodes} status=${status} peers=${peers} consoles=${doctor.data?.consoles ?? {}} />
     <${Shards} shards=${shards} labels=${shardLabels(status)} />
     <${Maintenance} status=${status} self=${peers.find((peer) => peer.self)} />
-    <${Throughput} traffic=${traffic} />
     <${Latency} traffic=${traffic} />
-    <${Doctor} report=${doctor} />
   </div>`;
 }
 
@@ -92,8 +68,8 @@ export default function Cluster() {
   return html`
     <${PageHeader} title="Cluster">
       ${may("administer") && html`
+        <${Button} onClick=${() => openDialog(DiskGuide)}>Add or replace a disk<//>
         <${Button} kind="primary" icon="plus" onClick=${() => openDialog(Invitation)}>Invite a node<//>`}
     <//>
-    <${Verdict} />
     ${state.status && html`<${Panels} ...${state} />`}`;
 }

@@ -2,13 +2,13 @@
 
 import { api, may, useApi } from "./api.js";
 import { confirmChange } from "./changes.js";
+import { Disk, State } from "./cluster_disks.js";
 import { Badge, Button, Copyable, Field, Form, IconButton, Meter, toast, toastError } from "./components.js";
 import { Dialog } from "./dialogs.js";
 import { html, useState } from "./lib.js";
 import { ago, count, sentence, size } from "./text.js";
 
 const DRAIN_REFRESH_MS = 2000;
-const COUNTED_DISK_STATES = new Set(["ok", "full", "draining", "drained", "read-only"]);
 const LIFETIMES = [[600, "10 minutes"], [3600, "An hour"], [86400, "A day"]];
 
 export function Invitation({ close }) {
@@ -33,17 +33,6 @@ export function Invitation({ close }) {
       <${Field} label="For one machine only" name="once" type="checkbox" value=${once} onValue=${setOnce} />
     <//>
   <//>`;
-}
-
-const State = ({ state, normal }) => (state === normal ? html`<span class="unseen">${state}</span>`
-  : html`<${Badge} tone=${/^(drain|suspect|full)/.test(state) ? "warn" : "bad"}>${state}<//>`);
-
-function Disk({ disk }) {
-  const room = COUNTED_DISK_STATES.has(disk.state) ? disk.used_bytes + disk.free_bytes : 0;
-  return html`<li title=${disk.reason ? `${disk.path}: ${disk.reason}` : disk.path}>
-    <span class="path">${disk.path}</span><${State} state=${disk.state} normal="ok" />
-    ${room > 0 && html`<span class="room">${size(disk.used_bytes)} of ${size(room)}</span>`}
-  </li>`;
 }
 
 function RaftRole({ node }) {
@@ -74,17 +63,18 @@ async function forget({ id, name }) {
 }
 
 // A node drains and scrubs only itself, so another live node gets a link to its own console.
-function Action({ peer, url }) {
+function Action({ peer, url, isAlone }) {
   const button = (label, run) => may("administer") && html`
     <${Button} kind="small" aria-label="${label}: ${peer.name}" onClick=${() => run(peer)}>${label}<//>`;
-  if (peer.self) return peer.state === "draining" ? button("Cancel drain", cancelDrain) : button("Drain", drain);
+  if (peer.self && peer.state === "draining") return button("Cancel drain", cancelDrain);
+  if (peer.self) return !isAlone && button("Drain", drain);
   if (peer.state === "dead") return button("Forget", forget);
   // The URL is another node's text.
   return /^https?:\/\//.test(url) && html`<${IconButton} icon="external" label="Open its console" of=${peer.name}
     href="${url.replace(/\/$/, "")}/cluster" target="_blank" rel="noreferrer" />`;
 }
 
-function Node({ peer, raft, disks, url }) {
+function Node({ peer, raft, disks, url, isAlone }) {
   const room = peer.free == null ? 0 : peer.used + peer.free;
   const facts = [peer.zone && `zone ${peer.zone}`, peer.version && `version ${peer.version}`];
   return html`<li data-state=${peer.state}>
@@ -93,14 +83,16 @@ function Node({ peer, raft, disks, url }) {
       <b><bdi>${peer.name}</bdi></b>${peer.self && html`<span class="help">this node</span>`}
       <${State} state=${peer.state} normal="alive" />${raft && html`<${RaftRole} node=${raft} />`}
     </div>
-    <div class="action"><${Action} peer=${peer} url=${url} /></div>
+    <div class="action"><${Action} peer=${peer} url=${url} isAlone=${isAlone} /></div>
     <${Meter} share=${room ? peer.used / room : 0} label="Used space on ${peer.name}" />
     <p class="details">
       <span>${facts.filter(Boolean).join(" · ")}</span>
       <span class="room">${room ? `${size(peer.used)} of ${size(room)}` : "capacity unknown"}</span>
     </p>
     ${disks.length > 0 && html`
-      <ul class="disks" aria-label="Disks of ${peer.name}">${disks.map((disk) => html`<${Disk} disk=${disk} />`)}</ul>`}
+      <ul class="disks" aria-label="Disks of ${peer.name}">
+        ${disks.map((disk) => html`<${Disk} disk=${disk} isOwn=${peer.self} />`)}
+      </ul>`}
     ${peer.self && peer.state === "draining" && html`<${DrainProgress} />`}
   </li>`;
 }
@@ -113,7 +105,7 @@ export function Nodes({ status, peers, consoles }) {
     <h2 id="nodes-title">Nodes <span class="count">${count(peers.length)}</span></h2>
     <ul id="node-list" tabindex="0" aria-labelledby="nodes-title">${peers.map((peer) => html`
       <${Node} key=${peer.id} peer=${peer} raft=${raftNodes.get(peer.id)} disks=${disks.get(peer.id)}
-        url=${consoles[peer.id]} />`)}
+        url=${consoles[peer.id]} isAlone=${peers.length === 1} />`)}
     </ul>
   </section>`;
 }

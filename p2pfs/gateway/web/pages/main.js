@@ -10,7 +10,7 @@ import { followLinks, PAGES, route } from "./router.js";
 import { Uploads } from "./uploads.js";
 import { useVerdict, VerdictBadge, VerdictNotice } from "./verdict.js";
 
-const ICONS = { files: "folder", shares: "share", buckets: "bucket", keys: "key", cluster: "cluster" };
+const ICONS = { overview: "info", files: "folder", shares: "share", buckets: "bucket", keys: "key", cluster: "cluster" };
 const isAllowed = (page) => may(PAGES[page].right ?? "read");
 
 async function logOut() {
@@ -22,8 +22,9 @@ function Navigation({ page }) {
   return html`<header id="side">
     <a class="brand" href="/"><img src="/pages/icon.svg" alt="" width="28" height="28" />p2pfs</a>
     ${!isLimited && html`<${VerdictBadge} />`}
-    <nav aria-label="Pages">${Object.entries(PAGES).filter(([name]) => isAllowed(name)).map(([name, { title }]) => html`
-      <a href="/${name}" aria-current=${name === page ? "page" : null}><${Icon} name=${ICONS[name]} />${title}</a>`)}
+    <nav aria-label="Pages">${Object.entries(PAGES).filter(([name]) => isAllowed(name)).map(([name, { title, path }]) => html`
+      <a href=${path ?? `/${name}`} aria-current=${name === page ? "page" : null}>
+        <${Icon} name=${ICONS[name]} />${title}</a>`)}
     </nav>
     <div class="account">
       ${user && html`<p id="user" title="Logged in as ${user}"><${Icon} name="user" /><bdi>${user}</bdi></p>`}
@@ -65,7 +66,7 @@ function Console() {
     <${Title} page=${page} />
     <${Navigation} page=${page} />
     <main id="main" ref=${main} tabindex="-1" data-page=${page}>
-      ${page !== "cluster" && !isLimited && html`<${VerdictNotice} />`}
+      ${page !== "overview" && !isLimited && html`<${VerdictNotice} />`}
       ${isAllowed(page) ? html`<${Page} key=${page} page=${page} rest=${rest} query=${query} />`
         : isLimited ? html`<${Empty} icon="lock" title="Your access key does not include this page">
           <p>It opens the <a href="/files">files</a> in its buckets.</p><//>`

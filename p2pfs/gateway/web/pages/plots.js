@@ -1,84 +1,78 @@
-// The last hour: what clients stored and read, and how long a block took.
+// The last hour on all nodes: requests, errors, what clients stored and read, and how long a block took.
 
+import { Chart } from "./chart.js";
 import { html } from "./lib.js";
-import { size } from "./text.js";
+import { count, size } from "./text.js";
 
-const POINTS = 120;
-const HEIGHT = 40;
-const NO_TRAFFIC = { step_s: 10, steps: [] };
+// In minutes. Soon after a start, a whole hour would squeeze the lines into a corner.
+const SPANS = [10, 30, 60];
+// The numbers of a step: see TrafficSample in p2pfs/core/status/dashboard_stats.py.
+const FIELDS = ["stored", "read", "transfers", "blocks", "waitMs", "requests", "refused", "failed"];
 
-// The steps of an hour in POINTS places, now at the right; `value` of each, null where there is none.
-function places({ step_s: step, steps }, value) {
-  const each = Math.round(3600 / step / POINTS);
-  return Array.from({ length: POINTS }, (_, place) => {
-    const stop = steps.length - (POINTS - 1 - place) * each;
+// The sums of each minute, the last one ending now; null where no node was running.
+function minutes(traffic) {
+  const steps = traffic?.steps.map((step, place) => [...step, ...traffic.http[place]]) ?? [];
+  const each = 60 / (traffic?.step_s ?? 60);
+  const length = SPANS.find((span) => span * each >= steps.length) ?? SPANS.at(-1);
+  return Array.from({ length }, (_, place) => {
+    const stop = steps.length - (length - 1 - place) * each;
     const part = steps.slice(Math.max(0, stop - each), Math.max(0, stop));
-    const sums = part.reduce((all, one) => all.map((sum, field) => sum + one[field]), [0, 0, 0, 0, 0]);
-    return part.length ? value(sums, part.length * step) : null;
+    const sums = FIELDS.map((name, field) => [name, part.reduce((sum, step) => sum + step[field], 0)]);
+    return part.length ? { ...Object.fromEntries(sums), seconds: part.length * traffic.step_s } : null;
   });
 }
 
-function line(values, top) {
-  let path = "";
-  values.forEach((value, place) => {
-    if (value == null) return;
-    const isFirst = place === 0 || values[place - 1] == null;
-    const y = (HEIGHT - 1 - (HEIGHT - 3) * (value / top)).toFixed(2);
-    path += `${isFirst ? "M" : "L"}${place} ${y}`;
-    if (isFirst && values[place + 1] == null) path += "h.01";
-  });
-  return path;
-}
+const points = (hour, value) => hour.map((minute, place) => [place / (hour.length - 1), minute && value(minute)]);
+const total = (hour, field) => hour.reduce((sum, minute) => sum + (minute?.[field] ?? 0), 0);
+const filled = (name, hour, value) => ({ name, points: points(hour, value), isFilled: true });
+const figure = (name, value, what) => html`<span class=${name}><b>${value}</b> ${what}</span>`;
+const compact = (value) => value.toLocaleString("en", { notation: "compact" });
+const milliseconds = (value) => `${value < 9.95 ? value.toFixed(1) : Math.round(value)} ms`;
 
-// Alone between gaps, a value is no line: it gets a dot.
-function dots(values, top) {
-  const isAlone = (place) => values[place - 1] == null && values[place + 1] == null;
-  return line(values.map((value, place) => (isAlone(place) ? value : null)), top);
-}
-
-function area(values, top) {
-  const first = values.findIndex((value) => value != null);
-  return first < 0 ? "" : `${line(values, top)}L${POINTS - 1} ${HEIGHT}L${first} ${HEIGHT}Z`;
-}
-
-const Plot = ({ id, title, unit, series, top, peak, label, children }) => html`
+const Plot = ({ id, title, unit, span, children, ...chart }) => html`
   <section class="card plot" id=${id} aria-labelledby="${id}-title">
     <h2 id="${id}-title">${title} <span class="count">${unit}</span></h2>
     <p class="now">${children}</p>
-    <svg role="img" aria-label=${label} viewBox="0 0 ${POINTS - 1} ${HEIGHT}" preserveAspectRatio="none">
-      ${series.map(({ values, name, isFilled }) => html`
-        ${isFilled && html`<path class="area ${name}" d=${area(values, top || 1)} />`}
-        <path class="line ${name}" d=${line(values, top || 1)} />
-        <path class="line dots ${name}" d=${dots(values, top || 1)} />`)}
-    </svg>
-    <p class="scale"><span>1 h ago</span><span>${top ? `peak ${peak}` : "quiet"}</span><span>now</span></p>
+    <${Chart} label="${title} ${unit}, in the last ${span} minutes" times=${[`${span} min ago`, span / 2, "now"]}
+      ...${chart} />
   </section>`;
 
-const figure = (name, value, what) => html`<span class=${name}><b>${value}</b> ${what}</span>`;
-const most = (values) => Math.max(0, ...values.filter((value) => value != null));
-const milliseconds = (value) => (value < 9.95 ? value.toFixed(1) : Math.round(value)) + " ms";
+export function Requests({ traffic }) {
+  const hour = minutes(traffic);
+  return html`<${Plot} id="requests" title="Requests" unit="per minute" format=${compact} least=${10}
+    span=${hour.length} series=${[filled("in", hour, (minute) => minute.requests)]}>
+    ${figure("in", count(total(hour, "requests")), `by S3 and HTTP in ${hour.length} min`)}
+  <//>`;
+}
+
+export function Errors({ traffic }) {
+  const hour = minutes(traffic);
+  // A red line at zero would look like an alarm.
+  const series = ["refused", "failed"].filter((field) => total(hour, field))
+    .map((field) => filled(field, hour, (minute) => minute[field]));
+  return html`<${Plot} id="errors" title="Errors" unit="per minute" format=${compact} least=${10}
+    span=${hour.length} series=${series}>
+    ${figure("failed", compact(total(hour, "failed")), "server (5xx)")}
+    ${figure("refused", compact(total(hour, "refused")), "client (4xx)")}
+  <//>`;
+}
 
 export function Throughput({ traffic }) {
-  const stored = places(traffic ?? NO_TRAFFIC, (sums, seconds) => sums[0] / seconds);
-  const read = places(traffic ?? NO_TRAFFIC, (sums, seconds) => sums[1] / seconds);
-  const top = Math.max(most(stored), most(read));
-  const now = (values) => `${size(values.at(-1) ?? 0)}/s`;
-  return html`<${Plot} id="throughput" title="Throughput" unit="last hour" top=${top} peak="${size(top)}/s"
-    series=${[{ values: read, name: "out", isFilled: true }, { values: stored, name: "in", isFilled: true }]}
-    label="Stored now ${now(stored)}, read now ${now(read)}, at most ${size(top)} a second in the last hour">
-    ${figure("in", now(stored), "stored")}${figure("out", now(read), "read")}
+  const hour = minutes(traffic);
+  const rate = (field) => (minute) => minute[field] / minute.seconds;
+  const now = (field) => `${size(hour.at(-1) ? rate(field)(hour.at(-1)) : 0)}/s`;
+  return html`<${Plot} id="throughput" title="Throughput" unit="per second" format=${size} least=${2048} base=${1024}
+    span=${hour.length} series=${[filled("out", hour, rate("read")), filled("in", hour, rate("stored"))]}>
+    ${figure("in", now("stored"), "in")}${figure("out", now("read"), "out")}
   <//>`;
 }
 
 export function Latency({ traffic }) {
-  const waits = places(traffic ?? NO_TRAFFIC, (sums) => (sums[3] ? sums[4] / sums[3] : null));
-  const top = most(waits);
-  const last = waits.findLast((value) => value != null);
-  return html`<${Plot} id="latency" title="Latency" unit="of a block read" top=${top} peak=${milliseconds(top)}
-    series=${[{ values: waits, name: "wait" }]}
-    label=${last == null ? "Nothing was read in the last hour"
-      : `A block took ${milliseconds(last)}, at most ${milliseconds(top)}`}>
-    ${last == null ? figure("", "–", "nothing was read")
-      : figure("wait", milliseconds(last), waits.at(-1) == null ? "when last read" : "on average")}
+  const waits = points(minutes(traffic), (minute) => (minute.blocks ? minute.waitMs / minute.blocks : null));
+  const last = waits.findLast(([, value]) => value != null);
+  return html`<${Plot} id="latency" title="Latency" unit="of a block read" format=${milliseconds} least=${1}
+    span=${waits.length} series=${[{ name: "wait", points: waits }]}>
+    ${last ? figure("wait", milliseconds(last[1]), last === waits.at(-1) ? "on average" : "when last read")
+      : figure("", "–", "nothing was read")}
   <//>`;
 }

@@ -1,9 +1,11 @@
 // The address is the state of a page. Ordinary links to the console's pages are followed without loading the document.
 
+import { isLimited } from "./api.js";
 import { createStore } from "./lib.js";
 
 // html_pages.py serves the console at the same paths.
 export const PAGES = {
+  overview: { title: "Overview", path: "/", right: "see cluster", load: () => import("./overview.js") },
   files: { title: "Files", load: () => import("./files.js") },
   shares: { title: "Share links", right: "share", load: () => import("./shares.js") },
   buckets: { title: "Buckets", right: "see buckets", load: () => import("./buckets.js") },
@@ -13,7 +15,9 @@ export const PAGES = {
 
 function parse({ pathname, search }) {
   const [page, ...rest] = pathname.slice(1).split("/");
-  return { page: page || "files", rest: rest.filter(Boolean), query: Object.fromEntries(new URLSearchParams(search)) };
+  // The overview has no query, so `/?path=…` means a folder.
+  const home = isLimited || search ? "files" : "overview";
+  return { page: page || home, rest: rest.filter(Boolean), query: Object.fromEntries(new URLSearchParams(search)) };
 }
 
 export const route = createStore(parse(location));

@@ -1,6 +1,6 @@
-// The cluster's verdict: as a word in the navigation, as a notice above other pages, and in full with its reasons.
+// The cluster's verdict: as a word in the navigation, as a notice above other pages, and as the overview's headline.
 
-import { html, useState } from "./lib.js";
+import { html } from "./lib.js";
 import { live } from "./live.js";
 import { many, sentence } from "./text.js";
 
@@ -8,29 +8,41 @@ const SIGNS = { healthy: "✓", degraded: "!", "at-risk": "!", lost: "✕", trou
 const WORDS = {
   healthy: "Healthy", degraded: "Degraded", "at-risk": "At risk", lost: "Lost", trouble: "No answer", waiting: "Connecting",
 };
-const FIRST_REASONS = 3;
 
+export const isAway = (disk) => ["missing", "failed", "stalled"].includes(disk.state);
 const isNearlyFull = (peer) => peer.state === "alive" && peer.free != null && peer.free < 0.1 * (peer.used + peer.free);
 
-function headline(status, peers) {
+// Pins alone do not tell, since objects have none; nor do this node's blocks, since others may hold them all.
+const isEmpty = (status, peers) => !status.pins && !status.blocks && !status.health?.live_blocks
+  && !status.stripes?.stripes && !peers.some((peer) => peer.used);
+
+function healthyHeadline(status, peers) {
   const full = peers.filter(isNearlyFull).length;
+  const fullDisks = (status.disks ?? []).filter((disk) => disk.state === "full").length;
+  if (full) return `Healthy, but ${peers.length > 1 ? `${many(full, "node is", "nodes are")} ` : ""}nearly full`;
+  if (fullDisks) return `Healthy, but ${many(fullDisks, "disk is", "disks are")} full`;
+  if (status.parity && !status.parity.survives) return `Healthy, but parity ${status.parity.code} is not possible`;
+  if (isEmpty(status, peers)) return "Healthy, and nothing is stored yet";
+  const isBare = status.replicas_possible < 2 && !status.parity && !status.stripes?.stripes;
+  return isBare ? "Healthy, but without redundancy" : "Healthy: all data has its full redundancy";
+}
+
+function headline(status, peers) {
+  if (status.verdict === "healthy") return healthyHeadline(status, peers);
+  const away = (status.disks ?? []).filter(isAway).length;
   const health = status.health ?? {};
   const dead = (status.members.dead ?? 0) + (status.members["no-disk"] ?? 0);
   const stripes = status.stripes ?? {};
-  if (status.verdict === "lost" && stripes.lost) return "Lost: some stripes cannot be rebuilt";
-  if (status.verdict === "at-risk" && stripes.unreachable) return "At risk: some stripes are unreachable";
-  if (status.verdict === "at-risk" && stripes.at_risk) return "At risk: some stripes survive no further loss";
-  if (status.verdict === "degraded" && stripes.degraded) return "Degraded: some stripes survive fewer losses";
+  if (status.verdict === "lost" && stripes.lost) return "Lost: some data cannot be rebuilt";
+  if (status.verdict === "at-risk" && stripes.unreachable) return "At risk: some data is unreachable";
+  if (status.verdict === "at-risk" && stripes.at_risk) return "At risk: some data survives no further loss";
+  if (status.verdict === "degraded" && stripes.degraded) return "Degraded: some data survives fewer losses";
   // The first reason is the worst.
   if (status.problems?.some((problem) => problem.text === status.reasons[0])) {
-    return `${sentence(status.verdict.replace("-", " "))}: a node reports a problem`;
+    const cause = away ? `${many(away, "disk does", "disks do")} not work` : "a node reports a problem";
+    return `${WORDS[status.verdict] ?? status.verdict}: ${cause}`;
   }
   switch (status.verdict) {
-    case "healthy":
-      if (status.parity && !status.parity.survives) return `Healthy, but parity ${status.parity.code} is not possible`;
-      if (stripes.stripes && !full) return "Healthy: all stripes and replicas are complete";
-      if (!status.pins) return "Healthy, and nothing is stored yet";
-      return full ? `Healthy, but ${many(full, "node is", "nodes are")} nearly full` : "Healthy: all blocks are fully replicated";
     case "lost": return "Lost: some blocks have no replica left";
     case "at-risk": return health.silent_blocks
       ? "At risk: some blocks are unreachable" : "At risk: some blocks have one replica left";
@@ -41,12 +53,13 @@ function headline(status, peers) {
   }
 }
 
-function summary(status) {
-  const nodes = Object.values(status.members).reduce((sum, number) => sum + number, 0);
-  const policy = status.parity ? `parity ${status.parity.code}`
-    : `${many(status.replicas_possible, "replica")} of each block${status.stripes_text ? " outside stripes" : ""}`;
-  return `${many(nodes, "node")}, ${policy}`;
-}
+// A node's name keeps its case.
+export const asSentence = (text) =>
+  (live.get().peers.some((peer) => text.startsWith(peer.name)) || /^\w+_/.test(text) ? text : sentence(text));
+
+// The node puts commands between backticks.
+export const withCode = (text) =>
+  text.split(/`([^`]+)`/).map((part, place) => (place % 2 ? html`<code>${part}</code>` : part));
 
 export function useVerdict() {
   const { status, peers, isStale, heardAt, trouble } = live.use();
@@ -56,9 +69,11 @@ export function useVerdict() {
     return { verdict: "trouble", headline: "The node does not answer", reasons };
   }
   if (!status) return { verdict: "waiting", headline: "Connecting to the node …", reasons: [] };
-  // A node's name keeps its case.
-  const reasons = status.reasons.map((text) => (peers.some((peer) => text.startsWith(`${peer.name} `)) ? text : sentence(text)));
-  return { verdict: status.verdict, headline: headline(status, peers), reasons: reasons.length ? reasons : [summary(status)] };
+  const { survival, issues, effects, activity } = status.digest;
+  return {
+    verdict: status.verdict, headline: headline(status, peers), cause: issues[0]?.what ?? activity[0],
+    reasons: [...survival, ...effects.map((text) => `${asSentence(text)}.`)],
+  };
 }
 
 const Sign = ({ verdict }) => html`<span class="sign" aria-hidden="true">${SIGNS[verdict] ?? "!"}</span>`;
@@ -66,32 +81,29 @@ const Sign = ({ verdict }) => html`<span class="sign" aria-hidden="true">${SIGNS
 export function VerdictBadge() {
   const { verdict, headline: text } = useVerdict();
   const { status } = live.use();
-  return html`<a id="health" href="/cluster" data-verdict=${verdict} title=${text}>
+  return html`<a id="health" href="/" data-verdict=${verdict} title=${text}>
     <${Sign} verdict=${verdict} />
     <span><b aria-live="polite">${WORDS[verdict] ?? verdict}</b><small id="node">${status?.node}</small></span>
   </a>`;
 }
 
 export function VerdictNotice() {
-  const { verdict, headline: text, reasons } = useVerdict();
+  const { verdict, headline: text, reasons, cause } = useVerdict();
   if (verdict === "healthy" || verdict === "waiting") return null;
   return html`<p id="notice" data-verdict=${verdict}>
-    <${Sign} verdict=${verdict} /><span><b>${text}.</b> ${reasons[0]}</span><a href="/cluster">Details</a>
+    <${Sign} verdict=${verdict} /><span><b>${text}.</b> ${cause ? withCode(asSentence(cause)) : reasons[0]}</span>
+    <a href="/">Details</a>
   </p>`;
 }
 
 export function Verdict() {
   const { verdict, headline: text, reasons } = useVerdict();
-  const [isOpen, setOpen] = useState(false);
-  return html`<section id="verdict" data-verdict=${verdict} aria-label="Cluster health">
-    <${Sign} verdict=${verdict} />
+  const tone = text.startsWith("Healthy, but") ? "degraded" : verdict;
+  return html`<section id="verdict" data-verdict=${tone} aria-label="Cluster health">
+    <${Sign} verdict=${tone} />
     <div>
       <h2 id="headline" aria-live="polite">${text}</h2>
-      <ul id="reasons">${(isOpen ? reasons : reasons.slice(0, FIRST_REASONS)).map((reason) => html`<li>${reason}</li>`)}</ul>
-      ${reasons.length > FIRST_REASONS && html`
-        <button id="all-reasons" class="link" type="button" aria-expanded=${isOpen} onClick=${() => setOpen(!isOpen)}>
-          ${isOpen ? "fewer" : `and ${reasons.length - FIRST_REASONS} more`}
-        </button>`}
+      <ul id="reasons">${reasons.map((reason) => html`<li>${withCode(reason)}</li>`)}</ul>
     </div>
   </section>`;
 }

@@ -55,3 +55,12 @@ def test_invalid_response_is_rejected(body: bytes) -> None:
         dashboard_stats.parse_traffic(body)
     with pytest.raises(errors.ProtocolError):
         dashboard_stats.parse_shards(body)
+
+
+def test_http_counts_travel_beside_the_steps_that_older_versions_parse() -> None:
+    sample = TrafficSample(1, 2, 3, 4, 5, 6, 7, 8)
+    body = dashboard_stats.traffic_to_wire([sample])
+    assert b'"steps":[[1,2,3,4,5]]' in body and dashboard_stats.parse_traffic(body) == [sample]
+    assert dashboard_stats.parse_traffic(b'{"steps":[[1,2,3,4,5]]}') == [TrafficSample(1, 2, 3, 4, 5)]
+    with pytest.raises(errors.ProtocolError):
+        dashboard_stats.parse_traffic(b'{"steps":[],"http":[[1,2,3]]}')

@@ -1,0 +1,79 @@
+"""Tests the first page's digest against the reasons that nodes and `doctor` really give."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from p2pfs.client.doctor_diagnosis import beyond_status
+from p2pfs.client.doctor_findings import findings
+from p2pfs.client.parity_answers import Parity, Survives
+from p2pfs.client.reports import Facts
+from p2pfs.core.audit_counts import AuditCounts
+from p2pfs.core.conversion import Backlog
+from p2pfs.core.disk_report import DiskReport
+from p2pfs.core.problems import DownMember
+from p2pfs.core.status.disk_health import DiskCopies, copy_problems, disk_problems
+from p2pfs.core.status.health import Health, evaluate
+from p2pfs.core.status.node_shortage import Shortage
+from p2pfs.core.stripes.counts import StripeCounts, stripe_problems
+from p2pfs.gateway.web.status_digest import Digest, digest
+
+HEALTHY = Health("healthy", (), 0, 0)
+DISK = DiskReport("a", "1", "d1", "/mnt/b", "failed", "read error; twice")
+
+
+def digest_of(health: Health = HEALTHY, nodes: int = 1, **fields: Any) -> Digest:
+    usual = {"parity": None, "stripes": None, "scarce_pins": 0, "replicas": 3, "replicas_possible": 3}
+    return digest(cast(Any, SimpleNamespace(
+        verdict=health.verdict, reasons=health.reasons, members={"alive": nodes}, **usual | fields,
+        advice=[SimpleNamespace(reason=reason, action=it.action) for reason, it in health.advice],
+    )))
+
+
+@pytest.mark.parametrize(("fields", "text"), [
+    ({}, "3 replicas survives the loss of any 2 disks, but not of this machine."),
+    ({"replicas_possible": 1}, "1 replica does not survive the loss of a disk."),
+    ({"nodes": 2}, "any 2 disks, or any 1 node."),
+    ({"nodes": 7, "parity": Parity("4+2", Survives(2, 2, 2))}, "parity 4+2 survives the loss of any 2 nodes."),
+    ({"nodes": 3, "parity": Parity("4+1", None)}, "2 replicas survives the loss of any 1 node."),
+    ({"stripes": SimpleNamespace(survival=(1, 0, 0))}, "less redundancy: it survives the loss of any 1 disk"),
+    ({"scarce_pins": 2}, "2 pins have fewer replicas"),
+])
+def test_what_the_data_survives(fields: dict[str, Any], text: str) -> None:
+    assert text in digest_of(**fields).survival[-1]
+
+
+@pytest.mark.parametrize("lost", [0, 1])
+def test_a_dead_disk_is_one_problem_unless_data_is_lost(lost: int) -> None:
+    problems = [
+        *stripe_problems(StripeCounts(9, at_risk=8, lost=lost), [], [DISK.title]), *disk_problems([DISK]),
+        *copy_problems("a", [DISK], DiskCopies(3, 5, 2, True)),
+    ]
+    survival, (cause, *others), effects, activity = digest_of(evaluate({}, [], [], 3, 3, 1, False, problems=problems))
+    assert cause.what.endswith("(read error; twice)") and "disk forget d1" in cause.do
+    assert ["disk recover" in it.do for it in others] == [True] * lost
+    assert (len(survival), len(effects), len(activity)) == (0, 3, 2)
+
+
+def test_a_dead_node_is_one_problem_in_status_and_doctor() -> None:
+    counts = {"a": AuditCounts(below_blocks=1200)}
+    health = evaluate(counts, [DownMember("n10", 5)], ["n3"], 3, 3, 1, True, shortage=Shortage(2, 3, ("n10",)))
+    dead, _silent = digest_of(health).issues
+    assert dead.what == "n10 is dead" and "forget" in dead.do
+    nodes = [Facts(name, name, "1", state="dead") for name in ("n1", "n10")] + [Facts("n3", "3", "1", error="late")]
+    assert [it.node for it in beyond_status(findings(nodes), health.reasons)] == ["n1"]
+
+
+def test_other_reasons_are_kept_whole() -> None:
+    reasons = ("7 blocks are haunted; call; wait", Backlog(2, 9).text, Backlog(2, 9, "no space").text)
+    result = digest_of(HEALTHY._replace(reasons=reasons))
+    assert result.issues[0][:2] == ("7 blocks are haunted", "call; wait") and result.activity == [reasons[1]]
+
+
+def test_lack_of_space_is_one_problem() -> None:
+    reasons = tuple(f"{name} is nearly full: 1 MiB are left; add a node" for name in "ab")
+    (issue,) = digest_of(HEALTHY._replace(reasons=reasons)).issues
+    assert issue.what == "a is nearly full; b is nearly full" and "add a disk" in issue.do
