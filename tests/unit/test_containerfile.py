@@ -142,4 +142,4 @@ def test_chart_matches_the_product() -> None:
     assert set(re.findall(r"\.Values\.(\w+)", templates)) == set(values)
     assert set(json.loads((CHART / "values.schema.json").read_text())["properties"]) == {*values, "global"}
     known = {*(it.variable for it in ALL_OPTIONS.values()), *s3_quickstart.KEY_VARIABLES[0], "P2PFS_S3_BUCKETS"}
-    assert set(re.findall(r"P2PFS_\w+", templates)) <= known
+    assert set(re.findall(r"P2PFS_\w+", templates)) <= known | {"P2PFS_S3_APPLY"}

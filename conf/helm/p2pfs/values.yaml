@@ -17,6 +17,52 @@ existingSecret: ""
 # Buckets to create.
 buckets: []
 
+# Buckets, their settings and access keys, in the format of `p2pfs-cli apply`. Each pod applies them when it starts, and
+# a change of `config` replaces the pods in turn.
+apply:
+  # config: |
+  #   [bucket backups]
+  #   quota = 500GiB
+  #   [key restic]
+  #   role = store
+  #   buckets = backups
+  #   secret_file = /secrets/s3-keys/restic
+  config: ""
+  # Secrets to mount, each at /secrets/NAME: [s3-keys]. After changing one, restart the pods.
+  secrets: []
+
+tls:
+  # A Secret with tls.crt and tls.key. S3, the console and websites then speak only HTTPS. A renewal needs no restart.
+  secretName: ""
+
+# An Ingress for each one that has hosts. The controller must meet docs/PROXY.md: allow bodies of any size and, with
+# tls.secretName, connect by HTTPS. Name its addresses in env.P2PFS_GATEWAY_TRUSTED_PROXIES.
+ingress:
+  s3:
+    # For virtual-hosted buckets, add a wildcard: [s3.example.org, "*.s3.example.org"]
+    hosts: []
+    className: ""
+    annotations: {}
+    tlsSecretName: ""
+  # This also publishes /metrics.
+  console:
+    hosts: []
+    className: ""
+    annotations: {}
+    tlsSecretName: ""
+
+# For the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  labels: {}
+  interval: 30s
+  # The alert rules take each job for one cluster, and P2pfsNodeDown looks for this name.
+  job: p2pfs
+  # A Secret whose key `token` holds a token with the role read. Only metrics by bucket need it.
+  tokenSecret: ""
+  # With tls.secretName. Empty: trust ca.crt of that Secret, and expect the name SERVICE.NAMESPACE.svc.
+  tlsConfig: {}
+
 # Static websites (docs/WEBSITES.md), through a service of their own.
 website:
   enabled: false
@@ -28,6 +74,10 @@ accessLog: false
 
 # More options, as environment variables (docs/CONFIGURATION.md): {P2PFS_CLUSTER_PARITY: 4+2}
 env: {}
+
+# Volumes for the files that options name. Give a Secret `defaultMode: 0440`: a node refuses what everyone can read.
+extraVolumes: []
+extraVolumeMounts: []
 
 # Kubernetes does not let an upgrade change these.
 persistence:

@@ -18,7 +18,12 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 
-{{/* What the containers of a pod have in common. */}}
+{{/* `helm upgrade --reuse-values` ignores new defaults, so sections may be missing: hence (.Values.tls).secretName. */}}
+{{- define "p2pfs.scheme" -}}
+{{- if or (.Values.tls).secretName (.Values.env).P2PFS_GATEWAY_TLS_CERT }}https{{ else }}http{{ end -}}
+{{- end }}
+
+{{/* What the containers of a pod have in common. The mounts come last, so that a container can add its own. */}}
 {{- define "p2pfs.container" -}}
 image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}

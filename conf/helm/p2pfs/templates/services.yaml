@@ -1,3 +1,4 @@
+{{- $protocol := ternary ", appProtocol: https" "" (eq (include "p2pfs.scheme" .) "https") -}}
 apiVersion: v1
 kind: Service
 metadata:
@@ -8,8 +9,21 @@ spec:
   type: {{ .Values.service.type }}
   selector: {{- include "p2pfs.selector" . | nindent 4 }}
   ports:
-    - {name: s3, port: {{ .Values.service.s3Port }}, targetPort: s3}
-    - {name: console, port: {{ .Values.service.consolePort }}, targetPort: console}
+    - {name: s3, port: {{ .Values.service.s3Port }}, targetPort: s3{{ $protocol }}}
+    - {name: console, port: {{ .Values.service.consolePort }}, targetPort: console{{ $protocol }}}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "p2pfs.name" . }}-console
+  labels: {{- include "p2pfs.labels" . | nindent 4 }}
+    app.kubernetes.io/component: console
+spec:
+  # No pod is ready without a majority, which is when the console and the metrics are needed most.
+  publishNotReadyAddresses: true
+  selector: {{- include "p2pfs.selector" . | nindent 4 }}
+  ports:
+    - {name: console, port: {{ .Values.service.consolePort }}, targetPort: console{{ $protocol }}}
 ---
 apiVersion: v1
 kind: Service
@@ -33,5 +47,5 @@ metadata:
 spec:
   selector: {{- include "p2pfs.selector" . | nindent 4 }}
   ports:
-    - {name: website, port: {{ .Values.website.port }}, targetPort: website}
+    - {name: website, port: {{ .Values.website.port }}, targetPort: website{{ $protocol }}}
 {{- end }}

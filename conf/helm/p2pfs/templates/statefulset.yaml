@@ -5,9 +5,36 @@
 {{- $env := dict "P2PFS_NODE_NAME" "$(POD_NAME)" "P2PFS_NODE_ADVERTISE" (printf "$(POD_NAME).%s:4801" $domain) }}
 {{- $_ := set $env "P2PFS_S3_BUCKETS" (join "," .Values.buckets) }}
 {{- $_ := set $env "P2PFS_S3_MASTER_KEY_FILE" "/keys/master-keys" }}
+{{- /* [::] is IPv6 and IPv4, whichever the pod has. */}}
+{{- $_ := merge $env (dict "P2PFS_NODE_LISTEN" "[::]:4801" "P2PFS_GATEWAY_LISTEN" "[::]:4880" "P2PFS_S3_LISTEN" "[::]:4881") }}
+{{- $scheme := include "p2pfs.scheme" . | upper }}
+{{- $annotations := deepCopy (.Values.podAnnotations | default dict) }}
+{{- $volumes := .Values.extraVolumes | default list }}
+{{- $mounts := .Values.extraVolumeMounts | default list }}
+{{- with (.Values.tls).secretName }}
+  {{- $_ := merge $env (dict "P2PFS_GATEWAY_TLS_CERT" "/tls/tls.crt" "P2PFS_GATEWAY_TLS_KEY" "/tls/tls.key") }}
+  {{- $volumes = append $volumes (dict "name" "tls" "secret" (dict "secretName" . "defaultMode" 0440)) }}
+  {{- $mounts = append $mounts (dict "name" "tls" "mountPath" "/tls" "readOnly" true) }}
+{{- end }}
+{{- with (.Values.apply).config }}
+  {{- $_ := set $env "P2PFS_S3_APPLY" "/apply/apply.ini" }}
+  {{- $_ := set $annotations "checksum/apply" (sha256sum .) }}
+  {{- $volumes = append $volumes (dict "name" "apply" "configMap" (dict "name" (printf "%s-apply" $name))) }}
+  {{- $mounts = append $mounts (dict "name" "apply" "mountPath" "/apply" "readOnly" true) }}
+{{- end }}
+{{- range $number, $secret := (.Values.apply).secrets }}
+  {{- $volume := printf "secret-%d" $number }}
+  {{- $volumes = append $volumes (dict "name" $volume "secret" (dict "secretName" $secret "defaultMode" 0440)) }}
+  {{- $mounts = append $mounts (dict "name" $volume "mountPath" (printf "/secrets/%s" $secret) "readOnly" true) }}
+{{- end }}
+{{- $domains := list }}
+{{- range ((.Values.ingress).s3).hosts }}
+  {{- if hasPrefix "*." . }}{{ $domains = append $domains (trimPrefix "*." .) }}{{ end }}
+{{- end }}
+{{- with $domains }}{{ $_ := set $env "P2PFS_S3_DOMAINS" (join " " .) }}{{ end }}
 {{- if .Values.accessLog }}{{ $_ := set $env "P2PFS_LOG_ACCESS" "-" }}{{ end }}
 {{- if .Values.website.enabled }}
-  {{- $_ := set $env "P2PFS_S3_WEBSITE_LISTEN" "0.0.0.0:4882" }}
+  {{- $_ := set $env "P2PFS_S3_WEBSITE_LISTEN" "[::]:4882" }}
   {{- $_ := set $env "P2PFS_S3_WEBSITE_DOMAINS" (join " " .Values.website.domains) }}
 {{- end }}
 {{- if gt $count 1 }}
@@ -33,7 +60,7 @@ spec:
   template:
     metadata:
       labels: {{- include "p2pfs.labels" . | nindent 8 }}
-      annotations: {{- toYaml .Values.podAnnotations | nindent 8 }}
+      annotations: {{- toYaml $annotations | nindent 8 }}
     spec:
       automountServiceAccountToken: false
       # A service named p2pfs-node or p2pfs-s3 would set variables that look like options.
@@ -67,6 +94,7 @@ spec:
       containers:
         - name: p2pfs
           {{- include "p2pfs.container" . | nindent 10 }}
+            {{- with $mounts }}{{ toYaml . | nindent 12 }}{{ end }}
           args: [p2pfs-node, s3, --data=/data]
           env:
             - name: POD_NAME
@@ -88,17 +116,17 @@ spec:
             {{- end }}
           # Startup and liveness depend on this node alone, so a lost majority restarts nothing.
           startupProbe:
-            httpGet: {path: /readyz, port: console}
+            httpGet: {scheme: {{ $scheme }}, path: /readyz, port: console}
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 360
           livenessProbe:
-            httpGet: {path: /readyz, port: console}
+            httpGet: {scheme: {{ $scheme }}, path: /readyz, port: console}
             periodSeconds: 20
             timeoutSeconds: 10
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /minio/health/cluster/read, port: s3}
+            httpGet: {scheme: {{ $scheme }}, path: /minio/health/cluster/read, port: s3}
             periodSeconds: 5
             timeoutSeconds: 5
           lifecycle:
@@ -106,6 +134,7 @@ spec:
             preStop: {exec: {command: [sleep, "5"]}}
       volumes:
         - {name: tmp, emptyDir: {}}
+        {{- with $volumes }}{{ toYaml . | nindent 8 }}{{ end }}
   volumeClaimTemplates:
     {{- range $volume, $claim := .Values.persistence }}
     - metadata:
