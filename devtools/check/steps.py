@@ -38,7 +38,10 @@ STEPS = (
         for tests in ("tests/unit tests/contract tests/wire tests/sim tests/fault", "--greenlets")
     ]),
     Step("fuzz", Needs(extras=["fuzz"]), [f"{PYTHON} devtools.fuzz --minutes=5"]),
-    Step("image", Needs(["buildah", "debootstrap", "iproute2", "runc"], ["docker-compose", "helm"], root=True), [
+    Step("image", Needs(
+        ["buildah", "containernetworking-plugins", "debootstrap", "iproute2", "iptables", "openssl", "podman", "runc"],
+        ["docker-compose", "etcd", "helm", "kube-apiserver", "kube-controller-manager"], root=True,
+    ), [
         f'make image && {PYTHON} devtools.image_test "$(ls -t dist/p2pfs_*.oci.tar | head -n 1)"',
     ]),
     Step("properties", Needs(), [
@@ -54,8 +57,8 @@ STEPS = (
     # One test at a time, since several of them measure latency or use every core.
     Step("slow", Needs(
         (*CI.debian, "chromium", "chromium-driver", "ffmpeg", "fio", "restic", "rsync", "s3cmd", "s3fs", "wrk"),
-        (*CI.programs, "aws", "caddy", "garage", "mc", "minio", "nginx", "node", "npm", "rclone", "s5cmd", "tofu",
-         "weed"),
+        (*CI.programs, "aws", "caddy", "garage", "mc", "minio", "nginx", "node", "npm", "prometheus", "rclone",
+         "s5cmd", "tofu", "weed"),
         ["api"], root=True, environments=["s3fs-2023"],
     ), [f"{PYTEST} -m 'slow and not released'"], 3 * 3600),
 )

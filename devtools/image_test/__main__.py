@@ -10,18 +10,23 @@ import random
 import re
 import secrets
 import signal
+import ssl
 import sys
 import tempfile
 import time
+import warnings
 from pathlib import Path
 from typing import Any
 
 import boto3
 from botocore.config import Config
 
+from devtools.harness.certificates import self_signed
 from devtools.harness.cluster import wait_until
-from devtools.image_test.containers import Container, Engine, unpacked
-from devtools.image_test.specs import Spec, from_chart, from_compose, render
+from devtools.image_test.containers import SUBNET, Container, Engine, unpacked
+from devtools.image_test.podman import loaded
+from devtools.image_test.releases import kubernetes
+from devtools.image_test.specs import ALL_FEATURES, Spec, from_chart, from_compose, render
 
 START_S = 180.0
 VOLUMES = "/data", "/keys"
@@ -34,11 +39,12 @@ VARIABLES = {
 CHART_BUCKETS = "buckets={" + ",".join(BUCKETS) + "}"
 
 
-def client(container: Container, port: int = 4881) -> Any:
+def client(container: Container, port: int = 4881, **overrides: str) -> Any:
     """Return an S3 client with the key that the container was given."""
-    variables = VARIABLES | container.spec.environment
+    variables = VARIABLES | container.spec.environment | overrides
+    scheme = "https" if "P2PFS_GATEWAY_TLS_CERT" in variables else "http"
     return boto3.client(
-        "s3", endpoint_url=f"http://{container.ip}:{port}", region_name="us-east-1",
+        "s3", endpoint_url=f"{scheme}://{container.host}:{port}", verify=False, region_name="us-east-1",
         aws_access_key_id=variables["P2PFS_S3_ACCESS_KEY"], aws_secret_access_key=variables["P2PFS_S3_SECRET_KEY"],
         config=Config(proxies={}, retries={"mode": "standard", "max_attempts": 8}),
     )
@@ -174,7 +180,47 @@ def chart_of_one(engine: Engine) -> None:
     )
     spec.checks.append(["curl", "-sS", "http://127.0.0.1:4882/"])
     run_nodes(engine, [spec])
-    assert '"PutObject"' in (engine.folder / f"{spec.name}.log").read_text()
+    log = (engine.folder / f"{spec.name}.log").read_text()
+    assert '"PutObject"' in log and f'"client":"{SUBNET}.1"' in log
+
+
+def chart_features(engine: Engine) -> None:
+    """All features of the chart, on IPv6 alone: mounted Secrets, apply, a renewed certificate, a lost majority."""
+    def certificate() -> dict[str, str]:
+        return dict(zip(("tls.crt", "tls.key"), map(Path.read_text, self_signed(engine.folder)), strict=True))
+
+    warnings.filterwarnings("ignore", "Unverified HTTPS")  # the certificate is compared below
+    engine.is_ipv6, secret = True, secrets.token_hex(16)
+    mounted = {"certificate": certificate(), "s3-keys": {"restic": secret}, "audit": {"token": "word"}}
+    node, *others = healthy(engine.start(*from_chart(ALL_FEATURES, secrets=mounted)))
+    put(node, objects := {})
+    check(others, objects)
+    restic = client(node, P2PFS_S3_ACCESS_KEY="restic", P2PFS_S3_SECRET_KEY=secret)
+    assert restic.put_object(Bucket="backups", Key="a", Body=b"a")["VersionId"]
+    renewed = certificate()
+    engine.project(node.spec, "/tls", node.spec.projections["/tls"]._replace(files=renewed))
+    wait_until(lambda: {ssl.get_server_certificate((node.ip, it)) for it in (4880, 4881)} == {renewed["tls.crt"]},
+               START_S, "the new certificate is served")
+    for other in others:
+        other.stop(signal.SIGKILL)
+    wait_until(lambda: not node.is_healthy(), START_S, "it is not ready")
+    token = node.run("p2pfs-cli", "token", "--role=read").stdout.strip()
+    for path, text in {"readyz": "ok", "": "<html", "api/v1/status": "verdict", "metrics": 'bucket="backups"'}.items():
+        done = node.run("curl", "-fsSk", "--oauth2-bearer", token, f"https://{node.host}:4880/{path}")
+        assert text in done.stdout, (path, done.stderr)
+    stop(node)
+
+
+def podman(engine: Engine) -> None:
+    """The service of compose.yaml in real Podman: a published port, health checks, and volumes that outlive it."""
+    objects: dict[str, bytes] = {}
+    with loaded(engine.image.docker_archive, engine.folder, *from_compose("compose.yaml", VARIABLES)) as container:
+        for _ in range(2):
+            container.start()
+            healthy([container])
+            put(container, objects)
+            check([container], objects)
+            stop(container)
 
 
 def minio(engine: Engine) -> None:
@@ -204,7 +250,10 @@ def init(engine: Engine) -> None:
     stop(node)
 
 
-SCENARIOS = {it.__name__: it for it in (contents, init, minio, one, three, late, chart, chart_of_one)}
+SCENARIOS = {
+    it.__name__: it
+    for it in (contents, init, minio, one, three, late, chart, chart_of_one, chart_features, podman, kubernetes)
+}
 
 
 def main(archive: str, *names: str) -> None:
@@ -213,7 +262,8 @@ def main(archive: str, *names: str) -> None:
         sys.exit(f"{__doc__}\nScenarios: {', '.join(SCENARIOS)}")
     if not os.environ.get(INSIDE):
         variables = os.environ | {INSIDE: "yes", "AWS_EC2_METADATA_DISABLED": "true"}
-        os.execvpe("unshare", ["unshare", "--net", "--mount", *sys.orig_argv], variables)
+        script = 'ip link set lo up && exec "$@"'  # urllib3 uses IPv6 only if it can bind ::1 when it is imported
+        os.execvpe("unshare", ["unshare", "--net", "--mount", "sh", "-c", script, "sh", *sys.orig_argv], variables)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that the containers are stopped
     Engine.make_bridge()
     with unpacked(archive) as image:

@@ -15,9 +15,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from devtools.harness.cluster import wait_until
-from devtools.image_test.specs import Spec, output
+from devtools.image_test.specs import POD_IP, Projection, Spec, output
 
 SUBNET = "10.48.0"
+SUBNET_6 = "fd48::"
 PREPARE = """
 read -r _  # until the network is there
 root=$1 hosts=$2; hostname "$3"; shift 3
@@ -27,7 +28,7 @@ mount -t proc proc "$root/proc"
 mount -t tmpfs tmpfs "$root/tmp"
 mount -t tmpfs -o mode=755 tmpfs "$root/dev"
 for device in null zero urandom; do cp -a /dev/$device "$root/dev/"; done
-while test "$1" != --; do mount --bind "$1" "$root$2"; shift 2; done; shift
+while test "$1" != --; do mount --bind -o "$3" "$1" "$root$2"; shift 3; done; shift
 exec chroot "$root" "$@" < /dev/null
 """
 
@@ -40,12 +41,14 @@ class Image(NamedTuple):
     """The configuration in the OCI archive, with the history."""
     health_check: list[str]
     """From the archive in Docker's format."""
+    docker_archive: str
 
 
 @contextlib.contextmanager
 def unpacked(archive: str) -> Iterator[Image]:
     """Mount the file system of an OCI archive. The archive in Docker's format must be beside it."""
-    with tarfile.open(archive.replace(".oci.", ".docker.")) as tar:
+    docker_archive = archive.replace(".oci.", ".docker.")
+    with tarfile.open(docker_archive) as tar:
         docker = json.load(tar.extractfile(json.load(tar.extractfile("manifest.json"))[0]["Config"]))
     with tempfile.TemporaryDirectory() as store:  # not buildah's own, so that all files come from the archive
         buildah = "buildah", f"--root={store}/root", f"--runroot={store}/run"
@@ -53,7 +56,7 @@ def unpacked(archive: str) -> Iterator[Image]:
         try:
             config = json.loads(output(*buildah, "inspect", name))["OCIv1"]
             root = Path(output(*buildah, "mount", name).strip())
-            yield Image(root, config, docker["config"]["Healthcheck"]["Test"][1:])
+            yield Image(root, config, docker["config"]["Healthcheck"]["Test"][1:], docker_archive)
         finally:
             output(*buildah, "rm", name)
             for mount in filter(os.path.ismount, Path(store).glob("root/*")):
@@ -68,13 +71,18 @@ class Engine:
     def __init__(self, image: Image, folder: Path) -> None:
         self.image, self.folder = image, folder
         self.running: list[Container] = []
+        self.is_ipv6 = False
+        """Whether new containers get an IPv6 address instead of an IPv4 one."""
         self.hosts = folder / "hosts"
         self.write_hosts()
 
     @staticmethod
     def make_bridge() -> None:
         """Create the network, once in a process."""
-        output("ip", "-batch", "-", input=f"link add hub up type bridge\naddress add {SUBNET}.1/24 dev hub\n")
+        output("ip", "-batch", "-", input=(
+            "link add hub address 02:48:00:00:00:01 up type bridge\n"
+            f"address add {SUBNET}.1/24 dev hub\naddress add {SUBNET_6}1/64 dev hub nodad\n"
+        ))
 
     def write_hosts(self) -> None:
         """Only running containers have a name, as in an engine's DNS."""
@@ -85,6 +93,9 @@ class Engine:
         for spec in specs:
             for path, name in spec.volumes.items():
                 self._prepare_volume(self.folder / name, path, spec.fs_group)
+            for path, projection in spec.projections.items():
+                Path(f"{self.image.root}{path}").mkdir(parents=True, exist_ok=True)
+                self.project(spec, path, projection)
             for command in spec.init_commands:
                 init = Container(self, spec, command, next(self._numbers))
                 init.release()
@@ -93,6 +104,21 @@ class Engine:
         for container in containers:
             container.release()
         return containers
+
+    def project(self, spec: Spec, path: str, projection: Projection) -> None:
+        """Write or update a volume as a kubelet does: all files change at once, behind the link `..data`."""
+        volume = self.folder / f"{spec.name}{path}"
+        volume.mkdir(parents=True, exist_ok=True)
+        data = Path(tempfile.mkdtemp(prefix="..", dir=volume))
+        data.chmod(0o755)
+        for name, text in projection.files.items():
+            (data / name).write_text(text)
+            (data / name).chmod(projection.mode | 0o440)
+            os.chown(data / name, 0, spec.fs_group)
+            if not (volume / name).is_symlink():
+                (volume / name).symlink_to(f"..data/{name}")
+        (volume / "..new").symlink_to(data.name)
+        (volume / "..new").replace(volume / "..data")
 
     def _prepare_volume(self, volume: Path, path: str, fs_group: int | None) -> None:
         if fs_group is not None:  # as a storage driver that ignores fsGroupChangePolicy does at every start
@@ -113,7 +139,9 @@ class Container:
     """A container whose command starts with `release`."""
 
     def __init__(self, engine: Engine, spec: Spec, command: list[str], number: int) -> None:
-        self.engine, self.spec, self.ip = engine, spec, f"{SUBNET}.{number}"
+        self.engine, self.spec = engine, spec
+        self.ip = f"{SUBNET_6}{number}" if engine.is_ipv6 else f"{SUBNET}.{number}"
+        self.host = f"[{self.ip}]" if engine.is_ipv6 else self.ip
         self.log = engine.folder / f"{spec.name}.log"
         config = engine.image.config["config"]
         uid, gid = (spec.user or config["User"]).split(":")
@@ -121,7 +149,8 @@ class Container:
             "setpriv", f"--reuid={uid}", f"--regid={gid}", f"--groups={spec.fs_group or gid}", "--no-new-privs",
             "--bounding-set=-all", "env", "-i", *config["Env"], *map("=".join, spec.environment.items()),
         ]
-        mounts = [it for path, name in spec.volumes.items() for it in (engine.folder / name, path)]
+        mounts = [it for path, name in spec.volumes.items() for it in (engine.folder / name, path, "rw")]
+        mounts += [it for path in spec.projections for it in (engine.folder / f"{spec.name}{path}", path, "ro")]
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
                 ["unshare", "--mount", "--net", "--pid", "--uts", "--ipc", "--fork", "sh", "-ec", PREPARE, "sh",
@@ -135,8 +164,9 @@ class Container:
         engine.running.append(self)
         output("ip", "link", "add", f"veth{number}", "up", "master", "hub", "type", "veth", "peer", "name", "eth0",
                "netns", self.pid)
+        address = f"{self.ip}/64 nodad" if engine.is_ipv6 else f"{self.ip}/24"
         output("nsenter", f"--target={self.pid}", "--net", "ip", "-batch", "-",
-               input=f"link set lo up\nlink set eth0 up\naddress add {self.ip}/24 dev eth0\n")
+               input=f"link set lo up\nlink set eth0 up\naddress add {address} dev eth0\n")
         engine.write_hosts()
 
     def release(self) -> None:
@@ -163,7 +193,8 @@ class Container:
 
     def is_healthy(self) -> bool:
         """Run the checks of the description, and that of the image."""
-        return all(self.run(*it).returncode == 0 for it in (*self.spec.checks, self.engine.image.health_check))
+        checks = [[word.replace(POD_IP, self.host) for word in it] for it in self.spec.checks]
+        return all(self.run(*it).returncode == 0 for it in (*checks, self.engine.image.health_check))
 
     def stop(self, number: int = signal.SIGTERM) -> int:
         """Send a signal to PID 1, and return the exit code."""

@@ -9,7 +9,8 @@ import re
 import shutil
 import subprocess
 from dataclasses import dataclass, field
-from typing import Any
+from pathlib import Path
+from typing import Any, NamedTuple
 
 import yaml
 
@@ -17,6 +18,16 @@ from devtools.harness.cluster import ROOT
 
 CHART = ROOT / "conf/helm/p2pfs"
 NAMESPACE = "storage"
+POD_IP = "POD_IP"
+"""In a check, stands for the container's address."""
+ALL_FEATURES = Path(__file__).with_name("all-features.yaml")
+
+
+class Projection(NamedTuple):
+    """A Secret or ConfigMap as a volume."""
+
+    files: dict[str, str]
+    mode: int
 
 
 @dataclass
@@ -36,6 +47,8 @@ class Spec:
     """UID:GID. Empty for that of the image."""
     fs_group: int | None = None
     grace_s: float = 10.0
+    projections: dict[str, Projection] = field(default_factory=dict)
+    """By path."""
 
 
 def output(*command: object, **options: Any) -> str:
@@ -58,15 +71,15 @@ def from_compose(file: str, variables: dict[str, str]) -> list[Spec]:
     ]
 
 
-def render(*settings: str) -> list[dict[str, Any]]:
-    """Lint the chart with these values, and return its objects."""
-    flags = [f"--set={it}" for it in settings]
+def render(*settings: str | Path) -> list[dict[str, Any]]:
+    """Lint the chart with these values or files of values, and return its objects."""
+    flags = [f"--values={it}" if isinstance(it, Path) else f"--set={it}" for it in settings]
     output("helm", "lint", "--strict", CHART, *flags)
     return list(filter(None, yaml.safe_load_all(output("helm", "template", "test", CHART, "-n", NAMESPACE, *flags))))
 
 
-def from_chart(*settings: str) -> list[Spec]:
-    """Return the pods of the chart with these values."""
+def from_chart(*settings: str | Path, secrets: dict[str, dict[str, str]] | None = None) -> list[Spec]:
+    """Return the pods of the chart with these values. `secrets` are those that the values name."""
     objects = {(it["kind"], it["metadata"]["name"]): it for it in render(*settings)}
     ((name, stateful),) = ((name, it["spec"]) for (kind, name), it in objects.items() if kind == "StatefulSet")
     assert objects["Service", stateful["serviceName"]]["spec"]["publishNotReadyAddresses"]
@@ -77,6 +90,13 @@ def from_chart(*settings: str) -> list[Spec]:
     probes = [container[f"{kind}Probe"]["httpGet"] for kind in ("startup", "liveness", "readiness")]
     claims = {it["metadata"]["name"] for it in stateful["volumeClaimTemplates"]}
     security = pod["securityContext"]
+    urls = [f"{it['scheme'].lower()}://{POD_IP}:{ports[it['port']]}{it['path']}" for it in probes]
+    paths = {it["name"]: it["mountPath"] for it in container["volumeMounts"]}
+    projections = {}
+    for it in pod["volumes"]:
+        if source := it.get("secret") or it.get("configMap"):
+            files = secrets[source["secretName"]] if "secret" in it else objects["ConfigMap", source["name"]]["data"]
+            projections[paths[it["name"]]] = Projection(files, source.get("defaultMode", 0o644))
 
     def environment(pod_name: str) -> dict[str, str]:
         values: dict[str, str] = {}
@@ -93,10 +113,10 @@ def from_chart(*settings: str) -> list[Spec]:
         Spec(
             f"{pod_name}.{stateful['serviceName']}.{NAMESPACE}.svc", container["args"], environment(pod_name),
             {it["mountPath"]: f"{it['name']}-{pod_name}" for it in container["volumeMounts"] if it["name"] in claims},
-            checks=[["curl", "-fsS", "-m5", f"http://127.0.0.1:{ports[it['port']]}{it['path']}"] for it in probes],
+            checks=[["curl", "-fsSk", "-m5", it] for it in urls],  # a kubelet verifies no certificate
             init_commands=[it["args"] for it in pod["initContainers"]],
             user=f"{security['runAsUser']}:{security['runAsGroup']}", fs_group=security["fsGroup"],
-            grace_s=pod["terminationGracePeriodSeconds"],
+            grace_s=pod["terminationGracePeriodSeconds"], projections=projections,
         )
         for pod_name in (f"{name}-{number}" for number in range(stateful["replicas"]))
     ]
