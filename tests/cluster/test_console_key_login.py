@@ -30,11 +30,12 @@ def test_each_key_is_offered_what_it_may_do(site: Site, driver: Browser, tmp_pat
     log_in(ACCESS, "mistyped")
     page.wait_text(".error", "secret is wrong")
     for name, pages, actions in (
-        (ACCESS, "Files Share links Buckets Keys Cluster", ["Share", "Delete"]),
-        (site.key("admin", buckets=["design"]).name, "Files Buckets", ["Delete"]),
+        (ACCESS, "Overview Files Share links Buckets Keys Cluster", ["Rename or move", "Share", "Delete"]),
+        (site.key("admin", buckets=["design"]).name, "Files Buckets", ["Rename or move", "Delete"]),
         (site.key("read").name, "Files Buckets", []),
         (site.key("backup").name, "Files Buckets", []),
-        (site.key("store", buckets=["design"], prefix="anna/").name, "Files", ["Delete"]),
+        (site.key("restic").name, "Files Buckets", []),
+        (site.key("store", buckets=["design"], prefix="anna/").name, "Files", ["Rename or move", "Delete"]),
     ):
         is_owner = name == ACCESS
         log_in(name)
@@ -48,7 +49,9 @@ def test_each_key_is_offered_what_it_may_do(site: Site, driver: Browser, tmp_pat
             page.press("Browse")
         page.press("anna" if "Buckets" in pages else "design")
         page.wait_text("#files", "2 versions")
-        assert [it.get_attribute("title") for it in page.all("td.actions > *")][2:] == actions
+        titles = [it.get_attribute("title") for it in page.all("td.actions > *")]
+        titles.remove("Download")
+        assert titles[1:] == actions
         page.press("notes.txt")
         page.wait_text("#preview", "second draft")
         page.press("Details and versions", "#preview")

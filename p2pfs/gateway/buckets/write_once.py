@@ -37,7 +37,7 @@ def put(state: KeyState, new: Object, confirmed_ms: Callable[[], int | None]) ->
         renewed = current.replace(at=at_ms, lock=_at_least(current.lock, wanted, confirmed_ms))
         rows: transactions.Rows = [] if renewed == current else [(current.row_key(bucket.name), renewed.value())]
         return Change(state.transaction(rows), renewed)
-    raise S3Error("AccessDenied", "This access key has the role backup, which cannot overwrite an object", Key=new.key)
+    raise S3Error("AccessDenied", "The role of this access key cannot overwrite an object", Key=new.key)
 
 
 def _at_least(lock: Lock, wanted: Lock, confirmed_ms: Callable[[], int | None]) -> dict[str, Any]:
@@ -46,7 +46,7 @@ def _at_least(lock: Lock, wanted: Lock, confirmed_ms: Callable[[], int | None]) 
     if "mode" not in wanted or (lock.get("mode") in (wanted["mode"], COMPLIANCE) and lock["until"] >= wanted["until"]):
         return {**lock, **hold}
     if not object_lock.may_change_lock(lock, wanted, confirmed_ms(), may_bypass=False):
-        raise S3Error("AccessDenied", "This access key has the role backup, which cannot change the mode of a lock")
+        raise S3Error("AccessDenied", "The role of this access key cannot change the mode of a lock")
     return {**lock, **hold, "mode": wanted["mode"], "until": wanted["until"]}
 
 

@@ -7,7 +7,7 @@ export const { prefix, role, scope, user } = document.body.dataset;
 export const isLimited = scope !== "cluster";
 
 const has = (right) => document.body.dataset.may.split(" ").includes(right);
-const mayOverwrite = has("store") && role !== "backup";
+const mayOverwrite = has("store") && !["backup", "restic"].includes(role);
 const ACTIONS = {
   overwrite: mayOverwrite,
   restore: mayOverwrite,
@@ -61,7 +61,7 @@ export async function api(path, { method = "GET", query, body, signal } = {}) {
 }
 
 // Calls `load(signal)` when `keys` change, on `reload()`, and `everyMs` after each answer while the tab is visible.
-// `data` stays during a reload and after its failure, but never outlives its keys.
+// `data` stays during a reload and after its failure, but outlives neither its keys nor what it describes.
 export function useLoad(load, keys, { everyMs } = {}) {
   const key = JSON.stringify(keys);
   const [state, setState] = useState({});
@@ -76,7 +76,7 @@ export function useLoad(load, keys, { everyMs } = {}) {
       clearTimeout(timer);
       const result = await load(request.signal).then((data) => ({ data, error: null }), (error) => ({ error }));
       if (request.signal.aborted) return;
-      setState((old) => ({ ...(old.key === key ? old : {}), ...result, key }));
+      setState((old) => ({ ...(old.key === key && result.error?.status !== 404 ? old : {}), ...result, key }));
       const isOutdated = wanted > 1;
       wanted = 0;
       if (isOutdated) run();

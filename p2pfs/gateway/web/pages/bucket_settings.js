@@ -1,6 +1,7 @@
 // A bucket's settings, from access to website: what each is now, and how it is changed.
 
 import { api, isLimited, may } from "./api.js";
+import { editDocument } from "./bucket_documents.js";
 import { change, Choice, confirmChange, FormDialog } from "./changes.js";
 import { Badge, Button, Field, toast, toastError } from "./components.js";
 import { openDialog } from "./dialogs.js";
@@ -21,15 +22,22 @@ function setAccess(bucket, access) {
 function access(bucket) {
   const exposure = bucket.is_public ? html`<${Badge} tone="warn">Public<//>` : "Private";
   return {
-    value: bucket.access === "custom" ? html`${exposure}, with a custom policy or ACL` : exposure,
-    help: bucket.access_note || (bucket.is_public ? "Anyone can download its objects through S3, without a key."
-      : "S3 clients need a key."),
-    more: bucket.access === "custom" && bucket.policy && html`
-      <details><summary>Policy</summary><pre tabindex="0">${bucket.policy}</pre></details>`,
-    actions: ["private", "public"].filter((other) => other !== bucket.access)
-      .map((other) => [`Make ${other}`, () => setAccess(bucket, other)]),
+    value: bucket.access === "custom" ? html`${exposure} with a custom policy or ACL` : exposure,
+    help: bucket.access_note || (bucket.access === "public" ? "Anyone can download its objects through S3, without a key."
+      : bucket.is_public ? "Some S3 requests need no key." : "S3 clients need a key."),
+    actions: [
+      ...["private", "public"].filter((other) => other !== bucket.access)
+        .map((other) => [`Make ${other}`, () => setAccess(bucket, other)]),
+      ["Edit policy", () => editDocument(bucket.name, "policy")],
+    ],
   };
 }
+
+const cors = ({ name, cors_rules: rules }) => ({
+  value: rules === null ? "Not shown to this key" : rules ? many(rules, "rule") : "Off",
+  help: "Lets scripts of other websites use the bucket. It grants no access by itself.",
+  actions: rules === null ? [] : [["Edit", () => editDocument(name, "cors")]],
+});
 
 function versioning(bucket) {
   const set = (status, action) => [action, () =>
@@ -147,7 +155,8 @@ function RedundancyForm({ bucket, close }) {
 
 const redundancy = (bucket) => ({
   value: redundancyText(bucket.redundancy),
-  help: `How new objects are stored${bucket.redundancy.setting === "default" ? ": the cluster's default" : ""}.`,
+  help: `How new objects are stored${bucket.redundancy.setting === "default" ? ": the cluster's default" : ""}.${
+    bucket.redundancy.parity ? "" : " With too few disks or nodes, there are fewer replicas."}`,
   actions: [["Edit", () => openDialog(RedundancyForm, { bucket })]],
 });
 
@@ -190,14 +199,14 @@ function website({ website: site, is_public: isPublic }) {
   return { value: parts.filter(Boolean).join(", "), help, actions: [] };
 }
 
-// Each gives { value, help, more, actions: [label, run] }. `run` resolves with nothing if the user declines.
+// Each gives { value, help, actions: [label, run] }. `run` resolves with nothing if the user declines.
 const SETTINGS = [
   ["access", "Access", access], ["versioning", "Versioning", versioning], ["lock", "Object lock", lock],
   ["quota", "Quota", quota], ["redundancy", "Redundancy", redundancy], ["encryption", "Encryption", encryption],
-  ["website", "Website", website],
+  ["cors", "CORS", cors], ["website", "Website", website],
 ].filter(([id]) => !isLimited || !["quota", "redundancy"].includes(id));
 
-function Setting({ id, title, value, help, more, actions, onChange }) {
+function Setting({ id, title, value, help, actions, onChange }) {
   async function perform(run) {
     if (!await run().catch(toastError)) return;
     toast(`${title}: saved.`);
@@ -205,7 +214,7 @@ function Setting({ id, title, value, help, more, actions, onChange }) {
   }
   return html`<div id=${id}>
     <dt>${title}</dt>
-    <dd><p class="value">${value}</p><p class="help">${help}</p>${more}</dd>
+    <dd><p class="value">${value}</p><p class="help">${help}</p></dd>
     ${may("administer") && html`<dd class="buttons">${actions.map(([label, run]) => html`
       <${Button} aria-label="${label}: ${title}" onClick=${() => perform(run)}>${label}<//>`)}</dd>`}
   </div>`;

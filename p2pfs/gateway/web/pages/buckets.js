@@ -1,30 +1,16 @@
 // The list of buckets. /buckets/NAME is in bucket.js.
 
-import { api, isLimited, may, useApi, withQuery } from "./api.js";
+import { isLimited, may, useApi, withQuery } from "./api.js";
 import { Bucket, filesUrl } from "./bucket.js";
+import { NewBucket } from "./bucket_choice.js";
 import { redundancyText } from "./bucket_settings.js";
-import { FormDialog } from "./changes.js";
-import {
-  Badge, Button, Empty, Field, IconButton, Loaded, Meter, PageHeader, Table, Time, toast,
-} from "./components.js";
+import { Badge, Button, Empty, IconButton, Loaded, Meter, PageHeader, Table, Time, toast } from "./components.js";
 import { openDialog } from "./dialogs.js";
 import { Icon } from "./icons.js";
-import { html, useState } from "./lib.js";
+import { html } from "./lib.js";
 import { count, many, size } from "./text.js";
 
 const REFRESH_MS = 5000;
-
-function NewBucket({ close }) {
-  const [name, setName] = useState("");
-  const [lock, setLock] = useState(false);
-  const save = () => api("buckets", { method: "POST", body: { name: name.trim(), lock } });
-  return html`<${FormDialog} title="Create a bucket" submit="Create" save=${save} close=${close}>
-    <${Field} label="Name" name="name" required value=${name} onValue=${setName}
-      help="3 to 63 lowercase letters, digits, hyphens and dots. A bucket cannot be renamed." />
-    <${Field} label="Object lock" name="lock" type="checkbox" value=${lock} onValue=${setLock}
-      help="Lets you protect versions from deletion. It turns on versioning, and neither can be turned off again." />
-  <//>`;
-}
 
 const Usage = ({ bucket: { name, bytes, quota } }) => (quota
   ? html`<span class="usage">${size(bytes)} of ${size(quota)}

@@ -71,7 +71,7 @@ export function Table({ label, columns, rows, rowKey, rowProps, empty }) {
   </table>`;
 }
 
-// An <input>, a checkbox, or a <select> of `options`: [value, text]. `onValue` gets each new value.
+// An <input>, a checkbox, a <textarea> of `rows`, or a <select> of `options`: [value, text]. `onValue` gets each new value.
 export function Field({ label, help, options, value, onValue, ...rest }) {
   const id = useId();
   const isBox = rest.type === "checkbox";
@@ -82,7 +82,7 @@ export function Field({ label, help, options, value, onValue, ...rest }) {
   return html`<div class=${isBox ? "field box" : "field"}>
     <label for=${id}>${label}</label>
     ${options ? html`<select ...${common}>${options.map(([key, text]) => html`<option value=${key}>${text}</option>`)}</select>`
-      : html`<input autocomplete="off" autocapitalize="off" spellcheck=${false} ...${common} />`}
+      : html`<${rest.rows ? "textarea" : "input"} autocomplete="off" autocapitalize="off" spellcheck=${false} ...${common} />`}
     ${help && html`<p id="${id}-help" class="help">${help}</p>`}
   </div>`;
 }

@@ -11,7 +11,7 @@ export function Dialog({ title, size = "", onClose, tools, children, ...rest }) 
   useLayoutEffect(() => {
     const dialog = element.current;
     dialog.showModal();
-    (dialog.querySelector("[autofocus], .form input, .form select, .copyable button") ?? dialog).focus();
+    (dialog.querySelector("[autofocus], .form input, .form select, .form textarea, .copyable button") ?? dialog).focus();
     return () => dialog.close(); // returns the focus to where it was
   }, []);
   function onCancel(event) {
@@ -45,12 +45,12 @@ export const closeDialogs = () => opened.get().forEach((entry) => entry.close())
 export const Dialogs = () =>
   opened.use().map((entry) => html`<${entry.Component} key=${entry} ...${entry.props} close=${entry.close} />`);
 
-function Confirmation({ title, action, run, describe, typed, close }) {
+function Confirmation({ title, action, kind = "danger", run, describe, typed, close }) {
   const loss = useLoad(() => run({ dry_run: true }), []);
   const [text, setText] = useState("");
   const word = loss.data !== undefined && (typeof typed === "function" ? typed(loss.data) : typed);
   return html`<${Dialog} title=${title} onClose=${close}>
-    <${Form} submit=${action} kind="danger" onCancel=${close} onSubmit=${async () => close((await run({})) ?? true)}
+    <${Form} submit=${action} kind=${kind} onCancel=${close} onSubmit=${async () => close((await run({})) ?? true)}
       disabled=${loss.data === undefined || Boolean(word && text !== word)}>
       <${Loaded} from=${loss}>${(data) => html`<div class="loss" role="status">${describe(data)}</div>`}<//>
       ${word && html`<${Field} label=${html`Type <b>${word}</b> to confirm`} value=${text} onValue=${setText} />`}

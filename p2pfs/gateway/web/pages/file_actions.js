@@ -1,29 +1,39 @@
-// Deleting and restoring files. Each returns a true value if it changed something.
+// Requests about files. Deleting and restoring each return a true value if they changed something.
 
-import { api } from "./api.js";
+import { api, useApi } from "./api.js";
 import { toast, toastError } from "./components.js";
 import { confirmLoss } from "./dialogs.js";
 import { html } from "./lib.js";
-import { filesChanged } from "./live.js";
+import { filesChanged, useFileChanges } from "./live.js";
 import { nameOf } from "./paths.js";
 import { count, dateTime, many, size } from "./text.js";
 
-const SUMS = ["files", "bytes", "versions", "restorable", "lost", "lost_bytes", "locked"];
+// Like useApi, for an answer that follows changes to files.
+export function useFileApi(route, query) {
+  const loaded = useApi(route, query);
+  useFileChanges(loaded.reload);
+  return loaded;
+}
+
+const SUMS = ["files", "bytes", "versions", "restorable", "lost", "lost_bytes", "locked", "skipped"];
+const add = (one, other) => (Array.isArray(one) ? [...new Set([...one, ...other])] : one + other);
 
 // The node handles a bounded number of files in each request. A dry run stops after the first, and says "at least".
-async function post(route, body, query = {}) {
-  const total = await api(route, { method: "POST", body, query });
-  while (total.next && !query.dry_run) {
-    filesChanged();
-    const part = await api(route, { method: "POST", body: { ...body, after: total.next } });
-    for (const field of SUMS) total[field] += part[field];
+export async function postAll(route, body, query = {}, { signal, onPart } = {}) {
+  if (query.dry_run) return api(route, { method: "POST", body, query });
+  // A request that fails may have changed some files too.
+  const send = (after) => api(route, { method: "POST", body: { ...body, after } }).finally(filesChanged);
+  const total = await send();
+  while (total.next && !signal?.aborted) {
+    onPart?.(total);
+    const part = await send(total.next);
+    for (const field of SUMS) if (field in part) total[field] = add(total[field], part[field]);
     total.next = part.next;
   }
-  if (!query.dry_run) filesChanged();
   return total;
 }
 
-const subject = (rows) => (rows.length === 1 ? nameOf(rows[0].path) : many(rows.length, "item"));
+export const subject = (rows) => (rows.length === 1 ? nameOf(rows[0].path) : many(rows.length, "item"));
 
 function Loss({ loss, rows, version }) {
   const atLeast = loss.next ? "at least " : "";
@@ -51,7 +61,7 @@ export async function deleteRows(rows, options = {}) {
   const done = await confirmLoss({
     title: `Delete ${name}${options.permanent ? " for good" : ""}?`,
     action: "Delete",
-    run: (query) => post("delete", { paths: rows.map((row) => row.path), ...options }, query),
+    run: (query) => postAll("delete", { paths: rows.map((row) => row.path), ...options }, query),
     describe: (loss) => html`<${Loss} loss=${loss} rows=${rows} version=${options.version} />`,
     typed: (loss) => ((loss.lost > 1 || loss.next) && rows.some((row) => row.type === "folder") ? "delete" : ""),
   });
@@ -65,7 +75,7 @@ export async function deleteRows(rows, options = {}) {
 
 export async function restoreRows(rows, { version } = {}) {
   try {
-    const done = await post("recover", { paths: rows.map((row) => row.path), version });
+    const done = await postAll("recover", { paths: rows.map((row) => row.path), version });
     toast(done.files ? `Restored ${subject(rows)}` : "There was nothing to restore");
     return done.files > 0;
   } catch (error) {

@@ -1,11 +1,11 @@
-// The dialog about one file or stored folder: its versions, and where its blocks are.
+// The dialog about one file or stored folder: its metadata and versions, and where its blocks are.
 
 import { isLoggedIn, may, useApi, withQuery } from "./api.js";
 import { Badge, Button, Facts, IconButton, Loaded, Meter, Time } from "./components.js";
 import { Dialog, openDialog } from "./dialogs.js";
-import { deleteRows, restoreRows } from "./file_actions.js";
+import { deleteRows, restoreRows, useFileApi } from "./file_actions.js";
+import { Metadata } from "./file_metadata.js";
 import { html, useState } from "./lib.js";
-import { useFileChanges } from "./live.js";
 import { bucketOf, downloadUrl, folderOf, nameOf, parentOf } from "./paths.js";
 import { count, dateTime, many, sentence, size } from "./text.js";
 
@@ -36,8 +36,9 @@ function Version({ row, isCurrent, close }) {
 
 function Versions({ path, close }) {
   const [after, setAfter] = useState(null);
-  const history = useApi("history", { path, after, limit: PAGE_ROWS });
-  useFileChanges(history.reload);
+  const history = useFileApi("history", { path, after, limit: PAGE_ROWS });
+  const purge = async (row) => { if (await deleteRows([row], { permanent: true })) close(); };
+  if (history.error?.status === 404) return html`<p class="quiet">No version is left.</p>`;
   return html`<section><h3>Versions</h3><${Loaded} from=${history}>${({ rows, next }) => html`
     <ol class="versions">${rows.map((row, place) => html`
       <${Version} key=${row.version} row=${row} isCurrent=${!after && !place && !row.removed} close=${close} />`)}</ol>
@@ -45,6 +46,8 @@ function Versions({ path, close }) {
     <div class="buttons">
       ${after && html`<${Button} kind="link" onClick=${() => setAfter(null)}>Newest<//>`}
       ${next && html`<${Button} kind="link" onClick=${() => setAfter(next)}>Older<//>`}
+      ${rows[0]?.kind === "object" && may("delete") && (after || rows[0].removed || rows.length > 1) && html`
+        <${Button} kind="small risky" icon="remove" onClick=${() => purge(rows[0])}>Delete all versions<//>`}
     </div>`}<//></section>`;
 }
 
@@ -70,23 +73,30 @@ function Placement({ row }) {
   }}<//></section>`;
 }
 
-function Details({ row, close }) {
+// Follows the file, or the older version that was opened. The row of a removed file names a version but means the file.
+function useCurrent(opened) {
+  const { data, error } = useFileApi("file", { path: opened.path, version: !opened.removed && opened.version });
+  if (opened.path.startsWith("ipfs://")) return opened;
+  if (error?.status === 404) return opened.removed ? opened : { path: opened.path, removed: true };
+  return data ?? opened;
+}
+
+function Details({ row: opened, close }) {
+  const row = useCurrent(opened);
   const isObject = Boolean(bucketOf(row.path));
   const hasHistory = !row.path.startsWith("ipfs://") && (isLoggedIn() || !isObject);
-  const purge = async () => { if (await deleteRows([row], { permanent: true })) close(); };
   return html`<${Dialog} title=${nameOf(row.path)} size="wide" onClose=${close}>
     <${Facts} rows=${[
-      ["Path", html`<bdi>${row.path}</bdi>`],
+      ["Path", html`<bdi>${row.path}</bdi> ${row.removed && html`<${Badge}>removed<//>`}`],
       ["Size", row.size != null && `${size(row.size)}${row.size > 1023 ? ` (${count(row.size)} bytes)` : ""}`],
       ["Type", row.content_type],
       ["Modified", row.modified != null && html`<${Time} at=${row.modified} />`],
       ["Encryption", row.encryption && { AES256: "SSE-S3", "aws:kms": "SSE-KMS", "SSE-C": "SSE-C" }[row.encryption]],
       [row.encryption ? "CID of the ciphertext" : "CID", row.cid && html`<code>${row.cid}</code>`],
     ]} />
+    ${row.kind === "object" && !row.removed && isLoggedIn() && html`<${Metadata} row=${row} />`}
     ${hasHistory && html`<${Versions} path=${row.path} close=${close} />`}
-    ${row.cid && !row.removed && html`<${Placement} row=${row} />`}
-    ${isObject && may("delete") && (row.removed || row.versions > 1) && html`
-      <div class="buttons"><${Button} icon="remove" onClick=${purge}>Delete all versions<//></div>`}
+    ${row.cid && !row.removed && html`<${Placement} key=${row.cid} row=${row} />`}
   <//>`;
 }
 

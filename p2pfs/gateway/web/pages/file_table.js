@@ -4,6 +4,7 @@ import { may, prefix, withQuery } from "./api.js";
 import { Badge, Button, IconButton, Table, Time } from "./components.js";
 import { deleteRows, restoreRows } from "./file_actions.js";
 import { showDetails } from "./file_details.js";
+import { isMovable, moveRows } from "./file_move.js";
 import { Icon } from "./icons.js";
 import { html, useRef } from "./lib.js";
 import { downloadUrl, iconOf } from "./paths.js";
@@ -37,6 +38,7 @@ function Actions({ row }) {
   }
   const isReadable = !row.encrypted && row.type !== "symlink";
   return html`${details}
+    ${may("delete") && isMovable(row) && action("edit", "Rename or move", () => moveRows([row]))}
     ${isReadable && html`<${IconButton} icon="download" label="Download" of=${row.name} href=${downloadUrl(row)} download="" />`}
     ${isReadable && may("share") && action("share", "Share", () => shareRow(row))}
     ${may("delete") && !/^ipfs:\/\/[^/]+\/./.test(row.path) && action("remove", "Delete", () => deleteRows([row]))}`;

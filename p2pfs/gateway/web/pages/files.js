@@ -1,13 +1,16 @@
 // The Files page: one folder of pins or objects. Its address holds the folder, search, order, page and previewed file.
 
 import { api, apiUrl, isLimited, may, useLoad, withQuery } from "./api.js";
+import { ChooseBucket } from "./bucket_choice.js";
 import { Button, Empty, Field, Form, IconButton, Loaded, SearchBox, toast } from "./components.js";
 import { Dialog, openDialog } from "./dialogs.js";
 import { deleteRows, restoreRows } from "./file_actions.js";
+import { isMovable, moveRows } from "./file_move.js";
 import { FileTable } from "./file_table.js";
+import { Icon } from "./icons.js";
 import { html, useEffect, useState } from "./lib.js";
 import { useFileChanges } from "./live.js";
-import { ancestors, bucketOf, nameOf } from "./paths.js";
+import { addressOf, ancestors, asFolder, bucketOf, nameOf } from "./paths.js";
 import { Preview } from "./preview.js";
 import { navigate } from "./router.js";
 import { shareRow } from "./shares.js";
@@ -62,6 +65,16 @@ function NewFolder({ path, close }) {
   <//>`;
 }
 
+function PinNote() {
+  async function choose() {
+    const bucket = await openDialog(ChooseBucket);
+    if (bucket) navigate(addressOf(`s3://${bucket.name}/`));
+  }
+  return html`<p id="pin-note"><${Icon} name="info" />
+    <span>Uploads here become pins, which <b>S3 clients do not see</b>.${" "}
+      <${Button} kind="link" onClick=${choose}>Use a bucket<//></span></p>`;
+}
+
 function Selection({ view, folder, rows, clear }) {
   const isWhole = rows.length === folder.rows.length && !folder.next && !view.after && !view.search;
   const select = isWhole ? null : JSON.stringify(rows.map((row) => row.path.slice(view.path.length)));
@@ -78,6 +91,7 @@ function Selection({ view, folder, rows, clear }) {
     <div class="buttons">
       ${view.removed ? may("restore") && html`<${Button} icon="restore" onClick=${act(restoreRows)}>Restore<//>`
         : html`<${Button} icon="download" href=${archive} download="" onClick=${checkLength}>Download<//>`}
+      ${may("delete") && rows.every(isMovable) && html`<${Button} icon="folder" onClick=${act(moveRows)}>Move<//>`}
       ${!view.removed && may("delete") && !view.path.startsWith("ipfs://") && html`
         <${Button} icon="remove" onClick=${act(deleteRows)}>Delete<//>`}
     </div>
@@ -119,7 +133,6 @@ function Nothing({ view, folder }) {
   const canUpload = may("store") && folder.writable;
   return html`<${Empty} icon=${canUpload ? "upload" : "folder"} title=${view.path ? "This folder is empty" : "Nothing is stored yet"}>
     ${canUpload && html`<p>Drop files or folders anywhere on this page.</p>`}
-    ${canUpload && !view.path && html`<p>S3 clients need a <a href="/buckets">bucket</a>.</p>`}
   <//>`;
 }
 
@@ -138,7 +151,7 @@ function Pager({ view, folder, link }) {
 }
 
 export default function Files({ query }) {
-  const path = (query.path ?? "").replace(/[^/]$/, "$&/");
+  const path = asFolder(query.path ?? "");
   const view = { path, search: query.search, order: query.order, removed: Boolean(query.removed), after: query.after };
   const link = (changes) => withQuery("/files", { ...view, ...changes });
   const listing = useLoad((signal) => loadPage(view, signal), [view]);
@@ -165,6 +178,7 @@ export default function Files({ query }) {
         <${UploadControls} path=${path} disabled=${folder?.writable === false} />
       </div>`}
     </header>
+    ${may("store") && !isLimited && !/^(s3|ipfs):\/\//.test(path) && html`<${PinNote} />`}
     <section id="files" class="card flush" aria-label="Contents">
       ${selected.length
         ? html`<${Selection} view=${view} folder=${folder} rows=${selected} clear=${() => setChosen(new Set())} />`

@@ -1,6 +1,7 @@
 // The access keys of S3 clients.
 
 import { api, useApi } from "./api.js";
+import { BucketField, BucketPicks, ensureBucket } from "./bucket_choice.js";
 import { Choice, confirmChange, FormDialog } from "./changes.js";
 import {
   Badge, Button, Copyable, Empty, Field, IconButton, Loaded, PageHeader, SearchBox, Table, Time, toast,
@@ -16,6 +17,7 @@ const DAY_S = 86400;
 const ROLES = [
   ["read", "Read", "List and download objects."],
   ["backup", "Backup", "Also upload new objects and create buckets, but not delete or overwrite."],
+  ["restic", "Restic", "Also delete restic's lock files, but no backups."],
   ["store", "Store", "Also overwrite and delete objects, and delete buckets."],
   ["admin", "Admin", "Also change the settings of buckets, and bypass governance locks."
     + " Without any limit, it also administers the cluster in this console."],
@@ -28,16 +30,12 @@ const splitNames = (text) => text.split(/[\s,]+/).filter(Boolean);
 // The names are typed or picked: a key may be for a bucket that its client has yet to create.
 function BucketNames({ text, onText }) {
   const names = splitNames(text);
-  const existing = useApi("buckets").data?.buckets ?? [];
   const toggle = (name) =>
     onText((names.includes(name) ? names.filter((other) => other !== name) : [...names, name]).join(", "));
   return html`
     <${Field} label="Bucket names" name="buckets" required placeholder="Separated by commas"
       value=${text} onValue=${onText} />
-    ${existing.length > 0 && html`<div class="picks" role="group" aria-label="Existing buckets">
-      ${existing.map(({ name }) => html`
-        <button type="button" aria-pressed=${names.includes(name)} onClick=${() => toggle(name)}>${name}</button>`)}
-    </div>`}`;
+    <${BucketPicks} chosen=${names} onPick=${toggle} />`;
 }
 
 function NewKey({ bucket = "", isImport = false, close }) {
@@ -85,7 +83,7 @@ function NewKey({ bucket = "", isImport = false, close }) {
 }
 
 function Secret({ created: { key, secret_key: secret, endpoint, region, note, snippets }, close }) {
-  const [client, setClient] = useState("aws");
+  const [client, setClient] = useState(key.role === "restic" ? "restic" : "aws");
   return html`<${Dialog} title="The key ${key.name} is ready" size="wide" onClose=${close}>
     <p class="caution"><${Icon} name="warning" /><span><b>Copy the secret key now.</b> It is not shown again.</span></p>
     <div class="credentials">
@@ -98,6 +96,31 @@ function Secret({ created: { key, secret_key: secret, endpoint, region, note, sn
     <div class="picks" role="group" aria-label="Client">${Object.keys(snippets).map((name) => html`
       <button type="button" aria-pressed=${name === client} onClick=${() => setClient(name)}>${name}</button>`)}</div>
     <div class="snippet"><${Copyable} label="Lines to paste for ${client}" text=${snippets[client]} /></div>
+    <div class="buttons"><${Button} kind="primary" onClick=${close}>Done<//></div>
+  <//>`;
+}
+
+function ResticKey({ onCreated, close }) {
+  const [name, setName] = useState("restic");
+  const [bucket, setBucket] = useState("backups");
+  const [created, setCreated] = useState(null);
+  async function save() {
+    await ensureBucket(bucket);
+    setCreated(await api("keys", { method: "POST", body: { name: name.trim(), role: "restic", buckets: [bucket] } }));
+    onCreated();
+  }
+  if (!created) {
+    return html`<${FormDialog} title="A key for restic" submit="Create" save=${save} close=${close}>
+      <p>It can back up and restore, but cannot delete or overwrite a backup, even if its machine is broken into.</p>
+      <${Field} label="Name" name="name" value=${name} onValue=${setName} />
+      <${BucketField} value=${bucket} onValue=${setBucket} />
+    <//>`;
+  }
+  return html`<${Dialog} title="The key for restic is ready" size="wide" onClose=${close}>
+    <p class="caution"><${Icon} name="warning" /><span><b>Copy these lines now.</b> The secret key is not shown again.</span></p>
+    <div class="snippet"><${Copyable} label="Lines to paste for restic" text=${created.snippets.restic} help=${created.note} /></div>
+    <p>restic asks for a new password: keep it, since nothing can be restored without it. Then run <code>restic backup FOLDER</code>.</p>
+    <p><code>restic forget</code> and <code>prune</code> need another key, with the role store. Keep that one on another machine.</p>
     <div class="buttons"><${Button} kind="primary" onClick=${close}>Done<//></div>
   <//>`;
 }
@@ -161,11 +184,12 @@ export default function Keys({ query }) {
   const help = html`For S3 clients, on every node.${endpoint && html` Endpoint: <code>${endpoint}</code>`}`;
   return html`
     <${PageHeader} title="Keys" help=${help}>
-      <${SearchBox} label="Search keys" value=${search} onValue=${setSearch} />
       <${Button} onClick=${importKey}>Import key<//>
+      <${Button} onClick=${() => openDialog(ResticKey, { onCreated: list.reload })}>Key for restic<//>
       <${Button} kind="primary" icon="plus" onClick=${() => create()}>Create key<//>
     <//>
     <section class="card flush" id="keys"><${Loaded} from=${list}>${({ keys }) => html`
+      <div class="toolbar"><${SearchBox} label="Search keys" value=${search} onValue=${setSearch} /></div>
       <${Table} label="Keys" columns=${columns} rows=${keys.filter(matches)} rowKey=${(key) => key.access_key}
         empty=${empty} />`}
     <//></section>`;

@@ -23,6 +23,8 @@ export function iconOf(row) {
   return media === "pdf" ? "text" : media;
 }
 
+export const asFolder = (path) => path.replace(/[^/]$/, "$&/");
+
 export const bucketOf = (path) => /^s3:\/\/([^/]+)/.exec(path)?.[1];
 
 // The folders that lead to a path, and the path itself: [{ name, path }]

@@ -1,8 +1,9 @@
 // The preview of a file. Stored content never runs as a part of the console: pages are shown as their source.
 
-import { errorOf, may, useApi, useLoad } from "./api.js";
+import { errorOf, may, useLoad } from "./api.js";
 import { Button, Empty, IconButton, Loaded } from "./components.js";
 import { Dialog } from "./dialogs.js";
+import { useFileApi } from "./file_actions.js";
 import { showDetails } from "./file_details.js";
 import { html, useState } from "./lib.js";
 import { contentUrl, downloadUrl, iconOf, mediaOf, nameOf } from "./paths.js";
@@ -10,6 +11,9 @@ import { shareRow } from "./shares.js";
 import { dateTime, size } from "./text.js";
 
 const TEXT_BYTES = 256 * 1024;
+
+// A limited access key sees no CID.
+const freshUrl = (row) => contentUrl(row, { fresh: row.cid?.slice(-12) ?? row.modified });
 
 const NoPreview = ({ row, why }) => html`<${Empty} icon=${iconOf(row)} title="No preview">
   <p>${why}</p>
@@ -50,7 +54,7 @@ function Content({ row }) {
   if (row.encrypted) return html`<${NoPreview} row=${row} why="It is encrypted with a key that only its S3 client has." />`;
   if (row.type !== "file") return html`<${NoPreview} row=${row} why="This is a ${row.type}." />`;
   if (hasFailed) return html`<${NoPreview} row=${row} why="The browser could not load or decode this file." />`;
-  const source = { src: contentUrl(row), onError: () => setFailed(true) };
+  const source = { src: freshUrl(row), onError: () => setFailed(true) };
   const name = nameOf(row.path);
   switch (mediaOf(row)) {
     case "image": return html`<img alt=${name} ...${source} />`;
@@ -64,7 +68,7 @@ function Content({ row }) {
 
 // `show(path)` previews another of the folder's `rows`, and `show(null)` closes the preview.
 export function Preview({ path, version, rows, show }) {
-  const file = useApi("file", { path, version });
+  const file = useFileApi("file", { path, version });
   const row = file.data && { ...file.data, version };
   const files = version ? [] : rows.filter((other) => other.type === "file" && !other.removed);
   const place = files.findIndex((other) => other.path === path);
@@ -87,6 +91,6 @@ export function Preview({ path, version, rows, show }) {
       ${may("share") && !version && html`<${IconButton} icon="share" label="Share" onClick=${() => shareRow(row)} />`}`}`;
   const title = nameOf(path) + (version && row?.modified ? `, as of ${dateTime(row.modified)}` : "");
   return html`<${Dialog} id="preview" title=${title} size="full" tools=${tools} onClose=${() => show(null)} onKeyDown=${onKeyDown}>
-    <div class="stage"><${Loaded} from=${file}>${() => html`<${Content} key=${contentUrl(row)} row=${row} />`}<//></div>
+    <div class="stage"><${Loaded} from=${file}>${() => html`<${Content} key="${freshUrl(row)} ${row.content_type}" row=${row} />`}<//></div>
   <//>`;
 }

@@ -97,5 +97,6 @@ export function UploadControls({ path, disabled }) {
     <${Button} kind="primary" icon="upload" disabled=${disabled} onClick=${() => files.current.click()}>Upload files<//>
     <input ref=${files} id="pick-files" type="file" multiple hidden onChange=${onPick(pickedFiles)} />
     <input ref=${folder} id="pick-folder" type="file" webkitdirectory hidden onChange=${onPick(pickedFolder)} />
-    ${isOver && html`<div id="drop"><${Icon} name="upload" /><p>Drop to upload into <bdi>${nameOf(path)}</bdi></p></div>`}`;
+    ${isOver && html`<div id="drop"><${Icon} name="upload" /><p>Drop to upload into <bdi>${nameOf(path)}</bdi></p>
+      ${!bucketOf(path) && html`<p class="help">This is not a bucket: S3 clients will not see these files.</p>`}</div>`}`;
 }
