@@ -52,6 +52,7 @@ Usage:
   p2pfs-node -c FILE [-o OPTION]... [--check-config]
   p2pfs-node [-c FILE] [-o OPTION]... --print-config
   p2pfs-node --new-secret
+  p2pfs-node setup [--parity=CODE | --replicas=N] [--host=ADDR] [--yes | --dry-run] [-o OPTION]... DISK...
   p2pfs-node init [-c FILE] [--listen=ADDR] [-o OPTION]...
   p2pfs-node join [-c FILE] [--listen=ADDR] [-o OPTION]... [--] TOKEN
   p2pfs-node s3 --data=DIR [--listen=ADDR] [-o OPTION]...
@@ -61,13 +62,14 @@ Usage:
   p2pfs-node (-h | --help)
   p2pfs-node --version
 
+  setup  make this machine a server with these disks, from the redundancy to the S3 key; see setup --help
   init   create the secret, identity and configuration of a cluster's first node; prints what to do next
   join   add a node to an existing cluster: TOKEN is what `p2pfs-cli invite` printed on one of its nodes, or `-`
          for standard input, which keeps it out of the process list (ps); prints what to do next
   s3     start the node in DIR, and create it first if there is none; prints endpoint, access key and secret for S3
          clients (docs/S3.md). The environment can set them: P2PFS_S3_ACCESS_KEY, P2PFS_S3_SECRET_KEY (or MinIO's
          MINIO_ROOT_USER, MINIO_ROOT_PASSWORD), and P2PFS_S3_BUCKETS, a comma-separated list of buckets to create.
-         docs/MIGRATION.md lists MinIO's other variables
+         P2PFS_S3_APPLY names a file for `p2pfs-cli apply`. docs/MIGRATION.md lists MinIO's other variables
   restore  bring a node back from the metadata on its disks, if its data_dir is lost or outdated; prints what to do
          next. With --data, it also writes the configuration, and DISKs are the directories of [storage] disks
   install  install the service, man pages and shell completion; see install --help
@@ -85,12 +87,15 @@ Options:
   --print-config           print every option with its meaning and its value, as a file for -c
   --new-secret             print a new cluster secret
   --user                   install in your home directory; the default is system-wide, which needs root
-  --dry-run                show what install would do, and change nothing
+  --dry-run                show what setup or install would do, and change nothing
   --remove                 remove the installed files; configuration and data stay
   -h --help                this text; after a verb, what that one does
   --version                the version
 
-One node, for this machine only:
+One machine, as a service:
+  sudo p2pfs-node setup /mnt/a /mnt/b /mnt/c /mnt/d
+
+One node, for a try:
   p2pfs-node --print-config > node.ini && p2pfs-node -c node.ini
   p2pfs-cli store ~/photos                                               in another terminal
 
@@ -152,6 +157,8 @@ def _command(arguments: dict[str, Any]) -> int:
     if arguments["restore"] or arguments["--check-config"] or arguments["--print-config"]:
         for name in PROVISION_VARIABLES:  # a container has them for every command, and these start no node
             os.environ.pop(name, None)
+    if arguments["setup"] or arguments["install"]:
+        raise errors.UsageError("setup and install come before their options")
     if arguments["s3"]:
         _run_for_s3(arguments["--data"], overrides)
     elif arguments["init"] or arguments["join"]:

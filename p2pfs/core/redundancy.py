@@ -105,7 +105,6 @@ def is_map_cid(cid: CID) -> bool:
     return cid.codec == DAG_JSON and not cid.is_identity
 
 
-def largest_code(disks: int, parity: int) -> Redundancy | None:
-    """Return the widest code for this many disks with at most `parity` parity blocks, or None if there is none."""
-    parity = min(parity, disks - 2)
-    return Redundancy(min(MAX_DATA, disks - parity), parity) if parity > 0 else None
+def codes_for(disks: int, parity: int) -> list[Redundancy]:
+    """Return the widest code for this many disks with each number of parity blocks up to `parity`, safest first."""
+    return [Redundancy(min(MAX_DATA, disks - it), it) for it in range(min(parity, disks - 2), 0, -1)]

@@ -1,4 +1,4 @@
-"""Handles the parts of `p2pfs-node` that need no node: `install` and subcommand help. The daemon does the rest."""
+"""Handles the parts of `p2pfs-node` that need no node: `setup`, `install` and the help of subcommands."""
 
 from __future__ import annotations
 
@@ -17,18 +17,20 @@ def main(argv: list[str], usage: str, run: Callable[[list[str]], int]) -> int:
     verb = next(iter(argv), "")
     if verb in VERBS and {"-h", "--help"} & set(argv[1:argv.index("--") if "--" in argv else None]):
         return _write_stdout(page(usage, verb))
-    if verb != "install":
+    if verb not in ("install", "setup"):
         return run(argv)
     from p2pfs.setup.install import install
+    from p2pfs.setup.one_machine import setup
 
-    output: list[str] = []
     try:
-        output.extend(install(argv[1:]))
+        for line in (install if verb == "install" else setup)(argv[1:]):
+            _write_stdout(f"{line}\n")
     except errors.P2pfsError as error:
-        _write_stdout("".join(f"{line}\n" for line in output))
         sys.stderr.write(f"p2pfs-node: error: {terminal.message(str(error))}\n")
         return error.exit_code
-    return _write_stdout("".join(f"{line}\n" for line in output))
+    except KeyboardInterrupt:
+        return errors.Interrupted.exit_code
+    return 0
 
 
 def _write_stdout(text: str) -> int:

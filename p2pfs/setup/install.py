@@ -7,7 +7,7 @@ import os
 import shlex
 import subprocess
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -38,7 +38,9 @@ REMOVAL_NOTES = {
 }
 NEXT_STEPS = {
     False: f"""
-Create the node, and start it:
+For a single machine, name the mount points of its disks:
+  p2pfs-node setup /mnt/a /mnt/b
+For a cluster, create the node, and start it:
   p2pfs-node init -c {CONFIG_DIR}/node.ini --listen=HOST:4801       or: join -c {CONFIG_DIR}/node.ini TOKEN
   systemctl enable --now {UNIT}
 To give a user access: usermod --append --groups {USER} NAME""",
@@ -65,10 +67,7 @@ def install(argv: list[str]) -> Iterator[str]:
     per_user, dry_run = options["--user"], options["--dry-run"]
     if os.geteuid() != 0 and not per_user and not dry_run:
         raise errors.Refused("this requires root; --user installs it for you alone")
-    files = system_files.files(Path(os.path.realpath(sys.argv[0])).parent, per_user)
-    if not per_user and not options["--remove"]:
-        system_files.check_python_visible()
-    for step in _removal(files, per_user) if options["--remove"] else _installation(files, per_user):
+    for step in (_removal if options["--remove"] else installation)(per_user):
         yield step.description
         if not dry_run:
             step.action()
@@ -82,21 +81,29 @@ class InstallStep(NamedTuple):
     action: Callable[[], None]
 
 
-def _installation(files: Mapping[Path, bytes | Path], per_user: bool) -> Iterator[InstallStep]:
+def _files(per_user: bool) -> dict[Path, bytes | Path]:
+    return system_files.files(Path(os.path.realpath(sys.argv[0])).parent, per_user)
+
+
+def installation(per_user: bool) -> Iterator[InstallStep]:
+    """Yield the steps that install the service. Raises Refused if it could not run this program."""
+    files = _files(per_user)
+    if not per_user:
+        system_files.check_python_visible()
     for target, source in files.items():
         description = f"{target} -> {source}" if isinstance(source, Path) else str(target)
         yield InstallStep(description, functools.partial(_write, target, source))
     if not per_user:
         if not service_user.has_user():
             shell = "/usr/sbin/nologin"
-            yield _command("useradd", "--system", "--user-group", "--home-dir", DATA_DIR, "--shell", shell, USER)
+            yield command_step("useradd", "--system", "--user-group", "--home-dir", DATA_DIR, "--shell", shell, USER)
         for folder, mode in ((CONFIG_DIR, "0750"), (f"{CONFIG_DIR}/{KEYS_FOLDER}", "0700"), (DATA_DIR, "0700")):
-            yield _command("install", "-d", "-o", USER, "-g", USER, "-m", mode, folder)
+            yield command_step("install", "-d", "-o", USER, "-g", USER, "-m", mode, folder)
     yield from _systemctl(per_user, "daemon-reload")
 
 
-def _removal(files: Iterable[Path], per_user: bool) -> Iterator[InstallStep]:
-    present = [target for target in files if os.path.lexists(target)]
+def _removal(per_user: bool) -> Iterator[InstallStep]:
+    present = [target for target in _files(per_user) if os.path.lexists(target)]
     if any(target.suffix == ".service" for target in present):
         yield from _systemctl(per_user, "disable", "--now", UNIT)
     for target in present:
@@ -117,14 +124,15 @@ def _write(target: Path, source: bytes | Path) -> None:
 
 def _systemctl(per_user: bool, *args: str) -> Iterator[InstallStep]:
     """Yield a systemctl step, if systemd is running."""
-    if os.path.isdir("/run/systemd/system"):
-        yield _command("systemctl", *["--user"] * per_user, *args)
+    if service_user.has_systemd():
+        yield command_step("systemctl", *["--user"] * per_user, *args)
 
 
-def _command(*args: str) -> InstallStep:
+def command_step(*args: str) -> InstallStep:
+    """Return the step that runs a program, and raises Refused with its message if it fails."""
     def run() -> None:
         try:
-            subprocess.run(args, check=True, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S)  # noqa: S603 - constants
+            subprocess.run(args, check=True, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S)  # noqa: S603 - no shell
         except (OSError, subprocess.SubprocessError) as error:
             stderr = getattr(error, "stderr", "") or str(error)
             raise errors.Refused(f"{shlex.join(args)}: {stderr.strip()}") from None

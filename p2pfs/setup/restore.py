@@ -16,7 +16,14 @@ from p2pfs.setup.node_files import SECRET_FILE
 from p2pfs.setup.restore_config import RestoredConfig
 from p2pfs.setup.restore_data import DataRestore, unrecovered
 from p2pfs.setup.s3_quickstart import CONFIG
-from p2pfs.setup.service_user import UNIT, is_service_config, switch_to_owner, switch_to_service_user
+from p2pfs.setup.service_user import (
+    CONFIG_DIR,
+    DATA_DIR,
+    UNIT,
+    is_service_config,
+    switch_to_owner,
+    switch_to_service_user,
+)
 from p2pfs.store.datadir import disk_errors, lock_data_dir
 from p2pfs.store.disks import metadata_restore, registry
 from p2pfs.store.disks.metadata_copy import FOLDER, LEDGER
@@ -74,7 +81,7 @@ def restore_machine(
     config.release_cluster()
     lines += [f"The disk {it} is absent: mount it, or `p2pfs-cli disk forget` it once the node runs." for it in absent]
     lines += [*config.remarks, *unrecovered(data_dir, written.s3.master_key_file, config.has_secret)]
-    return [*lines, "", f"Start it{as_user}:", f"  {config.start_command}", *_next_steps(data_dir, True)]
+    return [*lines, *_how_to_start(data_dir, config, as_user), *_next_steps(data_dir, True)]
 
 
 def _restore_without_disks(data_dir: Path, kit: Kit, options: list[str]) -> list[str]:
@@ -89,8 +96,14 @@ def _restore_without_disks(data_dir: Path, kit: Kit, options: list[str]) -> list
     return [
         f"Wrote {data_dir / CONFIG}, the secret and the master keys for a new node.", *config.remarks,
         "Not recovered: the content, as the node had no [storage] disks. It comes from other members, or from backups.",
-        "", f"Start it{as_user}:", f"  {config.start_command}",
+        *_how_to_start(data_dir, config, as_user),
     ]
+
+
+def _how_to_start(data_dir: Path, config: RestoredConfig, as_user: str) -> list[str]:
+    if str(data_dir) == DATA_DIR and os.path.isdir(CONFIG_DIR):
+        return ["", "Start it:", f"  cp -p {data_dir / CONFIG} {CONFIG_DIR}/ && systemctl enable --now {UNIT}"]
+    return ["", f"Start it{as_user}:", f"  {config.start_command}"]
 
 
 def _with_known_disks(paths: list[str]) -> tuple[list[str], list[str]]:

@@ -15,6 +15,11 @@ KEYS_FOLDER = "keys"
 DATA_DIR = "/var/lib/p2pfs"
 
 
+def has_systemd() -> bool:
+    """Return whether systemd runs this machine."""
+    return os.path.isdir("/run/systemd/system")
+
+
 def has_user() -> bool:
     """Return whether the service's user account exists."""
     try:

@@ -16,7 +16,7 @@ HIDDEN_DIRS = ("/home/", "/root/", "/run/user/", "/tmp/", "/var/tmp/")  # noqa: 
 USER_UNIT_KEYS = {
     "Description", "Documentation", "StartLimitIntervalSec", "Type", "NotifyAccess", "ExecStart", "ExecReload",
     "Restart", "RestartSec", "RestartPreventExitStatus", "TimeoutStartSec", "TimeoutStopSec", "WatchdogSec",
-    "SyslogLevel", "StandardOutput", "StandardError", "LimitCORE", "UMask", "WantedBy",
+    "SyslogLevel", "StandardOutput", "StandardError", "LimitCORE", "UMask", "WantedBy", "KillMode",
 }
 """The unit settings that work under a user's own systemd instance. The others need root."""
 

@@ -6,7 +6,7 @@ from collections import Counter
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.redundancy import Redundancy, largest_code
+from p2pfs.core.redundancy import Redundancy, codes_for
 from p2pfs.node.services import Services
 
 NO_PARITY = "off"
@@ -43,10 +43,13 @@ def too_few_disks(services: Services, policy: Redundancy) -> str:
         disks |= Counter({id: count for id, count in listed.items() if id in disks})
     if disks.total() >= policy.width:
         return ""
-    code = largest_code(disks.total(), policy.parity)
+    codes = "".join(
+        f"parity {it} ({1 / it.overhead:.0%} usable, survives {it.parity} lost disk{'s' * (it.parity > 1)}) or "
+        for it in codes_for(disks.total(), policy.parity)
+    )
     return (
         f"parity {policy} needs {policy.width} disks, and this cluster has {disks.total()} in {len(disks)} "
-        f"node{'s' * (len(disks) != 1)}; add disks or nodes, or use {f'parity {code} or ' if code else ''}replicas"
+        f"node{'s' * (len(disks) != 1)}; add disks or nodes, or use {codes}replicas"
     )
 
 

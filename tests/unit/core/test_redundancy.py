@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID, DAG_JSON
 from p2pfs.core.meta.pins import Pin, record_digest, supersedes
-from p2pfs.core.redundancy import Coding, Redundancy, largest_code
+from p2pfs.core.redundancy import Coding, Redundancy, codes_for
 from p2pfs.core.repair.block_decisions import AuditAction, CodedBlocks, LiveBlock, ShardView, decide
 from tests.unit.core.meta.test_pins import GOOD, PINS, cid, merged
 
@@ -39,9 +39,9 @@ def test_unsupported_codes_are_refused(text: str) -> None:
 
 
 def test_the_largest_code_is_valid_and_fits() -> None:
-    assert [str(largest_code(disks, 2)) for disks in (2, 3, 4, 5, 20)] == ["None", "2+1", "2+2", "3+2", "8+2"]
+    assert [" ".join(map(str, codes_for(disks, 2))) for disks in (2, 3, 4, 20)] == ["", "2+1", "2+2 3+1", "8+2 8+1"]
     for disks, parity in itertools.product(range(3, 14), (1, 2, 3)):
-        assert (code := largest_code(disks, parity)) and code.is_valid_code and code.width <= disks
+        assert {code.is_valid_code and code.width <= disks for code in codes_for(disks, parity)} == {True}
 
 
 @given(CODINGS)

@@ -241,7 +241,7 @@ def test_s3_settings_are_consumed_from_environment() -> None:
     minio = {"MINIO_ROOT_USER": "root", "MINIO_ROOT_PASSWORD": "password"}
     environ = {**minio, "P2PFS_S3_BUCKETS": "one, two-2", "HOME": "/"}
     settings = s3_quickstart.pop_settings(environ)
-    assert settings == ("root", "password", {"one": "", "two-2": ""}, [], []) and "password" not in repr(settings)
+    assert settings == ("root", "password", {"one": "", "two-2": ""}, [], [], "") and "password" not in repr(settings)
     assert environ == {"HOME": "/"}
     ours = {"P2PFS_S3_ACCESS_KEY": "mine", "P2PFS_S3_SECRET_KEY": "my-secret", "MINIO_ROOT_USER": "root"}
     assert s3_quickstart.pop_settings(ours).access_key == "mine"
@@ -255,7 +255,7 @@ def test_s3_settings_are_read_as_env_files_give_them(line: str) -> None:
     values = {"MINIO_ROOT_USER": "root", "MINIO_ROOT_PASSWORD": "password", "P2PFS_S3_BUCKETS": "one,two"}
     environ = dict(line.format(*item).split("=") for item in values.items())
     ini.trim_variable_names(environ)
-    assert s3_quickstart.pop_settings(environ) == ("root", "password", {"one": "", "two": ""}, [], []) and not environ
+    assert s3_quickstart.pop_settings(environ) == ("root", "password", {"one": "", "two": ""}, [], [], "") and not environ
 
 
 def test_s3_secret_keeps_its_own_quotes_and_is_checked_first() -> None:

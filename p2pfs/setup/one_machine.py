@@ -1,0 +1,205 @@
+"""Implements `p2pfs-node setup`, which takes a machine from its mounted disks to a running service with an S3 key.
+
+Each step can be repeated, so the same command finishes a run that was interrupted.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import sys
+from collections.abc import Generator, Iterator
+from typing import Any
+
+import docopt
+
+from p2pfs import errors
+from p2pfs.client.rpc.connection_pool import SYSTEM_SOCKET
+from p2pfs.config import ALL_OPTIONS, Config, is_loopback, load, value_types
+from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.status.redundancy_choices import Choice, choices
+from p2pfs.net.listen import listen_tcp
+from p2pfs.setup import new_disks, s3_quickstart
+from p2pfs.setup.install import InstallStep, command_step, installation
+from p2pfs.setup.new_disks import NewDisk
+from p2pfs.setup.service_user import CONFIG_DIR, UNIT, USER, has_systemd
+from p2pfs.units import format_size
+
+USAGE = """\
+p2pfs-node setup: make this machine a server. It proposes a redundancy for the disks, creates the node, installs and
+starts the service, and prints an S3 key and the console's address. Run it as root.
+
+Usage:
+  p2pfs-node setup [--parity=CODE | --replicas=N] [--host=ADDR] [--yes | --dry-run] [-o OPTION]... DISK...
+
+DISK is the mount point of a disk. It gets a folder p2pfs; nothing is formatted or deleted.
+
+Options:
+  --parity=CODE  use this erasure code: 3+1 needs four disks, and survives the loss of one
+  --replicas=N   keep N copies, each on another disk
+  --host=ADDR    this machine's address in your network; without it, only this machine can connect
+  --yes          ask nothing
+  --dry-run      only show the choices
+  -o OPTION      section.key=value: set another option of node.ini; may be repeated
+  -h --help      this text
+
+Example:
+  p2pfs-node setup --host=10.0.0.1 /mnt/a /mnt/b /mnt/c /mnt/d
+"""
+CONFIG = f"{CONFIG_DIR}/node.ini"
+PORTS = {"node": 4801, "gateway": 4880, "s3": 4881}
+PACKAGED_UNIT = f"/lib/systemd/system/{UNIT}.service"
+_CHOSEN = ("storage.disks", "cluster.parity", "cluster.replicas", "node.control")
+
+
+def setup(argv: list[str]) -> Iterator[str]:
+    """Run `setup` with these arguments, and yield its output. Raises P2pfsError."""
+    if {"-h", "--help"} & set(argv):
+        yield USAGE.rstrip()
+        return
+    try:
+        arguments = docopt.docopt(USAGE, ["setup", *argv])
+    except docopt.DocoptExit as error:
+        raise errors.UsageError(f"invalid arguments\n{error.usage.strip()}") from None
+    if not arguments["--dry-run"]:
+        _check_machine()
+    options = _options(arguments)
+    if os.path.exists(CONFIG):
+        _check_same(arguments, options)
+        yield f"{CONFIG} has these disks already."
+    else:
+        yield from _create(arguments, options)
+    if not arguments["--dry-run"]:
+        command_step("systemctl", "enable", "--now", UNIT).action()
+        config = load(CONFIG, [f"node.control={SYSTEM_SOCKET}"])
+        yield from _summary(config, s3_quickstart.provision(config, s3_quickstart.S3Settings()))
+
+
+def _check_machine() -> None:
+    if os.geteuid() != 0:
+        raise errors.Refused("this requires root; with --dry-run, it only shows the choices")
+    if not has_systemd():
+        raise errors.Refused(
+            "this needs systemd; without it, run `p2pfs-node s3 --data=DIR` with the options that --dry-run prints"
+        )
+
+
+def _options(arguments: dict[str, Any]) -> list[str]:
+    for name in (it.partition("=")[0].strip() for it in arguments["-o"]):
+        if name in _CHOSEN:
+            raise errors.UsageError(f"-o {name}: setup sets that itself; see setup --help")
+    if (host := arguments["--host"]) is None:
+        return list(arguments["-o"])
+    host = f"[{host}]" if host.count(":") > 1 and not host.startswith("[") else host
+    try:
+        is_wildcard = value_types.is_wildcard(value_types.ADDRESS.parse(f"{host}:1"))
+    except errors.UsageError:
+        raise errors.UsageError("--host takes an IP address or a name of this machine, without a port") from None
+    listens = [f"{it}.listen={host}:{port}" for it, port in PORTS.items() if not (is_wildcard and it == "node")]
+    return [*listens, *arguments["-o"]]
+
+
+def _requested(arguments: dict[str, Any]) -> Redundancy | None:
+    if arguments["--parity"] is not None:
+        return Redundancy.parse(arguments["--parity"])
+    if arguments["--replicas"] is not None:
+        return Redundancy.of_replicas(ALL_OPTIONS["cluster.replicas"].kind.parse(arguments["--replicas"]))
+    return None
+
+
+def _policy_options(policy: Redundancy) -> list[str]:
+    return [f"cluster.parity={policy if policy.is_coded else 'off'}", f"cluster.replicas={policy.replicas}"]
+
+
+def _check_same(arguments: dict[str, Any], options: list[str]) -> None:
+    config, policy = load(CONFIG), _requested(arguments)
+    folders = {new_disks.inspect(it, 0).folder for it in arguments["DISK"]}
+    wanted = load(CONFIG, [*options, *(_policy_options(policy) if policy else ())])
+    if folders != set(config.storage.disks) or wanted != config:
+        raise errors.Refused(
+            f"this machine has a node with other disks or settings; change them in {CONFIG} "
+            "(`p2pfs-cli manual operations`)"
+        )
+
+
+def _create(arguments: dict[str, Any], options: list[str]) -> Iterator[str]:
+    draft = load(None, [*options, f"cluster.secret={value_types.new_secret()}"])
+    disks = [new_disks.inspect(it, draft.storage.reserve_free) for it in arguments["DISK"]]
+    new_disks.check_separate(disks)
+    new_disks.check_empty(disks)
+    for section in PORTS:
+        if address := getattr(draft, section).listen:
+            listen_tcp(address, f"[{section}] listen")[0].close()
+    steps = [] if arguments["--dry-run"] or os.path.exists(PACKAGED_UNIT) else list(installation(per_user=False))
+    policy = yield from _choose(arguments, disks)
+    chosen = [f"storage.disks={value_types.PATHS.show(tuple(it.folder for it in disks))}", *_policy_options(policy)]
+    if arguments["--dry-run"]:
+        yield f"Nothing was changed. Choice 1 means: {' '.join(f'-o {shlex.quote(it)}' for it in chosen)}"
+        return
+    for step in (*steps, *_node_steps(disks, [*chosen, *options])):
+        step.action()
+    yield f"Wrote {CONFIG}, with {policy.title}."
+
+
+def _node_steps(disks: list[NewDisk], options: list[str]) -> Iterator[InstallStep]:
+    for folder in (str(it.folder) for it in disks):
+        yield command_step("install", "-d", "-o", USER, "-g", USER, "-m", "0700", folder)
+        yield command_step("runuser", "-u", USER, "--", "touch", folder)  # a parent directory may keep that user out
+    # In a process of its own, since it becomes the service's user for good.
+    yield command_step(sys.executable, sys.argv[0], "init", "-c", CONFIG, *(f"-o{it}" for it in options))
+
+
+def _choose(arguments: dict[str, Any], disks: list[NewDisk]) -> Generator[str, None, Redundancy]:
+    spaces = [it.space for it in disks]
+    if (requested := _requested(arguments)) and not 1 <= requested.width <= len(disks):
+        raise errors.UsageError(f"{len(disks)} disks cannot keep {requested.title}; leave it out to see the choices")
+    offered = [Choice.of(requested, spaces)] if requested else choices(spaces)
+    yield from (f"{it.folder}  {format_size(int(it.space.free))} free" for it in disks)
+    if not offered[0].usable_bytes:
+        raise errors.NoSpace("too few of these disks have free space above [storage] reserve_free")
+    yield from ("", *_table(offered), "")
+    if absent := new_disks.absent_from_fstab(disks):
+        yield f"Make sure that these are mounted at boot; /etc/fstab does not list them: {', '.join(absent)}\n"
+    if arguments["--yes"] or arguments["--dry-run"]:
+        return offered[0].policy
+    by_answer = {str(number): it for number, it in enumerate(offered, 1)} | dict.fromkeys(("", "y", "yes"), offered[0])
+    try:
+        return by_answer[input("Type a number, or Enter for 1; anything else cancels: ").strip().lower()].policy
+    except (EOFError, KeyError):
+        raise errors.Refused("nothing was changed; --yes takes choice 1 without asking") from None
+
+
+def _table(offered: list[Choice]) -> Iterator[str]:
+    yield f"   {'REDUNDANCY':<13}{'USABLE':<12}{'SURVIVES':<15}REPAIRS A LOST DISK"
+    for number, (policy, size, has_spare) in enumerate(offered, 1):
+        survives = {0: "NO lost disk", 1: "any disk"}.get(policy.parity, f"any {policy.parity} disks")
+        repair = "by itself, if there is room" if has_spare else "when it is replaced" if policy.parity else "never"
+        yield f"{number}  {policy.title:<13}{format_size(size):<12}{survives:<15}{repair}"
+    yield "None survives the loss of the machine. With parity, files up to 1 MiB take as much as replicas."
+
+
+def _summary(config: Config, key: s3_quickstart.S3Credentials) -> Iterator[str]:
+    def url(address: str) -> str:
+        if value_types.is_wildcard(address):
+            address = f"{os.uname().nodename}:{value_types.split_address(address)[1]}"
+        return f"{'https' if config.gateway.tls_cert else 'http'}://{address}"
+
+    yield f"The service {UNIT} runs, and starts at boot."
+    if address := config.s3.listen:
+        yield "\nFor S3 clients; this key may do everything:"
+        lines = s3_quickstart.format_credentials(url(address), key, is_terminal=True).splitlines()
+        yield from (f"  export {it}" for it in lines)
+        if is_loopback(address):
+            yield f"Only this machine can connect. For others, change `listen` under [gateway] and [s3] in {CONFIG}."
+        elif not config.gateway.tls_cert:
+            yield "This is plain HTTP, for a network that you trust. For HTTPS: p2pfs-cli manual security"
+    if config.gateway.listen:
+        yield f"\nThe console is at {url(config.gateway.listen)}/; log in with that key, or run `p2pfs-cli web`."
+    yield f"""
+Next, as root (`p2pfs-cli manual start` has the details):
+  1. Hear of a dead disk: set [alerts] webhooks in {CONFIG}, then
+       systemctl reload {UNIT} && p2pfs-cli test-alert
+  2. Make a recovery kit, and keep it on another machine. Without it, the keys die with the system disk.
+       p2pfs-cli recovery-kit --passphrase node.kit
+  3. For backups with restic, make a key that cannot destroy them:
+       p2pfs-cli s3 key new --role=restic --bucket=backups"""
