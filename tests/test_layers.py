@@ -87,7 +87,7 @@ ORDER = {
     "< buckets < raft auth master_keys < protocol < ledger_merge status < mirror",
     "store": "age_clock datadir layout < blocks meta < disks",
     "node": "worker gateway_child < members < transfer < stripes meta < keys repair < buckets disks gateway_process "
-    "< services < content < pins recovery < mirror < status < conversion < handlers < node",
+    "< certificate_watcher services < content < pins recovery < mirror < status < alerts conversion < handlers < node",
     "node/handlers": "requests responses < access admin buckets content peers pins < verb_table",
     "client": "answers reports minio_iam < rpc < download < encrypted_links < upload mount share < backup "
     "< api < client",

@@ -50,7 +50,9 @@ class _Handler(BaseHTTPRequestHandler):
     server: Receiver
 
     def do_POST(self) -> None:
-        message = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        body = self.rfile.read(int(self.headers["Content-Length"]))
+        is_text = self.headers["Content-Type"] == "text/plain"
+        message = {**dict(self.headers), "body": body.decode()} if is_text else json.loads(body)
         self.server.authorization = self.headers["Authorization"]
         status = self.server.status(message)
         if status == 200:

@@ -15,8 +15,9 @@ from typing import Any
 
 from p2pfs import errors, ini
 from p2pfs.config import oidc, value_types
-from p2pfs.config.options import ALL_OPTIONS, SECTIONS, Config, Option
+from p2pfs.config.options import ALL_OPTIONS, SECTIONS, WEBHOOK_OPTIONS, Config, Option
 from p2pfs.config.value_types import Secret
+from p2pfs.config.webhooks import Webhook
 from p2pfs.ini import Setting
 from p2pfs.secret_files import require_private
 
@@ -77,8 +78,9 @@ def merge_reloadable(old: Config, new: Config) -> tuple[Config, list[Option], li
     applied = [option for option in differing if option.reloadable]
     if old.secrets != new.secrets and not any(option.name.startswith("cluster.secret") for option in applied):
         applied.append(ALL_OPTIONS["cluster.secret_file"])  # The same file has new content.
-    if old.webhook_tokens != new.webhook_tokens and ALL_OPTIONS["s3.webhooks"] not in applied:
-        applied.append(ALL_OPTIONS["s3.webhooks"])
+    for option in (ALL_OPTIONS[it] for it in WEBHOOK_OPTIONS):
+        if option not in applied and any(old.token_of(it) != new.token_of(it) for it in new.value(option)):
+            applied.append(option)
     return merged, applied, [option for option in differing if not option.reloadable]
 
 
@@ -263,17 +265,17 @@ def _load_secrets(config: Config, settings: Mapping[str, Setting], environ: Mapp
 
 def _load_webhook_tokens(
     config: Config, settings: Mapping[str, Setting], environ: Mapping[str, str]
-) -> Iterator[tuple[str, Secret]]:
-    for webhook in config.s3.webhooks:
+) -> Iterator[tuple[Webhook, Secret]]:
+    for name, webhook in ((key, it) for key in WEBHOOK_OPTIONS for it in config.value(ALL_OPTIONS[key])):
         if webhook.ca_file is not None:
             _read(str(webhook.ca_file), "certificate file")
         if (path := webhook.token_file) is not None:
-            _require_file(path, f"the token_file of {webhook.name}", settings["s3.webhooks"].location)
+            _require_file(path, f"the token_file of {webhook.name}", settings[name].location)
             _require_private(str(path), environ)
             token = _read(str(path), "token file").strip(ini.PADDING)
             if not re.fullmatch("[!-~]{1,8192}( [!-~]{1,8192})?", token):
                 raise errors.ConfigError(f"{path} must hold one line of ASCII: a token, or a scheme and a token")
-            yield webhook.name, Secret(token)
+            yield webhook, Secret(token)
 
 
 def read_secret_file(path: str) -> str:

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple, TypeVar
 from p2pfs.config import value_types
 from p2pfs.config.oidc import CONSOLE_RULES, ORIGIN, PROVIDERS, S3_RULES, Provider, Rule
 from p2pfs.config.value_types import Kind, Secret
-from p2pfs.config.webhooks import WEBHOOKS, Webhook
+from p2pfs.config.webhooks import ALERT_WEBHOOKS, COMMAND, WEBHOOKS, Webhook
 
 T = TypeVar("T")
 CPU_LIMIT = Path("/sys/fs/cgroup/cpu.max")
@@ -466,6 +466,32 @@ class OidcSection:
 
 
 @dataclass(frozen=True)
+class AlertsSection:
+    """Messages about the cluster's health. Use the same on all nodes: one of them sends. Test: p2pfs-cli test-alert."""
+
+    webhooks: tuple[Webhook, ...] = _option(
+        ALERT_WEBHOOKS, "",
+        "Where alerts go: each URL after its format, which is ntfy, slack or json. Example: ntfy https://ntfy.sh/TOPIC",
+        reloadable=True,
+    )
+    command: str = _option(
+        COMMAND, "",
+        """A command that gets each alert on standard input, and $ALERT_TITLE, $ALERT_VERDICT and $ALERT_EVENT. It runs
+        with the node's rights, for at most 10 s, and again if it fails.""",
+        reloadable=True,
+    )
+    delay: float = _option(
+        value_types.duration("0s", "1d"), "2m",
+        "How long a change must last to be reported. What the cluster mends by itself gets 15 times as long.",
+        reloadable=True,
+    )
+    repeat: float = _option(
+        value_types.duration("1s", "365d"), "24h", "The time between reminders while something is wrong.",
+        reloadable=True,
+    )
+
+
+@dataclass(frozen=True)
 class LogSection:
     """Logging to standard error, and the access log."""
 
@@ -498,16 +524,21 @@ class Config:
     gateway: GatewaySection = dataclasses.field(default_factory=GatewaySection)
     s3: S3Section = dataclasses.field(default_factory=S3Section)
     oidc: OidcSection = dataclasses.field(default_factory=OidcSection)
+    alerts: AlertsSection = dataclasses.field(default_factory=AlertsSection)
     log: LogSection = dataclasses.field(default_factory=LogSection)
     secrets: tuple[Secret, ...] = ()
     """The accepted cluster secrets from `secret` or `secret_file`, if any. This node uses the first."""
-    webhook_tokens: tuple[tuple[str, Secret], ...] = ()
-    """The content of each webhook's `token_file`, with the webhook's name."""
+    webhook_tokens: tuple[tuple[Webhook, Secret], ...] = ()
+    """The content of each webhook's `token_file`."""
 
     @property
     def control_path(self) -> Path:
         """The control socket's path: `node.control`, or control.sock in the data directory."""
         return self.node.control or self.node.data_dir / "control.sock"
+
+    def token_of(self, webhook: Webhook) -> str:
+        """Return the content of a webhook's `token_file`, or an empty string."""
+        return dict(self.webhook_tokens).get(webhook, Secret("")).reveal()
 
     def value(self, option: Option) -> Any:
         """Return the value of an option in `ROWS`."""
@@ -547,7 +578,7 @@ class Option:
 
 SECTIONS: dict[str, type[Any]] = {
     "node": NodeSection, "cluster": ClusterSection, "storage": StorageSection, "repair": RepairSection,
-    "gateway": GatewaySection, "s3": S3Section, "oidc": OidcSection, "log": LogSection,
+    "gateway": GatewaySection, "s3": S3Section, "oidc": OidcSection, "alerts": AlertsSection, "log": LogSection,
 }
 
 ALL_OPTIONS: dict[str, Option] = {
@@ -556,6 +587,10 @@ ALL_OPTIONS: dict[str, Option] = {
     for option in (Option(section, field.name, **field.metadata) for field in dataclasses.fields(cls))
 }
 """Every option by `section.key`, in the order in which they are printed."""
+
+WEBHOOK_OPTIONS = ("s3.webhooks", "alerts.webhooks")
+PRIVATE_OPTIONS = (*WEBHOOK_OPTIONS, "alerts.command")
+"""Options that may contain a secret. They are in a recovery kit, but not on the disks."""
 
 CLUSTER_WIDE = (
     "cluster.replicas", "cluster.write_quorum", "cluster.tombstone_life", "storage.hash", "storage.chunker",

@@ -1,4 +1,4 @@
-"""The value of `[s3] webhooks`: the named targets of event notifications."""
+"""The values of `[s3] webhooks` and `[alerts]`: the targets of event notifications and of alerts."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ DISCARD = "discard"
 """In place of a URL: delete this webhook's events."""
 MAX_WEBHOOKS = 64
 ALLOWED = "NAME URL [token_file=PATH] [ca_file=PATH], separated by commas or lines; or empty"
+ALERT_FORMATS = ("ntfy", "slack", "json")
 _FILES = ("token_file", "ca_file")
 _BETWEEN_WEBHOOKS = re.compile(rf"""[,\n]|;(?= ?["']?[\w.-]{{1,63}} ["']?(?:https?://|{DISCARD}))""")
 """A URL may contain a semicolon, so one separates only before another name and URL."""
@@ -56,6 +57,19 @@ def _parse(name: str, url: str = "", *options: str) -> Webhook:
     return Webhook(name, url, **{key: PATH.parse(path) for key, path in files.items()})
 
 
+def _parse_for_alerts(text: str) -> tuple[Webhook, ...]:
+    is_bare = ini.unquote(text).lower().startswith("http")
+    if is_bare or any(it.name not in ALERT_FORMATS or it.url == DISCARD for it in _parse_all(text)):
+        raise errors.UsageError(f"write the format before each URL: {', '.join(ALERT_FORMATS)}")
+    return _parse_all(text)
+
+
+def _parse_command(text: str) -> str:
+    if not text.isprintable():
+        raise errors.UsageError("give one line; put more into a script")
+    return text
+
+
 def _show(webhooks: Iterable[Webhook]) -> str:
     return ", ".join(map(str, webhooks))
 
@@ -66,3 +80,5 @@ def _redact(webhooks: Iterable[Webhook]) -> str:
 
 
 WEBHOOKS = Kind[tuple[Webhook, ...]]("webhooks", ALLOWED, _parse_all, _show, _redact)
+ALERT_WEBHOOKS = Kind("webhooks", ALLOWED.replace("NAME", "FORMAT"), _parse_for_alerts, _show, _redact)
+COMMAND = Kind("command", "a line for /bin/sh, or empty", _parse_command, redact=lambda it: "(set)" if it else "")

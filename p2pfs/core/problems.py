@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from typing import Annotated, NamedTuple
 
@@ -15,6 +16,7 @@ VERDICTS = ("healthy", "degraded", "at-risk", "lost")
 MAX_PROBLEMS = 32
 """Limit on the problems that one node reports."""
 MAX_PROBLEM_CHARS = 1000
+_AMOUNTS_RE = re.compile(r"[\d,]+ blocks? \(.*?\) \w+|(?<![\w.-])[-+]?\d[\d.,]*(?: (?:[KMGTP]?i?B|ms|[smhd])\b)? ?")
 
 
 class Problem(NamedTuple):
@@ -26,6 +28,11 @@ class Problem(NamedTuple):
     """The problem and its remedy. It names the affected nodes, so that any node can show it."""
     advice: Annotated[tuple[Advice, ...], at_most(MAX_ADVICE), known_advice] = ()
     """The remedies that the text names, the best first."""
+
+
+def without_amounts(text: str) -> str:
+    """Return what stays the same in a problem's text while its counts, sizes and durations change."""
+    return _AMOUNTS_RE.sub("", text)
 
 
 def worst_first(problems: Iterable[Problem]) -> list[Problem]:

@@ -19,6 +19,7 @@ from p2pfs.gateway.http.proxies import Proxies
 from p2pfs.gateway.http.server import MAX_REQUESTS, HttpServer, tls_context
 from p2pfs.gateway.http.threads import BODY_THREADS, SPOOL
 from p2pfs.gateway.web.event_stream import FEED
+from p2pfs.net.tls import load_pem
 from p2pfs.pacing.spool import SpoolLimits
 
 if TYPE_CHECKING:
@@ -53,7 +54,10 @@ def main() -> None:
         server.proxies = Proxies(config.get("trusted_proxies", ()))  # an older node may start a newer process
         if tls is not None:
             try:
-                tls.load_cert_chain(config["tls_cert"], config["tls_key"])  # applies to new handshakes
+                if pem := config.get("tls_pem"):  # the last pair that worked; it applies to new handshakes
+                    load_pem(tls, pem.encode())
+                else:
+                    tls.load_cert_chain(config["tls_cert"], config["tls_key"], password="")
             except OSError as error:
                 log.error("[gateway] tls_cert and tls_key cannot be used: %s", error)
 

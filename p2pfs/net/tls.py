@@ -91,6 +91,14 @@ def _context(kind: type[C], protocol: int, ca: str, cert: str, key: str) -> C:
     return context
 
 
+def load_pem(context: ssl.SSLContext, pem: bytes) -> None:
+    """Load a certificate chain and its key, without writing them to a disk. Raises OSError, and spoils the context."""
+    with open(os.memfd_create("certificate"), "wb") as file:
+        file.write(pem)
+        file.flush()
+        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}", password="")  # or OpenSSL would prompt for one
+
+
 def server_context(ca: str, cert: str, key: str, guest_lookup: GuestLookup | None = None) -> ssl.SSLContext:
     """Create a server context that requires a certificate from `ca` (a path or PEM text). Raises ConfigError.
 

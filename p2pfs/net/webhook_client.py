@@ -1,4 +1,4 @@
-"""Posts JSON to one URL over a persistent connection. It follows no redirect and uses no proxy."""
+"""Posts messages to one URL over a persistent connection. It follows no redirect and uses no proxy."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import io
 import socket
 import ssl
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, cast
 from urllib.parse import urlsplit
@@ -18,6 +19,7 @@ from p2pfs.version import VERSION
 
 MAX_RESPONSE_BYTES = 64 * 1024
 """At most this much of a response is read. After a longer one, the connection is closed."""
+JSON: Sequence[str] = ("Content-Type: application/json",)
 BODY_S = 0.25
 """How long to wait for a response's body. It is read only so that the connection can be reused."""
 
@@ -63,7 +65,9 @@ class _ResponseReader(io.RawIOBase):
 class WebhookClient:
     """A connection for one caller at a time. It opens when needed."""
 
-    def __init__(self, url: str, token: str, context: ssl.SSLContext | None, timeout_s: float) -> None:
+    def __init__(
+        self, url: str, token: str, context: ssl.SSLContext | None, timeout_s: float, headers: Sequence[str] = JSON
+    ) -> None:
         """`context` is for an https URL. A token of two words names its own scheme. The timeout is for each step."""
         parts = urlsplit(url)
         self._address = parts.hostname or "", parts.port or (443 if context else 80)
@@ -72,7 +76,7 @@ class WebhookClient:
         self._sock: socket.socket | None = None
         lines = [
             f"POST {parts.path or '/'}{'?' * bool(parts.query)}{parts.query} HTTP/1.1", f"Host: {parts.netloc}",
-            "Content-Type: application/json", f"User-Agent: p2pfs/{VERSION}",
+            *headers, f"User-Agent: p2pfs/{VERSION}",
             *([f"Authorization: {token if ' ' in token else f'Bearer {token}'}"] if token else []),
         ]
         self._head = "\r\n".join(lines).encode("ascii")

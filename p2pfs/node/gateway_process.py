@@ -67,6 +67,7 @@ class GatewaySupervisor(Worker):
         self._processes = config.s3.processes if section == "s3" else 1
         self._children: dict[int, GatewayChild] = {}
         self._has_warned = False
+        self._tls_pem = ""
         self._changing = green.Semaphore(1)
         """Each signal has its own greenlet, and ending the processes takes seconds."""
 
@@ -135,7 +136,7 @@ class GatewaySupervisor(Worker):
             },
             "tls_cert": str(config.gateway.tls_cert or ""), "tls_key": str(config.gateway.tls_key or ""),
             "log_level": config.log.level, "log_format": config.log.format, "access_log": config.log.access,
-            "spool": spool_limits(config)._asdict(),
+            "spool": spool_limits(config)._asdict(), "tls_pem": self._tls_pem,
             "requests": max(1, _max_requests(config) // self._processes), "siblings": [STAMP_FD, COUNTS_FD],
         }).encode()
 
@@ -147,6 +148,13 @@ class GatewaySupervisor(Worker):
             if is_moved or (old.gateway.tls_cert is None) != (config.gateway.tls_cert is None):
                 self._stop()
                 self.start()
+            for child in self._children.values():
+                child.send_settings(self._settings())
+
+    def use_certificate(self, pem: str) -> None:
+        """Serve new connections with this certificate and key."""
+        if pem != self._tls_pem:
+            self._tls_pem = pem
             for child in self._children.values():
                 child.send_settings(self._settings())
 

@@ -17,9 +17,11 @@ from p2pfs.core.swim.revocation import Revocations
 from p2pfs.net.bulk_tls import BodyThreads
 from p2pfs.net.server import Server
 from p2pfs.net.tls import PeerIdentity
+from p2pfs.node.alerts.worker import AlertWorker
 from p2pfs.node.buckets.bucket_objects import Objects
 from p2pfs.node.buckets.lifecycle_worker import LifecycleWorker
 from p2pfs.node.buckets.notifier import Notifier, prepare_senders
+from p2pfs.node.certificate_watcher import CertificateWatcher
 from p2pfs.node.conversion.worker import ConversionWorker
 from p2pfs.node.disks.block_counter import BlockCounter
 from p2pfs.node.disks.disk_manager import DiskManager, use_disks
@@ -246,6 +248,7 @@ class Node:
         scrub_checks = replicated_catalog.check, ledger.scrub, self._parity_check.check_sample
         disk_manager = DiskManager(local, self._disks, cluster, lambda: self.config, audit, stripes)
         self._gateways = [GatewaySupervisor(config, section) for section in ("gateway", "s3", "share", "website")]
+        self._certificates = CertificateWatcher(lambda: self.config, self.identity, self._gateways)
         return Services(
             config=config,
             caller=caller,
@@ -304,7 +307,7 @@ class Node:
         services = self.services
         local, cluster, clock = services.local, services.cluster, services.clock
         return [
-            HealthMonitor(services), *self._gateways,
+            AlertWorker(services), HealthMonitor(services), self._certificates, *self._gateways,
             self._server.close, local.store.stop_recount, self._connections.close,
             MirrorWorker(services), ConversionWorker(services), CapacityRecorder(services),
             services.audit, services.scrub, services.traffic,
@@ -398,6 +401,7 @@ class Node:
         self.services.audit.space_freed()
         if config.cluster.replicas != replicas:
             self.services.audit.replicas_changed()
+        self._certificates.refresh()
         for gateway in self._gateways:
             gateway.reload(config)
 

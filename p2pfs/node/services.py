@@ -8,6 +8,7 @@ from typing import NamedTuple
 from p2pfs import green
 from p2pfs.config import Config
 from p2pfs.config.value_types import is_wildcard
+from p2pfs.core.status.alerts import TargetState
 from p2pfs.core.status.capacity_trend import SpaceSample
 from p2pfs.net.bulk_tls import BodyThreads
 from p2pfs.net.client_connection import split_address
@@ -112,6 +113,8 @@ class Services:
     """The transfers in progress, for TRANSFERS."""
     space_samples: list[SpaceSample] = field(default_factory=list)
     """The history of the cluster's space, in the order of recording."""
+    alerts: dict[str, TargetState] = field(default_factory=dict)
+    """What this node knows about each of its targets for alerts."""
     mirror_added: green.Event = field(default_factory=green.Event)
     is_provisioning: bool = False
     """Whether `p2pfs-node s3` has yet to create its key and buckets. Health checks fail until it has."""

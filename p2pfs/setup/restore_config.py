@@ -12,7 +12,8 @@ from pathlib import Path
 from p2pfs import errors
 from p2pfs.config import ALL_OPTIONS, Config, load, new_secret, split_address, to_ini, value_types
 from p2pfs.config.oidc import PROVIDERS, Provider
-from p2pfs.config.webhooks import WEBHOOKS
+from p2pfs.config.options import PRIVATE_OPTIONS, WEBHOOK_OPTIONS
+from p2pfs.config.webhooks import WEBHOOKS, Webhook
 from p2pfs.core.recovery_kit import Kit
 from p2pfs.net.certificates import derive_authority, read_pem
 from p2pfs.node.members import fallback_secret
@@ -67,18 +68,17 @@ class RestoredConfig:
         self._plan_secret()
 
     def _old_settings(self) -> dict[str, str]:
-        """The disks have the latest options, but no webhooks."""
+        """The disks have the latest options, but no webhooks or alerts."""
         from_kit = self._kit.settings if self._kit and self._is_own_kit else {}
-        settings = stored_settings(self._copies) or dict(from_kit)
-        if "s3.webhooks" in from_kit:
-            settings["s3.webhooks"] = from_kit["s3.webhooks"]
+        stored = {name: it for name, it in stored_settings(self._copies).items() if name not in PRIVATE_OPTIONS}
+        settings = (stored or from_kit) | {name: from_kit[name] for name in PRIVATE_OPTIONS if name in from_kit}
         if not settings:
             self.remarks.append(
                 f"Not recovered: the options, which have their defaults. Check [cluster] replicas and parity, and the "
                 f"addresses, in {self._data_dir / CONFIG}."
             )
         elif not from_kit:
-            self.remarks.append("The options are those on the disks, which never have [s3] webhooks.")
+            self.remarks.append("The options are those on the disks, which never have [s3] webhooks or alerts.")
         if unknown := sorted(settings.keys() - ALL_OPTIONS.keys()):
             raise errors.Refused(f"the node had the option {unknown[0]!r} of a newer p2pfs; restore with that version")
         return settings
@@ -111,12 +111,9 @@ class RestoredConfig:
         given = {name.strip(): text.strip() for name, _, text in (it.partition("=") for it in self._options)}
         if (path := given.get(_OWN_CA[0])) and not self._is_own_certificate(path):
             raise errors.Refused(f"{path} is no certificate of the node with these disks: {_OWN_CA_REMEDY}")
-        settings["s3.webhooks"] = WEBHOOKS.show(tuple(
-            it._replace(
-                token_file=it.token_file and self._file(it.token_file, str(it.token_file), f"webhook-{it.name}.token"),
-                ca_file=it.ca_file and self._file(it.ca_file, str(it.ca_file), f"webhook-{it.name}.pem"),
-            ) for it in WEBHOOKS.parse(settings.get("s3.webhooks", ""))
-        ))
+        for name, prefix in zip(WEBHOOK_OPTIONS, ("webhook", "alert"), strict=True):
+            webhooks = WEBHOOKS.parse(settings.get(name, ""))
+            settings[name] = WEBHOOKS.show(tuple(self._webhook(it, f"{prefix}-{it.name}") for it in webhooks))
         if "oidc.providers" in settings.keys() - self._given:
             providers = PROVIDERS.parse(settings["oidc.providers"])
             settings["oidc.providers"] = PROVIDERS.show(tuple(map(self._with_files, providers)))
@@ -126,6 +123,12 @@ class RestoredConfig:
             if is_output and name not in self._given and folder != self._data_dir and not os.path.isdir(folder):
                 self.remarks.append(f"There is no directory {folder}, so {name} has its default.")
                 del settings[name]
+
+    def _webhook(self, it: Webhook, stem: str) -> Webhook:
+        return it._replace(
+            token_file=it.token_file and self._file(it.token_file, str(it.token_file), f"{stem}.token"),
+            ca_file=it.ca_file and self._file(it.ca_file, str(it.ca_file), f"{stem}.pem"),
+        )
 
     def _with_files(self, provider: Provider) -> Provider:
         """A lost file keeps its path: without a ca_file or jwks_file, other keys would be trusted."""

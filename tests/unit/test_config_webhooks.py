@@ -26,7 +26,7 @@ def test_tokens_are_reloaded_and_never_shown(tmp_path: Path) -> None:
         with_webhooks(text)
     token.chmod(0o600)
     config = with_webhooks(text)
-    assert [(name, it.reveal()) for name, it in config.webhook_tokens] == [("_", TOKEN)]
+    assert [(it.name, config.token_of(it)) for it in config.s3.webhooks if it.token_file] == [("_", TOKEN)]
     assert TOKEN not in to_ini(config) + repr(config)
     (tmp_path / "node.ini").write_text(to_ini(config))
     assert load(tmp_path / "node.ini", environ={}) == config
@@ -68,5 +68,5 @@ def test_minios_variables(tmp_path: Path) -> None:
     minio_webhooks.configure(minio_webhooks.pop_webhooks(environ), str(tmp_path), environ)
     config = load(environ=environ)
     assert [it[:2] for it in config.s3.webhooks] == [("_", "http://a/b%2Cc"), ("My_hook", "https://b")]
-    assert [(name, it.reveal()) for name, it in config.webhook_tokens] == [("My_hook", TOKEN)]
+    assert [(it.name, config.token_of(it)) for it in config.s3.webhooks if it.token_file] == [("My_hook", TOKEN)]
     assert TOKEN not in str(environ)

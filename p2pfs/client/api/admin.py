@@ -238,6 +238,10 @@ class AdminApi(ClientBase):
             limits = "a name, an expiry or several buckets" if request["do"] == "create" else "a prefix or this role"
             raise errors.Unsupported(f"this node is too old for keys with {limits}; upgrade it") from None
 
+    def test_alert(self) -> dict[str, str]:
+        """Send a message to each target in the node's `[alerts]`, and return its error or "". Raises ConfigError."""
+        return decode(dict[str, str], self._calls.object(self._deadline(), "ALERTS", "test"))
+
     def access_keys(self) -> list[AccessKey]:
         """Return all access keys, without their secrets."""
         deadline = self._deadline()

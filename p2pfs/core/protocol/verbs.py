@@ -185,6 +185,7 @@ VERBS: dict[str, Verb] = table(
     Verb("SIGNER", (), ADMINISTER | LOCAL, "an access key's rights and secret, for the S3 gateway",
          MAX_MESSAGE),
     Verb("KMS", (), ADMINISTER, "manage master keys, or get one for the S3 gateway", MAX_MESSAGE, streams_out=True),
+    Verb("ALERTS", (("action", TEXT),), ADMINISTER, "say what was last sent, or send a test"),
     Verb("APPLY", (), ADMINISTER, "create buckets and access keys, and give them settings", MAX_MESSAGE,
          streams_out=True),
     Verb("KIT", (), ADMINISTER | LOCAL, "the node's configuration, secrets and keys", MAX_MESSAGE, streams_out=True),

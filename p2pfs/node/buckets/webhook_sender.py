@@ -55,9 +55,8 @@ class WebhookSender:
             from p2pfs.net import webhook_client  # most nodes never need an HTTP client
 
             context = webhook_client.tls_context(webhook.ca_file) if webhook.url.lower().startswith("https:") else None
-            token = dict(config.webhook_tokens).get(webhook.name)
             self._clients = [
-                webhook_client.WebhookClient(webhook.url, token.reveal() if token else "", context, self._timeout_s)
+                webhook_client.WebhookClient(webhook.url, config.token_of(webhook), context, self._timeout_s)
                 for _ in range(CONNECTIONS)
             ]
             self._timeout_s += webhook_client.BODY_S  # a late body must not undo the status

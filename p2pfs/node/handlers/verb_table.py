@@ -9,6 +9,7 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.access import access_keys, client_certificates, http_tokens, join, master_keys, share_links
 from p2pfs.node.handlers.admin import (
+    alerts,
     audit_scrub_gc,
     backup,
     disks,
@@ -132,6 +133,7 @@ HANDLERS: dict[str, Handler] = {
     "KEYS": access_keys.keys,
     "SIGNER": access_keys.signer,
     "KMS": master_keys.kms,
+    "ALERTS": alerts.alerts,
     "APPLY": apply.apply,
     "KIT": backup.handle_kit,
     "DUMP": backup.dump,

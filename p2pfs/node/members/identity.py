@@ -99,6 +99,7 @@ class Identity:
         """
         self._data_dir = data_dir
         self._guest_lookup = guest_lookup
+        self.id = ""
         self.prepare(config)()
 
     def prepare(self, config: Config) -> Callable[[], None]:
@@ -111,6 +112,8 @@ class Identity:
         if cluster.tls_ca is not None:
             files = str(cluster.tls_ca), str(cluster.tls_cert), str(cluster.tls_key)
             id = self._read_id(files[1])
+            if self.id not in ("", id):
+                raise errors.ConfigError(f"{files[1]} has another key, and so another id: renew it with the old key")
         else:
             secrets = [secret.reveal() for secret in config.secrets] or [load_own_secret(self._data_dir)]
             authorities = [certificates.derive_authority(secret) for secret in secrets]
@@ -125,9 +128,7 @@ class Identity:
                 f"{self._data_dir} belongs to node {id}, but [node] id is {config.node.id}: is another disk mounted "
                 "there? If it is the right one, write its id there, or remove the line"
             )
-        expiries = {"cluster": _read_expiry(files[1])} | (
-            {"https": _read_expiry(https)} if (https := config.gateway.tls_cert) else {}
-        )
+        expiry = _read_expiry(files[1])
         server, client = tls.server_context(*files, self._guest_lookup), tls.client_context(*files)
         # With an operator's own CA the members share no secret, so a token is valid only on this node.
         token_cas = authorities or [certificates.derive_authority(load_own_secret(self._data_dir))]
@@ -140,8 +141,8 @@ class Identity:
             self.id, self._server, self._client, self._authorities = id, server, client, authorities
             self.clusters = tuple(authority.fingerprint for authority in authorities) if config.secrets else ()
             """Fingerprints of the CAs derived from the configured secrets. The first one issues our certificate."""
-            self.expiries = {name: end for name, end in expiries.items() if end is not None}
-            """Expiry of the certificates in use, as Unix time: `cluster`, and `https` if configured."""
+            self.expiries = {} if expiry is None else {"cluster": expiry}
+            """Expiry of the certificates in use, as Unix time: `cluster`, and `https` from `CertificateWatcher`."""
             self.token_keys = token_keys
             """Keys that verify tokens (`core/auth/tokens.py`). The first one signs new tokens."""
             self.encryption_keys = encryption_keys

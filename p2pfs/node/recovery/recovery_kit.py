@@ -57,7 +57,7 @@ def make_kit(services: Services, keys: list[Key]) -> Kit:
 def _named_files(config: Config) -> list[Path]:
     cluster, gateway = config.cluster, config.gateway
     paths = [cluster.tls_cert, cluster.tls_key, cluster.tls_ca, gateway.tls_cert, gateway.tls_key]
-    paths += [path for it in config.s3.webhooks for path in (it.token_file, it.ca_file)]
+    paths += [path for it in config.s3.webhooks + config.alerts.webhooks for path in (it.token_file, it.ca_file)]
     return [path for path in paths if path is not None]
 
 

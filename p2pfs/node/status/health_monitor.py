@@ -7,10 +7,10 @@ Disk failures are logged by `node/disks/disk_monitor.py`.
 from __future__ import annotations
 
 import logging
-import re
 import time
 
 from p2pfs import green, metrics
+from p2pfs.core.problems import without_amounts
 from p2pfs.node.services import Services
 from p2pfs.node.status.health import local_faults
 from p2pfs.node.status.local_problems import is_catalog_incomplete
@@ -21,7 +21,6 @@ log = logging.getLogger(__name__)
 INTERVAL_S = 2.0
 HUB_SAMPLE_S = 0.5
 """How often the latency of the gevent hub is sampled."""
-_AMOUNTS_RE = re.compile(r"[\d,]+ blocks? \(.*?\) \w+|(?<![\w.-])[-+]?\d[\d.,]*(?: (?:[KMGTP]?i?B|ms|[smhd])\b)? ?")
 
 
 class HealthMonitor(Worker):
@@ -50,7 +49,7 @@ class HealthMonitor(Worker):
 
     def log_changes(self, faults: list[str]) -> None:
         """Log each fault once it is seen twice in a row. Faults that differ only in their numbers count as one."""
-        current = {_AMOUNTS_RE.sub("", text): text for text in faults}
+        current = {without_amounts(text): text for text in faults}
         for key, text in current.items():
             if key in self._seen and key not in self._logged:
                 log.warning("unhealthy: %s", text)

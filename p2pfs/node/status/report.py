@@ -129,6 +129,10 @@ def _warnings(services: Services, free: int, counts: RecordCounts) -> Iterator[P
             "no other member responds at its last known address; if the addresses have changed, list the new ones in "
             "[cluster] seeds of this node, and reload it", "inspect",
         )
+    for target, state in services.alerts.items():
+        if state.error:
+            text = f"{services.caller.name} cannot send alerts to {target}; `p2pfs-cli test-alert` there says why"
+            yield Problem("healthy", text)
     max_pins = services.config.storage.max_pins
     if sum(counts) > (1 - LOW_SPACE_FRACTION) * max_pins:
         yield _remark(

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from p2pfs import errors
 from p2pfs.config import ALL_OPTIONS, Config
+from p2pfs.config.options import PRIVATE_OPTIONS
 from p2pfs.store.datadir import write_atomically
 from p2pfs.store.disks.metadata_copy import SETTINGS
 from p2pfs.store.json_checksum import add_checksum, has_valid_checksum
@@ -29,8 +30,7 @@ def settings_of(config: Config) -> dict[str, str]:
 
 def save_settings(config: Config) -> None:
     """Write the file if the node has disks and its options have changed. A failure is logged."""
-    # The URL of a webhook may contain a secret.
-    settings = {name: text for name, text in settings_of(config).items() if name != "s3.webhooks"}
+    settings = {name: text for name, text in settings_of(config).items() if name not in PRIVATE_OPTIONS}
     if config.storage.disks and settings != load_settings(config.node.data_dir):
         try:
             write_atomically(config.node.data_dir / SETTINGS, add_checksum(json.dumps({"settings": settings}).encode()))

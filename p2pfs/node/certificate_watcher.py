@@ -1,0 +1,117 @@
+"""Picks up renewed certificates, and reports those that expire. certbot and cert-manager send no signal."""
+
+from __future__ import annotations
+
+import logging
+import ssl
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from cryptography import x509
+
+from p2pfs import errors, green
+from p2pfs.config import Config
+from p2pfs.core.advice import Advice
+from p2pfs.core.problems import Problem
+from p2pfs.net.tls import load_pem
+from p2pfs.node.gateway_process import GatewaySupervisor
+from p2pfs.node.members.identity import Identity
+from p2pfs.node.worker import Worker
+
+log = logging.getLogger(__name__)
+
+INTERVAL_S = 2.0
+MAX_FILE_BYTES = 1024 * 1024
+WARNING_S, WARNING_SHARE = 14 * 86400, 0.2
+"""A certificate expires soon within the shorter of these. Tools renew one when a third of its lifetime is left."""
+
+
+class _Files:
+    """The certificate, key and any CA of one section. Those in use stay until others can be used."""
+
+    def __init__(self, section: str) -> None:
+        self.section = section
+        self.contents: list[bytes] = []
+        self.validity: dict[Path, tuple[float, float]] = {}
+        self.error, self.failures = "", 0
+
+    def read(self, paths: list[Path], activate: Callable[[], None]) -> None:
+        """Call `activate` if the files have changed, and fit together."""
+        try:
+            if (contents := green.run_once("certificates", lambda: _read(paths)) if paths else []) != self.contents:
+                validity = green.run_once("certificates", lambda: _check(paths, contents))
+                if self.contents and contents:
+                    activate()
+                    log.info("[%s] tls_cert: the new certificate is in use", self.section)
+                self.contents, self.validity = contents, validity
+            self.failures = 0
+        except (errors.P2pfsError, OSError, ValueError) as error:
+            self.error, self.failures = str(error), self.failures + 1
+
+    def faults(self, now: float) -> Iterator[str]:
+        if self.failures > bool(self.contents):  # a renewal replaces the files one by one
+            kept = ", so it keeps the earlier ones" * bool(self.contents)
+            yield f"cannot use the files of [{self.section}] tls_cert and tls_key{kept} ({self.error}); correct them"
+        for path, (start, end) in self.validity.items():
+            if end - now < min(WARNING_S, WARNING_SHARE * (end - start)):
+                when = time.strftime(f"{'expires' if end > now else 'expired'} on %F at %R UTC", time.gmtime(end))
+                yield f"has a certificate that {when}; replace {path} with a renewed one"
+
+
+class CertificateWatcher(Worker):
+    """Polls the files of `[gateway]` and `[cluster]`."""
+
+    def __init__(self, config: Callable[[], Config], identity: Identity, gateways: list[GatewaySupervisor]) -> None:
+        """The gateways have their certificate when this returns."""
+        super().__init__("certificates")
+        self._config, self._identity, self._gateways = config, identity, gateways
+        self._https, self._cluster = _Files("gateway"), _Files("cluster")
+        self._refreshing = green.Semaphore(1)
+        self._add_loop("watch", self.refresh, self.refresh())
+
+    def refresh(self) -> float:
+        """Look at the files now, and return the seconds until the next look."""
+        with self._refreshing:
+            gateway, cluster = self._config().gateway, self._config().cluster
+            self._https.read([it for it in (gateway.tls_cert, gateway.tls_key) if it], lambda: None)
+            for it in self._gateways:
+                it.use_certificate(b"\n".join(self._https.contents).decode("ascii", "ignore"))
+            for _, end in self._https.validity.values():
+                self._identity.expiries["https"] = end
+            self._cluster.read([it for it in (cluster.tls_cert, cluster.tls_key, cluster.tls_ca) if it], self._renew)
+        return INTERVAL_S
+
+    def _renew(self) -> None:
+        config = self._config()
+        activate = green.run_once("certificates", lambda: self._identity.prepare(config))
+        if config is self._config():  # or else a reload has read the files meanwhile
+            activate()
+
+    def problems(self) -> list[Problem]:
+        """Return the certificates that expire soon, and files that cannot be used."""
+        node = self._config().node.name
+        faults = (text for it in (self._https, self._cluster) for text in it.faults(time.time()))
+        return [Problem("degraded", f"{node} {text}", (Advice("inspect", node),)) for text in faults]
+
+
+def _read(paths: list[Path]) -> list[bytes]:
+    contents = []
+    for path in paths:
+        with path.open("rb") as file:
+            contents.append(file.read(MAX_FILE_BYTES))
+    return contents
+
+
+def _check(paths: list[Path], contents: list[bytes]) -> dict[Path, tuple[float, float]]:
+    """Return from and until when the certificate is valid, and the CA that lasts longest."""
+    if not paths:
+        return {}
+    load_pem(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), b"\n".join(contents[:2]))
+    found = {paths[0]: x509.load_pem_x509_certificate(contents[0])} | {
+        path: max(x509.load_pem_x509_certificates(pem), key=lambda it: it.not_valid_after_utc)
+        for path, pem in zip(paths[2:], contents[2:], strict=True)
+    }
+    return {
+        path: (it.not_valid_before_utc.timestamp(), it.not_valid_after_utc.timestamp()) for path, it in found.items()
+    }

@@ -1,0 +1,73 @@
+"""Certificates that are replaced on disk, with no signal."""
+
+import datetime
+import ssl
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from devtools.harness.cluster import Node, free_port, wait_until
+
+PEM = serialization.Encoding.PEM
+
+
+def new_key():
+    return ec.generate_private_key(ec.SECP256R1())
+
+
+def write_key(path, key):
+    path.touch(0o600)
+    path.write_bytes(key.private_bytes(PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()))
+
+
+def write_certificate(path, key, days_old, days_left):
+    now, name = datetime.datetime.now(datetime.UTC), x509.Name.from_rfc4514_string("CN=node")
+    start, end = now - datetime.timedelta(days_old), now + datetime.timedelta(days_left)
+    builder = x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number(), start, end)
+    path.write_bytes(builder.sign(key, hashes.SHA256()).public_bytes(PEM))
+    return path.read_text()
+
+
+def served(port):
+    return ssl.get_server_certificate(("127.0.0.1", port), timeout=30)
+
+
+def wait_problem(node, text):
+    wait_until(lambda: text in str(node.status()["problems"]), 30, f"the problems have {text}")
+
+
+def test_https(tmp_path, request):
+    cert, key, ports = tmp_path / "cert.pem", tmp_path / "key.pem", [free_port(), free_port()]
+    write_key(key, first := new_key())
+    old = write_certificate(cert, first, 80, 10)
+    node = Node(tmp_path, "a", {
+        "gateway.tls_cert": str(cert), "gateway.tls_key": str(key), "gateway.listen": f"127.0.0.1:{ports[0]}",
+        "s3.listen": f"127.0.0.1:{ports[1]}",
+    }).start()
+    request.addfinalizer(node.stop)
+    wait_problem(node, "has a certificate that expires on")
+    assert served(ports[0]) == old and node.status()["verdict"] == "degraded"
+    new = write_certificate(cert, second := new_key(), 3, 3)  # short-lived, and not due yet
+    wait_problem(node, "so it keeps the earlier ones")
+    assert list(map(served, ports)) == [old, old]  # the second process starts only now
+    write_key(key, second)
+    wait_until(lambda: list(map(served, ports)) == [new, new], 30, "the new one is served")
+    assert node.status()["problems"] == []
+
+
+def test_the_certificate_of_a_member_must_keep_its_key(tmp_path, request):
+    files = {f"cluster.tls_{it}": tmp_path / it for it in ("cert", "key", "ca")}
+    cert, key, ca = files.values()
+    write_key(key, own := new_key())
+    write_certificate(ca, own, 1, 999)
+    write_certificate(cert, own, 90, -1)
+    node = Node(tmp_path, "a", {name: str(it) for name, it in files.items()}).start()
+    request.addfinalizer(node.stop)
+    wait_problem(node, "expired on")
+    renewed = write_certificate(cert, own, 1, 90)
+    wait_until(lambda: served(node.port) == renewed, 30, "the new one is served")
+    write_key(key, other := new_key())
+    write_certificate(cert, other, 1, 90)
+    wait_problem(node, "renew it with the old key")
+    assert served(node.port) == renewed
