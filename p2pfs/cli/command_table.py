@@ -33,6 +33,7 @@ COMMANDS = {
     "peers": "commands.status:peers",
     "status": "commands.status:status",
     "doctor": "commands.doctor:doctor",
+    "test-alert": "commands.status:send_test_alert",
     "top": "commands.top:top",
     "audit": "commands.maintenance:audit",
     "scrub": "commands.maintenance:scrub",
@@ -48,6 +49,7 @@ COMMANDS = {
     "web": "commands.members_and_tokens:web",
     "recovery-kit": "commands.recovery_kit:recovery_kit",
     "completion": "completion.scripts:completion",
+    "manual": "manual:manual",
     "help": "help_pages:help_",
 }
 """All commands. A test checks that the usage text names the same ones. Those with subcommands come first, because

@@ -82,6 +82,9 @@ EXAMPLES = {
     "doctor": """\
   p2pfs-cli doctor
 """,
+    "test-alert": """\
+  p2pfs-cli test-alert
+""",
     "audit": """\
   p2pfs-cli audit --wait
 """,
@@ -139,14 +142,14 @@ EXAMPLES = {
 """,
     "apply": """\
   p2pfs-cli apply --dry-run buckets.ini
-  p2pfs-cli apply buckets.ini                         `p2pfs-cli manual s3` describes the file
+  p2pfs-cli apply buckets.ini                         the page s3 of the manual describes the file
 """,
     "s3": """\
   p2pfs-cli s3 mb backups
   p2pfs-cli s3 key new --bucket=backups               print credentials for aws, restic and others
   p2pfs-cli s3 key new --name=laptop --bucket=photos,mail --expires=90d
   p2pfs-cli s3 key new --role=backup --bucket=backups --prefix=laptop/
-  p2pfs-cli s3 key new --role=restic --bucket=laptop  restic cannot destroy its backups with it
+  p2pfs-cli s3 key new --role=restic --bucket=pc      restic cannot destroy its backups with this key
   p2pfs-cli s3 key import --name=loki --bucket=logs loki.env
   p2pfs-cli s3 key import --dry-run s3-iam-info.zip   show the rights that keys from MinIO would get
   p2pfs-cli s3 key ls
@@ -174,6 +177,10 @@ EXAMPLES = {
   eval "$(p2pfs-cli completion zsh)"                  in ~/.zshrc, after compinit
   p2pfs-cli completion fish | source                  in ~/.config/fish/config.fish
 """,
+    "manual": """\
+  p2pfs-cli manual
+  p2pfs-cli manual recovery
+""",
     "help": """\
   p2pfs-cli help store
 """,
@@ -187,6 +194,7 @@ EXIT_CODES = {
     "explain": (1, "a block has too few replicas, or a stripe too few blocks"),
     "status": (1, "the cluster is not healthy"),
     "doctor": (1, "a problem was found"),
+    "test-alert": (1, "a target did not accept the message"),
     "audit": (1, "with --wait: something is missing or cannot be read"),
     "scrub": (1, "with --wait: a corrupt block could not be fetched again"),
     "gc": (1, "garbage collection is blocked"),

@@ -9,14 +9,16 @@ from p2pfs import errors
 from p2pfs.cli import usage_sections
 from p2pfs.cli.examples import EXAMPLES, EXIT_CODES
 from p2pfs.cli.invocation import Invocation
-from p2pfs.cli.usage import USAGE
+from p2pfs.cli.usage import OVERVIEW, USAGE
 from p2pfs.cli.usage_sections import PROGRAM
+
+COMMON_SECTIONS = ("Options of all verbs", "~/.config", "Exit codes")
 
 
 def help_(call: Invocation) -> int:
-    """Print a command's help page, or the full usage text."""
+    """Print a command's help page, or the list of commands."""
     verb = call.options["VERB"]
-    print(page(verb) if verb else USAGE, end="")
+    print(page(verb) if verb else OVERVIEW, end="")
     return 0
 
 
@@ -25,11 +27,15 @@ def help_for(words: list[str]) -> str:
     verb = next((word for word in words if word in EXAMPLES), None)
     if verb is None and not words[0].startswith("-"):
         verb = words[0]  # `add --help`: the error suggests the command that was meant
-    return page(verb) if verb else USAGE
+    return page(verb) if verb else OVERVIEW
 
 
 def page(verb: str) -> str:
     """Return a command's description, usage, options and examples. Raises UsageError for an unknown command."""
+    if verb == "all":
+        return USAGE
+    if verb == "options":
+        return "\n\n".join(it for it in USAGE.split("\n\n") if it.startswith(COMMON_SECTIONS)) + "\n"
     if verb not in EXAMPLES:
         from p2pfs.cli import usage_errors
 
@@ -43,10 +49,10 @@ def page(verb: str) -> str:
         parts.append("REF, the name of something stored:\n" + usage_sections.section("REF, "))
     if verb in EXIT_CODES:
         code, meaning = EXIT_CODES[verb]
-        parts.append(f"Exit code {code}: {meaning}. For the others, see {PROGRAM} --help")
+        parts.append(f"Exit code {code}: {meaning}. Others: {PROGRAM} help options")
     parts.append("Examples:\n" + EXAMPLES[verb])
     global_names = " ".join(usage_sections.option_names(text)[-1] for text in usage_sections.global_options())
-    parts.append(f"Options of all verbs (see {PROGRAM} --help):\n  {global_names}")
+    parts.append(f"Options of all verbs (see {PROGRAM} help options):\n  {global_names}")
     return "\n\n".join(part.strip("\n") for part in parts) + "\n"
 
 

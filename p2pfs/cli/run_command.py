@@ -27,7 +27,7 @@ SIGPIPE_EXIT = 128 + signal.SIGPIPE
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run one command and return its exit code, as listed by `p2pfs-cli --help`."""
+    """Run one command and return its exit code, as listed by `p2pfs-cli help options`."""
     words = list(sys.argv[1:] if argv is None else argv)
     signal.signal(signal.SIGTERM, _interrupt)
     open_stderr()

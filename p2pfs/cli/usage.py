@@ -2,14 +2,34 @@
 
 from __future__ import annotations
 
+OVERVIEW = """\
+p2pfs-cli: store files in a p2pfs cluster, and get them back verified.
+
+Usage: p2pfs-cli [options] VERB ...
+
+  Files        store  get  cat  ls  stat  diff  rm  restore  mount  share
+  Buckets      s3  apply  snapshot
+  Health       status  df  top  doctor  explain  test-alert
+  Machines     peers  invite  disk  can-stop  drain  forget
+  Backups      recovery-kit  mirror  export  import
+  Access       web  token  grant
+  Maintenance  audit  scrub  gc  raise  convert  ledger
+  Others       id  completion  manual  help
+
+  p2pfs-cli store movie.mkv     store a file or directory
+  p2pfs-cli get movie.mkv       download it from any node
+  p2pfs-cli s3 key new          make a key for S3 clients
+  p2pfs-cli status              show whether data is lost or at risk
+  p2pfs-cli web                 print a link to the console
+
+  p2pfs-cli help VERB           what a verb does, its options and examples
+  p2pfs-cli help options        --node, --json and others; exit codes
+  p2pfs-cli manual              the manual
+"""
+"""What `--help` prints: one screen of 80 by 24."""
+
 USAGE = """\
 p2pfs-cli: store files in a p2pfs cluster by their content, and get them back verified.
-
-  p2pfs-cli store movie.mkv     store a file or directory; prints CID  PATH
-  p2pfs-cli ls                  list what is stored
-  p2pfs-cli get movie.mkv       download it from any node
-  p2pfs-cli status              show whether data is lost or at risk
-  p2pfs-cli help VERB           show a verb's options and examples
 
 Usage:
   p2pfs-cli [options] store [--encrypt | --passphrase | --convergent | --plain] [--name=NAME]
@@ -38,6 +58,7 @@ Usage:
   p2pfs-cli [options] status [--workers]
   p2pfs-cli [options] top
   p2pfs-cli [options] doctor
+  p2pfs-cli [options] test-alert
   p2pfs-cli [options] audit [--wait]
   p2pfs-cli [options] scrub [--wait]
   p2pfs-cli [options] gc [--dry-run]
@@ -92,6 +113,7 @@ Usage:
                       [--dry-run] NAME
   p2pfs-cli [options] mirror rm [--force] NAME
   p2pfs-cli [options] completion SHELL
+  p2pfs-cli [options] manual [PAGE]
   p2pfs-cli [options] help [VERB]
   p2pfs-cli (-h | --help)
   p2pfs-cli --version
@@ -104,7 +126,7 @@ Verbs for content:
             synchronize an existing directory with REF and download only the differences
   cat       write a file, or a range of it, to standard output
   mount     show a directory, a bucket or everything as a read-only file system, until Ctrl-C;
-            --timeout, by default 30s, is then for each read
+            each read then has the --timeout, by default 30s
   ls        list stored names, or the entries of a directory or bucket; `ls 'photo*'` filters by pattern
             and `ls s3://` lists the buckets. Into a pipe it prints `CID  SIZE  NAME` for each pin, or
             with --removed `CID  SIZE  UNTIL  NAME`
@@ -132,6 +154,7 @@ Verbs for the cluster (work that they start continues on the node if you do not 
             terminal, print one frame
   doctor    check the nodes' clocks, disks, limits, connectivity, versions and settings, and suggest
             fixes; exits with 0 only if it finds no problem. If no node responds, it explains why
+  test-alert  send the current health to the webhooks and the command in this node's [alerts]
   audit     compare this node's disk with the pins now: fetch missing blocks and move those that
             belong elsewhere; nodes do this automatically after each change and once an hour
   scrub     re-read and verify every block of this node now; corrupt blocks are fetched again
@@ -202,7 +225,9 @@ Verbs for mirrors:
 Verbs for your shell:
   completion  print the script that completes verbs, options and names in bash, zsh or fish:
               eval "$(p2pfs-cli completion bash)" in ~/.bashrc
-  help      show this text, or the help and examples for one verb (same as VERB --help)
+  manual    show a page of the manual; without one, list the pages and say where their files are
+  help      list the verbs, or show the help and examples for one (same as VERB --help); `help options`
+            shows what all verbs have in common, and `help all` everything
 
 Options of all verbs:
   --node=ADDR        path of the node's control socket, or HOST:PORT with --tls-dir; defaults to
@@ -220,7 +245,7 @@ Options of all verbs:
                      you can read; create one with (umask 077; openssl rand -hex 32 > FILE)
   --passphrase-file=FILE  file with the passphrase, for storing and for links with #p=; defaults to
                      $P2PFS_PASSPHRASE, then to a prompt on the terminal
-  -h --help          show this text, or after a verb the help for that verb
+  -h --help          list the verbs, or show after a verb the help for that verb
   --version          print the version
 
 Options of some verbs:

@@ -1,4 +1,4 @@
-"""Implements `peers` and `status`, which show the state of the cluster."""
+"""Implements `peers`, `status` and `test-alert`, which show the state of the cluster."""
 
 from __future__ import annotations
 
@@ -40,6 +40,14 @@ def status(call: Invocation) -> int:
     lines = [*status_lines(report, time.time()), *(_worker_lines(report) if call.options["--workers"] else ())]
     call.output.result(jsonable(report), "\n".join(lines))
     return 0 if report.verdict == "healthy" else 1
+
+
+def send_test_alert(call: Invocation) -> int:
+    """Send the current health to the node's targets for alerts. Exits with 0 only if all accept it."""
+    results = call.client.test_alert()
+    for target, error in results.items():
+        call.output.result({"target": target, "error": error}, f"{target}: {f'failed: {error}' if error else 'sent'}")
+    return int(any(results.values()))
 
 
 def status_lines(report: Status, now: float) -> Iterator[str]:

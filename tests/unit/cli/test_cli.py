@@ -31,7 +31,7 @@ DIGEST = "0123456789abcdef" * 4
 
 
 def test_help_names_every_verb_and_exit_code(run: Runner) -> None:
-    result = run("--help")
+    result = run("help", "all")
     assert result.returncode == 0
     text = result.stdout.decode()
     for verb in COMMANDS:

@@ -71,7 +71,7 @@ def test_help_page_has_options_and_valid_examples(verb: str) -> None:
 
 
 def test_help_is_about_the_verb_that_was_named() -> None:
-    assert help_pages.help_for(["--help"]) == help_pages.help_for(["--timeout", "5s", "--help"]) == usage.USAGE
+    assert help_pages.help_for(["--help"]) == help_pages.help_for(["--timeout", "5s", "--help"]) == usage.OVERVIEW
     assert help_pages.help_for(["--timeout", "5s", "rm", "-h"]) == help_pages.page("rm")
     with pytest.raises(errors.UsageError, match="did you mean store"):
         help_pages.help_for(["add", "--help"])
