@@ -11,7 +11,7 @@ READY = .venv/.ready
 export PATH := $(CURDIR)/.peers/bin:$(PATH)
 SOURCES = p2pfs tests setup.py bin/p2pfs-node bin/p2pfs-cli devtools
 
-.PHONY: help venv demo test test-trouble check chaos fuzz bench bench-dedup bench-peers bench-scale deb image lint format reference clean
+.PHONY: help venv demo test test-trouble check chaos fuzz bench bench-dedup bench-peers bench-scale deb image dist lint format reference clean
 
 help:  ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' Makefile
@@ -83,6 +83,16 @@ deb: $(READY)  ## dist/p2pfs_VERSION_ARCH.deb for the Debian that this is: servi
 # BASE: make image BASE=debian:bookworm-slim. Without it, debootstrap makes one, which needs root.
 image:  ## dist/p2pfs_VERSION_ARCH.oci.tar and .docker.tar: the container image, built by buildah (docs/CONTAINERS.md)
 	conf/container/build dist $(BASE)
+
+# As root, with what `deb` and `image` need. The wheel is built from the sdist, which shows that that is complete.
+dist: $(READY)  ## a release in an emptied dist/: sdist, wheel, Debian package and image, with SHA256SUMS
+	@test -z "$$(git status --porcelain)" || { echo 'commit or remove your changes: a release is a commit' >&2; exit 1; }
+	@grep -Eq "^## $$($(BIN)/p2pfs-cli --version | cut -d' ' -f2) \([0-9]{4}-" CHANGELOG.md || { \
+		echo 'give this version its date in CHANGELOG.md' >&2; exit 1; }
+	rm -rf dist
+	$(BIN)/python -m build --outdir=dist . >/dev/null
+	$(MAKE) --no-print-directory deb image
+	cd dist && sha256sum p2pfs* | tee SHA256SUMS
 
 lint: $(READY)  ## ruff and mypy --strict
 	$(BIN)/ruff check $(SOURCES)
