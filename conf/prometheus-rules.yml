@@ -276,7 +276,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "a certificate of {{ $labels.instance }} ({{ $labels.of }}) expires in {{ $value | humanizeDuration }}"
-          description: "`cluster`: replace the files of `[cluster] tls_cert`, or restart a node that issues its own. `https`: replace those of `[gateway] tls_cert`. Then run `systemctl reload p2pfs-node`."
+          description: "`cluster`: replace the files of `[cluster] tls_cert`, or restart a node that issues its own. `https`: replace those of `[gateway] tls_cert`."
           runbook: docs/SECURITY.md#an-authority-of-your-own
 
       - alert: P2pfsCatalogFull

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from p2pfs import errors
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.settings import KEY_SOURCES, MAX_BYTES, Settings, read_settings
+from p2pfs.secret_files import is_mounted_secret
 
 if TYPE_CHECKING:
     from p2pfs.crypt.links import EncryptedLink
@@ -105,7 +106,8 @@ def read_secret_file(path: str) -> bytes:
     """Read a secret file. Raises NotFound, or Refused (with the fix) if it is not private to its owner."""
     with local_errors(path), open(path, "rb", buffering=0) as file:
         st = os.fstat(file.fileno())
-        if stat.S_ISDIR(st.st_mode) or st.st_mode & 0o077 or st.st_uid not in (os.geteuid(), 0):
+        is_shared = st.st_mode & 0o077 and not is_mounted_secret(file.fileno())
+        if stat.S_ISDIR(st.st_mode) or is_shared or st.st_uid not in (os.geteuid(), 0):
             raise errors.Refused(f"{path}: it must be private to you; run chmod 600 {path}")
         data = b""
         while len(data) <= MAX_BYTES and (piece := file.read(MAX_BYTES + 1)):
