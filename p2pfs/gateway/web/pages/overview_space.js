@@ -38,7 +38,8 @@ function Trend({ usage: { history, now, forecast }, range }) {
   const style = span < 3 * DAY_S ? { weekday: "short", hour: "numeric" } : { month: "short", day: "numeric" };
   const times = [span, span / 2].map((ago) => new Date(1000 * (now.at - ago)).toLocaleString(undefined, style));
   const series = [{ name: "limit", points: points("usable_bytes") }, { name: "in", points: points("used_bytes"), isFilled: true }];
-  return html`<${Chart} series=${series} times=${[...times, "now"]} format=${size} least=${2048} base=${1024}
+  return html`<${Chart} series=${series} times=${[...times, "now"]} format=${size} base=${1024}
+    least=${Math.max(2048, now.usable_bytes)}
     label="Used space since ${times[0]}: from ${size((samples[0] ?? now).used_bytes)} to ${size(now.used_bytes)}" />`;
 }
 
