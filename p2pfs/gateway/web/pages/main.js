@@ -10,7 +10,7 @@ import { followLinks, PAGES, route } from "./router.js";
 import { Uploads } from "./uploads.js";
 import { useVerdict, VerdictBadge, VerdictNotice } from "./verdict.js";
 
-const ICONS = { overview: "info", files: "folder", shares: "share", buckets: "bucket", keys: "key", cluster: "cluster" };
+const ICONS = { overview: "gauge", files: "folder", shares: "share", buckets: "bucket", keys: "key", cluster: "cluster" };
 const isAllowed = (page) => may(PAGES[page].right ?? "read");
 
 async function logOut() {
