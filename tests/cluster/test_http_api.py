@@ -111,6 +111,7 @@ def test_openapi_document_says_which_parameters_are_required(api: Api) -> None:
         if parameter["in"] == "query" and parameter["required"]
     }
     assert required == {
+        ("GET", "metadata", "path"), ("PUT", "metadata", "path"), ("PUT", "tags", "path"),
         ("GET", "content", "path"), ("PUT", "content", "path"), ("GET", "file", "path"), ("GET", "history", "path"),
         ("GET", "placement", "ref"), ("DELETE", "buckets/{bucket}/lifecycle", "id"),
     }
