@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from devtools import write_metrics
 from p2pfs import daemon, errors, metrics
 from p2pfs.cli import usage
 from p2pfs.cli.command_table import COMMANDS
@@ -28,12 +29,21 @@ ROOT = Path(__file__).parents[1]
 DOCS = ROOT / "docs"
 RIGHTS = {str(right.name).lower(): right for right in Right}
 PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md")])
+GENERATED = ("CONFIGURATION.md", "METRICS.md")
+MAX_USER_WORDS = 28_000
+
+
+def read_page(name: str) -> str:
+    """Returns the page with this file name, in whichever folder it is."""
+    (page,) = (it for it in PAGES if it.name == name)
+    return page.read_text()
 
 
 def section(document: str, title: str) -> str:
     """Returns the text under the `##` heading that starts with `title`."""
-    text = (DOCS / document).read_text()
-    return text.partition(f"\n## {title}")[2].partition("\n## ")[0]
+    _, heading, text = read_page(document).partition(f"\n## {title}")
+    assert heading, f"{document} has no section {title}"
+    return text.partition("\n## ")[0]
 
 
 def first_cells(table: str) -> list[str]:
@@ -133,7 +143,7 @@ UNITS = {"": 1, "B": 1, "KiB": 1024, "MiB": 1024**2, "GiB": 1024**3, "s": 1, "ms
 
 
 def limit_rows() -> list[list[str]]:
-    return cells((DOCS / "LIMITS.md").read_text().partition("\n## Impact of attacks")[0])
+    return cells(read_page("LIMITS.md").partition("\n## Impact of attacks")[0])
 
 
 def limit_in_the_code(location: str) -> object:
@@ -173,9 +183,9 @@ def test_the_limits_name_every_reason_to_close_a_connection() -> None:
 # --- docs/ENCRYPTION.md ------------------------------------------------------------------------------
 
 def test_encryption_format() -> None:
-    text = (DOCS / "ENCRYPTION.md").read_text()
+    text = read_page("CIPHERS.md")
     for number in (segments.HEADER_BYTES, segments.capacity(0), segments.capacity(1)):
-        assert f"`{number}`" in section("ENCRYPTION.md", "Formats")
+        assert f"`{number}`" in section("CIPHERS.md", "Formats")
     for label in (directory_index.CONTEXT, keys._KEY_FILE_INFO, keys._CONTENT_INFO, keys._CONTENT_HEADER_INFO):
         assert re.search(rf'[`"]{label.decode()}[`"]', text), label
     minimum, maximum = keys.MIN_SCRYPT_LOG_N, keys.MAX_SCRYPT_LOG_N
@@ -195,7 +205,7 @@ def test_encryption_format() -> None:
 
 def test_encryption_example_decrypts() -> None:
     ciphertext = bytes.fromhex(
-        section("ENCRYPTION.md", "Formats").partition("are `p2pfs`:\n```\n")[2].partition("\n")[0]
+        section("CIPHERS.md", "Formats").partition("are `p2pfs`:\n```\n")[2].partition("\n")[0]
     )
     cipher = segments.Cipher(bytes(range(32)), ciphertext[: segments.HEADER_BYTES])
     whole = next(segments.segments(segments.plaintext_size(len(ciphertext))))
@@ -203,12 +213,12 @@ def test_encryption_example_decrypts() -> None:
 
 
 def test_the_page_on_encryption_names_the_options_of_store() -> None:
-    words = re.findall(r"--[a-z-]+", " ".join(row[0] for row in cells(section("ENCRYPTION.md", "Use"))))
+    words = re.findall(r"--[a-z-]+", " ".join(row[0] for row in cells(section("ENCRYPTION.md", "Encrypt files"))))
     kinds = re.findall(r"--(?:encrypt|passphrase|convergent|plain)\b", usage.USAGE)
     assert set(words) == {*kinds, "--key-file", "--passphrase-file"}
 
 
-# --- docs/MONITORING.md, docs/USING.md and docs/STORE.md ---------------------------------------------
+# --- metrics, exit codes, log lines and database columns ---------------------------------------------
 
 def cells(table: str) -> list[list[str]]:
     """Returns the rows of all tables in a text, without their headers."""
@@ -219,21 +229,13 @@ def cells(table: str) -> list[list[str]]:
 
 
 def test_every_metric_is_documented() -> None:
-    def name(metric: metrics.MetricInfo) -> str:
-        labels = f"{{{', '.join(metric.labels)}}}" if metric.labels else ""
-        return metric.name + ("_total" if metric.type == "counter" else "") + labels
-
-    known = {name(metric): metric.help for metric in metrics.table()}
-    text = section("MONITORING.md", "Metrics")
-    explained = {row[0].strip("`"): row[1] for row in cells(text)}
-    assert explained == {name: known[name] for name in explained}
-    others = re.findall(r"`(p2pfs_[^`]*[^_`])`", text.partition("`/metrics` also has these")[2].partition("\n\n")[0])
-    assert sorted([*explained, *others]) == sorted(known)
+    assert read_page("METRICS.md") == write_metrics.to_markdown(), "run `make reference`"
+    assert {f"p2pfs_{it}" for it in write_metrics.INVESTIGATE_IF} <= {it.name for it in metrics.table()}
 
 
 def test_every_exit_code_is_documented() -> None:
     used = {0, *(cls.exit_code for cls in errors.BY_TOKEN.values())}
-    rows = cells(section("USING.md", "In scripts").partition("| exit code |")[2])
+    rows = cells(section("SCRIPTING.md", "Write a shell").partition("| exit code |")[2])
     assert [int(row[0]) for row in rows] == sorted({*used, SKIPPED_EXIT})
     documented = usage.USAGE.partition("Exit codes:")[2].partition("\n\n")[0]
     assert {int(code) for code in re.findall(r"(?:^|  )(\d+)  ", documented, re.MULTILINE)} == {*used, SKIPPED_EXIT}
@@ -246,10 +248,11 @@ def test_the_log_lines_are_those_of_the_code() -> None:
     source = re.sub(r'"\s+f?"', "", source)
     # The member's state is an argument of this log line.
     source = source.replace('"member %s is %s"', '"member %s is suspect"')
-    for row in cells(section("MONITORING.md", "Log")):
-        for line in re.findall(r"`([^`]+)`", row[0]):
-            for piece in re.split(r"…|NAME|HOST:PORT|\bN\b", line):
-                assert piece.strip(" :;") in source, piece
+    lines = re.findall(r"`([^`]+)`", section("MONITORING.md", "Read the node's log").partition("\n- ")[2])
+    assert len(lines) > 20
+    for line in lines:
+        for piece in re.split(r"…|NAME|HOST:PORT|\bN\b", line):
+            assert piece.strip(" :;") in source, piece
 
 
 @pytest.mark.parametrize(("title", "kind"), [("Catalog", Catalog), ("Ledger", Ledger)])
@@ -266,16 +269,48 @@ def test_the_columns_are_those_of_the_database(tmp_path: Path, title: str, kind:
 
 # --- all pages ---------------------------------------------------------------------------------------
 
+def exists(folder: Path, target: str) -> bool:
+    """Returns whether `PATH` or `PATH#anchor` leads somewhere. Anchors are made from headings as on GitHub."""
+    path, _, anchor = target.partition("#")
+    if not anchor or not (folder / path).exists():
+        return (folder / path).exists()
+    titles = re.findall(r"(?m)^#+ (.+)", re.sub(r"(?ms)^```.*?^```", "", (folder / path).read_text()))
+    return anchor in {re.sub(r"[^\w -]", "", it.lower()).replace(" ", "-") for it in titles}
+
+
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_links_resolve(page: Path) -> None:
-    for target in re.findall(r"\]\(([^)#\s]+)", page.read_text()):
-        assert target.startswith("https://") or (page.parent / target).exists(), target
+    for target in re.findall(r"\]\(([^)\s]+)", page.read_text()):
+        assert target.startswith("https://") or exists(page.parent, page.name * (target[0] == "#") + target), target
+
+
+def test_every_page_and_anchor_that_a_file_names_exists() -> None:
+    files = [it for folder in ("p2pfs", "conf", "docs", "devtools") for it in (ROOT / folder).rglob("*")]
+    stems, missing = {it.stem.lower() for it in PAGES}, []
+    for file in {*files, *PAGES, ROOT / "Makefile"}:
+        if file.is_file() and file.suffix not in (".pyc", ".so", ".png"):
+            text = re.sub(r'"\n\s*f?"', "", file.read_text(errors="replace"))
+            missing += [(file, it) for it in re.findall(r"docs/[\w/]+\.md(?:#[\w-]+)?", text) if not exists(ROOT, it)]
+            names = re.findall(r"p2pfs-cli\s+manual(?: |\n[ #]*)([a-z0-9]+)\b(?!-)", text)
+            missing += [(file, it) for it in names if it not in stems]
+    assert missing == []
+
+
+def test_the_user_pages_stay_short() -> None:
+    assert sum(len(it.read_text().split()) for it in DOCS.glob("*.md") if it.name not in GENERATED) <= MAX_USER_WORDS
+    assert len((ROOT / "README.md").read_text().splitlines()) <= 70
+
+
+def test_the_contents_list_every_page_by_the_name_that_shows_it() -> None:
+    stems = [it.stem.lower() for it in PAGES if it.name != "README.md"]
+    assert len(set(stems)) == len(stems)
+    assert sorted(re.findall(r"\[(\w+)\]\(", (DOCS / "README.md").read_text())) == sorted(stems)
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_options_and_verbs_that_pages_name_exist(page: Path) -> None:
     text = page.read_text()
-    for name_section, key in re.findall(r"`\[(node|cluster|storage|repair|log)\] (\w+)", text):
+    for name_section, key in re.findall(r"`\[(node|cluster|storage|repair|gateway|s3|oidc|alerts|log)\] (\w+)", text):
         assert f"{name_section}.{key}" in ALL_OPTIONS
     for key in re.findall(r"-o (\w+\.\w+)=", text):
         assert key in {*ALL_OPTIONS, "section.key"}
@@ -291,13 +326,13 @@ def test_pages_name_no_path_of_the_machine_they_were_written_on(page: Path) -> N
 
 
 def test_documented_paths_exist() -> None:
-    architecture = (DOCS / "ARCHITECTURE.md").read_text()
+    architecture = read_page("ARCHITECTURE.md")
     for name in re.findall(r"`((?:\w+/)*\w+(?:\.py|/))`", architecture):
         assert any((folder / name).exists() for folder in (ROOT, ROOT / "p2pfs", DOCS)), name
 
 
 def test_the_glossary_defines_each_term_once() -> None:
-    rows = cells((DOCS / "GLOSSARY.md").read_text())
+    rows = cells(read_page("GLOSSARY.md"))
     terms = [term.strip() for row in rows for term in row[0].split(",")]
     assert terms and len(terms) == len(set(terms))
     assert all(meaning for _, meaning in rows)
@@ -313,6 +348,6 @@ def test_every_dependency_has_its_row() -> None:
     setup = configparser.ConfigParser()
     setup.read(ROOT / "setup.cfg")
     required = [line.split()[0] for line in setup["options"]["install_requires"].split("\n") if line]
-    rows = cells(section("../CONTRIBUTING.md", "Dependencies"))
+    rows = cells(section("CONTRIBUTING.md", "Dependencies"))
     assert sorted(row[0].strip("`") for row in rows) == sorted(required)
     assert all(row[2] for row in rows)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import platform
 import shlex
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -17,7 +18,7 @@ from devtools.harness.processes import process_tree
 
 IMAGE = ROOT / ".debian-manual"
 DEBIAN = ("systemd-sysv,dbus,libpam-systemd,dbus-user-session,iproute2,python3-venv,python3-dev,gcc,curl,jq,sqlite3,"
-          "libssl-dev,b3sum,openssl,openssh-server,rclone,fuse3,prometheus")
+          "libssl-dev,b3sum,openssl,openssh-server,rclone,fuse3,prometheus,restic")
 TOOLS = ("awscli", "botocore", "ipfsspec")
 """Installed with pip in their own environment, because Debian's aws is too old to read its endpoint from a variable."""
 PROFILE = """
@@ -78,6 +79,12 @@ class Machine(Started):
         (self.disk / "etc/machine-id").write_text(os.urandom(16).hex())
         (self.disk / "etc/resolv.conf").write_text("")
         self.boot()
+
+    def reinstall(self) -> None:
+        """Start over with a new system."""
+        self.close()
+        shutil.rmtree(self.disk)
+        self.start()
 
     def boot(self) -> None:
         """Boot the machine and wait until its services have started."""

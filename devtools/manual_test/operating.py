@@ -21,10 +21,11 @@ def settle(*machines: Machine) -> None:
 
 
 def install(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
-    """Install a three-node cluster, with pip and with the Debian package. A fourth machine stands by."""
+    """Install a three-node cluster, with the wheel and with the Debian package. A fourth machine stands by."""
     for machine in (a, b):
         machine.root(page("apt install gcc"))
-        machine.root(page("python3 -m venv /opt"))
+        machine.root("pip wheel --no-deps .\n" + page("python3 -m venv /opt"))
+        machine.root("ln -s /opt/p2pfs/share/doc/p2pfs /usr/share/doc/")  # the pages name the package's folder
     for machine in (c, d):
         machine.root(page("apt install ./"))
     (token,) = re.findall(r"p2pfs-join-\w+", a.root(page("p2pfs-node init -c")))
@@ -32,6 +33,10 @@ def install(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None
         machine.root(page("p2pfs-node join -c", TOKEN=token))
     for machine in (a, b, c, d):
         machine.root("useradd --create-home --shell=/bin/bash alice; " + page("usermod", ALICE="alice"))
+    settle(a, b, c)
+    a.root(page("p2pfs-cli s3 mb shared") + page("systemctl stop p2pfs-node"))
+    b.until(page("p2pfs-cli cat s3://shared") + f" | grep {a.name}")
+    a.root(page("systemctl start p2pfs-node"))
     settle(a, b, c)
 
 
@@ -44,7 +49,7 @@ def inspect(page: Pages, a: Machine, b: Machine, c: Machine, _: Machine) -> None
                   "restore NAME"):
         a.root(page(f"p2pfs-cli {prefix}", NAME="movie.mkv"))
     settle(a, b, c)
-    for prefix in ("p2pfs-cli status", "p2pfs-cli peers", "p2pfs-cli doctor", "p2pfs-node --help", "df -i",
+    for prefix in ("p2pfs-cli status", "p2pfs-cli peers", "p2pfs-cli doctor", "df -i",
                   "journalctl -u", "p2pfs-node -c FILE --print"):
         a.root(page(prefix, FILE="/etc/p2pfs/node.ini"))
     a.root(f"(sleep 3; echo q) | TERM=xterm script -qec '{page('p2pfs-cli top')}' /dev/null | grep node-b")
@@ -56,7 +61,7 @@ def ledger(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
     a.alice("aws s3 cp a.jpg s3://photos/2024/; aws s3 mb s3://notes; aws s3 cp a.jpg s3://notes/kept.jpg")
     a.root(page("p2pfs-cli s3 export /mnt"))
     a.root(page("p2pfs-cli s3 import /mnt"))
-    a.root(page("p2pfs-cli s3 export FOLDER", FOLDER="exported"))
+    a.root("p2pfs-cli s3 export exported")
     a.alice("aws s3 rm s3://notes/kept.jpg")
     a.root(page("p2pfs-cli s3 import FOLDER", FOLDER="exported", **{"[s3://BUCKET/PREFIX]": "s3://notes/kept"}))
     a.root(CHECK_OBJECT)
@@ -120,7 +125,7 @@ def alert(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
     for machine in (a, b, c):
         machine.configure("gateway", "listen", f"{machine.ip}:4880")
         machine.root(page("systemctl reload p2pfs-node"))
-    d.root(page("cp conf/prom"))
+    d.root(page("cp /usr/share/doc"))
     d.root(write_command("/etc/prometheus/prometheus.yml", page("rule_files")))
     d.root(page("promtool check config") + "; systemctl start prometheus")
     query = "curl 127.0.0.1:9090/api/v1/query --data-urlencode 'query={}' | jq -e '.data.result | length == {}'"
@@ -156,7 +161,7 @@ def disks(page: Pages, a: Machine, *_: Machine) -> None:
     a.until("umount /mnt/c")  # systemctl returns before the node has reloaded
     a.root("umount --lazy /mnt/b")
     a.until("p2pfs-cli disk ls | grep ' missing '")
-    a.root(page("p2pfs-cli disk forget"))
+    a.root(page("if grep -q ' /mnt/b"))
     mount("b")
     use("ab")
     a.root(page("p2pfs-cli disk recover").replace("old1", "a").replace("old2", "b").strip() + " | grep 'recovered 0'")
@@ -171,7 +176,8 @@ def parity(page: Pages, a: Machine, *_: Machine) -> None:
     _use(page, a, "abde")
     a.root("mkdir ~/videos; head -c 9M /dev/urandom > ~/videos/one; " + page("p2pfs-cli store --parity=4+2"))
     a.root(page("p2pfs-cli explain NAME", NAME="videos") + " | grep parity")
-    for prefix in ("--replicas=3 videos", "--parity=4+2 videos", "--parity=4+2 --wait", "--parity=4+2"):
+    a.root("p2pfs-cli convert --replicas=3 videos")
+    for prefix in ("--parity=4+2 --wait", "--parity=4+2"):
         a.root(page(f"p2pfs-cli convert {prefix}"))
     a.root(page("p2pfs-cli convert --replicas=3 s3://") + "; p2pfs-cli convert --replicas=3 --wait")
     a.root(f"{CHECK_MOVIE}; p2pfs-cli cat videos/one | cmp - ~/videos/one")
@@ -200,10 +206,11 @@ def master_keys(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
     a.root(page("p2pfs-cli s3 kms new NAME", NAME="mail"))
     b.until("grep -q payroll /etc/p2pfs/keys/master-keys")
     a.root(page("p2pfs-cli s3 kms import") + " | grep 'added  payroll version 1'")
+    a.root("cd $(mktemp -d); export P2PFS_PASSPHRASE=words; " + page("p2pfs-cli s3 kms export --passphrase"))
 
 
 def restore_data_dir(page: Pages, a: Machine, *_: Machine) -> None:
-    """STORE: the last node loses its data directory, and restores it from its disks."""
+    """RECOVERY: the last node loses its data directory, and restores it from its disks."""
     a.root(f"systemctl stop p2pfs-node; find {DATA_DIR} -mindepth 1 -delete; ! systemctl start p2pfs-node")
     a.root("systemctl stop p2pfs-node; " + page("p2pfs-node restore -c"))
     a.root(f"systemctl start p2pfs-node; {CHECK_MOVIE}")
@@ -213,11 +220,10 @@ def restore_data_dir(page: Pages, a: Machine, *_: Machine) -> None:
 
 
 def restore_machine(page: Pages, a: Machine, *_: Machine) -> None:
-    """OPERATIONS: the last node loses its configuration too, and comes back with its recovery kit."""
+    """RECOVERY: the last node loses its configuration too, and comes back with its recovery kit."""
     a.root("export P2PFS_PASSPHRASE=words; " + page("p2pfs-cli recovery-kit"))
     a.root(f"systemctl stop p2pfs-node; find {DATA_DIR} /etc/p2pfs -mindepth 1 -delete")
-    a.root("export P2PFS_PASSPHRASE=words; " + page("p2pfs-node restore --data"))
-    a.root(f"cp -p {DATA_DIR}/node.ini /etc/p2pfs; systemctl start p2pfs-node; {CHECK_MOVIE}")
+    a.root("export P2PFS_PASSPHRASE=words; " + page("chown -R p2pfs") + CHECK_MOVIE)
     a.until(CHECK_OBJECT)
     a.root(f"cp -p {DATA_DIR}/secret /etc/p2pfs")  # the next step backs it up from there
 

@@ -6,8 +6,10 @@ import re
 
 from devtools.harness.cluster import ROOT
 
-PAGES = ("OPERATIONS", "USING", "MONITORING", "SECURITY", "ENCRYPTION", "S3", "API", "GATEWAY", "DASHBOARD", "STORE",
-         "CONFIGURATION", "MIGRATION", "WEBSITES", "MOUNT")
+TESTED_ELSEWHERE = ("CONTAINERS", "MIRROR")
+"""By the step `image` of `make check`, and by tests/cluster/test_documents.py."""
+PAGES = (*(it.stem for it in (ROOT / "docs").glob("*.md") if it.stem not in TESTED_ELSEWHERE),
+         *(f"internals/{it}" for it in ("API", "CIPHERS", "GATEWAY", "STORE")))
 FENCE = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 COMMAND = re.compile(r"(\w+=\S+ )?(p2pfs-cli|p2pfs-node|systemctl|journalctl|usermod|apt|aws|rclone|curl|promtool|grep"
                      r"|tar|df|python) ")

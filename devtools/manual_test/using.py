@@ -24,12 +24,11 @@ def content(page: Pages, a: Machine, *_: Machine) -> None:
     a.alice(FILES)
     a.alice(f"truncate -s 64G backup.img; {page('p2pfs-cli store --no-sha256')}; rm backup.img")
     a.alice("p2pfs-cli store --name=logs/a build.log")
-    for prefix in ("store --name=photos", "store --keep", "store --expires", "store --encrypt ~", "get photos /tmp/",
-                  "get --update", "get photos ~", "cat backup", "ls", "ls --versions photos", "stat photos",
-                  "explain photos", "rm photos", "ls --removed", "restore photos", "rm 'logs", "ls --removed '",
-                  "restore 'logs", "rm --keep-last", "rm --older-than", "df", "id movie", "export photos",
-                  "import photos", "help VERB"):
-        a.alice(page(f"p2pfs-cli {prefix}", VERB="store"))
+    for prefix in ("store --name=photos", "store --keep", "store --expires", "get photos /tmp/",
+                  "get photos ~", "cat backup", "ls", "ls --versions photos", "stat photos",
+                  "rm photos", "ls --removed", "restore NAME", "rm 'logs", "restore 'logs", "rm --keep-last",
+                  "rm --older-than", "df", "id movie", "export photos", "import photos", "help VERB"):
+        a.alice(page(f"p2pfs-cli {prefix}", VERB="store", NAME="photos"))
     for prefix in ("ls 'photo", "ls photos/"):
         a.alice(f"p2pfs-cli {page(prefix)} | grep .")
     a.alice(page("p2pfs-cli diff photos"))
@@ -80,11 +79,10 @@ def clients(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
 
 
 def folders_and_links(page: Pages, a: Machine) -> None:
-    """S3 and USING: move folders to and from the buckets `photos` and `backups`, and share them."""
-    for prefix in ("s3 mb", "s3 rb", "ls --versions s3://", "store DIR --name=s3://", "store ~/photos --name=s3://"):
+    """S3 and USING: move folders to and from the bucket `photos`, and share them."""
+    for prefix in ("s3 mb", "s3 rb", "ls --versions s3://", "store DIR --name=s3://"):
         a.alice(page(f"p2pfs-cli {prefix}", DIR="photos"))
-    for bucket in ("photos", "backups"):
-        a.alice("cd $(mktemp -d); " + page(f"p2pfs-cli get s3://{bucket}/2024/"))
+    a.alice("cd $(mktemp -d); " + page("p2pfs-cli get s3://photos/2024/"))
     a.alice("p2pfs-cli store --name=backup/a a.jpg")
     names = {"CID/path": a.alice("p2pfs-cli store photos").split()[0] + "/a.txt", "BUCKET/KEY": "photos/2024/a.jpg"}
     links = [a.alice(page(f"p2pfs-cli share {it}", **names)) for it in ("--expires", "CID", "backup/", "photos/")]
@@ -115,7 +113,9 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
     d.root(f"kill {server_pid}; tail --pid={server_pid} -f /dev/null")
     a.alice("aws s3 cp a.jpg s3://photos/public/")
     a.alice(write_command("app.env", "AWS_ACCESS_KEY_ID=app\nAWS_SECRET_ACCESS_KEY=the-secret-of-app\n"))
-    a.alice(page("p2pfs-cli s3 key import") + page("p2pfs-cli s3 key new --role=backup"))
+    a.alice(page("p2pfs-cli s3 key import --name") + page("p2pfs-cli s3 key new --role=restic"))
+    a.alice(page("p2pfs-cli s3 key import --role=admin"))
+    a.alice(write_command("buckets.ini", page("[bucket logs]")) + "\n" + page("(umask 077; openssl rand -hex 20"))
     for prefix in ("put-bucket-versioning", "put-bucket-policy", "create-bucket", "put-bucket-cors"):
         a.alice(page(f"aws s3api {prefix}"))
     a.alice(page("aws s3 cp diary.txt s3://photos/ --sse AES256"))
@@ -126,7 +126,7 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
     a.until("command curl --silent http://127.0.0.1:4882/")  # any response: this host name is no bucket's
     a.alice(f"mkdir site; echo welcome > site/index.html\n{page('aws s3 mb s3://blog').strip()} | grep welcome")
     for prefix in ("s3 key rm", "s3 quota", "s3 parity", "ls s3://", "ls s3://photos", "rm s3://", "store a.jpg",
-                  "snapshot backups", "snapshot photos"):
+                  "snapshot photos"):
         a.alice(page(f"p2pfs-cli {prefix}", ACCESS_KEY=spare))
     a.alice(f"mkdir got; cd got; {page('p2pfs-cli get photos/2024')}")
     folders_and_links(page, a)
@@ -147,7 +147,7 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
 
 
 def _mounts(page: Pages, a: Machine) -> None:
-    """MOUNT: by hand, and at login. Only alice can enter her mounts."""
+    """USING: mount by hand, and at login. Only alice can enter her mounts."""
     def compare(path: str) -> None:
         a.until(f"runuser -u alice -- cmp ~alice/db.dump ~alice/{path}")
 

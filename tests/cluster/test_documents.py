@@ -16,7 +16,8 @@ from pathlib import Path
 import pytest
 
 from devtools.harness.cluster import CLI, ROOT, Cluster, free_port, wait_until
-from tests.test_docs import cells, section
+from p2pfs.core.protocol.declarations import SETTINGS
+from tests.test_docs import cells, read_page, section
 
 RECOVER = ROOT / "docs" / "recover.py"
 ONE_MIB = 1024 * 1024
@@ -106,7 +107,7 @@ def run_user_commands(anywhere: str, tmp_path: Path, homes: dict[str, dict[str, 
 def test_the_python_example_runs(cluster: Cluster, tmp_path: Path) -> None:
     node = cluster[0]
     (tmp_path / "model.bin").write_bytes(random.randbytes(2 * ONE_MIB))
-    (example,) = code_blocks((ROOT / "docs" / "USING.md").read_text(), "python")
+    (example,) = code_blocks(read_page("SCRIPTING.md"), "python")
     (tmp_path / "example.py").write_text(f"{example}\nassert tail == open('model.bin', 'rb').read()[-1024:]\n")
     shell("python example.py", tmp_path, P2PFS_NODE=str(node.control))
     assert (tmp_path / "copy.bin").read_bytes() == (tmp_path / "model.bin").read_bytes()
@@ -116,10 +117,10 @@ def test_the_python_example_runs(cluster: Cluster, tmp_path: Path) -> None:
 
 def test_the_first_five_minutes_with_s3(tmp_path: Path) -> None:
     """Run the p2pfs commands of that section. `test_s3_clients.py` covers the S3 clients."""
-    start, keys = (code_blocks(section("S3.md", title), "sh")[0] for title in ("The first five", "Keys"))
+    start, keys = (code_blocks(section("S3.md", title), "sh")[0] for title in ("Try it", "Make an access key"))
     ports = {f"P2PFS_{name}_LISTEN": f"127.0.0.1:{free_port()}" for name in ("NODE", "S3", "GATEWAY")}
     (tmp_path / "a.jpg").write_bytes(random.randbytes(ONE_MIB))
-    names = [row[0].strip("`") for row in cells(section("S3.md", "Names"))]
+    names = re.findall(r"(?m)^- `([^`]+)`", section("S3.md", "Work with buckets"))
     listed = "p2pfs-cli ls s3://photos/2024/"
     assert listed in names
     log = tmp_path / "nodes.log"
@@ -139,18 +140,27 @@ def test_the_first_five_minutes_with_s3(tmp_path: Path) -> None:
             shell("p2pfs-cli store a.jpg --name=s3://photos/2024/a.jpg", tmp_path, **node)
 
 
+def test_apply_recipe(tmp_path: Path) -> None:
+    text = section("S3.md", "Create buckets and keys from a file")
+    (tmp_path / "buckets.ini").write_text(*code_blocks(text, "ini"))
+    with Cluster(tmp_path, 1) as (node,):
+        shell(*code_blocks(text, "sh"), tmp_path, P2PFS_NODE=str(node.control))
+        assert [(it["access_key"], it["bucket"]) for it in node.json("s3", "key", "ls")] == [("log-writer", "logs")]
+    assert [it for names in SETTINGS.values() for it in names if not re.search(f"`{it}(_file)?`", text)] == []
+
+
 # --- docs/MONITORING.md ------------------------------------------------------------------------------
 
 def test_every_status_field_is_documented(cluster: Cluster) -> None:
-    listed = [name for row in cells(section("MONITORING.md", "Status")) for name in re.findall(r"`(\w+)`", row[1])]
+    listed = [name for row in cells(section("OUTPUT.md", "Status")) for name in re.findall(r"`(\w+)`", row[1])]
     assert sorted(listed) == sorted(cluster[0].json("status", check=False)[0])
 
 
 def test_metrics_textfile_recipe(cluster: Cluster, tmp_path: Path) -> None:
-    (command,) = code_blocks(section("MONITORING.md", "Metrics"), "sh")
+    (command,) = code_blocks(section("MONITORING.md", "Export metrics"), "sh")
     shell(command, tmp_path, P2PFS_NODE=str(cluster[0].control))
     written = (tmp_path / "p2pfs.prom").read_text()
-    names = re.findall(r"`(p2pfs_\w*[a-z])\b", section("MONITORING.md", "Metrics"))
+    names = re.findall(r"`(p2pfs_\w*[a-z])\b", read_page("METRICS.md"))
     for name in names:
         assert f"# TYPE {name} " in written, name
 

@@ -264,7 +264,7 @@ def test_documented_routes_match_code() -> None:
 def test_documented_examples(api: Api, tmp_path: Path) -> None:
     (tmp_path / "movie.mkv").write_bytes(b"movie" * 1000)
     (tmp_path / "photos").mkdir()
-    (example,) = code_blocks((ROOT / "docs" / "API.md").read_text(), "sh")
+    (example,) = code_blocks((ROOT / "docs" / "SCRIPTING.md").read_text().partition("## Work with IPFS")[0], "sh")
     example = example.replace("http://127.0.0.1:4880/api/v1", api.url.rstrip("/")).replace("curl ", "curl -sS --fail ")
     shell(example, tmp_path, P2PFS_NODE=str(api.node.control), PATH=f"{ROOT / 'bin'}:{os.environ['PATH']}")
     assert (tmp_path / "copy.mkv").read_bytes() == (tmp_path / "movie.mkv").read_bytes()

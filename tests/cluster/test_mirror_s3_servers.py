@@ -85,7 +85,7 @@ def contents(s3: Any, bucket: str, operation: str = "list_object_versions", **qu
 
 @pytest.mark.skipif(not shutil.which("minio"), reason=minio.MISSING)
 def test_move_from_minio_over_https_as_the_manual_says(mirror: Site, tmp_path) -> None:
-    first, last = code_blocks((ROOT / "docs" / "MIGRATION.md").read_text(), "sh")
+    first, last = code_blocks((ROOT / "docs" / "START.md").read_text().partition("## Move from MinIO")[2], "sh")
     (env := tmp_path / "minio.env").write_text(
         f"MINIO_ROOT_USER={ACCESS}\nMINIO_ROOT_PASSWORD={SECRET}\nAWS_CA_BUNDLE=public.crt\n"
     )

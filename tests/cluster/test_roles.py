@@ -127,7 +127,7 @@ def test_a_key_that_others_can_read_is_not_used(node: Node, folders: dict[str, P
 
 def test_own_ca_issues_roles_with_openssl(tmp_path: Path) -> None:
     """Follow the commands in docs/SECURITY.md, and also try a client certificate without an extended key usage."""
-    _, _, recipe = (ROOT / "docs/SECURITY.md").read_text().partition("\n### An authority of your own\n")
+    _, _, recipe = (ROOT / "docs/SECURITY.md").read_text().partition("\n## Use your own certificate authority\n")
     commands = recipe.partition("```sh\n")[2].partition("```")[0]
     signs = next(line for line in commands.splitlines() if "-in alice/request.pem" in line)
     for script in (commands, f"cp -r alice old; {signs.replace('-extfile client.use -out alice', '-out old')}"):

@@ -12,7 +12,7 @@ import pytest
 
 from devtools.harness.cluster import Cluster
 
-PROTOCOL = Path(__file__).parents[2] / "docs" / "PROTOCOL.md"
+PROTOCOL = Path(__file__).parents[2] / "docs/internals/PROTOCOL.md"
 WAIT_S = 60.0
 PLACEHOLDERS = {
     "<node id>": "[a-z2-7]{32}", "<instance>": "[0-9a-f]{16}", "<milliseconds>": "[0-9]{13}", "<seconds>": "[0-9]{10}",

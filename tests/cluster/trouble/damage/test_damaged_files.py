@@ -156,7 +156,7 @@ def test_file_groups_cover_the_data_directory(places: tuple[str, ...], templates
 
 def documented_files() -> Iterator[str]:
     for heading, prefix in (("## What is in it", ""), ("## A disk", DISK)):
-        table = (ROOT / "docs" / "STORE.md").read_text().split(heading)[1].split("\n#")[0]
+        table = (ROOT / "docs/internals/STORE.md").read_text().split(heading)[1].split("\n#")[0]
         for cell in re.findall(r"^\| (`.*?) \|", table, re.MULTILINE):
             names = re.findall(r"`([^`]+)`", cell)
             yield from (prefix + (names[0] + name if name.startswith("-") else name) for name in names)
