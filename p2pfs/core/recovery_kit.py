@@ -1,4 +1,4 @@
-"""The recovery kit: all that a node needs besides its block disks, as one JSON object (docs/STORE.md)."""
+"""The recovery kit: all that a node needs besides its block disks, as one JSON object (docs/internals/STORE.md)."""
 
 from __future__ import annotations
 
@@ -39,6 +39,8 @@ class Kit:
         things = [
             *((it.encode(), "a cluster secret") for it in (*self.secrets, self.own_secret) if it),
             *((data, f"the file {path}") for path, data in self.files.items()),
+            *((text.encode(), "the targets of [alerts]") for name, text in self.settings.items()
+              if text and name in ("alerts.webhooks", "alerts.command")),  # the disks have the other options
             *((it.material, f"the master key {it.name} version {it.version}") for it in self.master_keys),
         ]
         return {hashlib.sha256(FORMAT.encode() + data).hexdigest()[:16]: title for data, title in things}

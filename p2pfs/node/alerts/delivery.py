@@ -7,12 +7,17 @@ import html
 import json
 import os
 import signal
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING
 
 from p2pfs import errors, green
 from p2pfs.config import Config
-from p2pfs.config.webhooks import Webhook
 from p2pfs.core.disk_report import printable_text
 from p2pfs.core.status.alerts import Alert
+
+if TYPE_CHECKING:
+    from p2pfs.net.webhook_client import WebhookClient
 
 COMMAND = "command"
 TIMEOUT_S = 10.0
@@ -23,40 +28,54 @@ _INHERITED = ("PATH", "HOME", "LANG", "TZ")
 """The rest of the node's environment may hold secrets."""
 
 
-def targets(config: Config) -> list[str]:
-    """Return the names of the configured targets."""
-    return [*(it.name for it in config.alerts.webhooks), *[COMMAND] * bool(config.alerts.command)]
+class Targets:
+    """The webhooks and the command of one configuration."""
+
+    def __init__(self, config: Config) -> None:
+        self.config = config
+        self._webhooks = {it.name: it for it in config.alerts.webhooks}
+        self._clients: dict[str, Callable[[Sequence[str]], WebhookClient]] = {}
+        self.names = [*self._webhooks, *[COMMAND] * bool(config.alerts.command)]
+
+    def prepare(self) -> None:
+        """Load code and certificates now: an alert may be about the disk that they are on."""
+        for name in self._webhooks:
+            with contextlib.suppress(errors.P2pfsError):  # a delivery tries again, and reports it
+                self._client(name, ())
+
+    def deliver(self, name: str, alert: Alert) -> str:
+        """Send an alert, and return why that failed, or an empty string."""
+        try:
+            with green.deadline(TIMEOUT_S, "the delivery"):
+                if name == COMMAND:
+                    _run(self.config.alerts.command, alert)
+                else:
+                    body, headers = _request(name, alert)
+                    with contextlib.closing(self._client(name, headers)) as client:
+                        client.post(body.encode())
+        except (errors.P2pfsError, OSError) as error:
+            return printable_text(str(error))
+        return ""
+
+    def _client(self, name: str, headers: Sequence[str]) -> WebhookClient:
+        from p2pfs.net.webhook_client import JSON, WebhookClient, tls_context  # most nodes never need an HTTP client
+
+        if name not in self._clients:
+            webhook = self._webhooks[name]
+            is_tls = webhook.url.lower().startswith("https:")
+            context = green.run_once("alert-ca", lambda: tls_context(webhook.ca_file)) if is_tls else None
+            self._clients[name] = partial(WebhookClient, webhook.url, self.config.token_of(webhook), context, TIMEOUT_S)
+        return self._clients[name](headers or JSON)
 
 
-def deliver(config: Config, target: str, alert: Alert) -> str:
-    """Send an alert, and return why that failed, or an empty string."""
-    try:
-        with green.deadline(TIMEOUT_S, "the delivery"):
-            if target == COMMAND:
-                _run(config.alerts.command, alert)
-            else:
-                _post(config, next(it for it in config.alerts.webhooks if it.name == target), alert)
-    except (errors.P2pfsError, OSError) as error:
-        return printable_text(str(error))
-    return ""
-
-
-def _post(config: Config, webhook: Webhook, alert: Alert) -> None:
-    from p2pfs.net.webhook_client import JSON, WebhookClient, tls_context  # most nodes never need an HTTP client
-
-    headers = JSON
-    if webhook.name == "ntfy":
+def _request(format: str, alert: Alert) -> tuple[str, Sequence[str]]:
+    """Return the body, and its headers unless it is JSON."""
+    if format == "ntfy":
         priority = _PRIORITIES.get(alert.verdict, "default")
-        body, headers = alert.text, ("Content-Type: text/plain", f"Title: {alert.title}", f"Priority: {priority}")
-    elif webhook.name == "slack":
-        body = json.dumps({"text": html.escape(f"{alert.title}\n{alert.text}", quote=False)})
-    else:
-        body = json.dumps({"title": alert.title, "message": alert.text, **alert._asdict()})
-    is_tls = webhook.url.lower().startswith("https:")
-    context = green.run_once("alert-ca", lambda: tls_context(webhook.ca_file)) if is_tls else None
-    client = WebhookClient(webhook.url, config.token_of(webhook), context, TIMEOUT_S, headers)
-    with contextlib.closing(client):
-        client.post(body.encode())
+        return alert.text, ("Content-Type: text/plain", f"Title: {alert.title}", f"Priority: {priority}")
+    if format == "slack":
+        return json.dumps({"text": html.escape(f"{alert.title}\n{alert.text}", quote=False)}), ()
+    return json.dumps({"title": alert.title, "message": alert.text, **alert._asdict()}), ()
 
 
 def _run(command: str, alert: Alert) -> None:

@@ -13,11 +13,10 @@ from functools import partial
 from typing import Any
 
 from p2pfs import errors, green
-from p2pfs.config import Config
 from p2pfs.core.features import Feature
 from p2pfs.core.protocol import wire
-from p2pfs.core.status.alerts import Alert, Condition, Notice, TargetState, senders, to_wire
-from p2pfs.node.alerts.delivery import deliver, targets
+from p2pfs.core.status.alerts import Alert, Condition, Notice, Schedule, TargetState, senders, to_wire
+from p2pfs.node.alerts.delivery import COMMAND, Targets
 from p2pfs.node.services import Services
 from p2pfs.node.status.report import status_report
 from p2pfs.node.worker import Worker
@@ -25,6 +24,7 @@ from p2pfs.node.worker import Worker
 log = logging.getLogger(__name__)
 
 MIN_INTERVAL_S, MAX_INTERVAL_S = 0.25, 15.0
+SAVE_INTERVAL_S = 5.0
 STATUS_TIMEOUT_S = 20.0
 SAVED_KEY = "alerts"
 """In the catalog's metadata: the last notices, so that a restart neither repeats an alert nor omits the all-clear."""
@@ -43,29 +43,38 @@ class AlertWorker(Worker):
         self._services = services
         self._states = services.alerts
         self._saved = self._load()
-        self._news_since: dict[str, float] = {}
+        self._schedules: dict[str, Schedule] = {}
         self._status: dict[str, Any] = {}
         self._has_status = green.Event()
         self._has_status.set()
-        self._configure(services.config)
+        self._configure()
         self._add_loop("send", self._step)
+        self._add_loop("save", self._save)  # apart, since the disk may hang
+
+    @property
+    def _interval_s(self) -> float:
+        return min(MAX_INTERVAL_S, max(MIN_INTERVAL_S, self._services.config.alerts.delay / 4))
 
     def _step(self) -> float:
-        config = self._services.config
-        self._configure(config)
+        if self._targets.config is not self._services.config:
+            self._configure()
+        self._targets.prepare()
         if self._states and (own := self._agree()):
             status = self._current_status()
             for target in own:
-                self._update(config, target, status)
-        if (notices := {name: it.last for name, it in self._states.items() if it.last.number}) != self._saved:
-            self._saved = notices
-            self._group.spawn("save", self._save)
-        return min(MAX_INTERVAL_S, max(MIN_INTERVAL_S, config.alerts.delay / 4))
+                self._update(target, status)
+        return self._interval_s
 
-    def _configure(self, config: Config) -> None:
-        states = {it: self._states.get(it) or TargetState(self._saved.get(it, Notice())) for it in targets(config)}
-        self._states.clear()
-        self._states.update(states)
+    def _configure(self) -> None:
+        self._targets = Targets(self._services.config)
+        for target in self._states.keys() - self._targets.names:
+            del self._states[target]
+        for target in self._targets.names - self._states.keys():
+            self._set(target, self._saved.get(target, Notice()))
+            self._schedules[target] = Schedule()
+
+    def _set(self, target: str, last: Notice, error: str = "") -> None:
+        self._states[target] = TargetState(last, error, self._services.started)
 
     def _agree(self) -> list[str]:
         """Learn what others have sent, and return the targets that this node serves."""
@@ -77,32 +86,33 @@ class AlertWorker(Worker):
         for target, state in self._states.items():
             others = {id: it[target] for id, it in peers.items() if target in it}
             if (last := max((it.last for it in others.values()), default=state.last)) > state.last:
-                self._states[target] = state = TargetState(last)
-                self._news_since.pop(target, None)
-            if cluster.id in senders({cluster.id: state, **others}):
+                self._set(target, last)
+                self._schedules[target].reset()
+            if cluster.id in senders({cluster.id: self._states[target], **others}):
                 own.append(target)
             else:
-                self._news_since.pop(target, None)
+                self._schedules[target].reset()
         return own
 
-    def _update(self, config: Config, target: str, status: dict[str, Any]) -> None:
-        condition, (last, old_error) = Condition.of(status), self._states[target]
-        is_news = condition.is_news_after(last.condition)
-        if not is_news and (condition.is_fine or abs(time.time() - last.at) < config.alerts.repeat):
-            self._news_since.pop(target, None)
-            self._states[target] = TargetState(last)
+    def _update(self, target: str, status: dict[str, Any]) -> None:
+        options, schedule = self._targets.config.alerts, self._schedules[target]
+        condition, (last, old_error, _) = Condition.of(status), self._states[target]
+        may_remind = abs(time.time() - last.at) >= options.repeat
+        if not (event := schedule.due(time.monotonic(), condition, last.condition, options.delay, may_remind)):
+            if condition.is_fine and last.condition.is_fine:
+                self._set(target, last)
             return
-        now = time.monotonic()
-        if now - self._news_since.setdefault(target, now) < condition.delay_s(config.alerts.delay):
-            return
-        alert = make_alert("changed" if is_news else "reminder", status)
-        if error := deliver(config, target, alert):
-            self._states[target] = TargetState(last, error)
+        alert = make_alert(event, status)
+        if error := self._targets.deliver(target, alert):
+            if target == COMMAND:  # its output may quote a secret, so only `test-alert` shows that
+                error = error.partition(":")[0]
+            self._set(target, last, error)
+            schedule.note_failure(time.monotonic())
             if error != old_error:
                 log.warning("cannot send an alert to %s: %s", target, error)
         else:
-            self._states[target] = TargetState(Notice(last.number + 1, time.time(), condition))
-            del self._news_since[target]
+            self._set(target, Notice(last.number + 1, time.time(), condition))
+            schedule.note_sent(time.monotonic(), event)
             log.info("sent an alert to %s: %s", target, alert.title)
 
     def _current_status(self) -> dict[str, Any]:
@@ -132,7 +142,10 @@ class AlertWorker(Worker):
             return wire.decode_body(dict[str, Notice], (catalog.catalog.get_meta(SAVED_KEY) or "{}").encode())
         return {}
 
-    def _save(self) -> None:
+    def _save(self) -> float:
         catalog = self._services.replicated_catalog
-        with contextlib.suppress(errors.P2pfsError):  # a failing disk is what the alert may be about
-            catalog.run(catalog.catalog.set_meta, SAVED_KEY, to_wire(self._saved).decode())
+        if (notices := {name: it.last for name, it in self._states.items() if it.last.number}) != self._saved:
+            with contextlib.suppress(errors.P2pfsError):  # a full or failing disk is what the alert may be about
+                catalog.run(catalog.catalog.set_meta, SAVED_KEY, to_wire(notices).decode())
+                self._saved = notices
+        return min(SAVE_INTERVAL_S, self._interval_s)

@@ -1,11 +1,14 @@
 """Alerts of real nodes, as their receivers get them."""
 
+import contextlib
+import json
 import os
 
 import pytest
 
 from devtools.harness.cluster import Cluster, wait_until
 from devtools.harness.webhook import receiving
+from p2pfs.net.client_connection import connect
 
 LONGER_THAN_DETECTION = {"alerts.delay": "10s"}
 
@@ -20,9 +23,13 @@ def options(receiver, **more):
     return {"alerts.webhooks": f"json {receiver.url}", "alerts.delay": "3s", **more}
 
 
-def by_id(cluster):
+def by_age(cluster):
+    def started(node):
+        with contextlib.closing(connect(str(node.control), None, 10, None)) as connection:
+            return json.loads(connection.request("ALERTS", "state"))["json"]["started"]
+
     wait_until(lambda: cluster[0].status()["verdict"] == "healthy", 30, "the first audits end")
-    return sorted(cluster, key=lambda it: it.status()["id"])
+    return sorted(cluster, key=started)
 
 
 def told(receiver, count):
@@ -32,18 +39,18 @@ def told(receiver, count):
 
 def test_one_message_for_the_cluster_also_when_the_sender_dies(tmp_path, receiver):
     with Cluster(tmp_path, 3, **options(receiver, **LONGER_THAN_DETECTION)) as cluster:
-        first, second, _ = by_id(cluster)
+        first, second, _ = by_age(cluster)
         first.kill()
         told(receiver, 1)
         assert f"dead: {first.name}" in receiver.messages[0]["message"]
         first.start()
         assert told(receiver, 2) == [("changed", "degraded"), ("changed", "healthy")]
-        assert [it["node"] for it in receiver.messages] == [second.name, first.name]
+        assert [it["node"] for it in receiver.messages] == [second.name] * 2
 
 
 def test_another_member_sends_what_the_first_cannot(tmp_path, receiver):
     with Cluster(tmp_path, 3, **options(receiver, **LONGER_THAN_DETECTION)) as cluster:
-        first, second, third = by_id(cluster)
+        first, second, third = by_age(cluster)
         receiver.status = lambda it: 403 if it["node"] == first.name else 200
         third.kill()
         assert told(receiver, 1) == [("changed", "degraded")] and receiver.messages[0]["node"] == second.name

@@ -7,7 +7,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.status.alerts import to_wire
 from p2pfs.net.handler_session import Session
-from p2pfs.node.alerts.delivery import deliver, targets
+from p2pfs.node.alerts.delivery import Targets
 from p2pfs.node.alerts.worker import make_alert
 from p2pfs.node.services import Services
 from p2pfs.node.status.report import status_report
@@ -22,7 +22,7 @@ def alerts(services: Services, session: Session, line: Line) -> None:
 
 def _test(services: Services) -> dict[str, str]:
     config = services.config
-    if not (names := targets(config)):
+    if not (targets := Targets(config)).names:
         raise errors.ConfigError(f"{config.node.name} has no [alerts] webhooks or command; set one, and reload it")
     alert = make_alert("test", status_report(services))
-    return {it: deliver(config, it, alert) for it in names}
+    return {it: targets.deliver(it, alert) for it in targets.names}
