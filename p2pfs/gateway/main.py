@@ -54,10 +54,12 @@ def main() -> None:
         server.proxies = Proxies(config.get("trusted_proxies", ()))  # an older node may start a newer process
         if tls is not None:
             try:
+                renewed = tls_context()  # the old one would go on serving a certificate with another type of key
                 if pem := config.get("tls_pem"):  # the last pair that worked; it applies to new handshakes
-                    load_pem(tls, pem.encode())
+                    load_pem(renewed, pem.encode())
                 else:
-                    tls.load_cert_chain(config["tls_cert"], config["tls_key"], password="")
+                    renewed.load_cert_chain(config["tls_cert"], config["tls_key"], password="")
+                server.tls = renewed
             except OSError as error:
                 log.error("[gateway] tls_cert and tls_key cannot be used: %s", error)
 

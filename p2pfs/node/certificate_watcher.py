@@ -42,6 +42,8 @@ class _Files:
             if (contents := green.run_once("certificates", lambda: _read(paths)) if paths else []) != self.contents:
                 validity = green.run_once("certificates", lambda: _check(paths, contents))
                 if self.contents and contents:
+                    if (invalid := _invalid(validity)) and not _invalid(self.validity):
+                        raise errors.ConfigError(f"{invalid[0]} has expired, or is not valid yet")
                     activate()
                     log.info("[%s] tls_cert: the new certificate is in use", self.section)
                 self.contents, self.validity = contents, validity
@@ -76,10 +78,10 @@ class CertificateWatcher(Worker):
             gateway, cluster = self._config().gateway, self._config().cluster
             self._https.read([it for it in (gateway.tls_cert, gateway.tls_key) if it], lambda: None)
             for it in self._gateways:
-                it.use_certificate(b"\n".join(self._https.contents).decode("ascii", "ignore"))
+                it.use_certificate(_joined(self._https.contents).decode("ascii", "ignore"))
+            self._cluster.read([it for it in (cluster.tls_cert, cluster.tls_key, cluster.tls_ca) if it], self._renew)
             for _, end in self._https.validity.values():
                 self._identity.expiries["https"] = end
-            self._cluster.read([it for it in (cluster.tls_cert, cluster.tls_key, cluster.tls_ca) if it], self._renew)
         return INTERVAL_S
 
     def _renew(self) -> None:
@@ -103,11 +105,20 @@ def _read(paths: list[Path]) -> list[bytes]:
     return contents
 
 
+def _joined(contents: list[bytes]) -> bytes:
+    """Return the chain and the key. One file may have both, and strict clients refuse a chain that is sent twice."""
+    return b"\n".join(dict.fromkeys(contents[:2]))
+
+
+def _invalid(validity: dict[Path, tuple[float, float]]) -> list[Path]:
+    return [path for path, (start, end) in validity.items() if not start <= time.time() < end]
+
+
 def _check(paths: list[Path], contents: list[bytes]) -> dict[Path, tuple[float, float]]:
     """Return from and until when the certificate is valid, and the CA that lasts longest."""
     if not paths:
         return {}
-    load_pem(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), b"\n".join(contents[:2]))
+    load_pem(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), _joined(contents))
     found = {paths[0]: x509.load_pem_x509_certificate(contents[0])} | {
         path: max(x509.load_pem_x509_certificates(pem), key=lambda it: it.not_valid_after_utc)
         for path, pem in zip(paths[2:], contents[2:], strict=True)

@@ -1,4 +1,4 @@
-"""Runs one gateway process, which is an ordinary client of the control socket (docs/RUNTIME.md).
+"""Runs one gateway process, which is an ordinary client of the control socket (docs/internals/RUNTIME.md).
 
 Each line on its standard input is a new configuration. It exits when that pipe closes, however the node ended.
 """
@@ -65,7 +65,9 @@ class GatewayChild:
         """Send a new configuration to the process."""
         if self._pipe_fd is not None:
             with contextlib.suppress(BrokenPipeError):  # it has just exited; its successor gets the configuration
-                os.write(self._pipe_fd, settings + b"\n")
+                line = settings + b"\n"
+                while line:  # a signal cuts short a write that a long certificate chain makes wait
+                    line = line[os.write(self._pipe_fd, line):]
 
     def collect_counts(self) -> None:
         """Add what the process counts to the node's metrics, until it exits."""

@@ -93,7 +93,8 @@ class HttpServer:
         self.is_draining = False
         self.proxies = Proxies()
         self._listener = listener
-        self._tls = tls
+        self.tls = tls
+        """It may be replaced, for the connections that follow."""
         self._group = green.Group("http")
         self._slots = green.Semaphore(MAX_CONNECTIONS)
         limit_unsent(listener)
@@ -137,9 +138,9 @@ class HttpServer:
 
     def _serve(self, sock: socket.socket, address: Any) -> None:
         try:
-            if self._tls is not None:
+            if self.tls is not None:
                 sock.settimeout(HANDSHAKE_S)
-                sock = self._tls.wrap_socket(sock, server_side=True)
+                sock = self.tls.wrap_socket(sock, server_side=True)
             HttpConnection(self, sock, address).run()
         except OSError as error:
             log.debug("%s disconnected: %s", address, error)

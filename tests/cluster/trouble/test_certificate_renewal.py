@@ -1,11 +1,12 @@
 """Certificates that are replaced on disk, with no signal."""
 
 import datetime
+import signal
 import ssl
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from devtools.harness.cluster import Node, free_port, wait_until
 
@@ -71,3 +72,28 @@ def test_the_certificate_of_a_member_must_keep_its_key(tmp_path, request):
     write_certificate(cert, other, 1, 90)
     wait_problem(node, "renew it with the old key")
     assert served(node.port) == renewed
+
+
+def test_a_link_to_one_file_with_a_long_chain_and_another_type_of_key(tmp_path, request):
+    def swap(name, key, days_left, chain=""):
+        cert = write_certificate(file := tmp_path / name, key, 5, days_left)
+        write_key(file, key)
+        file.write_text(file.read_text() + cert + chain)
+        file.chmod(0o600)
+        (tmp_path / "next").symlink_to(name)
+        (tmp_path / "next").replace(link)
+        return cert
+
+    link, port = tmp_path / "both.pem", free_port()
+    old = swap("old", new_key(), 90)
+    node = Node(tmp_path, "a", {
+        "gateway.tls_cert": str(link), "gateway.tls_key": str(link), "s3.listen": f"127.0.0.1:{port}",
+    }).start()
+    request.addfinalizer(node.stop)
+    swap("expired", new_key(), -1)
+    wait_problem(node, "expired")
+    assert served(port) == old
+    # More than a pipe holds; sent twice, more than a client accepts.
+    new = swap("new", rsa.generate_private_key(65537, 2048), 90, old * 250)
+    node.process.send_signal(signal.SIGHUP)
+    wait_until(lambda: served(port) == new, 30, "the new one is served")
