@@ -5,21 +5,22 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Collection, Iterator
-from typing import Any
 
 from p2pfs import errors, units
 from p2pfs.core.buckets import lifecycle
 from p2pfs.core.buckets.encryption import SSE_KMS, SSE_S3
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.buckets.transactions import write_bucket
-from p2pfs.core.protocol.declarations import NONE
+from p2pfs.core.protocol.declarations import DOCUMENTS, NONE
+from p2pfs.gateway.api import bucket_losses, cors_json, lifecycle_rules
 from p2pfs.gateway.api.bucket_details import public_policy
+from p2pfs.gateway.api.s3api_json import Fields, parse_json, to_xml
 from p2pfs.gateway.buckets import checks, default_encryption
 from p2pfs.gateway.buckets.backend import BUCKET_TTL_S
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3 import lifecycle_xml, object_lock_xml
 from p2pfs.gateway.s3.auth import policies, public_access
-from p2pfs.gateway.s3.handlers import cors, notifications
+from p2pfs.gateway.s3.handlers import notifications
 from p2pfs.gateway.s3.website_config import read_website
 from p2pfs.gateway.s3.xml_documents import MAX_BUCKET_TAGS, document, read_tagging
 
@@ -27,8 +28,6 @@ CACHED_S = BUCKET_TTL_S
 """How long gateways may go on with a bucket's earlier settings."""
 _ON, _OFF = ("on", "yes", "true", "enabled"), ("off", "no", "false", "disabled", "suspended", NONE)
 _RETENTION = re.compile(r"(governance|compliance)\s+([0-9]{1,6}) ?(d|days?|y|years?)")
-_MAX_DEPTH = 8
-Fields = dict[str, Any]
 
 
 class DeclaredBucket:
@@ -90,21 +89,40 @@ class DeclaredBucket:
             return {"policy": ""}
         if text.lower() == "public":
             text = public_policy(self.bucket.name)
-        _json(text, "public, none")
+        parse_json(text, "public, none")
         policies.validate(text, self.bucket.name, self._role_of)
         public_access.check_policy(self.bucket, text)
         return {"policy": text}
 
     def _notifications(self, text: str) -> Fields:
-        given = {} if text == NONE else _json(text)
-        listed = (rule for it in given.values() if isinstance(it, list) for rule in it if isinstance(rule, dict))
+        given = {} if text == NONE else parse_json(text, NONE)
+        listed = (rule for it in given.values() for rule in (it if isinstance(it, list) else [it]))
         for number, rule in enumerate(listed, 1):  # S3's random ID would differ each time
-            rule["Id"] = rule.get("Id") or f"rule-{number}"
-        rules = notifications.read_rules(_xml("NotificationConfiguration", given))
+            if isinstance(rule, dict) and not str(rule.get("Id") or "").strip():
+                rule["Id"] = f"rule-{number}"
+        rules = notifications.read_rules(to_xml("NotificationConfiguration", given))
         if unknown := [it.target for it in rules if it.target not in self._webhooks]:
             raise errors.UsageError(f"this node has no webhook {unknown[0]} in [s3] webhooks")
         stored = [notifications.decoded(it)._asdict() for it in rules]
         return {"notifications": stored, "notification_spellings": notifications.spellings(rules)}
+
+
+def warnings(old: BucketInfo, new: BucketInfo, changed: Collection[str]) -> Iterator[str]:
+    """Say what the changed settings will delete, expose, replace or make final, as the console does."""
+    yield from bucket_losses.of_versioning(old, new.versioning)
+    for name, losses in (("lock", bucket_losses.of_lock), ("policy", bucket_losses.of_policy),
+                         ("cors", bucket_losses.of_cors)):
+        if name in changed:
+            yield from losses(old, getattr(new, name))
+    yield from bucket_losses.of_encryption(old, new.requires_encryption)
+    for rule in new.lifecycle:
+        if rule not in old.lifecycle or old.versioning != new.versioning:
+            yield from lifecycle_rules.losses(lifecycle_rules.from_stored(rule), new.versioning == "Enabled")
+    kept = {it["id"] for it in new.lifecycle}
+    yield from (f"The rule {it['id']} will be removed." for it in old.lifecycle if it["id"] not in kept)
+    for name in DOCUMENTS:
+        if name in changed and getattr(old, name) and getattr(new, name):
+            yield f"This replaces the bucket's {name} as a whole."
 
 
 def _quota(text: str) -> Fields:
@@ -112,11 +130,11 @@ def _quota(text: str) -> Fields:
 
 
 def _cors(text: str) -> Fields:
-    return {"cors": [] if text == NONE else cors.read_rules(_xml("CORSConfiguration", _json(text)))}
+    return {"cors": [] if text == NONE else cors_json.parse(text)}
 
 
 def _lifecycle(text: str) -> Fields:
-    rules = [] if text == NONE else lifecycle_xml.read_rules(_xml("LifecycleConfiguration", _json(text)))
+    rules = [] if text == NONE else lifecycle_xml.read_rules(to_xml("LifecycleConfiguration", parse_json(text, NONE)))
     named = [it | {"id": it["id"] or f"rule-{number}"} for number, it in enumerate(rules, 1)]
     if len({it["id"] for it in named}) < len(named):
         raise errors.UsageError("give each rule an ID")
@@ -124,48 +142,8 @@ def _lifecycle(text: str) -> Fields:
 
 
 def _website(text: str) -> Fields:
-    return {"website": {} if text == NONE else read_website(_xml("WebsiteConfiguration", _json(text)))}
+    return {"website": {} if text == NONE else read_website(to_xml("WebsiteConfiguration", parse_json(text, NONE)))}
 
 
 def _tags(text: str) -> Fields:
-    return {"tags": {} if text == NONE else read_tagging(_xml("Tagging", _json(text)), MAX_BUCKET_TAGS)}
-
-
-def _json(text: str, words: str = NONE) -> Fields:
-    try:
-        value = json.loads(text, object_pairs_hook=_unique)
-    except (ValueError, RecursionError) as error:
-        raise errors.UsageError(f"give {words} or the JSON that `aws s3api` takes: {error}") from None
-    if not isinstance(value, dict):
-        raise errors.UsageError("the JSON must be an object")
-    return value
-
-
-def _unique(pairs: list[tuple[str, Any]]) -> Fields:
-    if len(fields := dict(pairs)) < len(pairs):
-        raise ValueError("an object has a field twice")
-    return fields
-
-
-def _xml(root: str, fields: Fields) -> bytes:
-    return document(root, list(_elements(fields, _MAX_DEPTH)))
-
-
-def _elements(fields: Fields, depth: int) -> Iterator[tuple[str, Any]]:
-    """Yield the elements that Amazon's SDKs send for JSON. A null is refused: without its filter, a rule hits all."""
-    def content(name: str, value: object) -> object:
-        if isinstance(value, dict) and depth:
-            return list(_elements(value, depth - 1))
-        if isinstance(value, int) or (isinstance(value, str) and value.isprintable()):
-            return value
-        raise errors.UsageError(f"the value of {name} is not valid")
-
-    for name, value in fields.items():
-        if not re.fullmatch("[A-Za-z]{1,64}", name):
-            raise errors.UsageError(f"there is no field {name[:64]!r}")
-        if isinstance(value, list) and name.endswith(("s", "Set")):
-            items = [(name.removesuffix("s").removesuffix("Set"), content(name, it)) for it in value]
-            yield from [(name, items)] if name in ("RoutingRules", "TagSet") else items
-        else:
-            is_key_filter = name == "Key" and isinstance(value, dict)
-            yield "S3Key" if is_key_filter else name.removesuffix("Arn"), content(name, value)
+    return {"tags": {} if text == NONE else read_tagging(to_xml("Tagging", parse_json(text, NONE)), MAX_BUCKET_TAGS)}

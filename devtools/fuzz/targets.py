@@ -12,6 +12,7 @@ from devtools.fuzz import (
            backup,
            content,
            credentials,
+           declarations,
            encrypted,
            files,
            gateway,
@@ -40,6 +41,7 @@ from p2pfs.core.mirror.messages import Follow, Page
 from p2pfs.core.protocol import block_batch, stripe_messages, wire
 from p2pfs.core.protocol.wire import decode_body
 from p2pfs.core.status import dashboard_stats
+from p2pfs.core.status.alerts import TargetState
 from p2pfs.core.stripes.counts import StripeCounts
 from p2pfs.core.swim.member import Member
 from p2pfs.crypt.encrypted_content import EncryptedContent
@@ -107,6 +109,7 @@ TARGETS: dict[str, Target] = {
         ),
         Target("hello", parse_hello, (ProtocolError,), words=_JSON),
         Target("health", partial(decode_body, NodeHealth), (ProtocolError,), messages.check_checkup, _JSON),
+        Target("alerts", partial(decode_body, dict[str, TargetState]), (ProtocolError,), words=_JSON),
         Target("shards", dashboard_stats.parse_shards, (ProtocolError,), messages.check_shards, ("0" * 4096, "1" * 64)),
         Target("traffic", dashboard_stats.parse_traffic, (ProtocolError,), messages.check_traffic, ("steps", *_JSON)),
         Target("answer", messages.parse_response, (ProtocolError,), messages.check_response, _JSON),
@@ -430,6 +433,11 @@ TARGETS: dict[str, Target] = {
             ("AWS_ACCESS_KEY_ID=", "aws_secret_access_key = ", "export ", "[default]\n", '"accessKey":', '"secretKey":',
              '"expiration":"', "2030-01-31T12:00:00Z", "'", "\r\n", "\xff\xfe", "Access key ID", ";", *_JSON),
         ),
+        Target(
+            "apply-file", declarations.parse_file, (errors.ConfigError,), declarations.check_file,
+            ("[bucket ", "[key ", "]\n", "_file", " = ", "\n ", '"', " #", *declarations.BUCKET_SETTINGS),
+        ),
+        Target("apply-setting", declarations.parse_setting, (UsageError,), declarations.check_setting, _JSON),
         Target("iam-zip", lambda data: export_file.parse(data, "-"), (UsageError,), minio_iam.check_export),
         Target(
             "iam-documents", minio_iam.parse_documents, (UsageError, ProtocolError), minio_iam.check_export,

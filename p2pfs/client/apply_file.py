@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 
 from p2pfs import errors, ini
 from p2pfs.core.json_records import encode
@@ -21,20 +22,29 @@ _KNOWN = {
 def read_declarations(path: str) -> list[Declaration]:
     """Return the sections of a file, or with `-` of standard input. Raises ConfigError."""
     title = "standard input" if path == "-" else path
-    sections = ini.parse_sections(_read(0 if path == "-" else path, title), title, _KNOWN)
+
+    def read_named(name: str, title: str) -> str:
+        return _read(os.path.join(os.path.dirname(path), os.path.expanduser(name)), title)
+
+    return parse_declarations(_read(0 if path == "-" else path, title), title, read_named)
+
+
+def parse_declarations(text: str, title: str, read: Callable[[str, str], str]) -> list[Declaration]:
+    """`read` gets the path of a file that the text names, and its title for messages. Raises ConfigError."""
+    sections = ini.parse_sections(text, title, _KNOWN)
     if not 0 < len(sections) <= MAX_DECLARATIONS:
         raise errors.ConfigError(f"{title} must have 1 to {MAX_DECLARATIONS} sections: [bucket NAME], [key ACCESS_KEY]")
     declarations, size = [], 0
     for section, settings in sections.items():
         kind, _, name = section.partition(" ")
-        values = _values(settings, os.path.dirname(path))
+        values = _values(settings, read)
         declarations.append(Declaration("key" if kind == "key" else "bucket", ini.unquote(name), values))
         if (size := size + len(wire.dump_json(encode(declarations[-1])))) > MAX_BYTES:
             raise errors.ConfigError(f"the settings of {title} have more than {MAX_BYTES} bytes; split the file")
     return declarations
 
 
-def _values(settings: dict[str, ini.Setting], folder: str) -> dict[str, str]:
+def _values(settings: dict[str, ini.Setting], read: Callable[[str, str], str]) -> dict[str, str]:
     values: dict[str, str] = {}
     for key, (text, location) in settings.items():
         name, text = key.removesuffix(FROM_FILE), ini.unquote(text.strip(ini.PADDING))
@@ -43,7 +53,7 @@ def _values(settings: dict[str, ini.Setting], folder: str) -> dict[str, str]:
         if key not in DOCUMENTS and ini.has_comment(text):
             raise errors.ConfigError(f"{location}: {ini.INLINE_COMMENT_HINT}")
         if text and name != key:  # messages do not quote the path, which may be the secret itself
-            text = _read(os.path.join(folder, os.path.expanduser(text)), f"{key} of {location}").strip(ini.PADDING)
+            text = read(text, f"{key} of {location}").strip(ini.PADDING)
         if not text:
             raise errors.ConfigError(f"{location}: {key} is empty")
         values[name] = text

@@ -20,6 +20,7 @@ from p2pfs.core.buckets.transactions import write_bucket
 from p2pfs.core.master_keys import key_text
 from p2pfs.core.meta.ledger import ABSENT
 from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.declarations import Applied
 from p2pfs.core.protocol.key_listing import list_keys
 from p2pfs.net.client_connection import Connection, connect
 from p2pfs.setup import minio_variables
@@ -137,7 +138,7 @@ def ensure_node(folder: str, options: list[str]) -> str:
         if path_exists(Path(path).with_name(".minio.sys")):
             raise errors.Refused(
                 f"{folder} holds MinIO's data, which p2pfs cannot read: start p2pfs on an empty directory, and copy "
-                "the buckets (docs/MIGRATION.md)"
+                "the buckets (p2pfs-cli manual migration)"
             )
         files = NodeFiles(path, [f"node.data_dir={folder}", *options], unsaved_options())
         with files.locked():
@@ -160,13 +161,14 @@ def provision(config: Config, settings: S3Settings) -> S3Credentials:
     with contextlib.closing(connect(str(config.control_path), None, CONNECT_TIMEOUT_S, None)) as connection:
         for master_key in settings.master_keys:  # first, before a client can cause a random default key
             _ensure_master_key(connection, master_key)
-        key = _ensure_key(connection, settings)
+        key = _ensure_key(connection, settings) if settings.access_key else None  # a policy in the file may name it
         for name, policy in settings.buckets.items():
             transaction = write_bucket(BucketInfo(name, ABSENT, time.time_ns() // 1_000_000, policy=policy))
             # an existing bucket is left unchanged
             connection.request("CHANGE", body=wire.dump_json(transaction.to_wire()))
-    if settings.apply_file:
-        _apply(config, settings.apply_file)
+        if settings.apply_file:
+            _apply(config, settings.apply_file)
+        key = key or _ensure_key(connection, settings)  # last: after a failure, a random secret would never be shown
     if config.gateway.listen and config.gateway.key_login == "on":  # standard output is for a shell's variables
         log.info(
             "log in to the console at %s://%s/ with the access key %s and its secret",
@@ -178,8 +180,16 @@ def provision(config: Config, settings: S3Settings) -> S3Credentials:
 def _apply(config: Config, path: str) -> None:
     from p2pfs.client.client import Client
 
-    with Client(str(config.control_path)) as client:
-        client.apply(path, on_result=lambda it: log.info("%s: the %s %s is %s", path, it.kind, it.name, it.outcome))
+    def show(it: Applied) -> None:
+        log.info("%s: the %s %s is %s", path, it.kind, it.name, it.outcome)
+        for warning in it.warnings:
+            log.warning("%s: [%s %s] %s", path, it.kind, it.name, warning)
+
+    try:
+        with Client(str(config.control_path)) as client:
+            client.apply(path, on_result=show)
+    except errors.ConfigError as error:
+        raise errors.ConfigError(f"{path}: {error}; health checks fail until you correct it and restart") from None
 
 
 def _ensure_key(connection: Connection, settings: S3Settings) -> S3Credentials:

@@ -4,11 +4,13 @@ import json
 import os
 import shutil
 import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from botocore.exceptions import ClientError
 
+from devtools.harness.cluster import NODE, clean_environment, free_port, wait_until
 from devtools.harness.s3 import SECRET
 from p2pfs import Client, errors
 from tests.cluster.buckets import boto, read, rows, serving
@@ -116,6 +118,8 @@ def test_a_key_keeps_the_limits_that_the_file_does_not_name(node, file):
     ('[bucket two]\nlifecycle = {"Rules": [{"Filter": {"Prefix": null}}]}', "Prefix is not valid"),
     ('[bucket two]\nlifecycle = {"Rules": [{"Filter": {"prefix": "a"}}]}', "prefix"),
     ('[bucket two]\ncors = {"CORSRules": [], "CORSRules": []}', "twice"), ('[bucket "untouched"]', "two sections"),
+    ('[bucket two]\nlifecycle = {"Rules": [{"Filter": "logs/"}]}', "Filter is not valid"),
+    ('[bucket two]\nlifecycle = {"Rules": [{"Filter": {"Prefix": {}}}]}', "Prefix is not valid"),
     ("[key new]", "needs a secret_file"), (f"[key new]\nsecret_file = {SECRET}", "cannot read secret_file of"),
     (f"[key new]\nsecret = {SECRET}", "mean secret_file"), ("[key new]\nsecret_file = secret\nrole = boss", "role"),
     ("[key new]\nprefix = a # b", "a line of its own"),
@@ -124,6 +128,38 @@ def test_a_mistake_is_named_before_any_change(node, file, text, message):
     with pytest.raises(errors.ConfigError, match=message) as caught:
         apply(node, file(f"[bucket untouched]\n{text}"))
     assert "untouched" not in stored(node) and SECRET not in str(caught.value)
+
+
+def test_a_dry_run_says_what_would_be_lost(node, file):
+    def rule(id):
+        return json.dumps({"Rules": [{"ID": id, "Status": "Enabled", "Prefix": f"{id}/", "Expiration": {"Days": 7}}]})
+
+    path = file(f"[bucket risky]\nlifecycle = {rule('a')}\n[key wider]\nrole = read\nsecret_file = secret")
+    assert "! Objects under a/ older than 7 days will be deleted permanently" in node.cli("apply", path).stdout
+    assert "!" not in node.cli("apply", path).stdout
+    planned = node.cli("apply", "--dry-run", file(
+        f"[bucket risky]\nlifecycle = {rule('b')}\nlock = compliance 1y\npolicy = public\n[key wider]\nrole = admin"
+    )).stdout
+    for text in ("never be turned off", "not even an admin", "without a key", "rule a will be removed", "role = read"):
+        assert text in planned
+
+
+def test_a_server_names_a_mistake_in_its_file_and_applies_the_corrected_one(tmp_path, file):
+    def output(text, last):
+        with (log := tmp_path / "log").open("w") as out, subprocess.Popen([
+            sys.executable, NODE, "s3", f"--data={tmp_path}/d", "-onode.listen=127.0.0.1:0", "-ogateway.listen=",
+            f"-os3.listen=127.0.0.1:{free_port()}",
+        ], env=clean_environment() | {"P2PFS_S3_APPLY": file(text)}, stdout=out, stderr=out) as process:
+            try:
+                wait_until(lambda: last in log.read_text(), 30, f"it prints {last}")
+            finally:
+                process.terminate()
+        return log.read_text()
+
+    output("[bucket one]\nqouta = 1", "mean quota")
+    assert "buckets.ini: [bucket one] lock: give on" in output("[bucket one]\nlock = maybe", "health checks fail")
+    printed = output("[bucket one]\nlock = on", "AWS_ACCESS_KEY_ID=")
+    assert "one is created" in printed and "never be turned off" in printed and "AWS_SECRET_ACCESS_KEY=" in printed
 
 
 def test_of_concurrent_runs_one_creates_each(node, file):
@@ -145,6 +181,9 @@ def test_the_role_restic_deletes_only_locks(node, file):
     with pytest.raises(ClientError, match="AccessDenied"):
         s3.put_object(Bucket="repo", Key=others[1], Body=b"b")
     assert [read(s3, "repo", it) for it in others] == [b"a"] * 4
+    apply(node, file("[key other]\nrole = backup\nsecret_file = secret"))
+    with pytest.raises(ClientError, match="AccessDenied"):
+        boto(node, "other").delete_object(Bucket="repo", Key=locks[0])
 
 
 @pytest.mark.slow

@@ -63,6 +63,7 @@ def apply(call: Invocation) -> int:
     def show(it: Applied) -> None:
         outcome = f"would be {it.outcome}" if is_dry_run and it.outcome != "unchanged" else it.outcome
         lines = [f"{it.kind} {it.name}: {outcome}", *(f"  {change}" for change in it.changes)]
+        lines += (f"  ! {warning}" for warning in it.warnings)
         call.output.result(jsonable(it) | {"dry_run": is_dry_run}, "\n".join(lines))
 
     call.client.apply(call.options["FILE"], dry_run=is_dry_run, on_result=show)

@@ -41,3 +41,5 @@ class Applied(NamedTuple):
     """`created`, `changed` or `unchanged`."""
     changes: list[str]
     """The settings that differed, each as `NAME = VALUE`. Long values are cut, and secrets hidden."""
+    warnings: tuple[str, ...] = ()
+    """Sentences on what the changes delete, expose, replace or make final."""

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, Literal, NamedTuple
 
 from p2pfs import errors
@@ -12,7 +11,7 @@ from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.buckets.transactions import write_bucket
 from p2pfs.core.features import Feature, require
-from p2pfs.gateway.api import cors_json, lifecycle_rules
+from p2pfs.gateway.api import bucket_losses, cors_json, lifecycle_rules
 from p2pfs.gateway.api.bucket_details import (
     BucketDetails,
     BucketEncryption,
@@ -28,7 +27,7 @@ from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.checks import check_bucket_name
 from p2pfs.gateway.files.revisions import check_revision, revision_of
 from p2pfs.gateway.s3 import object_lock_xml
-from p2pfs.gateway.s3.auth import policies, public_access
+from p2pfs.gateway.s3.auth import public_access
 from p2pfs.gateway.s3.auth.policy_actions import LISTINGS
 from p2pfs.gateway.s3.handlers.access_control import read_policy
 from p2pfs.gateway.s3.xml_documents import document
@@ -40,7 +39,6 @@ _DETAIL_ACTIONS = (
     "GetLifecycleConfiguration", "GetEncryptionConfiguration", "GetBucketWebsite", "GetBucketPublicAccessBlock",
 )
 """What an S3 client would need to learn a bucket's details, besides the listings."""
-_NO_LONGER_PUBLIC = "Public URLs will stop working, except for objects that have a public ACL of their own."
 _SETTING_NAMES = {
     "versioning": "versioning", "lock": "Object Lock", "quota": "quota", "lifecycle": "lifecycle rules",
     "policy": "policy", "acl": "ACL", "block": "public access block", "ownership": "ownership controls",
@@ -213,8 +211,7 @@ def _set_quota(call: ApiCall, bucket: BucketInfo) -> _Planned:
 def _set_versioning(call: ApiCall, bucket: BucketInfo) -> _Planned:
     status = call.body.status.capitalize()
     checks.check_versioning(bucket, status)
-    lost = ["Objects written from now on will be overwritten and deleted permanently. Existing versions stay."]
-    return lost if (bucket.versioning, status) == ("Enabled", "Suspended") else [], {"versioning": status}
+    return bucket_losses.of_versioning(bucket, status), {"versioning": status}
 
 
 @_update
@@ -224,15 +221,7 @@ def _set_lock(call: ApiCall, bucket: BucketInfo) -> _Planned:
     lock = object_lock_xml.read_configuration(document("ObjectLockConfiguration", [
         ("ObjectLockEnabled", "Enabled"), ("Rule", [("DefaultRetention", retention)] if retention else None),
     ]))
-    lost = [] if bucket.lock else ["Object Lock can never be turned off, and versioning can no longer be suspended."]
-    if retention:
-        unit = "days" if "days" in lock else "years"
-        period = f"{lock[unit]} {unit if lock[unit] > 1 else unit[:-1]}"
-        who = "Nobody, not even an admin," if lock["mode"] == "COMPLIANCE" else "Only an admin"
-        lost.append(f"{who} will be able to remove a new version during its first {period}.")
-    elif "mode" in bucket.lock:
-        lost.append("New versions will no longer be locked by default.")
-    return lost, {"lock": lock}
+    return bucket_losses.of_lock(bucket, lock), {"lock": lock}
 
 
 @_update
@@ -253,7 +242,7 @@ def _set_access(call: ApiCall, bucket: BucketInfo) -> _Planned:
     if policy:
         lost.append(f"Anyone who can reach the S3 endpoint will be able to download every object in {bucket.name}.")
     elif public_access.is_public(bucket):
-        lost.append(_NO_LONGER_PUBLIC)
+        lost.append(bucket_losses.NO_LONGER_PUBLIC)
     return lost, {"policy": policy, "acl": ""}
 
 
@@ -277,44 +266,17 @@ def _new_document(call: ApiCall, current: str, subject: str) -> bytes:
 def _set_policy(call: ApiCall, bucket: BucketInfo) -> _Planned:
     if not (body := _new_document(call, bucket.policy, "the policy")):
         call.ctx.node.authorize("DeleteBucketPolicy", bucket.name)
-        lost = ["The policy will be removed, with all that it allows and denies."]
-        return lost if bucket.policy else [], {"policy": ""}
+        return bucket_losses.of_policy(bucket, ""), {"policy": ""}
     policy = read_policy(call.ctx.node, bucket.name, body)
     public_access.check_policy(bucket, policy)
-    lost = list(_grants_to_everyone(policy))
-    if policies.is_public(bucket.policy) and not policies.is_public(policy):
-        lost.append(_NO_LONGER_PUBLIC)
-    return lost, {"policy": policy}
-
-
-def _grants_to_everyone(policy: str) -> Iterator[str]:
-    """Describe each statement of a valid policy that allows something without a key."""
-    def listed(value: Any) -> list[Any]:
-        return value if isinstance(value, list) else [value]
-
-    def names(statement: dict[str, Any], field: str) -> str:
-        text = ", ".join(listed(statement.get(field) or statement[f"Not{field}"])).replace("arn:aws:s3:::", "")
-        return text if field in statement else f"everything but {text}"
-
-    whole = json.loads(policy)
-    for it in listed(whole["Statement"]):
-        conditions = it.pop("Condition", None)  # a mistaken one may admit everyone
-        if policies.is_public(json.dumps(whole | {"Statement": [it]})):
-            yield (
-                f"Anyone who can reach the S3 endpoint{' and meets the conditions' if conditions else ''} "
-                f"will be allowed {names(it, 'Action')} on {names(it, 'Resource')}, without a key."
-            )
+    return bucket_losses.of_policy(bucket, policy), {"policy": policy}
 
 
 @_update
 def _set_cors(call: ApiCall, bucket: BucketInfo) -> _Planned:
     body = _new_document(call, cors_json.to_text(bucket.cors), "the CORS configuration")
     rules = cors_json.parse(body) if body else []
-    lost = ["Scripts of other websites will no longer be able to use the bucket."] if bucket.cors and not rules else []
-    if any(origin.endswith("*") for rule in rules for origin in rule["origins"]):
-        lost.append("Scripts of any website will be able to use what is public in the bucket, through the browser of "
-                    "a visitor who can reach it. Everything else still needs a key.")
-    return lost, {"cors": rules}
+    return bucket_losses.of_cors(bucket, rules), {"cors": rules}
 
 
 def _set_redundancy(call: ApiCall) -> BucketChange:
@@ -327,18 +289,14 @@ def _set_redundancy(call: ApiCall) -> BucketChange:
 
 
 def _set_encryption(call: ApiCall) -> BucketChange:
-    bucket, (algorithm, key), lost = _read(call), call.body, []
+    bucket, (algorithm, key) = _read(call), call.body
     replaced = ("sse", "key", "key_id", *(("bucket_key",) if algorithm == "off" else ()))
     setting = {name: value for name, value in bucket.encryption.items() if name not in replaced}
     if algorithm != "off":
         setting |= default_encryption.new_default(algorithm, key or "")
-        if not bucket.requires_encryption:
-            lost.append("New objects can be read only with the cluster's master keys: back those up. They are not "
-                        "deduplicated. Existing objects stay as they are, and unfinished uploads must start again.")
     elif key:
         raise errors.UsageError("a master key can be named only for aws:kms")
-    elif bucket.requires_encryption:
-        lost.append("New objects will be stored unencrypted, unless their client asks for encryption.")
+    lost = bucket_losses.of_encryption(bucket, algorithm != "off")
     if not call.is_dry_run:
         default_encryption.apply(call.ctx.node, Backend(call.ctx.node), bucket, setting)
     return BucketChange(describe(call.ctx, _read(call)), lost, call.is_dry_run)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.core.auth.rights import KEY_ROLES
 from p2pfs.core.buckets.lifecycle import is_filtered, unpack
 from p2pfs.core.buckets.names import NAME_RULE, is_bucket_name
+from p2pfs.core.buckets.read_only import claim_key
 from p2pfs.core.buckets.rows import DEFAULT_PARITY, BucketInfo
 from p2pfs.core.buckets.transactions import write_bucket
 from p2pfs.core.features import Feature, require
@@ -25,6 +26,7 @@ from p2pfs.node.content.bucket_parity import check_setting, parity_row, read_set
 from p2pfs.node.handlers.requests import check_role
 from p2pfs.node.keys.access_keys import row_keys
 from p2pfs.node.keys.key_rows import check_credentials, checked_fields, key_row
+from p2pfs.node.meta.proposer import check_outcome
 from p2pfs.node.services import Services
 
 ATTEMPTS = 5
@@ -87,7 +89,7 @@ class _Planner:
             raise errors.ConfigError(f"[{kind} {name[:128]}] {error}") from None
 
     def _bucket(self, declaration: Declaration) -> _Plan:
-        from p2pfs.declared_buckets import DeclaredBucket
+        from p2pfs.declared_buckets import DeclaredBucket, warnings
 
         services, (_, name, settings) = self._services, declaration
         if not is_bucket_name(name):
@@ -101,6 +103,8 @@ class _Planner:
         changed = [it for it in named if declared.set(it, settings[it])]
         bucket, change = declared.bucket, write_bucket(declared.bucket)
         self._check_features(bucket, changed)
+        if changed or old.seq == ABSENT:
+            self._check_not_mirrored(name)
         if (parity := settings.get("parity", old_parity).lower().replace(" ", "")) != old_parity:
             change = change._replace(rows=(*change.rows, parity_row(name, check_setting(services, parity))))
             changed.append("parity")
@@ -108,7 +112,14 @@ class _Planner:
         key = bucket.encryption.get("key", DEFAULT_KEY) if has_new_key else ""
         if key not in ("", DEFAULT_KEY):
             services.master_keys.current(key)
-        return _Plan(_result(declaration, old.seq == ABSENT, changed), change, key == DEFAULT_KEY)
+        result = _result(declaration, old.seq == ABSENT, changed, warnings(old, bucket, changed))
+        return _Plan(result, change, key == DEFAULT_KEY)
+
+    def _check_not_mirrored(self, name: str) -> None:
+        """The leader would refuse it too, but not in a dry run, and only after the sections before it."""
+        raft_node, claim = self._services.raft_node, claim_key(name)
+        if raft_node.cached_rows([claim])[claim] is not None:
+            check_outcome(claim)
 
     def _check_features(self, bucket: BucketInfo, changed: list[str]) -> None:
         features = [Feature.that_adds(it) for it in changed if getattr(bucket, it)]
@@ -132,7 +143,7 @@ class _Planner:
             value["secret"] = services.access_keys.encrypt(name, secret)
         changed = [it for it in settings if value.get(_field(it)) != before.get(_field(it))]
         row = key_row(name, value, services.cluster.members())
-        return _Plan(_result(declaration, old is None, changed), Txn(
+        return _Plan(_result(declaration, old is None, changed, _key_warnings(before, changed) if old else ()), Txn(
             tuple((it, row.value if it == row.row_key else None) for it in row_keys(name)),
             tuple((it, old.seq if old and it == old.row_key else ABSENT) for it in row_keys(name)),
         ))
@@ -162,10 +173,18 @@ def _key_value(before: dict[str, Any], settings: dict[str, str]) -> dict[str, An
     return value | checked_fields(value) | {"role": check_role(value.get("role", "store").lower(), KEY_ROLES)}
 
 
-def _result(declaration: Declaration, is_new: bool, changed: list[str]) -> Applied:
+def _key_warnings(before: dict[str, Any], changed: list[str]) -> Iterator[str]:
+    for name in changed:
+        if name == "secret":
+            yield "The key's present secret will stop working."
+        elif text := before.get(_field(name)):
+            yield f"This replaces {name} = {text}."
+
+
+def _result(declaration: Declaration, is_new: bool, changed: list[str], warnings: Iterable[str]) -> Applied:
     def show(name: str) -> str:
         text = "(hidden)" if name == "secret" else " ".join(declaration.settings[name].split())
         return f"{name} = {text[:MAX_SHOWN_CHARS]}{'…' * (len(text) > MAX_SHOWN_CHARS)}"
 
     outcome = "created" if is_new else "changed" if changed else "unchanged"
-    return Applied(declaration.kind, declaration.name, outcome, list(map(show, changed)))
+    return Applied(declaration.kind, declaration.name, outcome, list(map(show, changed)), tuple(warnings))
