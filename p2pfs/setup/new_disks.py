@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import os
 import shlex
@@ -9,7 +10,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from p2pfs import errors
+from p2pfs import errors, ini
+from p2pfs.config.value_types import PATHS
 from p2pfs.core.status.capacity import DiskSpace
 from p2pfs.setup.service_user import DATA_DIR
 from p2pfs.setup.system_files import HIDDEN_DIRS
@@ -40,6 +42,8 @@ def inspect(text: str, reserve_bytes: int) -> NewDisk:
         path = path.parent
     if not text or not path.is_dir():
         raise errors.UsageError(f"{text!r} is not a directory; name the mount point of each disk")
+    if not _fits_config(path / FOLDER):
+        raise errors.UsageError(f"node.ini cannot list {str(path)!r}; mount the disk at a path without punctuation")
     if f"{path / FOLDER}/".startswith(UNUSABLE_DIRS):
         raise errors.UsageError(f"the service cannot keep blocks in {path}; mount the disk below /mnt or /srv")
     with disk_errors(f"cannot use {path}"):
@@ -71,6 +75,18 @@ def check_empty(disks: list[NewDisk]) -> None:
         with disk_errors(f"cannot use {folder}"):
             if folder.is_symlink() or (folder.exists() and any(folder.iterdir())):
                 raise errors.Refused(f"{folder} exists, and is no empty directory")
+
+
+def check_space(disks: list[NewDisk]) -> None:
+    """Raise NoSpace for a full disk, which would count as a spare."""
+    if full := [it.folder.parent for it in disks if not it.space.free]:
+        raise errors.NoSpace(f"{full[0]} has no free space above [storage] reserve_free; free some, or leave it out")
+
+
+def _fits_config(folder: Path) -> bool:
+    with contextlib.suppress(errors.UsageError):
+        return not ini.has_comment(text := PATHS.show((folder,))) and PATHS.parse(text) == (folder,)
+    return False
 
 
 def _drives(mount_point: Path) -> set[str]:

@@ -127,6 +127,7 @@ def _create(arguments: dict[str, Any], options: list[str]) -> Iterator[str]:
     disks = [new_disks.inspect(it, draft.storage.reserve_free) for it in arguments["DISK"]]
     new_disks.check_separate(disks)
     new_disks.check_empty(disks)
+    new_disks.check_space(disks)
     for section in PORTS:
         if address := getattr(draft, section).listen:
             listen_tcp(address, f"[{section}] listen")[0].close()
@@ -155,8 +156,6 @@ def _choose(arguments: dict[str, Any], disks: list[NewDisk]) -> Generator[str, N
         raise errors.UsageError(f"{len(disks)} disks cannot keep {requested.title}; leave it out to see the choices")
     offered = [Choice.of(requested, spaces)] if requested else choices(spaces)
     yield from (f"{it.folder}  {format_size(int(it.space.free))} free" for it in disks)
-    if not offered[0].usable_bytes:
-        raise errors.NoSpace("too few of these disks have free space above [storage] reserve_free")
     yield from ("", *_table(offered), "")
     if absent := new_disks.absent_from_fstab(disks):
         yield f"Make sure that these are mounted at boot; /etc/fstab does not list them: {', '.join(absent)}\n"

@@ -47,3 +47,15 @@ def test_a_folder_with_content_is_not_taken(tmp_path):
     (tmp_path / "mine").touch()
     with pytest.raises(errors.Refused, match="no empty directory"):
         new_disks.check_empty(disks)
+
+
+def test_a_full_disk_is_no_spare():
+    with pytest.raises(errors.NoSpace, match="/mnt/a has no free space"):
+        new_disks.check_space([new_disks.NewDisk(Path("/mnt/a/p2pfs"), Path("/mnt/a"), DiskSpace(1, 0, 0))])
+
+
+@pytest.mark.parametrize("name", ["a,b", "a #b"])
+def test_a_path_that_the_configuration_would_misread(tmp_path, name):
+    (tmp_path / name).mkdir()
+    with pytest.raises(errors.UsageError, match="cannot list"):
+        new_disks.inspect(str(tmp_path / name), 0)
