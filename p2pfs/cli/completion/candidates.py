@@ -15,7 +15,7 @@ FIXED_VALUES = {
 }
 """Options and placeholders that have a fixed list of values."""
 CERTIFICATE_ROLES = ("read", "store", "admin", "mirror")
-KEY_ROLES = ("read", "backup", "store", "admin")
+KEY_ROLES = ("read", "backup", "restic", "store", "admin")
 NAME_KINDS = {"--name": "NAME", "--cluster": "CLUSTER", "--bucket": "BUCKET", "OLD": "REF", "NEW": "REF"} | {
     word: word for word in ("REF", "NODE", "DISK", "BUCKET", "ACCESS_KEY", "REMOVED")
 }

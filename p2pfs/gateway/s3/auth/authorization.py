@@ -112,7 +112,8 @@ def authorize_upload_change(request: S3Request, upload: Object) -> None:
     """Check that the caller may add parts to a multipart upload, complete it or abort it. Raises S3Error."""
     is_foreign = request.principal.is_write_once and upload.initiator != request.principal.access_key
     if is_foreign and not _policy_allows(request, "AbortMultipartUpload"):
-        raise S3Error("AccessDenied", "This access key has the role backup, and another key started this upload")
+        role = request.principal.role
+        raise S3Error("AccessDenied", f"This access key has the role {role}, and another key started this upload")
 
 
 def narrow_listing(request: S3Request, action: str, params: ListRequest) -> ListRequest:
