@@ -70,7 +70,11 @@ def test_a_bucket_is_offered_and_its_files_are_renamed_and_moved(page: Page, s3:
     page.press("Move")
     page.press("old", DIALOG)
     page.submit()
-    page.confirm("1 file stays")
+    page.wait_text(".loss", "1 file stays")
+    rule = {"Status": "Enabled", "Filter": {"Prefix": "old/"}, "Expiration": {"Days": 3}}  # unknown to the dry run
+    s3.put_bucket_lifecycle_configuration(Bucket="papers", LifecycleConfiguration={"Rules": [rule]})
+    page.submit()
+    page.wait_text("body", "will delete moved objects in 3 days")
     assert [it["Key"] for it in s3.list_objects_v2(Bucket="papers")["Contents"]] == ["b", "old/b", "old/c"]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from pathlib import Path
 from typing import Any
@@ -87,6 +88,16 @@ def test_a_pin_keeps_its_versions_also_after_an_interruption(site: Site) -> None
     assert (versions("draft"), versions("final")) == ([], before)
 
 
+def test_a_pin_does_not_replace_its_twin_of_the_same_second(site: Site) -> None:
+    for number in range(20):
+        kept, weak = f"kept{number}", f"weak{number}"
+        site.json("PUT", f"files/{kept}?replicas=3", b"twin", 201)
+        site.json("PUT", f"files/{weak}?replicas=1", b"twin", 201)
+        if len({site.rows(it, "history")[0]["modified"] for it in (kept, weak)}) == 1:
+            break
+    assert "already exists" in reasons(site.post("move", weak, to="", name=kept))
+
+
 def test_a_large_folder_moves_in_pages_within_a_full_bucket(site: Site) -> None:
     number = FILES_PER_REQUEST + 5
     bucket = site.bucket("paged", quota=number)
@@ -123,6 +134,18 @@ def test_what_moves_along_and_what_stays(site: Site, s3: Any) -> None:
     assert set(new.lock) == {"mode", "until"} and buckets.read(s3, "held", "d/", VersionId=put["VersionId"]) == b"a"
     for name, event in (("held", "DeleteMarkerCreated"), ("open", "ObjectCreated:Copy")):
         assert site.receiver.wait(name, 1)[0]["Records"][0]["eventName"].endswith(event)
+
+
+@pytest.mark.parametrize(("name", "rule", "when"), [
+    ("aging", {"expire_days": 30}, "in 30 days"), ("dated", {"expire_at": 1}, "within a day"),
+    ("disabled", {"expire_days": 1, "is_enabled": False}, None), ("aborting", {"abort_days": 1}, None),
+])
+def test_whoever_moves_is_told_of_an_expiry(site: Site, name: str, rule: dict[str, Any], when: str | None) -> None:
+    bucket = site.bucket(name, lifecycle=[{"id": "1", "prefix": "tmp/", "is_enabled": True} | rule],
+                         policy=policy(name, ("Deny", "GetLifecycleConfiguration", "", {})))
+    site.put(f"{bucket}a", b"a")
+    plan = site.key("store")("POST", "move", {"paths": [f"{bucket}a"], "to": f"{bucket}tmp/"}, dry_run="true")
+    assert [it.endswith(f"delete moved objects {when}.") for it in json.loads(plan.body)["lost"]] == [True] * bool(when)
 
 
 def test_a_move_encrypts_and_never_decrypts(site: Site, s3: Any) -> None:
@@ -178,5 +201,6 @@ def test_moved_content_keeps_its_stripes(tmp_path: Path) -> None:
             api.post("move", "pin", to="moved/")
             assert of_object and backend.object("coded", "b").coding == of_object
             assert of_pin and api.json("GET", "stat/moved/pin")["coding"] == of_pin
-            other.post("move", f"{coded}b", to=copied)
+            assert not other.post("move", f"{coded}b", to=copied)["lost"]
+            assert "fewer losses" in other.post("move?dry_run=true", f"{copied}b", to=coded)["lost"][0]
             assert backend.object("copied", "b").replicas == 3 and api.get("content", f"{copied}b").body == content

@@ -8,15 +8,16 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import partial
+from functools import cache, partial
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.buckets import encryption
+from p2pfs.core.buckets import encryption, lifecycle
 from p2pfs.core.buckets.names import SCHEME, split_name
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.ipld.directory import check_name
 from p2pfs.core.meta.folder_scan import Scan
+from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.checks import check_key
 from p2pfs.gateway.buckets.error_codes import S3Error
@@ -105,6 +106,7 @@ class _Plan:
         self._node = node
         self._backend = Backend(node).for_operation("CopyObject")
         self._request = request
+        self._redundancy_of = cache(node.bucket_policy)
         self._targets: set[str] = set()
         self._steps: list[tuple[FileRow, Callable[[], object]]] = []
         self._entries: defaultdict[FileRow, list[tuple[str, str | None]]] = defaultdict(list)
@@ -165,8 +167,15 @@ class _Plan:
             raise errors.Refused(f"it {NEEDS_CUSTOMER_KEY}")
         backend.check_replace(bucket, old, to_bucket, to_key)
         losses = _losses(node, copy, backend.cached_bucket(bucket), backend.cached_bucket(to_bucket))
-        self.lost |= dict.fromkeys(losses)
+        self.lost |= dict.fromkeys([*losses, *self._lost_redundancy(copy)])
         self._steps.append((row, lambda: backend.replace(bucket, old, to_bucket, copy.build(node, backend))))
+
+    def _lost_redundancy(self, copy: ObjectCopy) -> Iterator[str]:
+        """An object is converted to the target's policy, also within a bucket whose setting has changed since."""
+        coding, after = copy.source.coding, self._redundancy_of(copy.to_bucket)
+        before = Coding.parse(coding).policy if coding else Redundancy.of_replicas(copy.source.replicas)
+        if after and (coding or after.is_coded) and after.parity < before.parity:
+            yield f"The moved objects get the redundancy of {copy.to_bucket}, which survives fewer losses."
 
     def _add_pin(self, row: FileRow, target: str) -> None:
         node, place = self._node, lookup.in_pin(self._node, file_path(target))
@@ -210,6 +219,9 @@ def _losses(node: NodeClient, copy: ObjectCopy, source: BucketInfo, target: Buck
         and not policies.is_public_object(source.policy, f"{source.name}/{old.key}")
     ):
         yield f"The policy of {target.name} will let anyone download the moved objects."
-    has_rule = any(copy.to_key.startswith(rule.get("prefix", "")) for rule in target.lifecycle)
-    if has_rule and node.may("GetLifecycleConfiguration", target.name):
-        yield f"The lifecycle rules of {target.name} will apply, and count the objects' age from now."
+    if rules := lifecycle.active_rules(target.lifecycle):  # S3 tells every uploader, in x-amz-expiration
+        new = old.replace(key=copy.to_key, at=node.stamp_ms())
+        if due_ms := min(filter(None, (lifecycle.expiration_ms(rule, new) for rule in rules)), default=None):
+            days = (due_ms - new.at) // lifecycle.DAY_MS
+            when = f"in {days:,} day{'s' * (days > 1)}" if days > 0 else "within a day"
+            yield f"A lifecycle rule of {target.name} will delete moved objects {when}."

@@ -45,8 +45,8 @@ const describe = (plan) => html`
   ${plan.lost.map((text) => html`<p>${text}</p>`)}
   <${Skipped} skipped=${plan.skipped} />`;
 
-const Outcome = ({ done, close }) => html`<${Dialog} title="Moved ${many(done.files, "file")}" onClose=${close}>
-  <div class="loss"><${Skipped} skipped=${done.skipped} /></div>
+const Outcome = ({ done, surprises, close }) => html`<${Dialog} title="Moved ${many(done.files, "file")}" onClose=${close}>
+  <div class="loss">${surprises.map((text) => html`<p>${text}</p>`)}<${Skipped} skipped=${done.skipped} /></div>
   <div class="buttons"><${Button} kind="primary" onClick=${close}>Done<//></div>
 <//>`;
 
@@ -70,8 +70,10 @@ function MoveForm({ rows, close }) {
     const done = await postAll("move", body, {}, { signal: stop.signal, onPart: ({ files }) => setProgress(files) })
       .catch((error) => { throw new Error(`${error.message}. Nothing is lost: try again to move what is left.`); })
       .finally(() => setProgress(null));
+    // The dry run looks only at the first files, and a policy or a rule may concern later ones.
+    const surprises = done.lost.filter((text) => !plan.lost.includes(text));
     if (done.next) toast(`Stopped after ${many(done.files, "file")}. The same move continues from there.`);
-    else if (done.skipped.length > plan.skipped.length) await openDialog(Outcome, { done });
+    else if (surprises.length || done.skipped.length > plan.skipped.length) await openDialog(Outcome, { done, surprises });
     else toast(`${action}d ${done.skipped.length ? many(done.files, "file") : subject(rows)}`,
       { action: !isSameFolder && { label: "Open folder", run: () => navigate(addressOf(to)) } });
     return done;

@@ -6,6 +6,7 @@ import contextlib
 import time
 import weakref
 from collections.abc import Iterator
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from p2pfs import errors, green
@@ -87,12 +88,14 @@ def _versions_to_rename(services: Services, name: str, to: str) -> list[Pin]:
 
 def _is_free(services: Services, name: str, versions: list[Pin]) -> bool:
     """Return whether a name has nothing but what an interrupted rename of these versions may have left."""
-    catalog, ours = services.replicated_catalog, {(it.cid, it.created) for it in versions}
+    # Another name may have got the same content in the same second. It must not lose its lifetime or its replicas.
+    identity = attrgetter("cid", "created", "expires", "replicas")
+    catalog, ours = services.replicated_catalog, set(map(identity, versions))
     for place, pin in enumerate(pin_versions.live(catalog, name)):
-        if (pin.cid, pin.created) not in ours:
+        if identity(pin) not in ours:
             # The old name loses its oldest versions first, so the current one is never among those.
             removed = catalog.run(catalog.catalog.record, (pin.cid, versions[0].name))
-            if place == 0 or removed is None or removed.created != pin.created:
+            if place == 0 or removed is None or not removed.removed or removed.created != pin.created:
                 return False
     return True
 
