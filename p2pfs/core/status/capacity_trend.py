@@ -13,6 +13,8 @@ HOURLY_SAMPLES, DAILY_SAMPLES = 8 * 24, 366
 WINDOW_S = 7 * DAY_S
 """A whole week, so that daily and weekly cycles of backups and pruning cancel out."""
 MIN_OBSERVED_S = 2 * DAY_S
+IMPORT_FACTOR = 5
+"""A first import multiplies the used space by this within a week, and is this much faster than the growth after it."""
 MOVING = 0
 """The layout of a sample that was taken while blocks were repaired, moved or converted."""
 
@@ -79,12 +81,13 @@ def forecast(history: Sequence[SpaceSample], now: SpaceSample) -> Forecast:
     """Extrapolate the mean growth in a `timeline`.
 
     A change of the layout changes the used space although nobody stored anything, so such steps are left out.
+    So is the first import, once it is over.
     """
     if now.used_bytes >= now.usable_bytes:
         return Forecast("full")
     settled = [it for it in history if it.layout != MOVING and it.at >= history[-1].at - WINDOW_S]
     steps = [
-        (old, new) for old, new in itertools.pairwise(settled)
+        (old, new) for old, new in itertools.pairwise(_after_first_import(history, settled))
         if old.layout == new.layout and new.at >= now.at - WINDOW_S
     ]
     observed_s = sum(new.at - old.at for old, new in steps)
@@ -94,3 +97,22 @@ def forecast(history: Sequence[SpaceSample], now: SpaceSample) -> Forecast:
     if per_day <= 0:
         return Forecast("steady", observed_s, per_day)
     return Forecast("growing", observed_s, per_day, (now.usable_bytes - now.used_bytes) * DAY_S // per_day)
+
+
+def _after_first_import(history: Sequence[SpaceSample], window: list[SpaceSample]) -> list[SpaceSample]:
+    """Return the window from the end of the first import on. Later bursts stay in it: they may be weekly backups."""
+    if len(window) < 3:
+        return window
+    first, last = window[0], window[-1]
+    knee = max(window, key=lambda it: it.used_bytes - _rate(first, last) * (it.at - first.at))  # most above the mean
+    before = max((it.used_bytes for it in history if it.at <= knee.at - WINDOW_S), default=history[0].used_bytes)
+    is_import = (
+        first.at < knee.at < last.at - DAY_S  # a shorter pause may be the one between daily backups
+        and knee.used_bytes > IMPORT_FACTOR * before and _rate(first, knee) > IMPORT_FACTOR * _rate(knee, last)
+        and knee.used_bytes > 2 * (last.used_bytes - knee.used_bytes)  # not just one of a week's daily backups
+    )
+    return window[window.index(knee) :] if is_import else window
+
+
+def _rate(old: SpaceSample, new: SpaceSample) -> float:
+    return (new.used_bytes - old.used_bytes) / (new.at - old.at)

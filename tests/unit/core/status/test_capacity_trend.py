@@ -38,6 +38,20 @@ def test_no_date_without_evidence(days: int, used: Callable[[int], int], state: 
     assert (result.state, result.full_in_s) == (state, None)
 
 
+@pytest.mark.parametrize("days", range(5, 12))
+@pytest.mark.parametrize(("start", "hours"), [(0, 1), (0, 60), (40, 10)])
+def test_the_first_import_is_no_growth(days: int, start: int, hours: int) -> None:
+    samples = hourly(days, lambda hour: hour + 12_000 * min(hours, max(0, hour - start)) // hours)
+    assert forecast(samples).bytes_per_day == 24
+
+
+@pytest.mark.parametrize("days", range(8, 24))
+@pytest.mark.parametrize("period_days", [1, 7])
+def test_regular_backups_are_no_import(days: int, period_days: int) -> None:
+    samples = hourly(days, lambda hour: 100 * period_days * ((hour - 3) // (24 * period_days) + 1))
+    assert forecast(samples).bytes_per_day == 100
+
+
 def test_copies_onto_a_new_disk_are_no_growth() -> None:
     samples = hourly(
         7, lambda hour: hour + 100 * min(20, max(0, hour - 50)),
