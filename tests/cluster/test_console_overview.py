@@ -86,6 +86,7 @@ def test_the_forecast_comes_from_the_saved_history(page: Page) -> None:
     page.node.start()
     page.open("")
     page.wait_text("#forecast", "Full in about 3 months at 341 KiB a day")
+    assert page.text("#fits") == "Room for 30 MiB more which takes 90 MiB with 3 replicas"
     assert page.text("#space .values") == "100 MiB 50 MiB 0"
     month = page.text("#space .times")
     page.press("Week")
@@ -135,6 +136,9 @@ def test_forget_first_names_what_would_be_lost(page: Page, disks: list[Path]) ->
     for disk in disks[1:]:
         disk.rename(disk.with_suffix(".away"))
     page.node.start()
+    for address in ("buckets", "buckets/backups"):
+        page.open(address)
+        page.wait_text("main", "1 of 3 replicas")
     page.open("cluster")
     page.press(f"Forget: {disks[1]}")
     page.wait_text(".loss li", "backups/")

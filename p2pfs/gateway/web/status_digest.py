@@ -13,10 +13,12 @@ from p2pfs.client.reports import Status
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes.survival import Survival
 
-_ACTIVITY = re.compile(
-    r"rebalancing(:| the disks of )|being restored:|the audit has not caught up|converting [^;]*$"
+_AUDITING = (
+    r"the audit has not caught up"
     r"|.* (is still checking that each of its blocks is on enough disks|the first audit is still running)$"
 )
+_UNAUDITED = re.compile(rf"no answer from |{_AUDITING}")
+_ACTIVITY = re.compile(rf"rebalancing(:| the disks of )|being restored:|converting [^;]*$|{_AUDITING}")
 _EFFECT = re.compile(
     r"[\d,]+ (block|stripe)s? |\d+ of \d+ replicas|\d+ replicas are configured|too few disks or nodes are up"
     r"|parity \S+ needs \d"
@@ -24,6 +26,8 @@ _EFFECT = re.compile(
 """What follows from an absent node or disk, and has no remedy of its own then."""
 _FIRST_CLAUSE = re.compile(r"(?:\([^()]*\)|[^;]|;(?! ))*")
 _NO_SPACE = re.compile(r"\S+ is nearly full|the disks are \d+ % full|stores need \d+ \w+ with free space")
+_FALLBACK = re.compile(r"(?<=new content gets )\d+ (?=replicas)")
+"""The replicas that are wanted in place of parity. Fewer may be possible, and the page has that number."""
 _DEAD = "dead: "
 
 
@@ -71,6 +75,7 @@ def digest(status: Status) -> Digest:
 def _issue(reason: str, is_absence: bool) -> Issue:
     what = next(_FIRST_CLAUSE.finditer(reason))[0]
     do = reason[len(what) + 2 :]
+    what = _FALLBACK.sub("", what)
     if what.startswith(_DEAD):
         what = f"{what.removeprefix(_DEAD)} is dead" + (f"; {do.partition('; ')[0]}" if do else "")
         do = "bring it back (`p2pfs-cli doctor` on its machine shows the cause), or forget it if it is gone for good"
@@ -78,23 +83,26 @@ def _issue(reason: str, is_absence: bool) -> Issue:
 
 
 def _survival(status: Status) -> Iterator[str]:
-    if status.verdict != "healthy":  # the policy then promises more than may be true
-        return
     nodes = sum(count for state, count in status.members.items() if state != "left")
+    audited = Survival(*status.stripes.survival) if status.stripes and status.stripes.survival else None
+
+    def survives(it: Survival) -> str:
+        text = f"survives {it.text}" if it.disks > 0 else "does not survive the loss of a disk"
+        return text.replace("a whole node", "this machine") if nodes == 1 else text
+
+    if status.verdict != "healthy":  # the policy then promises more than may be true, and so does an audit that lags
+        is_known = status.stripes and status.stripes.degraded and not any(map(_UNAUDITED.match, status.reasons))
+        if status.verdict == "degraded" and audited and is_known:
+            yield f"Data with parity still {survives(audited)}."
+        return
     policy = Redundancy.parse(status.parity.code) if status.parity else Redundancy.of_replicas(status.replicas)
     if status.parity and status.parity.survives:
         survival = Survival(*status.parity.survives)
     else:
         policy = Redundancy.of_replicas(max(1, min(policy.replicas, status.replicas_possible)))
         survival = Survival(policy.parity, min(policy.parity, nodes - 1), 0)
-
-    def survives(it: Survival) -> str:
-        text = f"survives {it.text}" if it.disks > 0 else "does not survive the loss of a disk"
-        return text.replace("a whole node", "this machine") if nodes == 1 else text
-
     yield f"Data with {policy.title} {survives(survival)}."
-    weakest = Survival(*status.stripes.survival) if status.stripes and status.stripes.survival else survival
-    if not weakest.covers(survival):
-        yield f"Some data has less redundancy: it {survives(weakest)}."
+    if audited and not audited.covers(survival):
+        yield f"Some data has less redundancy: it {survives(audited)}."
     if count := status.scarce_pins:
         yield f"{count:,} {'pin has' if count == 1 else 'pins have'} fewer replicas; `p2pfs-cli raise` adds them."

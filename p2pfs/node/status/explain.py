@@ -165,7 +165,8 @@ class ExplainReport:
                 f"every block is on every node. These numbers count nodes: their disks hold up to {replicas} "
                 "replicas, and `p2pfs-cli status` reports blocks on too few disks"
             )
-        return f"every block has the {self._target} copies wanted" + (", or is in a stripe" if stripes.stripes else "")
+        copies = "one copy" if self._target == 1 else f"{self._target} copies"
+        return f"every block has the {copies} wanted" + (", or is in a stripe" if stripes.stripes else "")
 
     def _replica_advice(self, unreachable: list[str]) -> str:
         hint = f"bring back {', '.join(unreachable)}, or " if unreachable else ""

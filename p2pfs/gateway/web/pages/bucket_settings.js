@@ -6,13 +6,19 @@ import { change, Choice, confirmChange, FormDialog } from "./changes.js";
 import { Badge, Button, Field, toast, toastError } from "./components.js";
 import { openDialog } from "./dialogs.js";
 import { html, useState } from "./lib.js";
+import { live } from "./live.js";
 import { many, sentence, size } from "./text.js";
 
 const QUOTA_UNITS = { bytes: 1, KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 };
 
 const put = (bucket, setting, body) => ({ path: `buckets/${bucket.name}/${setting}`, method: "PUT", body });
 
-export const redundancyText = ({ parity, replicas }) => (parity ? `Parity ${parity}` : many(replicas, "replica"));
+// What new objects get, which is less than the setting where disks or nodes are too few.
+export function Redundancy({ parity, replicas }) {
+  const { status } = live.use();
+  if (parity) return `Parity ${parity}${status?.parity?.code === parity && !status.parity.survives ? ", not possible now" : ""}`;
+  return `${status?.replicas_possible < replicas ? `${status.replicas_possible} of ` : ""}${many(replicas, "replica")}`;
+}
 
 function setAccess(bucket, access) {
   const request = put(bucket, "access", { access, replace: bucket.access === "custom" });
@@ -154,7 +160,7 @@ function RedundancyForm({ bucket, close }) {
 }
 
 const redundancy = (bucket) => ({
-  value: redundancyText(bucket.redundancy),
+  value: html`<${Redundancy} ...${bucket.redundancy} />`,
   help: `How new objects are stored${bucket.redundancy.setting === "default" ? ": the cluster's default" : ""}.${
     bucket.redundancy.parity ? "" : " With too few disks or nodes, there are fewer replicas."}`,
   actions: [["Edit", () => openDialog(RedundancyForm, { bucket })]],

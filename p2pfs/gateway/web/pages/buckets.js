@@ -3,7 +3,7 @@
 import { isLimited, may, useApi, withQuery } from "./api.js";
 import { Bucket, filesUrl } from "./bucket.js";
 import { NewBucket } from "./bucket_choice.js";
-import { redundancyText } from "./bucket_settings.js";
+import { Redundancy } from "./bucket_settings.js";
 import { Badge, Button, Empty, IconButton, Loaded, Meter, PageHeader, Table, Time, toast } from "./components.js";
 import { openDialog } from "./dialogs.js";
 import { Icon } from "./icons.js";
@@ -31,7 +31,7 @@ const COLUMNS = [
   { title: "Objects", class: "number", cell: (bucket) => count(bucket.objects) },
   { title: "Size", class: "number", cell: (bucket) => html`<${Usage} bucket=${bucket} />` },
   { title: "Settings", class: "unlabelled spaced", cell: (bucket) => html`<${Badges} bucket=${bucket} />` },
-  !isLimited && { title: "Redundancy", class: "wide widest nowrap", cell: (it) => redundancyText(it.redundancy) },
+  !isLimited && { title: "Redundancy", class: "wide widest nowrap", cell: (it) => html`<${Redundancy} ...${it.redundancy} />` },
   { title: "Created", class: "wide widest", cell: (bucket) => html`<${Time} at=${bucket.created} />` },
   { title: "Actions", class: "actions", cell: ({ name }) => html`
     <${IconButton} icon="folder" label="Browse" of=${name} href=${filesUrl(name)} />

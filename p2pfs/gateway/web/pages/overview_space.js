@@ -18,7 +18,7 @@ function fullIn(seconds) {
 }
 
 function Forecast({ fits, state, observed_s: observed, full_in_s: left }) {
-  const perDay = (fits * DAY_S) / Math.max(1, left); // without redundancy, like the free space beside it
+  const perDay = (fits * DAY_S) / Math.max(1, left); // without redundancy, like the room beside it
   const [title, reason] = {
     growing: [fullIn(left ?? 0), `at ${size(perDay)} a day, the mean of ${duration(observed)}`],
     steady: ["Not growing", `over the last ${duration(observed)}`],
@@ -30,17 +30,19 @@ function Forecast({ fits, state, observed_s: observed, full_in_s: left }) {
   return html`<p id="forecast" class=${isSoon ? "soon" : ""}><b>${title}</b> <span class="help">${reason}</span></p>`;
 }
 
-function Trend({ usage: { history, now, forecast }, range }) {
+function Trend({ usage: { history, now, forecast }, range, children }) {
   // Without a node or a disk, the present would look as if data had been removed.
   const samples = [...history, ...(forecast.state === "incomplete" ? [] : [now])].filter(({ at }) => at >= now.at - range);
-  const span = Math.max(DAY_S, now.at - (samples[0] ?? now).at);
+  if (!samples.length) return null;
+  const span = Math.max(DAY_S, now.at - samples[0].at);
   const points = (field) => samples.map((sample) => [1 - (now.at - sample.at) / span, sample[field]]);
   const style = span < 3 * DAY_S ? { weekday: "short", hour: "numeric" } : { month: "short", day: "numeric" };
   const times = [span, span / 2].map((ago) => new Date(1000 * (now.at - ago)).toLocaleString(undefined, style));
   const series = [{ name: "limit", points: points("usable_bytes") }, { name: "in", points: points("used_bytes"), isFilled: true }];
   return html`<${Chart} series=${series} times=${[...times, "now"]} format=${size} base=${1024}
     least=${Math.max(2048, now.usable_bytes)}
-    label="Used space since ${times[0]}: from ${size((samples[0] ?? now).used_bytes)} to ${size(now.used_bytes)}" />`;
+    label="Used space since ${times[0]}: from ${size(samples[0].used_bytes)} to ${size(samples.at(-1).used_bytes)}" />
+    <p class="now">${children}</p>`;
 }
 
 function Figures({ usage, range }) {
@@ -49,18 +51,20 @@ function Figures({ usage, range }) {
   const isComplete = usage.forecast.state !== "incomplete";
   // With too few nodes or disks for a store nothing fits, however empty the others are.
   const isKnown = usage.fits_bytes > 0 || isComplete;
+  // The room is in content, and the chart in space on the disks. This sentence leads from one to the other.
+  const cost = usage.fits_bytes > 0 && `which takes ${size(usable - used)} with ${usage.policy}`;
   return html`
     <div class="answers">
-      <p id="fits"><b>${isKnown ? `${size(usage.fits_bytes)} free` : "Nothing can be stored now"}</b>${" "}
-        <span class="help">${isKnown && `${Math.floor(100 * share)} % full; `}new data gets ${usage.policy}</span></p>
+      <p id="fits"><b>${cost ? `Room for ${size(usage.fits_bytes)} more` : "Nothing can be stored now"}</b>${" "}
+        <span class="help">${cost || `new data needs ${usage.policy}`}</span></p>
       <${Forecast} fits=${usage.fits_bytes} ...${usage.forecast} />
     </div>
     ${isKnown && html`<${Meter} share=${share} label="Used space" />`}
-    <${Trend} usage=${usage} range=${range} />
-    <p class="now">
-      <span class="in">${isComplete && `${size(used)} `}used${held > 0 && `, ${size(held)} by removed files`}</span>
+    <${Trend} usage=${usage} range=${range}>
+      <span class="in">${isComplete ? `${size(used)} used (${Math.floor(100 * share)} %)` : "used"}${
+        held > 0 && `, ${size(held)} by removed files`}</span>
       <span class="limit">${isComplete && `${size(usable)} `}usable</span><span>on the disks, with redundancy</span>
-    </p>`;
+    <//>`;
 }
 
 export function Space({ usage }) {

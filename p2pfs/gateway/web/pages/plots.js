@@ -53,7 +53,7 @@ export function Errors({ traffic }) {
   return html`<${Plot} id="errors" title="Errors" unit="per minute" format=${compact} least=${10}
     span=${hour.length} series=${series}>
     ${figure("failed", compact(total(hour, "failed")), "server (5xx)")}
-    ${figure("refused", compact(total(hour, "refused")), "client (4xx)")}
+    ${figure("refused", compact(total(hour, "refused")), `client (4xx) in ${hour.length} min`)}
   <//>`;
 }
 

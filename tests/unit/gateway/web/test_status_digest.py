@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import ast
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 
+import p2pfs
 from p2pfs.client.doctor_diagnosis import beyond_status
 from p2pfs.client.doctor_findings import findings
 from p2pfs.client.parity_answers import Parity, Survives
@@ -19,6 +22,7 @@ from p2pfs.core.status.disk_health import DiskCopies, copy_problems, disk_proble
 from p2pfs.core.status.health import Health, evaluate
 from p2pfs.core.status.node_shortage import Shortage
 from p2pfs.core.stripes.counts import StripeCounts, stripe_problems
+from p2pfs.core.stripes.survival import Survival
 from p2pfs.gateway.web.status_digest import Digest, digest
 
 HEALTHY = Health("healthy", (), 0, 0)
@@ -67,6 +71,47 @@ def test_a_dead_node_is_one_problem_in_status_and_doctor() -> None:
     assert [it.node for it in beyond_status(findings(nodes), health.reasons)] == ["n1"]
 
 
+@pytest.mark.parametrize("doubt", [{}, {"is_current": False}, {"unresponsive": ["b"]}, {"unaudited": ["a"]}])
+def test_only_a_complete_audit_says_what_degraded_data_survives(doubt: dict[str, Any]) -> None:
+    stripes = StripeCounts(9, degraded=9, survival=Survival(1, 0, 0))
+    health = evaluate({}, [], replicas=3, achievable=3, rate=1, problems=[*stripe_problems(stripes, [], [])],
+                      **{"unresponsive": [], "is_current": True} | doubt)
+    text = "Data with parity still survives the loss of any 1 disk, but not of this machine."
+    assert digest_of(health, stripes=stripes).survival == ([] if doubt else [text])
+
+
+@pytest.mark.parametrize("below", [0, 2])
+def test_copying_and_auditing_are_no_problems(below: int) -> None:
+    counts = {"a": AuditCounts(missing_blocks=2, below_blocks=below)}
+    result = digest_of(evaluate(counts, [], [], 2, 3, 1, False, unaudited=["a"], problems=[*disk_problems([DISK])]))
+    assert (len(result.issues), len(result.effects), len(result.activity)) == (1, 1 + bool(below), 3)
+
+
+def worded_in(module: str, fragment: str) -> str:
+    """Return the f-string with this fragment, with 2 for each value. To run the module would take a cluster."""
+    nodes = ast.walk(ast.parse((Path(p2pfs.__file__).parent / module).read_text()))
+    templates = (it.values for it in nodes if isinstance(it, ast.JoinedStr))
+    texts = ("".join(str(it.value) if isinstance(it, ast.Constant) else "2" for it in parts) for parts in templates)
+    (text,) = (it for it in texts if fragment in it)
+    return text
+
+
+@pytest.mark.parametrize(("module", "fragment", "place"), [
+    ("node/status/health.py", "shards to go", "activity"),
+    ("node/status/parity.py", "too few disks", "effects"),
+    ("node/content/redundancy_policy.py", "this cluster has", "effects"),
+])
+def test_reasons_of_a_running_node_are_recognized(module: str, fragment: str, place: str) -> None:
+    health = evaluate({}, [], [], 3, 3, 1, True, problems=[*disk_problems([DISK])])
+    result = digest_of(health._replace(reasons=(*health.reasons, worded_in(module, fragment))))
+    assert len(getattr(result, place)) == len(result.issues) == 1
+
+
+def test_replicas_in_place_of_parity_are_not_promised() -> None:
+    (issue,) = digest_of(HEALTHY._replace(reasons=(worded_in("node/status/parity.py", "converted later"),))).issues
+    assert "gets replicas" in issue.what
+
+
 def test_other_reasons_are_kept_whole() -> None:
     reasons = ("7 blocks are haunted; call; wait", Backlog(2, 9).text, Backlog(2, 9, "no space").text)
     result = digest_of(HEALTHY._replace(reasons=reasons))
@@ -74,6 +119,9 @@ def test_other_reasons_are_kept_whole() -> None:
 
 
 def test_lack_of_space_is_one_problem() -> None:
-    reasons = tuple(f"{name} is nearly full: 1 MiB are left; add a node" for name in "ab")
+    reasons = (
+        worded_in("node/status/report.py", "are left; add"), worded_in("node/status/free_space.py", "% full"),
+        worded_in("node/status/free_space.py", "stores need"), worded_in("core/status/disk_health.py", "stores need"),
+    )
     (issue,) = digest_of(HEALTHY._replace(reasons=reasons)).issues
-    assert issue.what == "a is nearly full; b is nearly full" and "add a disk" in issue.do
+    assert issue.what.startswith("2 is nearly full; the disks are") and "add a disk" in issue.do
