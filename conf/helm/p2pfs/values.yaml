@@ -24,7 +24,7 @@ apply:
   #   [bucket backups]
   #   quota = 500GiB
   #   [key restic]
-  #   role = store
+  #   role = restic
   #   buckets = backups
   #   secret_file = /secrets/s3-keys/restic
   config: ""
@@ -35,7 +35,7 @@ tls:
   # A Secret with tls.crt and tls.key. S3, the console and websites then speak only HTTPS. A renewal needs no restart.
   secretName: ""
 
-# An Ingress for each one that has hosts. The controller must meet docs/PROXY.md: allow bodies of any size and, with
+# An Ingress for each one that has hosts. The controller must meet docs/SECURITY.md: allow bodies of any size and, with
 # tls.secretName, connect by HTTPS. Name its addresses in env.P2PFS_GATEWAY_TRUSTED_PROXIES.
 ingress:
   s3:
