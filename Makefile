@@ -48,30 +48,30 @@ test-trouble: $(READY)  ## real nodes that fail, fill up, are attacked and heal;
 	$(PYTEST) -m 'released or (trouble and not slow)'
 
 # ARGS: make check ARGS='kills manual'; --help lists the steps
-check: $(READY)  ## all that CI does not run, as root: unattended, resumable, and one table at the end (docs/TESTING.md)
+check: $(READY)  ## all that CI does not run, as root: unattended, resumable, and one table at the end (docs/internals/TESTING.md)
 	$(BIN)/python -m devtools.check $(ARGS)
 
 # ARGS: make bench ARGS='--runs=3 one three'; --help lists the rows, some of which are slow and only run when named
 bench: $(READY)  ## one table of figures, each beside the wanted one and a reference of this machine
 	$(BIN)/python -m devtools.bench $(ARGS)
 
-bench-dedup: $(READY)  ## stored bytes and time of version series, by chunker and beside restic and borg (docs/DEDUPLICATION.md)
+bench-dedup: $(READY)  ## stored bytes and time of version series, by chunker and beside restic and borg (docs/internals/DEDUPLICATION.md)
 	$(BIN)/python -m devtools.dedup $(ARGS)
 
 # ARGS: make bench-peers ARGS='--jobs=put,get p2pfs minio'; --install gets missing programs from conda-forge
-bench-peers: $(READY)  ## the same S3 jobs with p2pfs, MinIO, Garage and SeaweedFS, in one run (docs/FIGURES.md)
+bench-peers: $(READY)  ## the same S3 jobs with p2pfs, MinIO, Garage and SeaweedFS, in one run (docs/internals/FIGURES.md)
 	$(BIN)/python -m devtools.competitors $(ARGS)
 
 # ARGS: make chaos ARGS='--minutes=30 --seed=7'
-chaos: $(READY)  ## seven nodes, users, S3 clients and seeded faults; every promise checked (docs/TESTING.md)
+chaos: $(READY)  ## seven nodes, users, S3 clients and seeded faults; every promise checked (docs/internals/TESTING.md)
 	$(BIN)/python -m devtools.chaos $(ARGS)
 
 # ARGS: make bench-scale ARGS='--most=100000 catalog node'
-bench-scale: $(READY)  ## what it costs as blocks, pins and members grow (docs/FIGURES.md)
+bench-scale: $(READY)  ## what it costs as blocks, pins and members grow (docs/internals/FIGURES.md)
 	$(BIN)/python -m devtools.scale $(ARGS)
 
 # ARGS: make fuzz ARGS='--minutes=5 cid car'; atheris, which guides it, has no wheel for some Pythons: then it is blind
-fuzz: $(READY)  ## an hour of inputs that nobody thought of, for every parser of foreign bytes (docs/TESTING.md)
+fuzz: $(READY)  ## an hour of inputs that nobody thought of, for every parser of foreign bytes (docs/internals/TESTING.md)
 	@$(BIN)/python -c 'import atheris' 2>/dev/null || $(BIN)/pip install --quiet --disable-pip-version-check --editable '.[fuzz]' \
 		|| echo 'atheris cannot be installed here'
 	$(BIN)/python -m devtools.fuzz $(ARGS)

@@ -9,7 +9,7 @@
 Several data directories (of several nodes, copied or mounted here) are searched in turn for each block. Every block
 that is named by its sha2-256 is checked; one of blake3 (suffix `.blake3`) only with the package `blake3` installed.
 The folder of `p2pfs-cli s3 export` will do as a data directory, and so will each directory of `[storage] disks`: name
-all of them. docs/STORE.md explains the formats.
+all of them. docs/internals/STORE.md explains the formats.
 
 A missing or damaged block of erasure-coded content is rebuilt from any k blocks of its stripe. The stripe maps are
 found through the catalog and the ledger, or else by reading the start of every block file.

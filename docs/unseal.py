@@ -5,7 +5,7 @@
     python3 unseal.py KEY 'p2pfs 1 index' < SEALED > FILE    the index of an encrypted directory
 
 Any node gives SEALED by the CID of the link, and so does recover.py. If SEALED was altered or cut, this ends with an
-error, and FILE has only what came before. docs/ENCRYPTION.md explains the formats.
+error, and FILE has only what came before. docs/internals/CIPHERS.md explains the formats.
 """
 
 import base64

@@ -67,9 +67,9 @@ Usage:
   join   add a node to an existing cluster: TOKEN is what `p2pfs-cli invite` printed on one of its nodes, or `-`
          for standard input, which keeps it out of the process list (ps); prints what to do next
   s3     start the node in DIR, and create it first if there is none; prints endpoint, access key and secret for S3
-         clients (docs/S3.md). The environment can set them: P2PFS_S3_ACCESS_KEY, P2PFS_S3_SECRET_KEY (or MinIO's
+         clients (p2pfs-cli manual s3). Variables can set them: P2PFS_S3_ACCESS_KEY, P2PFS_S3_SECRET_KEY (or MinIO's
          MINIO_ROOT_USER, MINIO_ROOT_PASSWORD), and P2PFS_S3_BUCKETS, a comma-separated list of buckets to create.
-         P2PFS_S3_APPLY names a file for `p2pfs-cli apply`. docs/MIGRATION.md lists MinIO's other variables
+         P2PFS_S3_APPLY names a file for `p2pfs-cli apply`. For MinIO's others: p2pfs-cli manual migration
   restore  bring a node back from the metadata on its disks, if its data_dir is lost or outdated; prints what to do
          next. With --data, it also writes the configuration, and DISKs are the directories of [storage] disks
   install  install the service, man pages and shell completion; see install --help

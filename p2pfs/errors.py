@@ -2,8 +2,8 @@
 
 Each class defines four attributes, so that they are decided in one place:
 
-- `token`: the word after `ERR` on the wire (docs/PROTOCOL.md).
-- `exit_code`: the exit code of `p2pfs-cli` and `p2pfs-node` (docs/USING.md).
+- `token`: the word after `ERR` on the wire (docs/internals/PROTOCOL.md).
+- `exit_code`: the exit code of `p2pfs-cli` and `p2pfs-node` (docs/SCRIPTING.md).
 - `is_fatal`: the connection that carried the error is out of sync and must be closed.
 - `is_retryable`: a retry may succeed on another node, or later on the same one.
 

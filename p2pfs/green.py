@@ -2,7 +2,7 @@
 
 Other modules are plain blocking code (tests/test_layers.py checks their imports). `bin/p2pfs-node` patches the standard
 library before its first import, except for threads: `store/` runs in native threads and needs real locks
-(docs/RUNTIME.md).
+(docs/internals/RUNTIME.md).
 
 This module supports these rules:
 

@@ -51,7 +51,7 @@ def first_cells(table: str) -> list[str]:
     return re.findall(r"^\| `([^`]+)` ", table, re.MULTILINE)
 
 
-# --- docs/PROTOCOL.md --------------------------------------------------------------------------------
+# --- docs/internals/PROTOCOL.md ----------------------------------------------------------------------
 
 def line_of(verb: wire.Verb) -> str:
     return " ".join([verb.name, *(name for name, _ in verb.args), *(["length"] if verb.max_body is not None else [])])
@@ -137,7 +137,7 @@ def test_protocol_timeouts() -> None:
     assert seconds["between the parts of a streaming response"].startswith(f"{limits.part_s:g};")
 
 
-# --- docs/LIMITS.md ----------------------------------------------------------------------------------
+# --- docs/internals/LIMITS.md ------------------------------------------------------------------------
 
 UNITS = {"": 1, "B": 1, "KiB": 1024, "MiB": 1024**2, "GiB": 1024**3, "s": 1, "ms": 1}
 
@@ -180,7 +180,7 @@ def test_the_limits_name_every_reason_to_close_a_connection() -> None:
     assert reasons == set(re.findall(r"\(`(\w+)`\)", documented))
 
 
-# --- docs/ENCRYPTION.md ------------------------------------------------------------------------------
+# --- docs/internals/CIPHERS.md -----------------------------------------------------------------------
 
 def test_encryption_format() -> None:
     text = read_page("CIPHERS.md")

@@ -1,4 +1,4 @@
-"""Checks the imports of every module against the layers in docs/ARCHITECTURE.md."""
+"""Checks the imports of every module against the layers in docs/internals/ARCHITECTURE.md."""
 
 from __future__ import annotations
 

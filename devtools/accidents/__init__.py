@@ -1,1 +1,1 @@
-"""A seeded operator with small disks, who has accidents and follows the advice (docs/TESTING.md)."""
+"""A seeded operator with small disks, who has accidents and follows the advice (docs/internals/TESTING.md)."""

@@ -21,7 +21,7 @@ QUORUM = Losses(1)
 
 
 class Violation(Exception):
-    """A check failed. The arguments are its name in docs/TESTING.md, and the evidence."""
+    """A check failed. The arguments are its name in docs/internals/TESTING.md, and the evidence."""
 
 
 class NotStored(Exception):

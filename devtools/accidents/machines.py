@@ -23,7 +23,7 @@ from p2pfs import Client
 GC_GRACE_S = 4
 COMMAND_S = 60.0
 FOLDER = "p2pfs"
-"""The listed directory, below the mount point as docs/DISKS.md recommends."""
+"""The listed directory, below the mount point as docs/internals/DISKS.md recommends."""
 TIMERS = {
     "storage.gc_grace": f"{GC_GRACE_S}s", "repair.out_after": "3s", "repair.audit_interval": "3s",
     "repair.sync_interval": "1s", "repair.push_pull_interval": "2s",

@@ -270,7 +270,10 @@ class Run:
         self._store_some()
 
     def _lose_system_disk(self) -> Machine:
-        """A single machine is stopped first: its disks may lack the last second of metadata (docs/STORE.md)."""
+        """A single machine is stopped first: its disks may lack the last second of metadata.
+
+        See docs/internals/STORE.md.
+        """
         machine = self._any_machine()
         self._say(f"  {machine.name}")
         if len(self._site.machines) > 1:

@@ -1,7 +1,7 @@
 """Benchmarks serving HTTP from a separate process, as p2pfs does, against serving it from the node's process.
 
 Run in place of `bin/p2pfs-node`, this module is a node whose event loop also serves HTTP and reads blocks without a
-socket in between. docs/RUNTIME.md has the results.
+socket in between. docs/internals/RUNTIME.md has the results.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Chaos: real nodes, a workload, seeded faults, and promises checked all along. docs/TESTING.md explains it."""
+"""Chaos: real nodes, a workload, seeded faults, and promises checked all along (docs/internals/TESTING.md)."""

@@ -3,9 +3,9 @@
     python -m devtools.chaos [--nodes=7] [--minutes=3] [--seed=N] [--faults=LIST] [--parity=K+M]
                              [--loopback|--netns] [--keep=DIR]
 
-docs/TESTING.md describes each fault and each check. As root, every node gets its own network namespace and a small
-disk. Otherwise all nodes use loopback, and faults that need more are skipped. The same seed, nodes and faults give the
-same fault plan (--plan prints it) and the same client choices.
+docs/internals/TESTING.md describes each fault and each check. As root, every node gets its own network namespace and a
+small disk. Otherwise all nodes use loopback, and faults that need more are skipped. The same seed, nodes and faults
+give the same fault plan (--plan prints it) and the same client choices.
 """
 
 from __future__ import annotations

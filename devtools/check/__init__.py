@@ -1,1 +1,1 @@
-"""`make check`: everything that CI does not run, unattended and resumable (docs/TESTING.md)."""
+"""`make check`: everything that CI does not run, unattended and resumable (docs/internals/TESTING.md)."""

@@ -1,1 +1,1 @@
-"""`make bench-peers`: the same S3 jobs with what people would use instead (docs/FIGURES.md)."""
+"""`make bench-peers`: the same S3 jobs with what people would use instead (docs/internals/FIGURES.md)."""

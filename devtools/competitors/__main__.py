@@ -1,4 +1,4 @@
-"""`make bench-peers`: runs the same S3 jobs on p2pfs and its alternatives (docs/FIGURES.md).
+"""`make bench-peers`: runs the same S3 jobs on p2pfs and its alternatives (docs/internals/FIGURES.md).
 
 Each round starts every system anew, with three nodes on this machine. Writes go through the first node and reads
 through the third. The large object is sent by the AWS CLI, in one request by curl, and in parts by rclone.

@@ -1,1 +1,1 @@
-"""The same seeded S3 requests to p2pfs and to MinIO, and what differs in the answers (docs/TESTING.md)."""
+"""The same seeded S3 requests to p2pfs and to MinIO, and what differs in the answers (docs/internals/TESTING.md)."""

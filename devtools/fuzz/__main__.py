@@ -1,4 +1,4 @@
-"""`make fuzz`: coverage-guided search for inputs that violate a parser's invariants (docs/TESTING.md).
+"""`make fuzz`: coverage-guided search for inputs that violate a parser's invariants (docs/internals/TESTING.md).
 
     python -m devtools.fuzz [--minutes=60] [--jobs=N] [--folder=.fuzz] [TARGET...]
     python -m devtools.fuzz --try=FILE TARGET       run one input, such as a crash that was found

@@ -1,1 +1,1 @@
-"""What p2pfs costs as blocks, pins and members grow: `make bench-scale`, and the tables of docs/FIGURES.md."""
+"""What p2pfs costs as blocks, pins and members grow: `make bench-scale`, for docs/internals/FIGURES.md."""

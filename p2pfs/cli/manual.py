@@ -12,7 +12,7 @@ INDEX = "readme"
 
 
 def manual(call: Invocation) -> int:
-    """Show a page, in a pager on a terminal. It may be named as a link names it: `../RECOVERY.md#disk-full`."""
+    """Show a page, in a pager on a terminal. It may be named as a link names it: `../S3.md#connect-a-client`."""
     root = find_root()
     pages = {it.stem.lower(): it for pattern in ("*.md", "docs/*/*.md", "docs/*.md") for it in root.glob(pattern)}
     name = Path((call.options["PAGE"] or INDEX).partition("#")[0]).stem.lower()

@@ -1,4 +1,4 @@
-"""Typed responses about content and members: one NamedTuple per message, named as in docs/PROTOCOL.md section 5.
+"""Typed responses about content and members: named as in docs/internals/PROTOCOL.md section 5.
 
 `reports` has the responses about maintenance, and `parsing` validates both. Programs unpack these tuples, so new fields
 are added as described in `extra_fields`.

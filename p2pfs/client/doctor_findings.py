@@ -19,7 +19,7 @@ MAX_CLOCK_SKEW_S = 10.0
 MAX_LOOP_LAG_S = 0.5
 SLOW_WRITE_S = 1.0
 LOW_FILES = 1024
-"""Open files needed to store many small files (docs/OPERATIONS.md, Sizing)."""
+"""Open files needed to store many small files (docs/OPERATIONS.md#size-a-machine)."""
 LOW_FRACTION = 0.1
 LOW_INODES = 10_000
 LOW_MEMORY_BYTES = 128 * 1024 * 1024

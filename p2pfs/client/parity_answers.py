@@ -1,4 +1,4 @@
-"""The parts of responses that describe erasure coding (docs/PARITY.md)."""
+"""The parts of responses that describe erasure coding (docs/internals/PARITY.md)."""
 
 from __future__ import annotations
 

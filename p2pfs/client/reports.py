@@ -415,7 +415,7 @@ class Problem(NamedTuple):
 
 
 class Advice(NamedTuple):
-    """One way to resolve a reason of `status`. docs/MONITORING.md lists the actions and conditions."""
+    """One way to resolve a reason of `status`. docs/internals/OUTPUT.md lists the actions and conditions."""
 
     reason: str
     action: str
@@ -475,7 +475,7 @@ class _Status(NamedTuple):
 
 
 class Status(ExtraFields, _Status):
-    """The health of the node and the cluster (see docs/MONITORING.md). Older nodes omit fields that have a default."""
+    """The health of the node and the cluster (docs/internals/OUTPUT.md). Older nodes omit fields with a default."""
 
     scarce_pins: int | None = None
     """Pins whose replica count is lower than `replicas`."""

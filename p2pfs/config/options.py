@@ -161,7 +161,7 @@ class ClusterSection:
     secret_file: Path | None = _option(
         value_types.OPTIONAL_PATH, "",
         """A file with the secret on its first line, readable by its owner only. Secrets on further lines are also
-        accepted, for rotation (docs/SECURITY.md).""",
+        accepted, for rotation (p2pfs-cli manual security).""",
         reloadable=True,
     )
     seeds: tuple[str, ...] = _option(
@@ -185,8 +185,8 @@ class ClusterSection:
     parity: str = _option(
         value_types.word("off, or K+M such as 4+2, with K from 2 to 8 and M from 1 to 3", r"off|[2-8]\+[1-3]"), "off",
         """The erasure code for new content, such as 4+2: every K blocks get M parity blocks, and survive the loss of
-        any M disks. Small content gets M+1 replicas. It needs K+M disks (docs/PARITY.md). Use the same on all
-        nodes.""",
+        any M disks. Small content gets M+1 replicas. It needs K+M disks (p2pfs-cli manual operations). Use the same on
+        all nodes.""",
         reloadable=True,
     )
     write_quorum: int = _option(
@@ -234,7 +234,7 @@ class StorageSection:
         value_types.choice("fixed-1MiB", "fixed-256KiB", "fastcdc-1MiB", "fastcdc-256KiB"), "fixed-1MiB",
         """How new files are split into blocks. fixed-1MiB is the IPFS profile unixfs-v1-2025; fixed-256KiB matches
         older IPFS tools. The others are content-defined, so versions of a file share blocks even after insertions:
-        docs/DEDUPLICATION.md.""",
+        p2pfs-cli manual using.""",
         reloadable=True,
     )
     disks: tuple[Path, ...] = _option(
@@ -382,14 +382,15 @@ class GatewaySection:
     trusted_proxies: tuple[str, ...] = _option(
         value_types.NETWORKS, "",
         """The reverse proxies in front of these ports and those of [s3]. Only their X-Forwarded-For and
-        X-Forwarded-Proto set aws:SourceIp and aws:SecureTransport for bucket policies. docs/PROXY.md""",
+        X-Forwarded-Proto set aws:SourceIp and aws:SecureTransport for bucket policies. See
+        p2pfs-cli manual security.""",
         reloadable=True,
     )
 
 
 @dataclass(frozen=True)
 class S3Section:
-    """The S3 gateway. See docs/S3.md."""
+    """The S3 gateway. See p2pfs-cli manual s3."""
 
     listen: str = _option(
         value_types.OPTIONAL_LISTEN, "127.0.0.1:4881",
@@ -405,7 +406,7 @@ class S3Section:
     website_listen: str = _option(
         value_types.OPTIONAL_LISTEN, "",
         """The address that serves buckets as static websites, such as 127.0.0.1:4882; HTTPS if [gateway] has a
-        certificate. Empty: disabled. docs/WEBSITES.md""",
+        certificate. Empty: disabled. See p2pfs-cli manual websites.""",
         reloadable=True,
     )
     website_domains: str = _option(
@@ -421,8 +422,8 @@ class S3Section:
     )
     webhooks: tuple[Webhook, ...] = _option(
         WEBHOOKS, "",
-        """The targets that buckets may send events to (docs/EVENTS.md). token_file holds a bearer token, readable by
-        its owner only. `discard` as the URL deletes a target's events. Use the same on all nodes.""",
+        """The targets that buckets may send events to (p2pfs-cli manual events). token_file holds a bearer token,
+        readable by its owner only. `discard` as the URL deletes a target's events. Use the same on all nodes.""",
         reloadable=True,
     )
     webhook_backlog: int = _option(
@@ -443,7 +444,7 @@ class S3Section:
 
 @dataclass(frozen=True)
 class OidcSection:
-    """OpenID Connect, for console logins and temporary S3 credentials. Use the same on all nodes. See docs/LOGIN.md."""
+    """OpenID Connect, for logins and temporary S3 credentials (p2pfs-cli manual login). Use the same on all nodes."""
 
     providers: tuple[Provider, ...] = _option(
         PROVIDERS, "",
@@ -508,7 +509,7 @@ class LogSection:
     access: str = _option(
         value_types.OUTPUT, "",
         """The access log, with a JSON line for each S3 and HTTP request: a file, or - for standard output. Empty: off.
-        docs/MONITORING.md""",
+        See p2pfs-cli manual monitoring.""",
         reloadable=True,
     )
 

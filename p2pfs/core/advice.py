@@ -1,4 +1,4 @@
-"""What `status` advises, in a form that a program can follow. docs/MONITORING.md lists the actions."""
+"""What `status` advises, in a form that a program can follow. docs/internals/OUTPUT.md lists the actions."""
 
 from __future__ import annotations
 

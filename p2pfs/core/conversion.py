@@ -1,4 +1,7 @@
-"""The rules for changing the redundancy policy of stored content, with no less safety in between (docs/PARITY.md)."""
+"""The rules for changing the redundancy policy of stored content, with no less safety in between.
+
+See docs/internals/PARITY.md.
+"""
 
 from __future__ import annotations
 

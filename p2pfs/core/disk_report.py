@@ -37,7 +37,7 @@ class DiskReport(NamedTuple):
     path: _Text
     state: _Text
     """`ok`, `full`, `draining`, `drained`, `read-only`, `stalled`, `failed`, `missing`, `starting` or `unused`
-    (docs/DISKS.md). `unknown` stands for all disks of a member that is down or too old to report them.
+    (docs/internals/DISKS.md). `unknown` stands for all disks of a member that is down or too old to report them.
     """
     reason: _Text = ""
     """Why it is in that state, if that is a fault."""

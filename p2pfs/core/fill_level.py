@@ -1,4 +1,4 @@
-"""Says how full a disk or a node is, by the levels at which placement and repair change (docs/DISKS.md)."""
+"""Says how full a disk or a node is, by the levels at which placement and repair change (docs/internals/DISKS.md)."""
 
 from __future__ import annotations
 

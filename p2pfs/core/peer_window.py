@@ -1,9 +1,9 @@
 """Sizes the window of blocks in flight to one peer, which grows with the round-trip time.
 
 Each connection sends one block and waits for the response. On a high-latency link a block takes two round trips: one
-for the response, and about one more because TCP adapts to this very pattern (docs/RUNTIME.md). The window is the number
-of connections that fill 1 Gbit/s at that pace, with a minimum that keeps disks and cores busy on a LAN. There, eight
-connections store no faster than four.
+for the response, and about one more because TCP adapts to this very pattern (docs/internals/RUNTIME.md). The window is
+the number of connections that fill 1 Gbit/s at that pace, with a minimum that keeps disks and cores busy on a LAN.
+There, eight connections store no faster than four.
 
 A link may have both high latency and low bandwidth. Blocks would then only queue and time out, so each fast block opens
 the window by one, and a slow one resets it to the minimum.

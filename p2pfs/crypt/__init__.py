@@ -1,4 +1,4 @@
-"""Encryption formats and key derivation, without I/O. docs/ENCRYPTION.md is normative.
+"""Encryption formats and key derivation, without I/O. docs/internals/CIPHERS.md is normative.
 
     segments    an encrypted stream (Tink's AES256_GCM_HKDF_1MB), segment by segment
     encrypted_content   reads ranges of one or several such streams

@@ -1,4 +1,4 @@
-"""Binds the parts of an encrypted multipart object to their positions (docs/ENCRYPTION.md).
+"""Binds the parts of an encrypted multipart object to their positions (docs/internals/CIPHERS.md).
 
 The object's row has a MAC of its CID and part sizes, and the CID fixes every byte of the ciphertext. So that the MAC
 cannot be stripped, each part's salt begins with a marker and the upload's random ID, its *binding*. A part does not

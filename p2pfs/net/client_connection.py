@@ -57,8 +57,9 @@ class Connection:
     ) -> bytes:
         """Send a request and return its non-streaming response. An error response is raised.
 
-        `first_byte_s` is the timeout for the start of the response. None uses the verb's default from docs/PROTOCOL.md.
-        After `ack_s`, the wait continues only if the peer's TCP stack has acknowledged the request.
+        `first_byte_s` is the timeout for the start of the response. None uses the verb's default from
+        docs/internals/PROTOCOL.md. After `ack_s`, the wait continues only if the peer's TCP stack has acknowledged the
+        request.
         """
         with _BreakOnError(self):
             self._send(wire.VERBS[name], args, body, ())

@@ -5,7 +5,7 @@ others out: a legitimate handshake takes a few round trips, while an attacker's 
 
 An authenticated connection holds a slot and is never evicted. A client that finds no free slot gets an error. The
 limits grow with the number of known members, and members always get slots for their probes, because a member that
-cannot be probed would be declared dead. docs/LIMITS.md lists the numbers.
+cannot be probed would be declared dead. docs/internals/LIMITS.md lists the numbers.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ def no_poll() -> bool:
 
 
 class TimeLimits(NamedTuple):
-    """Deadlines in seconds (docs/PROTOCOL.md section 3)."""
+    """Deadlines in seconds (docs/internals/PROTOCOL.md section 3)."""
 
     handshake_s: float = 10.0
     line_s: float = 10.0

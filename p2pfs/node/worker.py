@@ -1,4 +1,4 @@
-"""The interface of a node's background work, after Garage's `Worker` (docs/RUNTIME.md#workers)."""
+"""The interface of a node's background work, after Garage's `Worker` (docs/internals/RUNTIME.md#workers)."""
 
 from __future__ import annotations
 

@@ -34,8 +34,10 @@ _ADVICE = {
     "SCHEME|CERT|OPTS": f"{_TLS}; the address is P2PFS_S3_LISTEN",
     "API_ROOT_ACCESS": "UNSAFE: the root key stays valid; leave it out of the environment, then p2pfs-cli s3 key rm",
     "POLICY_|ACCESS_MANAGEMENT": "UNSAFE: no external service is asked; only roles and bucket policies decide",
-    "IDENTITY_OPENID_": "set P2PFS_OIDC_PROVIDERS, and P2PFS_OIDC_CONSOLE_RULES or P2PFS_OIDC_S3_RULES (docs/LOGIN.md)",
-    "IDENTITY_": "there is no login by LDAP, certificate or plugin; use OpenID Connect or access keys (docs/LOGIN.md)",
+    "IDENTITY_OPENID_":
+        "set P2PFS_OIDC_PROVIDERS, and P2PFS_OIDC_CONSOLE_RULES or P2PFS_OIDC_S3_RULES (p2pfs-cli manual login)",
+    "IDENTITY_":
+        "there is no login by LDAP, certificate or plugin; use OpenID Connect or access keys (p2pfs-cli manual login)",
     "BROWSER_REDIRECT_URL": "identity providers redirect to P2PFS_OIDC_CONSOLE_URL",
     "AUDIT_": "UNSAFE: requests are not recorded unless P2PFS_LOG_ACCESS is set",
     "CONFIG_ENV_FILE": "UNSAFE: nothing in that file applies, not even its key; put its variables into the environment",
@@ -44,7 +46,8 @@ _ADVICE = {
     "API_CORS_": "no origin is allowed until a bucket has CORS rules (mc cors set)",
     "NOTIFY_WEBHOOK_QUEUE_": "events wait in the ledger, up to P2PFS_S3_WEBHOOK_BACKLOG for each webhook",
     "NOTIFY_WEBHOOK_CLIENT_": "webhooks get a token, but no client certificate",
-    "NOTIFY_": "events go only to webhooks that are enabled, or to those in P2PFS_S3_WEBHOOKS (docs/EVENTS.md)",
+    "NOTIFY_":
+        "events go only to webhooks that are enabled, or to those in P2PFS_S3_WEBHOOKS (p2pfs-cli manual events)",
     "ADDRESS|API_PORT": "use P2PFS_S3_LISTEN, such as 0.0.0.0:9000",
     "BROWSER|CONSOLE_": "the console is at P2PFS_GATEWAY_LISTEN; an empty value turns it off",
     "PROMETHEUS_": "metrics are at /metrics of P2PFS_GATEWAY_LISTEN, and need no token",

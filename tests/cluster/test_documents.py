@@ -256,7 +256,7 @@ def test_secret_rotation_runbook(tmp_path: Path) -> None:
         assert nodes[1].process is not None and nodes[1].process.wait(60) == 9
 
 
-# --- docs/STORE.md -----------------------------------------------------------------------------------
+# --- docs/internals/STORE.md -------------------------------------------------------------------------
 
 def test_data_directory_is_readable_without_p2pfs(tmp_path: Path) -> None:
     big = tmp_path / "big.bin"

@@ -1,4 +1,4 @@
-"""Tests that a real node rejects requests beyond docs/LIMITS.md with the right error token, and keeps serving."""
+"""Tests that a real node rejects requests beyond docs/internals/LIMITS.md with the right error, and keeps serving."""
 
 from __future__ import annotations
 

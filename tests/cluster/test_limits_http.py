@@ -1,4 +1,4 @@
-"""Tests that both HTTP ports of a real node serve requests that are exactly at the limits in docs/LIMITS.md."""
+"""Tests that both HTTP ports of a real node serve requests exactly at the limits in docs/internals/LIMITS.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Tests that a real node serves requests exactly at the limits in docs/LIMITS.md. See test_limits_http.py for HTTP."""
+"""Tests that a real node serves requests exactly at the limits in docs/internals/LIMITS.md.
+
+See test_limits_http.py for HTTP.
+"""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ RELEASES = {
     "e1df8b9": "buckets disks parity encryption",  # master keys, encrypted objects
     "7a3719f": "buckets disks parity encryption",  # the last of 0.2: gaps, starts.jsonl, indexes, copies of metadata
 }
-"""What is used with each release. A new format in docs/STORE.md needs a row."""
+"""What is used with each release. A new format in docs/internals/STORE.md needs a row."""
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 

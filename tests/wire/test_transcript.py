@@ -1,4 +1,4 @@
-"""The transcript of docs/PROTOCOL.md, played against a real node."""
+"""The transcript of docs/internals/PROTOCOL.md, played against a real node."""
 
 from __future__ import annotations
 

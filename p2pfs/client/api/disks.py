@@ -1,4 +1,4 @@
-"""Client methods for the disks of the nodes (docs/DISKS.md)."""
+"""Client methods for the disks of the nodes (docs/internals/DISKS.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The client method that writes a node's recovery kit (docs/OPERATIONS.md)."""
+"""The client method that writes a node's recovery kit (docs/BACKUP.md)."""
 
 from __future__ import annotations
 

@@ -34,8 +34,8 @@ class StoreApi(BucketsApi):
         the path. A file object without a descriptor must produce data at least once a minute. With `dry_run`, the
         result only reports what would be new.
 
-        `parity` is an erasure code such as "4+2", or "off" for replicas (docs/PARITY.md). Give it or `replicas`;
-        without either, `[cluster] parity` applies.
+        `parity` is an erasure code such as "4+2", or "off" for replicas (docs/internals/PARITY.md). Give it or
+        `replicas`; without either, `[cluster] parity` applies.
 
         The name `s3://BUCKET/KEY` stores a file as an object in an existing bucket instead of pinning it. If the name
         ends with a slash, the last component of the path is appended. If the bucket does not exist but pins named

@@ -27,7 +27,7 @@ PROGRESS_TIMEOUT_S = 20.0
 MAX_IDLE_S = 240.0
 """Connections idle for longer are not reused, because the node closes them after 300 s."""
 RETRY_DELAY_S = 0.25
-"""Delay between attempts to connect to a node that is rejecting connections (docs/LIMITS.md)."""
+"""Delay between attempts to connect to a node that is rejecting connections (docs/internals/LIMITS.md)."""
 MAX_TLS_AGE_S = 60.0
 """Maximum age for reusing a TLS connection, so that long-running programs reauthenticate with current certificates."""
 MAX_IDLE = 4

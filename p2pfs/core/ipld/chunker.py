@@ -4,7 +4,7 @@ FastCDC (Xia et al., "The Design of Fast Content-Defined Chunking for Data Dedup
 TPDS 2020) derives boundaries from the content, so an insertion moves few of them. Its parameters determine the CIDs and
 must never change for a chunker name: pyfastcdc (equal to v2020 of the fastcdc crate), normalization level 1, seed 0.
 `fastcdc-1MiB` has an average of 1 MiB, a minimum of 256 KiB and a maximum of 2 MiB; `fastcdc-256KiB` has a quarter of
-each (docs/DEDUPLICATION.md).
+each (docs/internals/DEDUPLICATION.md).
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A header is followed by rows, each with its checksum, and checkpoints. A later row replaces an earlier one with the same
 key, and a row without a value deletes it. A checkpoint has the digest of all rows that exist at that point, so a reader
-can detect missing lines. docs/STORE.md describes the fields.
+can detect missing lines. docs/internals/STORE.md describes the fields.
 """
 
 from __future__ import annotations

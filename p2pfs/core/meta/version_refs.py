@@ -1,4 +1,4 @@
-"""Parses the REFs that name a version of a pin by a part of its CID or by a date (docs/PROTOCOL.md)."""
+"""Parses the REFs that name a version of a pin by a part of its CID or by a date (docs/internals/PROTOCOL.md)."""
 
 from __future__ import annotations
 

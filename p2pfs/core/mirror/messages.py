@@ -1,4 +1,4 @@
-"""The bodies of FOLLOW, with which a mirror reads a cluster, and of MIRRORS (docs/PROTOCOL.md#mirrors)."""
+"""The bodies of FOLLOW, with which a mirror reads a cluster, and of MIRRORS (docs/internals/PROTOCOL.md#mirrors)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The ledger rows of a mirror (docs/STORE.md#mirrors).
+"""The ledger rows of a mirror (docs/internals/STORE.md#mirrors).
 
 Objects and versions are ordinary rows, so that S3 reads them. Pins, access keys and bucket settings are kept under
 kinds of the mirror's own, where they have no effect.

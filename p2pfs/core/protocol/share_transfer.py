@@ -1,4 +1,4 @@
-"""The response to `LINK?transfer`: a head, then a file's pieces, each after its digest (docs/USING.md).
+"""The response to `LINK?transfer`: a head, then a file's pieces, each after its digest (docs/internals/CLIENT.md).
 
 The digests detect damage. They cannot expose a server that lies, because a link does not commit to its content.
 """

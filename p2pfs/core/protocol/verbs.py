@@ -1,7 +1,7 @@
 """The table of requests (verbs) that clients and nodes can send. Their encoding is in `core.protocol.wire`.
 
-docs/PROTOCOL.md is normative; a test keeps its verb list equal to `VERBS`. A new verb needs one row here and one
-handler in `p2pfs/node/handlers/verb_table.py`.
+docs/internals/PROTOCOL.md is normative; a test keeps its verb list equal to `VERBS`. A new verb needs one row here and
+one handler in `p2pfs/node/handlers/verb_table.py`.
 """
 
 from __future__ import annotations

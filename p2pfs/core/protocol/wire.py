@@ -1,7 +1,7 @@
 """Encodes and parses the request, record and reply lines of the wire protocol. Verbs are in `core/protocol/verbs.py`.
 
 This module does no I/O. Bodies bypass it and go directly from socket to buffer (`net/framed_socket.py`).
-docs/PROTOCOL.md is normative.
+docs/internals/PROTOCOL.md is normative.
 
     request   VERB word... [length] CRLF [length bytes]
     reply     PART length CRLF bytes          (streaming verbs: any number, before the last line)

@@ -1,4 +1,4 @@
-"""Systematic Reed-Solomon over GF(2^8) with the polynomial 0x11d and ISA-L's Cauchy matrix (docs/STORE.md).
+"""Systematic Reed-Solomon over GF(2^8) with the polynomial 0x11d and ISA-L's Cauchy matrix (docs/internals/STORE.md).
 
 Encoding and decoding both reduce to one operation on bytes, `multiply_add`. Every square part of a Cauchy matrix is
 invertible, so any k blocks suffice; that does not hold for ISA-L's Vandermonde matrix.

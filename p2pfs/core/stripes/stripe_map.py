@@ -1,4 +1,7 @@
-"""Encodes the stripe map, an immutable DAG of dag-json blocks that lists the stripes of a pin (docs/STORE.md)."""
+"""Encodes the stripe map, an immutable DAG of dag-json blocks that lists the stripes of a pin.
+
+See docs/internals/STORE.md.
+"""
 
 from __future__ import annotations
 

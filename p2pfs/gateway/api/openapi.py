@@ -17,7 +17,7 @@ BINARY = {"type": "string", "format": "binary"}
 ERROR = {
     "type": "object", "required": ["error", "message"],
     "properties": {
-        "error": {"type": "string", "description": "an error token (docs/PROTOCOL.md, section 8)"},
+        "error": {"type": "string", "description": "an error token (p2pfs-cli manual protocol, section 8)"},
         "message": {"type": "string", "description": "the cause and, where known, the remedy"},
     },
 }

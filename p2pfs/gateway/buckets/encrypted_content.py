@@ -1,7 +1,8 @@
 """Encrypts the content of objects for all kinds of server-side encryption, and describes it for decryption.
 
 Nodes store the same as for `p2pfs-cli store --encrypt`: each part of an object is an encrypted stream
-(docs/ENCRYPTION.md). Only a few segments are in memory at a time, and large ones are processed in native threads.
+(docs/internals/CIPHERS.md). Only a few segments are in memory at a time, and large ones are processed in native
+threads.
 """
 
 from __future__ import annotations

@@ -81,6 +81,6 @@ class MinioEndpoints:
 def _refuse_admin(request: S3Request) -> S3Response:
     """Refuse in JSON, the only form of error that `mc admin` prints."""
     command = next((text for word, text in _COMMANDS.items() if word in request.path), "p2pfs-cli --help")
-    message = f"This server is p2pfs, which does not have MinIO's admin API. Use {command} (docs/MIGRATION.md)"
+    message = f"This server is p2pfs, which does not have MinIO's admin API. Use {command} (p2pfs-cli manual migration)"
     body = json.dumps({"Code": "NotImplemented", "Message": message, "RequestId": request.id})
     return S3Response(body.encode(), 501, content_type="application/json")

@@ -153,7 +153,7 @@ def publish_pins(services: Services, ingest: Ingest, pins: list[Pin], rights: Ri
     """
     replicated_catalog = services.replicated_catalog
     # Take the timestamp now, however long replication took: peers that synchronized with this node in the meantime have
-    # not seen these pins (docs/CATALOG.md).
+    # not seen these pins (docs/internals/CATALOG.md).
     may_lower = Right.ADMINISTER in rights
     if coding := ingest.coding:
         pins = [pin._replace(coding=coding, replicas=coding.policy.replicas) for pin in pins]

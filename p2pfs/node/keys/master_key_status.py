@@ -97,7 +97,8 @@ def warnings(keys: MasterKeys, registry: Registry, states: Mapping[str, KeyringS
                 "node": cluster.name_of(id),
                 "what": f"its master keys ({state.path}) are on the same file system as its blocks "
                         f"({state.shared_with[0]}), so whoever gets that disk can decrypt them",
-                "do": "set [s3] master_key_file to a file on another disk (docs/ENCRYPTION.md), restart, and rotate",
+                "do": "set [s3] master_key_file to a file on another disk (p2pfs-cli manual encryption), "
+                      "restart, and rotate",
             }
 
 

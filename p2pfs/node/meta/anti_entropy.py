@@ -1,8 +1,8 @@
 """Anti-entropy for the pin catalog: periodically exchanges missed records with a random member.
 
 The digests of 256 partitions (`buckets` in the code and on the wire) are compared first, then the record digests of the
-partitions that differ (docs/CATALOG.md). Set reconciliation (IBLT, minisketch) would send less, but needs a C library
-or considerable mathematics.
+partitions that differ (docs/internals/CATALOG.md). Set reconciliation (IBLT, minisketch) would send less, but needs a C
+library or considerable mathematics.
 """
 
 from __future__ import annotations

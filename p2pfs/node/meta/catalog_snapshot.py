@@ -1,4 +1,4 @@
-"""Fills the catalog of a new node in bulk, from the pages of a peer's catalog in key order (docs/CATALOG.md).
+"""Fills the catalog of a new node in bulk, from the pages of a peer's catalog in key order (docs/internals/CATALOG.md).
 
 A page is merged like any other records, so a load may stop anywhere. It proves nothing about completeness: only the
 comparison of digests that follows it sets a watermark.

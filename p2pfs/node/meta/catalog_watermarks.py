@@ -1,7 +1,7 @@
 """Tracks up to what time this node has seen each member's catalog, to distinguish removed pins from unseen ones.
 
 A watermark T for a member means that every record it had at T, or a newer one with the same key, has reached this node.
-Watermarks come from syncing with that member, or indirectly from others that did (docs/CATALOG.md).
+Watermarks come from syncing with that member, or indirectly from others that did (docs/internals/CATALOG.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Finds the time up to which no store relies on a copy that it has written or renewed (docs/PARITY.md).
+"""Finds the time up to which no store relies on a copy that it has written or renewed (docs/internals/PARITY.md).
 
 A store counts on such copies until its pin says where the blocks belong. Without asking anyone, that is known to be
 over after two intervals of renewal. While space is short, the node asks the members instead.

@@ -3,7 +3,8 @@
 A *walk* builds the live set from all pins (`live_set.py`). A *comparison* checks it against the disk, shard by shard
 (`live_set_diff.py`). Missing blocks are then fetched (`resync.py`), surplus replicas dropped (`replica_count.py`) and,
 after a walk, garbage collected (`sweep.py`). `core/repair/block_decisions.py` decides what to do with each
-block; this module decides when, and in which shards: only in those where something has changed (docs/COPIES.md).
+block; this module decides when, and in which shards: only in those where something has changed
+(docs/internals/COPIES.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Checks the live stripes, shard by shard, whenever something has changed for them (docs/PARITY.md).
+"""Checks the live stripes, shard by shard, whenever something has changed for them (docs/internals/PARITY.md).
 
 Every node checks its own blocks against its block index. A stripe's coordinator also asks where all its blocks are,
 counts it, and queues its repair. A node that misses a block says so in HEALTH, which makes the coordinator look.

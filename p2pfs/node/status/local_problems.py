@@ -38,8 +38,8 @@ def _catalog_problems(services: Services) -> list[Problem]:
     return [Problem("at-risk", (
         f"the catalog of {services.caller.name} was damaged or restored and may lack pins, so it collects no garbage; "
         "it recovers from any member with a complete catalog. Otherwise stop it, copy its catalog files to a safe "
-        "place, and put catalog.jsonl back from a backup (docs/STORE.md); or create the file `catalog.accept-loss` in "
-        "its data directory to give those pins up, and restart it"
+        "place, and put catalog.jsonl back from a backup (p2pfs-cli manual recovery); or create the file "
+        "`catalog.accept-loss` in its data directory to give those pins up, and restart it"
     ), (*[Advice("wait")] * (services.cluster.size > 1), Advice("inspect", services.caller.name)))]
 
 

@@ -45,7 +45,7 @@ def peer_rows(services: Services) -> Iterator[dict[str, Any]]:
 
 
 def status_report(services: Services) -> dict[str, Any]:
-    """Return this node's view of its own and the cluster's health. docs/MONITORING.md explains each field."""
+    """Return this node's view of its own and the cluster's health. docs/internals/OUTPUT.md explains each field."""
     cluster, config = services.cluster, services.config
     members = cluster.members()
     usage = services.local.usage()

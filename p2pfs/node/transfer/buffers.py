@@ -1,7 +1,7 @@
 """Buffer pools that bound the memory for blocks in flight. Every buffer has the size of the largest block.
 
 Code must take a buffer before it holds a block, and waits if none is free. Three separate pools prevent deadlocks, and
-keep slow clients from stalling other work (docs/RUNTIME.md):
+keep slow clients from stalling other work (docs/internals/RUNTIME.md):
 
 - `own` is for work at this node's own pace, which may wait for peers while it holds a buffer.
 - `serve` is for requests from peers, which only ever wait for the local disk.

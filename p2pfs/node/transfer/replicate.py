@@ -55,7 +55,7 @@ OnWrite = Callable[[CID, str, int], None]
 
 
 class DedupPredictor:
-    """Decides whether a store asks a member before sending a block: only if it had a recent one (docs/COPIES.md).
+    """Makes a store ask a member before sending a block only if it had a recent one (docs/internals/COPIES.md).
 
     New data avoids the extra round trip, and data that is stored again is not sent at all.
     """
@@ -220,9 +220,9 @@ class Replicator:
     ) -> Replicas:
         """Store a block durably on `replicas` nodes in rank order, replacing nodes that fail or hang with the next.
 
-        Once `quorum` replicas exist, the rest get only a short grace period (docs/COPIES.md). `hashed` is the result of
-        an earlier local write, and `predictor` is the store's history with each member. Raises TooFewNodes, or NoSpace
-        if a node failed for lack of space.
+        Once `quorum` replicas exist, the rest get only a short grace period (docs/internals/COPIES.md). `hashed` is the
+        result of an earlier local write, and `predictor` is the store's history with each member. Raises TooFewNodes,
+        or NoSpace if a node failed for lack of space.
         """
         me = self._cluster.id
         outcome = _BlockResult(cid, on_write)

@@ -236,7 +236,7 @@ def test_small_reads_survive_a_faulty_peer(
 def test_data_survives_a_falsely_acknowledged_put(
     cluster: Cluster, fake: FakeMember, tmp_path: Path
 ) -> None:
-    # Members with the secret are trusted (docs/COPIES.md), so the data survives on the quorum's other replicas.
+    # Members are trusted (docs/internals/COPIES.md), so the data survives on the quorum's other replicas.
     path = new_file(tmp_path, "f", 20)
     fake.overrides["PUT"], fake.overrides["PUTS"] = fakes.fake_put, fakes.fake_puts
     receipt = cluster[0].json("store", str(path))[0]

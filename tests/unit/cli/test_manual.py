@@ -15,7 +15,7 @@ def test_the_overview_names_every_verb_on_one_screen():
     assert sorted(verb for it in groups for verb in it.split()[1:]) == sorted(COMMANDS)
 
 
-@pytest.mark.parametrize("name", ["s3", "S3.md", "../docs/S3.md#keys"])
+@pytest.mark.parametrize("name", ["s3", "S3.md", "../docs/S3.md#make-an-access-key"])
 def test_a_page_is_found_as_links_name_it(name, capsys):
     assert main(["--json", "manual", name]) == 0
     assert json.loads(capsys.readouterr().out)["path"].endswith("/docs/S3.md")

@@ -1,4 +1,4 @@
-"""An in-memory node for client tests, which serves docs/PROTOCOL.md from threads over a Unix socket or TLS."""
+"""An in-memory node that serves docs/internals/PROTOCOL.md from threads over a Unix socket or TLS."""
 
 from __future__ import annotations
 

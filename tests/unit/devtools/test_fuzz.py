@@ -1,6 +1,6 @@
 """Runs every fuzz target on its corpus and on seeded mutations, checking the invariants of `devtools.fuzz.harness`.
 
-`make fuzz` does the coverage-guided search (docs/TESTING.md).
+`make fuzz` does the coverage-guided search (docs/internals/TESTING.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Handles INVITE and JOIN, with which a new node joins the cluster (docs/PROTOCOL.md)."""
+"""Handles INVITE and JOIN, with which a new node joins the cluster (docs/internals/PROTOCOL.md)."""
 
 from __future__ import annotations
 

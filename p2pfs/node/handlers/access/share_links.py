@@ -1,4 +1,4 @@
-"""Handles SHARES and SHARED, which make, list, revoke and open share links (docs/SECURITY.md#share-links)."""
+"""Handles SHARES and SHARED, which make, list, revoke and open share links (docs/internals/TRUST.md#share-links)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Handles AUDIT, SCRUB and GC, with which an operator starts maintenance (docs/PROTOCOL.md)."""
+"""Handles AUDIT, SCRUB and GC, with which an operator starts maintenance (docs/internals/PROTOCOL.md)."""
 
 from __future__ import annotations
 

@@ -42,7 +42,7 @@ def revoke(services: Services, session: Session, line: Line) -> None:
         raise errors.Refused(f"{name} is this node itself; ask another node of the cluster to revoke it")
     revoked = cluster.membership.revoked
     if id not in revoked and len(revoked) >= MAX_IDS:
-        raise errors.Refused(f"{MAX_IDS} ids are revoked already; replace the cluster's secret (docs/SECURITY.md)")
+        raise errors.Refused(f"{MAX_IDS} ids are revoked already; replace the secret (p2pfs-cli manual security)")
     unnotified = services.gossip.revoke(id)
     session.reply(wire.dump_json({"id": id, "name": name, "untold": sorted(member.name for member in unnotified)}))
 

@@ -1,4 +1,7 @@
-"""Handles the requests with which members find, store and read blocks, also those of stripes (docs/PROTOCOL.md)."""
+"""Handles the requests with which members find, store and read blocks, also those of stripes.
+
+See docs/internals/PROTOCOL.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Handles the requests with which members replicate the pin catalog (docs/CATALOG.md)."""
+"""Handles the requests with which members replicate the pin catalog (docs/internals/CATALOG.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Handles HELLO, the gossip between members, and reverse dialing (docs/PROTOCOL.md)."""
+"""Handles HELLO, the gossip between members, and reverse dialing (docs/internals/PROTOCOL.md)."""
 
 from __future__ import annotations
 
