@@ -80,7 +80,7 @@ def clients(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
 
 def folders_and_links(page: Pages, a: Machine) -> None:
     """S3 and USING: move folders to and from the bucket `photos`, and share them."""
-    for prefix in ("s3 mb", "s3 rb", "ls --versions s3://", "store DIR --name=s3://"):
+    for prefix in ("s3 mb drafts", "s3 rb", "ls --versions s3://", "store DIR --name=s3://"):
         a.alice(page(f"p2pfs-cli {prefix}", DIR="photos"))
     a.alice("cd $(mktemp -d); " + page("p2pfs-cli get s3://photos/2024/"))
     a.alice("p2pfs-cli store --name=backup/a a.jpg")
