@@ -416,8 +416,11 @@ class Daemon:
         os._exit(1)
 
     def _reload(self) -> None:
-        if self._stop_requests:
-            return
+        with self._node.services.reloading:
+            if not self._stop_requests:
+                self._apply_config()
+
+    def _apply_config(self) -> None:
         self._notifier.reloading()
         try:
             config, applied, need_restart = merge_reloadable(self._config, green.run_once("reload", self._read_config))

@@ -115,6 +115,8 @@ class Services:
     """The history of the cluster's space, in the order of recording."""
     alerts: dict[str, TargetState] = field(default_factory=dict)
     """What this node knows about each of its targets for alerts."""
+    reloading: green.Semaphore = field(default_factory=green.Semaphore)
+    """Held while the configuration is read and applied."""
     mirror_added: green.Event = field(default_factory=green.Event)
     is_provisioning: bool = False
     """Whether `p2pfs-node s3` has yet to create its key and buckets. Health checks fail until it has."""

@@ -13,6 +13,7 @@ from p2pfs.config import Config, load
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.pins import Pin
 from p2pfs.daemon import Daemon
+from p2pfs.node.handlers.admin import alerts
 from p2pfs.node.node import Node
 from p2pfs.systemd import Notifier
 
@@ -47,6 +48,21 @@ def test_reload_does_disk_io_off_the_event_loop(tmp_path: Path, monkeypatch: pyt
         Daemon(node, config, read, Notifier())._reload()
         assert node.identity.clusters != before
         assert len(threads) > 4 and threading.get_ident() not in threads
+    finally:
+        node.stop()
+
+
+def test_a_test_alert_waits_for_the_reload_that_is_under_way(tmp_path: Path) -> None:
+    def configured(*more: str) -> Config:
+        return load(None, [f"node.data_dir={tmp_path}", "node.listen=127.0.0.1:0", *more], {})
+
+    node = Node(configured())
+    node.start()
+    try:
+        daemon = Daemon(node, node.config, lambda: configured("alerts.command=true"), Notifier())
+        green.Group("signal").spawn("reload", daemon._reload)
+        green.sleep(0)
+        assert alerts._test(node.services) == {"command": ""}
     finally:
         node.stop()
 

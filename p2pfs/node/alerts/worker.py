@@ -95,10 +95,10 @@ class AlertWorker(Worker):
         return own
 
     def _update(self, target: str, status: dict[str, Any]) -> None:
-        options, schedule = self._targets.config.alerts, self._schedules[target]
+        config, schedule = self._targets.config, self._schedules[target]
         condition, (last, old_error, _) = Condition.of(status), self._states[target]
-        may_remind = abs(time.time() - last.at) >= options.repeat
-        if not (event := schedule.due(time.monotonic(), condition, last.condition, options.delay, may_remind)):
+        may_remind = abs(time.time() - last.at) >= config.alerts.repeat
+        if not (event := schedule.due(time.monotonic(), condition, last.condition, config.alerts.delay, may_remind)):
             if condition.is_fine and last.condition.is_fine:
                 self._set(target, last)
             return

@@ -255,7 +255,8 @@ def test_s3_settings_are_read_as_env_files_give_them(line: str) -> None:
     values = {"MINIO_ROOT_USER": "root", "MINIO_ROOT_PASSWORD": "password", "P2PFS_S3_BUCKETS": "one,two"}
     environ = dict(line.format(*item).split("=") for item in values.items())
     ini.trim_variable_names(environ)
-    assert s3_quickstart.pop_settings(environ) == ("root", "password", {"one": "", "two": ""}, [], [], "") and not environ
+    assert s3_quickstart.pop_settings(environ) == ("root", "password", {"one": "", "two": ""}, [], [], "")
+    assert not environ
 
 
 def test_s3_secret_keeps_its_own_quotes_and_is_checked_first() -> None:

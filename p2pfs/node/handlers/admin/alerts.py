@@ -12,6 +12,8 @@ from p2pfs.node.alerts.worker import make_alert
 from p2pfs.node.services import Services
 from p2pfs.node.status.report import status_report
 
+RELOAD_S = 20.0
+
 
 def alerts(services: Services, session: Session, line: Line) -> None:
     """ALERTS: `state` returns what each target was last told, and `test` each one's error for a new message."""
@@ -21,6 +23,7 @@ def alerts(services: Services, session: Session, line: Line) -> None:
 
 
 def _test(services: Services) -> dict[str, str]:
+    services.reloading.wait(RELOAD_S)  # `systemctl reload` returns once it has sent the signal
     config = services.config
     if not (targets := Targets(config)).names:
         raise errors.ConfigError(f"{config.node.name} has no [alerts] webhooks or command; set one, and reload it")
