@@ -256,6 +256,7 @@ def test_editing_a_lifecycle_rule_keeps_its_other_parts_and_other_rules(page: Pa
     page.fill(id="tmp")
     page.submit()
     page.confirm("older than 30 days will be deleted permanently")
+    page.wait(lambda: not page.all(".toast"), "the toast, which lies over the last rule, is gone")
     page.press(f"Edit: {MARKUP}")
     page.fill(expire_days="10")
     page.submit()
