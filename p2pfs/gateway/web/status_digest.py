@@ -26,8 +26,6 @@ _EFFECT = re.compile(
 """What follows from an absent node or disk, and has no remedy of its own then."""
 _FIRST_CLAUSE = re.compile(r"(?:\([^()]*\)|[^;]|;(?! ))*")
 _NO_SPACE = re.compile(r"\S+ is nearly full|the disks are \d+ % full|stores need \d+ \w+ with free space")
-_FALLBACK = re.compile(r"(?<=new content gets )\d+ (?=replicas)")
-"""The replicas that are wanted in place of parity. Fewer may be possible, and the page has that number."""
 _DEAD = "dead: "
 
 
@@ -75,7 +73,6 @@ def digest(status: Status) -> Digest:
 def _issue(reason: str, is_absence: bool) -> Issue:
     what = next(_FIRST_CLAUSE.finditer(reason))[0]
     do = reason[len(what) + 2 :]
-    what = _FALLBACK.sub("", what)
     if what.startswith(_DEAD):
         what = f"{what.removeprefix(_DEAD)} is dead" + (f"; {do.partition('; ')[0]}" if do else "")
         do = "bring it back (`p2pfs-cli doctor` on its machine shows the cause), or forget it if it is gone for good"

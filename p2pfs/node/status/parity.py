@@ -72,7 +72,7 @@ def parity_notes(services: Services, older: Sequence[str], without_isal: Sequenc
 
 
 def _layout_note(services: Services, policy: Redundancy) -> ParityNote | None:
-    fallback = f"new content gets {policy.replicas} replicas, and is converted later"
+    fallback = "new content gets replicas, and is converted later"
     if new_stripe_survival(services, policy) is not None:
         return _spare_note(services.stripes.exchange.topology().for_new_blocks(), policy)
     if reason := too_few_disks(services, policy):
