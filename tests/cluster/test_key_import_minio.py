@@ -113,6 +113,7 @@ def test_what_an_imported_key_may_do_minio_allowed(old: tuple[int, Path], node: 
     assert rows.keys() == EXPECTED.keys()
     assert imported == {name: (it.role, ",".join(it.buckets), it.prefix) for name, it in EXPECTED.items() if it}
     assert rows["embedded"]["name"] == "loki" and abs(rows["embedded"]["expires"] - EXPIRES) < 5
+    assert rows["readwrite"]["expires"], "without any limit, it would administer the cluster in the console"
 
     ports = old[0], int(node.options["s3.listen"].rpartition(":")[2])
     for port, path in itertools.product(ports, ("/one", "/two", "/one/kept", "/two/kept")):

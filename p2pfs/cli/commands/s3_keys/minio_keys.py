@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
 _EXPIRY_SLACK_S = 60
 """A node counts a lifetime by its own clock, so the same import gives a slightly different expiry."""
+_NOMINAL_LIFETIME_S = 50 * 365 * 86400
+"""For a key that may do everything in S3. Without any limit it would also administer the cluster in the console."""
 _OVERRIDE = "--profile=ACCESS_KEY --ignore-policy --role=ROLE [--bucket=BUCKET]"
 
 
@@ -80,6 +82,8 @@ def _import_key(
         if not is_same or (present.expires or math.inf) > expires + _EXPIRY_SLACK_S:
             raise errors.UsageError("it exists with other rights or a later expiry")
         return {"result": "exists", **row, "name": present.name, "expires": present.expires}
+    if rights == Rights() and not call.options["--role"]:
+        expires = min(expires, now + _NOMINAL_LIFETIME_S)
     if call.options["--dry-run"]:
         return {"result": "importable", **row, "name": label, "expires": None if expires == math.inf else expires}
     new = call.client.new_access_key(
