@@ -201,4 +201,4 @@ Next, as root (`p2pfs-cli manual start` has the details):
   2. Make a recovery kit, and keep it on another machine. Without it, the keys die with the system disk.
        p2pfs-cli recovery-kit --passphrase node.kit
   3. For backups with restic, make a key that cannot destroy them:
-       p2pfs-cli s3 key new --role=restic --bucket=backups"""
+       p2pfs-cli s3 mb backups && p2pfs-cli s3 key new --role=restic --bucket=backups"""

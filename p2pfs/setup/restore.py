@@ -154,7 +154,8 @@ def _next_steps(data_dir: Path, are_buckets_open: bool) -> list[str]:
         return [*lines, "Another member does that."]
     is_closed = has_buckets and not are_buckets_open
     return [
-        *lines, "It knows no other member. Once it runs, and you have checked `p2pfs-cli ls`, accept what it has:",
+        *lines, "It knows no other member. Once it runs, check its pins with `p2pfs-cli ls`"
+        f"{' and its buckets with `p2pfs-cli ls s3://`' * (has_buckets and are_buckets_open)}, and accept what it has:",
         *(["  p2pfs-cli ledger accept-loss    # buckets are closed until then"] if is_closed else []),
         f"  touch {shlex.quote(str(data_dir / ACCEPT_LOSS))}    # and restart the node",
     ]

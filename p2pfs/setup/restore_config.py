@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from p2pfs import errors
+from p2pfs.client.rpc.connection_pool import SYSTEM_SOCKET
 from p2pfs.config import ALL_OPTIONS, Config, load, new_secret, split_address, to_ini, value_types
 from p2pfs.config.oidc import PROVIDERS, Provider
 from p2pfs.config.options import PRIVATE_OPTIONS, WEBHOOK_OPTIONS
@@ -121,7 +122,8 @@ class RestoredConfig:
             is_output = ALL_OPTIONS[name].kind in _OUTPUTS and name not in (*_OWN_CA, *_HTTPS, SECRET_OPTION)
             folder = Path(text).parent
             if is_output and name not in self._given and folder != self._data_dir and not os.path.isdir(folder):
-                self.remarks.append(f"There is no directory {folder}, so {name} has its default.")
+                if text != SYSTEM_SOCKET:  # the service sets that itself
+                    self.remarks.append(f"There is no directory {folder}, so {name} has its default.")
                 del settings[name]
 
     def _webhook(self, it: Webhook, stem: str) -> Webhook:

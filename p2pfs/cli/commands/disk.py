@@ -40,8 +40,8 @@ def _forget(call: Invocation) -> int:
     impact = forget_warnings.warn(call, lambda: call.client.forget_disk_impact(name))
     change = call.client.forget_disk(name)
     call.output.result(jsonable(change) | impact, (
-        f"forgot the disk {change.id}; mount a new disk at {change.path} or remove it from [storage] disks, then "
-        "reload the node"
+        f"forgot the disk {change.id}; mount a new one and create {change.path} on it for the node's user, or remove "
+        "that from [storage] disks. Then reload the node"
     ))
     return 0
 

@@ -151,7 +151,7 @@ class Alert(NamedTuple):
 
     @property
     def text(self) -> str:
-        """The problems with their remedies, worst first."""
+        """The problems with their remedies."""
         if self.is_fine:
             return "Nothing needs attention."
         data = "\n".join(f"- {it}" for it in self.reasons).encode(errors="replace")

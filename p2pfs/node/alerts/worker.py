@@ -32,7 +32,9 @@ SAVED_KEY = "alerts"
 
 def make_alert(event: str, status: dict[str, Any]) -> Alert:
     """Return the message for a response to STATUS."""
-    return Alert(event, status["verdict"], Condition.of(status).is_fine, status["node"], status["reasons"])
+    absences = {it["reason"] for it in status["advice"] if it["action"].startswith("bring-back-")}
+    reasons = sorted(status["reasons"], key=lambda it: it not in absences)  # a phone shows only the beginning
+    return Alert(event, status["verdict"], Condition.of(status).is_fine, status["node"], reasons)
 
 
 class AlertWorker(Worker):

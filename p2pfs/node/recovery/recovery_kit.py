@@ -35,7 +35,7 @@ def kit_remark(services: Services) -> str:
     catalog = services.replicated_catalog
     with contextlib.suppress(errors.P2pfsError):
         if (saved := catalog.run(catalog.catalog.get_meta, SAVED_KEY)) is None:
-            return "it has no recovery kit, so its keys would be lost with its system disk"
+            return "no recovery kit was made since it was set up or restored; only a kit saves its keys"
         contents = make_kit(services, list(services.master_keys.keyring.keys.values())).contents()
         if lacking := [contents[it] for it in sorted(contents.keys() - set(saved.split()))]:
             return f"its recovery kit lacks {lacking[0]}{' and more' * (len(lacking) > 1)}"

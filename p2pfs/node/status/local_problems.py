@@ -37,9 +37,9 @@ def _catalog_problems(services: Services) -> list[Problem]:
         return []
     return [Problem("at-risk", (
         f"the catalog of {services.caller.name} was damaged or restored and may lack pins, so it collects no garbage; "
-        "it recovers from any member with a complete catalog. Otherwise stop it, copy its catalog files to a safe "
-        "place, and put catalog.jsonl back from a backup (p2pfs-cli manual recovery); or create the file "
-        "`catalog.accept-loss` in its data directory to give those pins up, and restart it"
+        "it recovers from any member with a complete catalog. Otherwise, if `p2pfs-cli ls` lacks no pin that you need, "
+        "create the file `catalog.accept-loss` in its data directory, and restart it; if it does, put catalog.jsonl "
+        "back from a backup (p2pfs-cli manual recovery)"
     ), (*[Advice("wait")] * (services.cluster.size > 1), Advice("inspect", services.caller.name)))]
 
 
