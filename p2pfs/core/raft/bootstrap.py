@@ -38,10 +38,14 @@ class Bootstrap:
         self._required: set[str] = set()
         self._granted: set[str] = set()
 
+    def has_promised(self, now_s: float) -> bool:
+        """Return whether another member is about to create the ledger."""
+        return bool(self._promised_to) and now_s < self._until_s
+
     def begin(self, now_s: float, members: Iterable[str]) -> bool:
         """Start a bootstrap with the known `members`. Return False if this node has made a promise to another founder.
         """
-        if self._promised_to and now_s < self._until_s:
+        if self.has_promised(now_s):
             return False
         self._promised_to, self._is_founder = "", True
         self._required, self._granted = {self._me, *members}, {self._me}
@@ -69,7 +73,7 @@ class Bootstrap:
         self, now_s: float, founder: str, voters: tuple[str, ...], members: Iterable[str]
     ) -> BootstrapReply:
         """Respond to a founder. `voters` are those of the local ledger, if any; `members` is as in `begin`."""
-        is_free = not self._promised_to or now_s >= self._until_s or self._promised_to == founder
+        is_free = not self.has_promised(now_s) or self._promised_to == founder
         is_promised = not voters and not self._is_founder and is_free
         if is_promised:
             self._promised_to, self._until_s = founder, now_s + PROMISE_S

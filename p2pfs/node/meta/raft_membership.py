@@ -34,6 +34,8 @@ SEARCH_S = 0.3
 ABANDON_AFTER_S = 2.0
 """After this time a request is abandoned if the way to the leader has changed, because the peer may be frozen."""
 BOOTSTRAP_TIMEOUT_S = 10.0
+FIRST_VOTERS_S, FIRST_VOTERS_STEP_S = 8.0, 0.05
+"""How long a founder waits for its voters. An older member finds the new ledger only after POLL_S."""
 _LEARN_POOL = "learn"
 
 
@@ -77,7 +79,7 @@ class RaftCluster:
         raft_node, raft = self._raft_node, self._raft_node.raft
         if raft.voters and not raft.needs_catch_up and not raft_node.catch_up_from:
             return 1.0
-        pause_s = SEARCH_S if raft.voters else POLL_S
+        pause_s = SEARCH_S if raft.voters or self._bootstrap.has_promised(now_s()) else POLL_S
         peer = self._pick_source()
         if peer is None:
             return pause_s
@@ -307,6 +309,7 @@ class RaftCluster:
         """Ensure that a ledger exists. Raises Unready or Refused if a member that might have one is unreachable."""
         if not self._raft_node.raft.voters and not self.find_ledger():
             self._create_ledger()
+        self._lock.wait(FIRST_VOTERS_S)  # another request may be the founder
 
     def _create_ledger(self) -> None:
         with self._lock:
@@ -324,6 +327,17 @@ class RaftCluster:
                 log.info("this node is creating the ledger for buckets and objects")
             finally:
                 self._bootstrap.end()
+            self._await_voters()
+
+    def _await_voters(self) -> None:
+        """A new ledger has one voter. Writes that it acknowledged alone would not survive its loss."""
+        raft_node, end = self._raft_node, time.monotonic() + FIRST_VOTERS_S
+        while raft_node.cluster.live_peers() and time.monotonic() < end:
+            voters = raft_node.applied.voters
+            if voters and next_voters(voters, self._candidates(), self._out_after_s) == voters:
+                return
+            self._raft_ids_changed.set()
+            green.sleep(FIRST_VOTERS_STEP_S)
 
     def _request_promise(self, id: str) -> bool:
         """Ask a member to promise not to bootstrap. Returns True if a ledger exists, after starting to fetch it."""
