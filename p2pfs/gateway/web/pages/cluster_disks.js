@@ -59,7 +59,7 @@ async function forget(disk) {
     run: (query) => api(`disks/${disk.id}`, { method: "DELETE", query }),
     typed: ({ impact }) => impact.warnings.length > 0 && disk.path,
   });
-  if (isDone) toast(`Forgot ${disk.path}. Mount a new disk there or remove it from [storage] disks, then reload the node.`);
+  if (isDone) toast(`Forgot ${disk.path}. Create it on a new disk or remove it from [storage] disks, then reload the node.`);
 }
 
 function actions(disk) {
