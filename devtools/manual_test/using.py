@@ -91,7 +91,7 @@ def folders_and_links(page: Pages, a: Machine) -> None:
     a.alice(page("p2pfs-cli share revoke", LINK=links[0].split()[0]))
 
 
-def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> None:
+def buckets(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
     """S3: run a standalone server, migrate from it to the cluster, and use the cluster's buckets."""
     d.alice(FILES)
     server_pid = d.alice(
@@ -103,7 +103,8 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
 
     output = a.alice(page("p2pfs-cli s3 key new  ") + "export -p | grep AWS_ >> .variables")
     spare = output.partition("KEY_ID=")[2].split()[0]
-    a.root(f"echo {d.ip} old >> /etc/hosts")
+    for machine in (a, b, c):  # the Raft leader copies
+        machine.root(f"echo {d.ip} old >> /etc/hosts")
     a.alice(write_command("minio.env", f"MINIO_ROOT_USER={key}\nMINIO_ROOT_PASSWORD={secret}\n"))
     a.alice(page("p2pfs-cli mirror add --credentials=minio.env").replace("https://minio:9000", "http://old:4881"))
     a.alice(page("p2pfs-cli mirror sync --wait old"))

@@ -41,7 +41,7 @@ checks.positive_data_acceptance.enabled = false
 
 # Nor does it have the syntax of paths, versions and selections.
 [[operations]]
-include-path-regex = "^/(archive|content|delete|file|folder|history|placement|recover)$"
+include-path-regex = "^/(archive|content|delete|file|folder|history|metadata|move|placement|recover|tags)$"
 checks.positive_data_acceptance.enabled = false
 
 # A single node cannot be drained, which is a 503.

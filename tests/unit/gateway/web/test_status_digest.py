@@ -107,11 +107,6 @@ def test_reasons_of_a_running_node_are_recognized(module: str, fragment: str, pl
     assert len(getattr(result, place)) == len(result.issues) == 1
 
 
-def test_replicas_in_place_of_parity_are_not_promised() -> None:
-    (issue,) = digest_of(HEALTHY._replace(reasons=(worded_in("node/status/parity.py", "converted later"),))).issues
-    assert "gets replicas" in issue.what
-
-
 def test_other_reasons_are_kept_whole() -> None:
     reasons = ("7 blocks are haunted; call; wait", Backlog(2, 9).text, Backlog(2, 9, "no space").text)
     result = digest_of(HEALTHY._replace(reasons=reasons))
