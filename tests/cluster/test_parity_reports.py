@@ -141,5 +141,6 @@ def test_a_code_that_is_too_wide_is_explained(tmp_path: Path) -> None:
         assert "it got replicas and is converted later" in node.cli("store", str(file)).stderr
         assert "waiting for conversion to parity 4+2" in node.cli("stat", "file").stdout
         assert any("needs 6 disks" in it and "use parity 2+2" in it for it in node.status()["reasons"])
+        assert "so new content gets replicas," in str(node.status()["reasons"])  # fewer than M+1 may be possible
         assert "! parity 4+2 needs 6 disks" in node.cli("doctor", check=False).stdout
         assert "more with 3 replicas" in node.cli("df").stdout
