@@ -13,7 +13,7 @@ from devtools.bench.bench import Bench, cli
 from devtools.bench.table import BenchRow, Goal, Series
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.disk_census import DiskCensus, count_root, count_stripes
-from devtools.harness.parity import StripeWatch
+from devtools.harness.parity import StripeWatch, repair_read_bytes
 from devtools.harness.processes import MIB, Cost
 from devtools.harness.s3 import S3Client, make_key
 from p2pfs import Client
@@ -172,9 +172,10 @@ def parity_repair(bench: Bench) -> None:
             watch, victims = StripeWatch(cluster, TIMEOUT_S), cluster.nodes[-2:]
             damaged = [it for it in watch.count().stripes if it.nodes & {node.name for node in victims}]
             lost_bytes = _block_bytes(victims)
+            before = repair_read_bytes(cluster.nodes[:-2])
             _kill_two(cluster)
             watch.await_settled(disks=2, nodes=2, allows_surplus=True)
-            read_bytes = sum(node.metric("p2pfs_stripe_repair_read_bytes_total") for node in cluster.running())
+            read_bytes = repair_read_bytes(cluster.running()) - before
             by_lost.append(read_bytes / lost_bytes)
             by_stripe.append(read_bytes / MIB / len(damaged))
     bench.add(BenchRow("eight nodes, 4+2, two lost: read by repair", "x lost", by_lost, Goal("<=", DATA_BLOCKS)))

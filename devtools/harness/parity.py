@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import sqlite3
 import time
+from collections.abc import Iterable
 from typing import Any
 
 from devtools.harness.cluster import Cluster, Node, wait_until
@@ -24,6 +25,11 @@ def pin_maps(node: Node) -> set[CID]:
 
     maps: set[CID] = wait_until(read, CATALOG_S, f"the catalog of {node.name} can be read")[0]
     return maps
+
+
+def repair_read_bytes(nodes: Iterable[Node]) -> float:
+    """Return what the repair of stripes has read, also to move the blocks that a store kept from slow members."""
+    return sum(node.metric("p2pfs_stripe_repair_read_bytes_total") for node in nodes)
 
 
 class StripeWatch:

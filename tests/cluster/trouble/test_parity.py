@@ -14,10 +14,10 @@ import pytest
 from devtools.chaos.faults import damage
 from devtools.harness.cluster import Cluster, Node, wait_until
 from devtools.harness.disk_census import count_root
-from devtools.harness.parity import StripeWatch
+from devtools.harness.parity import StripeWatch, repair_read_bytes
 from p2pfs import Client, errors
 from p2pfs.core.ipld.cid import CID
-from tests.cluster.trouble.disks import content, total
+from tests.cluster.trouble.disks import content
 from tests.cluster.trouble.test_disks import await_state, blocks, configure, make_disks, pull
 
 WAIT_S = 300
@@ -147,11 +147,12 @@ def test_repair_reads_a_stripe_once_when_two_nodes_go_out_one_after_the_other(tm
         watch = StripeWatch(cluster, WAIT_S)
         store(cluster[0], "file", 160)
         stripes = watch.await_settled(disks=2, nodes=2).stripes
+        before = repair_read_bytes(cluster.nodes[:6])
         for victim in cluster.nodes[6:]:
             victim.kill()
             wait_until(lambda it=victim: cluster[0].states()[it.name] == "dead", WAIT_S, "it is declared dead")
         watch.await_settled(disks=2, nodes=2)
-        read_blocks = total(cluster.running(), "p2pfs_stripe_repair_read_bytes_total") // LEAF_BYTES
+        read_blocks = (repair_read_bytes(cluster.running()) - before) // LEAF_BYTES
         assert 0 < read_blocks <= 5 * len(stripes)  # k, and a few more where displaced blocks move
 
 
