@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import itertools
 import time
 
 from devtools.bench.bench import Bench, pids
 from devtools.bench.s3 import CLIENTS, small
 from devtools.bench.table import BenchRow
 from devtools.harness import raft
-from devtools.harness.cluster import wait_until
+from devtools.harness.cluster import Node, wait_until
 from devtools.harness.s3 import make_key
-from devtools.harness.webhook import receiving, rules_document
+from devtools.harness.webhook import Message, Receiver, receiving, rules_document
 
 NO_RULES = rules_document()
 
@@ -35,13 +36,26 @@ def events(bench: Bench) -> None:
             measure(NO_RULES)  # all later runs find their keys and blocks stored
             plain, dead = zip(*((measure(NO_RULES), measure(rules_document("hook"))) for _ in range(bench.runs)),
                               strict=True)
-            receiver.status = lambda message: 200
-            wait_until(lambda: receiver.messages, 60, "delivery resumes")
-            begin, backlog = time.monotonic(), leader.metric("p2pfs_events_pending")
-            wait_until(lambda: len(receiver.messages) >= backlog, 600, "all are delivered")
-            delivery_rate = backlog / (time.monotonic() - begin)
+            arrivals = _accept_backlog(receiver, leader)
     for what, results in (("no rule", plain), ("a dead webhook", dead)):
         rates, costs = zip(*results, strict=True)
         bench.add(BenchRow(f"S3: small PUTs with {what}, {CLIENTS} clients", "objects/s", rates, cpu_s=costs,
                            cpu_per="1000 objects"))
-    bench.add(BenchRow(f"S3: delivery of {backlog:,.0f} waiting events", "events/s", [delivery_rate]))
+    # The sender may have to sit out one more backoff, which would outweigh a short backlog.
+    *gaps_s, pause_s = sorted(later - earlier for earlier, later in itertools.pairwise(arrivals))
+    bench.add(BenchRow(f"S3: delivery of {len(arrivals):,} waiting events", "events/s", [len(gaps_s) / sum(gaps_s)]))
+    bench.add(BenchRow("its longest pause, which that rate leaves out", "s", [pause_s]))
+
+
+def _accept_backlog(receiver: Receiver, leader: Node) -> list[float]:
+    """Let the webhook recover, and return the times at which the waiting events arrive."""
+    arrivals: list[float] = []
+
+    def accept(message: Message) -> int:
+        arrivals.append(time.monotonic())
+        return 200
+
+    backlog = leader.metric("p2pfs_events_pending")
+    receiver.status = accept
+    wait_until(lambda: arrivals and len(arrivals) >= backlog, 600, "all are delivered")
+    return sorted(arrivals)
