@@ -65,6 +65,11 @@ def save(data_dir: str | os.PathLike[str], verified_at: Sequence[int], saved_at:
     write_atomically(os.path.join(data_dir, FILE), text + _checksum(text))
 
 
+def save_unknown(data_dir: str | os.PathLike[str]) -> None:
+    """Record that no shard is verified, for a new data directory with older blocks. Raises like `save`."""
+    save(data_dir, (0,) * SHARDS, 0)
+
+
 def _checksum(text: bytes) -> bytes:
     return b"xxh3 %s\n" % xxhash.xxh3_64_hexdigest(text).encode()
 

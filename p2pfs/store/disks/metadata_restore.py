@@ -15,6 +15,7 @@ from typing import NamedTuple, TypeVar
 
 from p2pfs import errors
 from p2pfs.store import datadir, layout
+from p2pfs.store.blocks import scrub_state
 from p2pfs.store.disks import registry
 from p2pfs.store.disks.disk_identity import Directory
 from p2pfs.store.disks.disk_queue import DiskQueue
@@ -187,6 +188,7 @@ def check_mounted(data_dir: str, manifest: Manifest) -> None:
 
 def _write_files(data_dir: str, disk: str, manifest: Manifest, opens_buckets: bool) -> None:
     _remove_files(data_dir)
+    scrub_state.save_unknown(data_dir)
     # Even without a catalog in the copy, this header says that pins may be missing.
     headers = {CATALOG: catalog_dump.header_line({INCOMPLETE_KEY: "yes"})}
     if LEDGER in manifest.files:
@@ -208,7 +210,7 @@ def ledger_header(stored: bytes, opens_buckets: bool) -> bytes:
 
 def _remove_files(data_dir: str, *more: str) -> None:
     try:
-        for name in (*JOURNALS, *SMALL_FILES, *more):
+        for name in (*JOURNALS, *SMALL_FILES, scrub_state.FILE, *more):
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(os.path.join(data_dir, name))
     except OSError as error:

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
+from p2pfs.store.blocks import scrub_state
 from p2pfs.store.datadir import is_data_dir, prepare_data_dir, write_atomically
 from p2pfs.store.disks import registry
 from p2pfs.store.disks.disk_identity import Directory
@@ -67,6 +68,11 @@ class Machine:
 @pytest.fixture
 def machine(tmp_path: Path) -> Machine:
     return Machine(tmp_path)
+
+
+def test_restored_node_does_not_count_its_old_blocks_as_verified(machine: Machine) -> None:
+    machine.restore()
+    assert set(scrub_state.load(machine.new).verified_at) == {0}
 
 
 def test_appends_reuse_the_stored_file_even_after_a_restart(machine: Machine) -> None:
