@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import shlex
+
 from p2pfs.config import is_loopback, new_secret, split_address
+from p2pfs.config.value_types import is_wildcard
 from p2pfs.node.members.invitations import DEFAULT_TTL_S, Invitations
 from p2pfs.setup.node_files import NodeFiles
 from p2pfs.setup.service_user import is_service_config
@@ -22,8 +25,12 @@ def init(path: str, options: list[str]) -> list[str]:
         if split_address(address)[1] == 0:
             return lines  # the port is unknown until the node runs; use `p2pfs-cli invite` then
         token, _ = Invitations(config.node.data_dir).invite(address, identity.clusters[0], DEFAULT_TTL_S, is_once=False)
-    config_flag = f"-c {files.file} " if is_service_config(files.file) else ""
-    lines += ["", "Then, within an hour, on each machine that is to join:", f"  p2pfs-node join {config_flag}{token}"]
+    command = ["p2pfs-node", "join"]
+    if is_service_config(files.file):
+        command += ["-c", str(files.file)]
+    if config.s3.listen and is_wildcard(config.s3.listen):
+        command += ["-o", f"s3.listen={config.s3.listen}"]
+    lines += ["", "Then, within an hour, on each machine that is to join:", f"  {shlex.join(command)} {token}"]
     lines += ["p2pfs-cli invite prints another token at any time. Keep tokens secret: anyone who has one can join."]
     if is_loopback(address):
         lines += [f"{address} can be reached from this machine only; for others, begin with --listen=HOST:PORT."]

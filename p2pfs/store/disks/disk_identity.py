@@ -104,7 +104,7 @@ def check_adoptable(path: str, known: Registry) -> None:
             if has_blocks else "it is not mounted, or was replaced"
         )
     if not os.path.isdir(path):
-        raise errors.Refused("there is no such directory; create it, and reload the node")
+        raise errors.Refused("there is no such directory; mount its disk, create it there, and reload the node")
     expected = known.mount_points.get(path)
     if expected is not None and not Path(registry.mount_point(path)).is_relative_to(expected):
         raise errors.Refused(f"it is not on a disk mounted at {expected}, as it was before")

@@ -54,6 +54,14 @@ def test_init_writes_a_configuration_that_can_be_used(tmp_path: Path) -> None:
     assert sum("p2pfs-node join p2pfs-join-" in line for line in lines) == 1
 
 
+@pytest.mark.parametrize(("listen", "flag"), [
+    ("0.0.0.0:4881", "-o s3.listen=0.0.0.0:4881 "), ("[::]:4881", "-o 's3.listen=[::]:4881' "), ("10.0.0.1:4881", ""),
+])
+def test_printed_join_serves_s3_too_if_the_address_fits_any_machine(tmp_path: Path, listen: str, flag: str) -> None:
+    options = [f"node.data_dir={tmp_path / 'data'}", "node.listen=10.0.0.1:4801", f"s3.listen={listen}"]
+    assert f"p2pfs-node join {flag}p2pfs-join-" in "\n".join(init(str(tmp_path / "node.ini"), options))
+
+
 def test_init_without_a_current_folder_says_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "gone").mkdir()
     monkeypatch.chdir(tmp_path / "gone")
