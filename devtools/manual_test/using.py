@@ -107,7 +107,7 @@ def buckets(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None
         machine.root(f"echo {d.ip} old >> /etc/hosts")
     a.alice(write_command("minio.env", f"MINIO_ROOT_USER={key}\nMINIO_ROOT_PASSWORD={secret}\n"))
     a.alice(page("p2pfs-cli mirror add --credentials=minio.env").replace("https://minio:9000", "http://old:4881"))
-    a.alice(page("p2pfs-cli mirror sync --wait old"))
+    a.alice(page("p2pfs-cli mirror sync --wait old") + page("p2pfs-cli mirror rm --force old"))
     d.alice(f"kill {server_pid}; tail --pid={server_pid} -f /dev/null")
     server_pid = d.root(f"{page('p2pfs-node s3 --data=/data')} &> said & echo $!")
     d.until("grep AWS_SECRET said")

@@ -85,7 +85,8 @@ def contents(s3: Any, bucket: str, operation: str = "list_object_versions", **qu
 
 @pytest.mark.skipif(not shutil.which("minio"), reason=minio.MISSING)
 def test_move_from_minio_over_https_as_the_manual_says(mirror: Site, tmp_path) -> None:
-    first, last = code_blocks((ROOT / "docs" / "START.md").read_text().partition("## Move from MinIO")[2], "sh")
+    walk = (ROOT / "docs" / "START.md").read_text().partition("## Move from MinIO")[2]
+    first, last, clean_up = code_blocks(walk, "sh")
     (env := tmp_path / "minio.env").write_text(
         f"MINIO_ROOT_USER={ACCESS}\nMINIO_ROOT_PASSWORD={SECRET}\nAWS_CA_BUNDLE=public.crt\n"
     )
@@ -126,6 +127,8 @@ def test_move_from_minio_over_https_as_the_manual_says(mirror: Site, tmp_path) -
         old.delete_object(Bucket="bench", Key="page")
         run(last)
         assert mirror.client.mirrors()[0].received_bytes == before.received_bytes + 3
+        run(clean_up)
+        assert not mirror.client.mirrors()
         for bucket in ("bench", "locked"):
             assert contents(mirror.boto, bucket) == contents(old, bucket)
         for name in settings:
