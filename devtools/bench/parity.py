@@ -12,12 +12,11 @@ from pathlib import Path
 from devtools.bench.bench import Bench, cli
 from devtools.bench.table import BenchRow, Goal, Series
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
-from devtools.harness.disk_census import DiskCensus, count_root, count_stripes
+from devtools.harness.disk_census import DiskCensus, count_root
 from devtools.harness.parity import StripeWatch, repair_read_bytes
 from devtools.harness.processes import MIB, Cost
 from devtools.harness.s3 import S3Client, make_key
 from p2pfs import Client
-from p2pfs.core.ipld.cid import CID, DAG_JSON
 
 CODE = "4+2"
 DATA_BLOCKS = 4
@@ -105,21 +104,7 @@ def parity_space(bench: Bench) -> None:
 
 def _await_no_surplus(cluster: Cluster) -> None:
     """Wait for the extra copies to go that a store makes when a member is slow. They stay for half of `gc_grace`."""
-    watch = StripeWatch(cluster, TIMEOUT_S)
-    maps = [CID(DAG_JSON, block) for block, path in watch.disks()[0].blocks.items() if _is_map(path)]
-
-    def is_done() -> bool:
-        stripes = count_stripes(watch.disks(), maps).stripes
-        uses = collections.Counter(block for it in stripes for block in it.places)
-        return all(len(copies) <= uses[block] for it in stripes for block, copies in it.places.items())
-
-    wait_until(is_done, TIMEOUT_S, "the surplus is dropped")
-
-
-def _is_map(path: Path) -> bool:
-    with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
-        return file.read(8) == b'{"code":'
-    return False
+    wait_until(lambda: not any(node.status()["temporary_bytes"] for node in cluster), TIMEOUT_S, "no surplus is left")
 
 
 def _block_bytes(nodes: list[Node]) -> int:
