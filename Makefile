@@ -11,7 +11,7 @@ READY = .venv/.ready
 export PATH := $(CURDIR)/.peers/bin:$(PATH)
 SOURCES = p2pfs tests setup.py bin/p2pfs-node bin/p2pfs-cli devtools
 
-.PHONY: help venv demo test test-trouble check chaos fuzz bench bench-dedup bench-peers bench-scale deb image dist lint format reference clean
+.PHONY: help venv bytecode demo test test-trouble check chaos fuzz bench bench-dedup bench-peers bench-scale deb image dist lint format reference clean
 
 help:  ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' Makefile
@@ -51,15 +51,19 @@ test-trouble: $(READY)  ## real nodes that fail, fill up, are attacked and heal;
 check: $(READY)  ## all that CI does not run, as root: unattended, resumable, and one table at the end (docs/internals/TESTING.md)
 	$(BIN)/python -m devtools.check $(ARGS)
 
+# With PYTHONDONTWRITEBYTECODE set, every measured process would otherwise compile the source.
+bytecode: $(READY)
+	$(BIN)/python -m compileall -q p2pfs
+
 # ARGS: make bench ARGS='--runs=3 one three'; --help lists the rows, some of which are slow and only run when named
-bench: $(READY)  ## one table of figures, each beside the wanted one and a reference of this machine
+bench: bytecode  ## one table of figures, each beside the wanted one and a reference of this machine
 	$(BIN)/python -m devtools.bench $(ARGS)
 
-bench-dedup: $(READY)  ## stored bytes and time of version series, by chunker and beside restic and borg (docs/internals/DEDUPLICATION.md)
+bench-dedup: bytecode  ## stored bytes and time of version series, by chunker and beside restic and borg (docs/internals/DEDUPLICATION.md)
 	$(BIN)/python -m devtools.dedup $(ARGS)
 
 # ARGS: make bench-peers ARGS='--jobs=put,get p2pfs minio'; --install gets missing programs from conda-forge
-bench-peers: $(READY)  ## the same S3 jobs with p2pfs, MinIO, Garage and SeaweedFS, in one run (docs/internals/FIGURES.md)
+bench-peers: bytecode  ## the same S3 jobs with p2pfs, MinIO, Garage and SeaweedFS, in one run (docs/internals/FIGURES.md)
 	$(BIN)/python -m devtools.competitors $(ARGS)
 
 # ARGS: make chaos ARGS='--minutes=30 --seed=7'
@@ -67,7 +71,7 @@ chaos: $(READY)  ## seven nodes, users, S3 clients and seeded faults; every prom
 	$(BIN)/python -m devtools.chaos $(ARGS)
 
 # ARGS: make bench-scale ARGS='--most=100000 catalog node'
-bench-scale: $(READY)  ## what it costs as blocks, pins and members grow (docs/internals/FIGURES.md)
+bench-scale: bytecode  ## what it costs as blocks, pins and members grow (docs/internals/FIGURES.md)
 	$(BIN)/python -m devtools.scale $(ARGS)
 
 # ARGS: make fuzz ARGS='--minutes=5 cid car'; atheris, which guides it, has no wheel for some Pythons: then it is blind
