@@ -7,11 +7,9 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from devtools.harness.cluster import Cluster, Node
+from devtools.harness.cluster import Cluster, Node, wait_until
 from devtools.scale.measure import MIB, ScaleRow, seconds_of
-from devtools.scale.prefill import make_folders
 from p2pfs import errors
-from p2pfs.store.datadir import FORMAT, FORMAT_FILE
 
 TIMEOUT_S = 300.0
 QUIET_S = 10.0
@@ -26,9 +24,6 @@ def nodes(folder: Path, size: int) -> Iterator[ScaleRow]:
     for number in range(1, size):
         common = {key: value for key, value in first.options.items() if not key.startswith("node.")}
         cluster.nodes.append(Node(folder, f"node-{number}", common | {"cluster.seeds": first.address}))
-    for node in cluster:  # otherwise creating a quarter of a million directories would dominate the time
-        make_folders(node.data_dir)
-        (node.data_dir / FORMAT_FILE).write_text(f"{FORMAT}\n")
     try:
         for node in cluster:
             node.start(wait=False)
@@ -36,6 +31,7 @@ def nodes(folder: Path, size: int) -> Iterator[ScaleRow]:
         took_s = _until(cluster, lambda node: _alive(node) >= names)
         yield ScaleRow("real nodes: all know all, started together", size, took_s, "s",
                   f"{_deaths(cluster)} times one was called dead")
+        wait_until(lambda: first.status()["verdict"] == "healthy", TIMEOUT_S, "the cluster is healthy")
         yield ScaleRow("real nodes: resident, each", size, sum(node.memory() for node in cluster) / size / MIB, "MiB")
         yield ScaleRow("real nodes: cores in use when idle, all together", size, _idle_cores(cluster), "cores")
         path = folder / "file"
