@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import fcntl
 import hashlib
+import itertools
 import os
 import threading
 import time
@@ -378,20 +379,19 @@ def test_small_files_are_batched_and_resumed(
 ) -> None:
     tree = {b"%d" % i: b"small %d" % i for i in range(150)}
     cid = node.put(tree)
-    requests = 0
+    requests, has_written = itertools.count(), threading.Event()
     original = node._reads
 
     def fail_late(conn: FakeConnection, line: wire.Line) -> None:
-        nonlocal requests
-        requests += 1
-        if requests > 1:
+        if next(requests):
             conn.body(line.length)
+            has_written.wait(WAIT_S)  # an earlier failure would cut off the first batch, too
             raise errors.NotFound("nobody has it")
         original(conn, line)
 
     node.hooks["READS"] = fail_late
     with pytest.raises(errors.NotFound):
-        client.get(cid, "t")
+        client.get(cid, "t", progress=lambda it: it.bytes and has_written.set())
     assert not os.path.lexists("t")
     (part,) = here.iterdir()
     changes = {path.name: path.stat() for path in (part / "tree").iterdir() if path.stat().st_size}
