@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.plugins.skips import HAS_SHA, NO_SHA
+
 ROOT = Path(__file__).parents[2]
 FLAGS = ("-shared", "-fPIC", "-O1", "-g", "-fsanitize=address,undefined", "-fno-sanitize-recover=all")
 PROGRAM = """
@@ -36,7 +38,10 @@ pytestmark = pytest.mark.trouble
 
 @pytest.mark.parametrize(("module", "needs", "tests"), [
     ("p2pfs.net._bulk_tls", ["-lssl", "-lcrypto"], ["tests/green/greenlet_bulk_tls.py", "-k", "not python"]),
-    ("p2pfs.core.ipld._sha256", [], ["tests/unit/core/ipld/test_sha256.py", "-k", "not incremental and not forked"]),
+    pytest.param(
+        "p2pfs.core.ipld._sha256", [], ["tests/unit/core/ipld/test_sha256.py", "-k", "not incremental and not forked"],
+        marks=pytest.mark.skipif(not HAS_SHA, reason=NO_SHA),
+    ),
 ], ids=["tls", "sha256"])
 def test_under_sanitizers(tmp_path: Path, module: str, needs: list[str], tests: list[str]) -> None:
     pytest.importorskip(module, reason=f"{module} cannot be built or used on {platform.machine()} here",

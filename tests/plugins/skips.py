@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Generator
+from pathlib import Path
 from typing import TypeVar
 
 import pytest
 
+NO_SHA = "this CPU has no SHA extensions"
+HAS_SHA = "sha_ni" in Path("/proc/cpuinfo").read_text().split()
 ALLOWED = {
+    NO_SHA: "our SHA-256 cannot be loaded there, and hashlib serves",
     "native threads may not share a TLS stream": "it runs with --greenlets",
     "clients are plain processes": "it runs without --greenlets",
     "`ssl` cannot ask for new keys, and the extension was not built": "the same case runs with the extension",

@@ -15,8 +15,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.plugins.skips import HAS_SHA, NO_SHA
+
 extension = pytest.importorskip(
-    "p2pfs.core.ipld._sha256", reason="no compiler, or no SHA instructions: hashlib serves", exc_type=ImportError
+    "p2pfs.core.ipld._sha256", reason="the extension was not built" if HAS_SHA else NO_SHA, exc_type=ImportError
 )
 sha256 = extension.sha256
 
