@@ -179,7 +179,9 @@ def test_paused_downloads(site: Site, end) -> None:
             transfer.move(size)
         site.check_others_are_served()
         files = site.spooled()
-        assert files and not any(MARK in it for it in files)
+        assert not any(MARK in it for it in files)
+        # Sockets grow with use. Later they may take so much of each leaf that the rests fit into memory.
+        assert files or size > 1
     for transfer in downloads:
         end(transfer)
     wait_until(lambda: not site.spooled() and not site.client.transfers(), 60, "nothing is left of them")
