@@ -47,6 +47,7 @@ from devtools.bench.slow_clients import slow_clients
 from devtools.bench.small_files import small
 from devtools.bench.starting import overhead, ready
 from devtools.bench.table import HEAD, line
+from devtools.bench.thread_jobs import jobs
 from devtools.bench.three_nodes import far, three
 from devtools.bench.web import http, unused
 from devtools.bench.workers import workers
@@ -60,7 +61,7 @@ SLOW: dict[str, Callable[[Bench], None]] = {
     for row in (
         heal, audit, doubling, sparse, holes, attack, delay, workers, http, inside, s3, sse, lists, aws, shared,
         daily, failover, hdds, hdds_slow, hdd_nodes, hang, parity, parity_space, parity_repair, large_get, events,
-        slow_clients, raft_leader, mirror, mirror_far, mirror_idle, mirror_s3, sessions, mount,
+        slow_clients, raft_leader, mirror, mirror_far, mirror_idle, mirror_s3, sessions, mount, jobs,
     )
 }
 """Benchmarks that take minutes per run or need extra programs. They run only when named."""

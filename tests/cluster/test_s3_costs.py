@@ -1,10 +1,9 @@
-"""Counts the requests and thread jobs that the parts and ranges of an SDK cause, so that no step creeps back in."""
+"""Counts the requests that the parts and ranges of an SDK cause, so that no step creeps back in."""
 
 from __future__ import annotations
 
 import collections
 import contextlib
-import itertools
 import random
 import re
 
@@ -39,22 +38,6 @@ def costing_at_most(cluster: Cluster, **each: float):
     assert all(cost[verb] for verb in each) and cost <= collections.Counter({"ROWS": 4, **each}), cost
 
 
-def with_jobs_at_most(limit: int, cluster: Cluster, steps):
-    """Yield the steps. The cheapest one counts, because background work adds jobs to the others."""
-    def jobs() -> float:
-        with Client(cluster[0].control) as client:
-            return float(re.search(r"^p2pfs_thread_jobs_total (.*)", client.metrics(), re.M)[1])
-
-    def least_increase(counts: list[float]) -> float:
-        return min(after - before for before, after in itertools.pairwise(counts))
-
-    counting, counts = least_increase([jobs() for _ in range(8)]), [jobs()]
-    for step in steps:
-        yield step
-        counts.append(jobs())
-    assert 0 < least_increase(counts) - counting <= limit, (counts, counting)
-
-
 @pytest.mark.trouble
 def test_requests_for_each_part_and_range(tmp_path) -> None:
     parts = [random.randbytes(PART_BYTES) for _ in range(PARTS)]
@@ -63,11 +46,11 @@ def test_requests_for_each_part_and_range(tmp_path) -> None:
         s3("PUT", "/bucket")
         upload = {"uploadId": s3("POST", "/bucket/key", query={"uploads": ""}).texts("UploadId")[0]}
         with costing_at_most(cluster, STORE=1, CHANGE=1, PUTS=2, PLACE=8):
-            for number, part in with_jobs_at_most(26, cluster, enumerate(parts, 1)):
+            for number, part in enumerate(parts, 1):
                 etag = s3("PUT", "/bucket/key", part, {**upload, "partNumber": str(number)}).headers["ETag"]
                 listed += f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
         s3("POST", "/bucket/key", f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode(), upload)
         with costing_at_most(cluster, OBJECTS=1, POUR=1, TAKE=8):
-            for number, part in with_jobs_at_most(26, cluster, enumerate(parts)):
+            for number, part in enumerate(parts):
                 span = f"bytes={number * PART_BYTES}-{(number + 1) * PART_BYTES - 1}"
                 assert s3("GET", "/bucket/key", headers={"range": span}).body == part

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
@@ -197,6 +198,14 @@ def test_a_member_gets_one_request_for_a_batch_unless_it_has_disks_or_is_older(t
     one.member = one.member._replace(disks=2)
     monkeypatch.setattr(three.cluster, "peer", three.peers.get)
     assert not here.takes_batches("n0")
+
+
+def test_a_batch_takes_one_thread_job_for_each_stage(three: BatchSite) -> None:
+    three.upload(b"".join(new_leaves(2, seed=1)))  # the first stripe also upgrades the data directory
+    with mock.patch.object(green.NativePool, "run", autospec=True, side_effect=green.NativePool.run) as run:
+        three.upload(b"".join(new_leaves(8)))
+    # The leaves are hashed, looked up, encoded, written and added to the SHA-256. The map is indexed and written.
+    assert run.call_count == 7, run.call_args_list
 
 
 def test_a_rollback_knows_the_blocks_before_and_after_one_that_found_no_space(three: BatchSite, monkeypatch) -> None:
