@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from p2pfs.core.ipld.tree_change import Change
 
 STDOUT = "-"
+STOP_SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
 ACTIONS = {"added": "create", "changed": "replace", "removed": "delete", "attributes": "attributes"}
 """The word that `get --update --dry-run` prints for each kind of change."""
 
@@ -155,14 +156,22 @@ def mount(call: Invocation) -> int:
         sys.stdout.flush()
 
     _share_one_heap()
-    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # as under nohup
-        signal.signal(signal.SIGHUP, signal.default_int_handler)
+    for number in STOP_SIGNALS:
+        if signal.getsignal(number) != signal.SIG_IGN:  # as under nohup
+            signal.signal(number, _interrupt_once)
     with contextlib.suppress(KeyboardInterrupt):
         client.mount(
             path, call.ref if call.options["REF"] else None, allow_other=call.options["--allow-other"],
             cache_bytes=call.size("--cache"), on_ready=announce, on_error=call.output.finding,
         )
     return 0
+
+
+def _interrupt_once(*_: object) -> None:
+    """Ignore further signals, as fusermount then does: systemd also signals the processes that start while it stops."""
+    for number in STOP_SIGNALS:
+        signal.signal(number, signal.SIG_IGN)
+    raise KeyboardInterrupt
 
 
 def _share_one_heap() -> None:

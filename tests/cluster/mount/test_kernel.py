@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import mmap
 import os
+import shutil
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -62,6 +63,20 @@ def test_a_signal_unmounts_although_a_directory_is_open(node: Node, tmp_path: Pa
     with mounted(node.control, path) as process, os.scandir(path):
         ignored = Path(f"/proc/{process.pid}/status").read_text().split("SigIgn:")[1].split()[0]  # as under nohup
         process.send_signal(signal.SIGTERM if int(ignored, 16) >> number - 1 & 1 else number)
+        assert (process.wait(10), os.listdir(path)) == (0, [])
+
+
+def test_further_signals_stop_neither_it_nor_fusermount(node: Node, tmp_path: Path, monkeypatch) -> None:
+    helper, path = tmp_path / "fusermount3", tmp_path / "m"
+    helper.write_text(f"""#!/bin/sh
+        [ "$1" != -u ] || for name in TERM HUP INT; do kill -s $name $PPID $$; done
+        exec {shutil.which(helper.name)} "$@"
+    """)
+    helper.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    with mounted(node.control, path) as process:
+        monkeypatch.undo()
+        process.send_signal(signal.SIGTERM)
         assert (process.wait(10), os.listdir(path)) == (0, [])
 
 
