@@ -7,7 +7,8 @@ that is cut off from the leader sends its requests to the voters that are not.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
+from typing import NamedTuple
 
 from p2pfs import green
 from p2pfs.node.meta.ledger_checks import QUERY_TIMEOUT_S, Fields, LedgerChecks
@@ -25,6 +26,12 @@ SEARCH_S = 4.0
 """How long a search goes on without success. A request that still waits starts the next one."""
 
 
+class _Query(NamedTuple):
+    task: green.Greenlet
+    leader: str
+    """The leader that this node knew when it asked. Once it knows another, the response is outdated."""
+
+
 class LeaderLocator:
     """Keeps a learner's `raft.leader` and any node's `RaftNode.detours` up to date."""
 
@@ -35,7 +42,7 @@ class LeaderLocator:
         self._raft_cluster = raft_cluster
         self._checks = checks
         self._leader_is_silent = leader_is_silent
-        self._queries: dict[str, green.Greenlet] = {}
+        self._queries: dict[str, _Query] = {}
 
     def start(self) -> None:
         """Search whenever the leader is silent, in the Raft node's greenlet group."""
@@ -58,14 +65,14 @@ class LeaderLocator:
         if raft.is_leader:
             raft_node.detours = []
             return True
-        responses = self._ask(map(member_of, raft.voters), LOCATE_S)
+        responses = self._ask_voters()
         relays = {id: member_of(str(it.get("leader"))) for id, it in responses.items() if it.get("can_relay") is True}
         leader = _leader_among(responses)
         if relays and not leader and raft.leader and not raft_node.detours:
             # A detour abandons the requests in flight, so first rule out that the leader is dead or only slow.
             if waited_s < DETOUR_AFTER_S:
                 return False
-            leader = _leader_among(self._ask(relays.values(), QUERY_TIMEOUT_S))
+            leader = _leader_among(self._checks.query_all(relays.values(), {}, QUERY_TIMEOUT_S))
         if leader:
             self._raft_cluster.note_leader(leader)
             # A voter that does not hear from the leader, as while it drains, can still send to it.
@@ -74,17 +81,17 @@ class LeaderLocator:
             raft_node.detours = sorted(relays)
         return bool(leader or relays)
 
-    def _ask(self, members: Iterable[str], wait_s: float) -> dict[str, Fields]:
-        """Return the responses that arrive within `wait_s`. A slower query goes on, and serves the next call.
+    def _ask_voters(self) -> dict[str, Fields]:
+        """Return the responses that arrive within LOCATE_S. A slower query goes on, and is not repeated meanwhile.
 
         Cancelling it would close its connection. Voters that lack CPU would then spend it on every node's handshakes.
         """
-        ids = set(members)
-        self._queries = {id: query for id, query in self._queries.items() if not query.dead}
-        for id in ids - self._queries.keys():
-            self._queries[id] = self._raft_node.group.spawn("locate-query", self._checks.query_all, [id], {})
-        done = green.wait([self._queries[id] for id in ids], wait_s)
-        return {id: response for query in done for id, response in (query.value or {}).items()}
+        raft, group = self._raft_node.raft, self._raft_node.group
+        queries = self._queries = {id: it for id, it in self._queries.items() if not it.task.dead}
+        for id in set(map(member_of, raft.voters)) - queries.keys():
+            queries[id] = _Query(group.spawn("locate-query", self._checks.query_all, [id], {}), raft.leader)
+        green.wait([it.task for it in queries.values()], LOCATE_S)
+        return {id: it.task.value[id] for id, it in queries.items() if it.task.value and it.leader == raft.leader}
 
 
 def _leader_among(responses: Mapping[str, Fields]) -> str:

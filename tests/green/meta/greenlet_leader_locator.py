@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from p2pfs import green
-from p2pfs.node.meta.leader_locator import DETOUR_AFTER_S, LOCATE_S, LeaderLocator
+from p2pfs.node.meta.leader_locator import DETOUR_AFTER_S, LeaderLocator
 
 LEADER = {"voter": "a/1", "leader": "a/1", "level": [1]}
 RELAY = {"voter": "b/1", "leader": "a/1", "level": None, "can_relay": True}
@@ -42,16 +42,17 @@ def new_locator(group: green.Group, query_all, known: str, detours: list[str]) -
     pytest.param("a/1", ["b"], DETOUR_AFTER_S, {"b": RELAY | {"can_relay": False}}, {}, [], id="relay is cut off too"),
 ])
 def test_detours(group, known: str, detours: list[str], waited_s: float, quick, slow, expected: list[str]) -> None:
-    def query_all(members: list[str], request: object) -> dict[str, Any]:
-        green.sleep(0 if quick.keys() >= set(members) else 1.5 * LOCATE_S)
-        return {id: response for id, response in (quick | slow).items() if id in members}
+    def query_all(members: list[str], request: object, timeout_s: float = 0) -> dict[str, Any]:
+        responses = quick | slow if timeout_s > 1 else quick
+        return {id: responses[id] for id in members if id in responses}
 
     locator = new_locator(group, query_all, known, detours)
     locator._locate(waited_s)
     assert locator._raft_node.detours == expected
 
 
-def test_a_slow_voter_is_asked_once_and_its_late_response_counts(group) -> None:
+@pytest.mark.parametrize(("known_later", "counts"), [("", True), ("b/1", False)])
+def test_a_slow_voter_is_asked_once_and_counts_unless_the_leader_changed(group, known_later: str, counts: bool) -> None:
     asked, may_respond = [], green.Event()
 
     def query_all(members: list[str], request: object) -> dict[str, Any]:
@@ -60,8 +61,9 @@ def test_a_slow_voter_is_asked_once_and_its_late_response_counts(group) -> None:
 
     locator = new_locator(group, query_all, "", [])
     assert not locator._locate(0) and not locator._locate(0)
+    locator._raft_node.raft.leader = known_later
     may_respond.set()
-    assert locator._locate(0)
+    assert locator._locate(0) == counts
     assert (asked.count("a"), asked.count("b")) == (1, 3)
 
 
@@ -69,7 +71,7 @@ def test_a_response_to_an_earlier_search_does_not_count(group) -> None:
     may_respond = green.Event()
 
     def query_all(members: list[str], request: object) -> dict[str, Any]:
-        return {"a": LEADER} if not may_respond.is_set() and may_respond.wait() else {}
+        return {"a": LEADER} if "a" in members and not may_respond.is_set() and may_respond.wait() else {}
 
     locator = new_locator(group, query_all, "", [])
     assert not locator._locate(0)
