@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from devtools.harness.cluster import Node, wait_until
+from p2pfs.store.disks import metadata_copy
 
 LEDGER = ("ledger*",)
 CONTENT = ("blocks", "recent", "catalog*", "usage*")
@@ -55,6 +56,9 @@ def restore(node: Node, source: Path, exclude: tuple[str, ...] = ()) -> None:
 
 def roll_back_ledger(node: Node, source: Path) -> None:
     """Overwrite a stopped node's ledger in place. The inodes stay the same, as when a virtual machine is reverted."""
+    for disk in filter(None, node.options.get("storage.disks", "").split(",")):
+        with contextlib.suppress(FileNotFoundError):  # its newer copy would reveal the rollback
+            shutil.rmtree(Path(disk, metadata_copy.FOLDER))
     for path in _matching(node.data_dir, LEDGER):
         if not (source / path.name).exists():
             path.unlink()
