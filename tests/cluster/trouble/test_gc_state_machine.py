@@ -402,7 +402,7 @@ def test_a_few_programs() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(1800)
+@pytest.mark.timeout(3600)  # a program takes about 50 s on two slow, busy cores
 @pytest.mark.usefixtures("bench")
 def test_many_programs() -> None:
     number = int(os.environ.get(SEED) or random.randrange(1 << 32))
