@@ -178,6 +178,12 @@ class Node:
 
     def start(self, *, wait: bool = True) -> Node:
         """Start the process. With `wait`, return once it has reported READY through sd_notify."""
+        with self.starting(wait=wait):
+            return self
+
+    @contextlib.contextmanager
+    def starting(self, *, wait: bool = True) -> Iterator[None]:
+        """Like `start`, but the wait comes at the end of the block, so that several nodes can start at once."""
         self.data_dir.mkdir(parents=True, exist_ok=True)
         notify = self.folder / f"{self.name}.notify"
         notify.unlink(missing_ok=True)
@@ -199,9 +205,9 @@ class Node:
                 else:
                     command = [*self.prefix, sys.executable, str(self.program), *argv]
                     self.process = subprocess.Popen(command, env=environment, **files)
+            yield
             if wait:
                 self._wait_ready(ready, begin)
-        return self
 
     def _wait_ready(self, ready: socket.socket, begin: float) -> None:
         assert self.process is not None
@@ -309,9 +315,10 @@ class Cluster(Started):
             node.options["cluster.seeds"] = self.nodes[0].address
 
     def start(self) -> Cluster:
-        """Start all nodes and wait until each sees all others alive."""
-        for node in self.nodes:
-            node.start(wait=False)
+        """Start all nodes and wait until each is ready and sees all others alive."""
+        with contextlib.ExitStack() as stack:  # a node gossips before its gateways listen
+            for node in self.nodes:
+                stack.enter_context(node.starting())
         self.wait_alive()
         return self
 
