@@ -414,10 +414,12 @@ class Replicator:
 
     def _quorum_error(self, quorum: int, outcome: _BlockResult) -> errors.P2pfsError:
         cid, holders, failures = outcome.cid, outcome.holders, outcome.failures
-        reasons = "; ".join(f"{self._cluster.name_of(id)}: {error}" for id, error in failures.items())
-        absent = [member.name for member in self._cluster.dead_members()]
-        if absent:
-            reasons += f"{'; ' if reasons else ''}dead: {', '.join(absent)}"
+        cluster = self._cluster
+        absent = {"dead": [member.id for member in cluster.dead_members()], "unreachable": list(cluster.unreached)}
+        reasons = "; ".join([
+            *(f"{cluster.name_of(id)}: {error}" for id, error in failures.items()),
+            *(f"{state}: {cluster.names(ids)}" for state, ids in absent.items() if ids),
+        ])
         if any(isinstance(error, errors.NoSpace) for error in failures.values()):
             return errors.NoSpace(f"{len(holders)} of the {quorum} nodes needed have free space for {cid} ({reasons})")
         return errors.TooFewNodes(

@@ -149,6 +149,14 @@ def test_when_everybody_hangs_the_error_names_them(world: ScriptedCluster) -> No
         put(world, 3, 2, cid, data)
 
 
+def test_the_error_names_members_behind_a_firewall(world: ScriptedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    cid, data = block_owned_by_others(world)
+    monkeypatch.setattr(world.cluster.membership, "unreached", lambda: [it.member for it in world.peers.values()])
+    world.cluster.changed()
+    with pytest.raises(errors.TooFewNodes, match=f"unreachable: {world.cluster.names(world.peers)}"):
+        put(world, 3, 2, cid, data)
+
+
 def place_all(world: ScriptedCluster, blocks: list[tuple[CID, bytes]]) -> tuple[int, int]:
     """Replicate the blocks as one store; return the number of HAVE queries and of blocks sent."""
     expected = replicate.DedupPredictor()
