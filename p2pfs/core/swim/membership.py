@@ -154,7 +154,8 @@ class Membership:
     def unreached(self) -> list[Member]:
         """Return the members that can reach this node but that it cannot reach, as behind a firewall or NAT."""
         rows = (self._table.get(id) for id in sorted(self._table.reachable) if self._reaches_us_only(id))
-        return [member for member in rows if member is not None]
+        # A member that restarted quickly has also missed probes and then spoken, but in a new incarnation.
+        return [member for member in rows if member is not None and self._table.has_missed_probe(member)]
 
     def _reaches_us_only(self, id: str) -> bool:
         round_s = self._table.size * self.timing.probe_interval_s

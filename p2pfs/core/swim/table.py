@@ -76,6 +76,7 @@ class _MemberState:
         "is_proven",
         "last_seen",
         "missed_at",
+        "missed_incarnation",
         "misses",
         "row",
         "rtt_s",
@@ -96,6 +97,8 @@ class _MemberState:
         """Number of consecutive probes that it did not answer."""
         self.missed_at = math.inf
         """When the first of those probes timed out."""
+        self.missed_incarnation: int | None = None
+        """Its incarnation when it last missed a probe."""
         self.suspicion: Suspicion | None = None
 
 
@@ -172,6 +175,11 @@ class MemberTable:
         if entry is not None:
             entry.misses += 1
             entry.missed_at = min(entry.missed_at, now)
+            entry.missed_incarnation = entry.row.incarnation
+
+    def has_missed_probe(self, row: Member) -> bool:
+        """Return whether the member has missed a probe in this incarnation."""
+        return self._entries[row.id].missed_incarnation == row.incarnation
 
     def reaches_us_only(self, now: float, id: str, silence_s: float) -> bool:
         """Return whether the member has contacted us since it stopped answering probes, and within `silence_s`."""

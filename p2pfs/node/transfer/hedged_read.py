@@ -198,7 +198,7 @@ class HolderSearch:
         self._holders: list[PeerClient] = []
         self._changed = green.Event()
         self._deadline = time.monotonic() + SEARCH_TIMEOUT_S
-        # A member that restarted quickly looks like one behind a firewall until the next probe.
+        # A member whose link has just come back counts as unreached until the next probe.
         peers = [*cluster.live_peers(), *map(cluster.peer, cluster.unreached)]
         self._unqueried = [peer for peer in peers if peer.member.id not in queried]
         self._outstanding = len(self._unqueried)

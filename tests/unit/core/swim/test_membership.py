@@ -493,12 +493,14 @@ def test_forgotten_member_is_not_unconfirmed(is_told_first: bool) -> None:
 
 
 @pytest.mark.parametrize(("state", "is_unreached"), [("dead", False), ("suspect", True)])
-def test_probes_missed_while_dead_do_not_make_a_one_way_link(state: str, is_unreached: bool) -> None:
+def test_probes_missed_before_a_restart_do_not_make_a_one_way_link(state: str, is_unreached: bool) -> None:
     membership = table(row("a"))
     for now in (1.0, 2.0):
         fail(membership, now, "a")
     membership.merge(2.1, [row("a", state)], "")
     membership.merge(2.2, [row("a", incarnation=2)], "a")
+    assert membership.unreached() == []
+    fail(membership, 2.5, "a")  # so the suspect had not restarted, but refuted from behind a firewall
     assert membership.unreached() == [row("a", incarnation=2)] * is_unreached
 
 
