@@ -65,6 +65,8 @@ def _write_stripes(services: Services, pin: Pin, policy: Redundancy, budget: Con
     )
     try:
         with open_ingest(ingest):
+            with contextlib.suppress(errors.NotFound, errors.Corrupt):  # the leaves of a lost map are coded again
+                ingest.resume()
             ensure_replicated(services, ingest, pin.cid)
             renew_leases(services, ingest)
     finally:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from itertools import islice
 from typing import Any
 
 from p2pfs.core.ipld.cid import CID
@@ -13,6 +14,8 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations
 from p2pfs.node.stripes.coded_ingest import CodedIngest
 from p2pfs.node.stripes.components import StripeStore
+
+BATCH_STRIPES = 256
 
 
 class ConvertingIngest(CodedIngest):
@@ -33,9 +36,19 @@ class ConvertingIngest(CodedIngest):
         self._old = old
         self._throttle = throttle
 
+    def resume(self) -> None:
+        """Keep the durable stripes of earlier rounds. The index may lack them until the audit sees their record."""
+        earlier = (it for it in self._old() if it.policy == self._policy)
+        while stripes := list(islice(earlier, BATCH_STRIPES)):
+            topology = self._exchange.topology()
+            located = self._exchange.locate(topology, stripes, "renew")
+            for stripe in stripes:
+                if not self.leaves.issuperset(stripe.leaves) and self._is_durable(topology, stripe, located.of(stripe)):
+                    self._add_stripe(stripe)
+
     def add_stored_leaf(self, cid: CID) -> None:
         """See `Ingest.add_stored_leaf`. Once a leaf has been left for later, so are the rest."""
-        if not self.is_pending or self._open:
+        if cid.multihash not in self.leaves and (not self.is_pending or self._open):
             super().add_stored_leaf(cid)
 
     def _read(self, leaf: Multihash) -> memoryview:

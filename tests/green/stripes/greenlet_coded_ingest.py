@@ -206,6 +206,7 @@ def convert(site: Site, leaves: list[bytes], budget_bytes: int, old: list[Stripe
         renew_s=lambda: 600.0,
     )
     with closing(ingest):
+        ingest.resume()
         for data in leaves:
             ingest.add_stored_leaf(cid_of(data))
         ingest.renew(lambda cid: None)
@@ -228,14 +229,30 @@ def test_a_conversion_stops_at_its_budget_and_keeps_the_old_stripes_of_the_rest(
     assert all(len(site.holders(cid_of(it).multihash)) <= 2 for it in leaves)
 
 
-def test_a_conversion_lists_no_stripe_without_its_parity_however_many_replicas_the_leaves_have(site: Site) -> None:
+@pytest.mark.parametrize("is_indexed", [True, False])
+def test_a_conversion_keeps_the_stripes_of_its_earlier_rounds(site: Site, is_indexed: bool, monkeypatch) -> None:
+    leaves = new_leaves(16)
+    for peer in site.peers.values():
+        peer.blocks |= {cid_of(it).multihash: it for it in leaves}
+    earlier = site.stripes_of(convert(site, leaves[::2], 1 << 30, []))
+    if not is_indexed:  # a walk that began before the last round was recorded removes its map
+        monkeypatch.setattr(site.stripes.here, "stripes_of", lambda blocks: [[] for _ in blocks])
+    for count in (3, 4):
+        stripes = site.stripes_of(convert(site, leaves, 1, earlier))
+        assert set(earlier) < set(stripes) and len(stripes) == count
+        assert len({leaf for it in stripes for leaf in it.leaves}) == 4 * count
+        earlier = stripes
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+def test_a_conversion_lists_no_stripe_without_its_parity_despite_replicas(site: Site, is_own: bool) -> None:
     leaves = new_leaves(4)
     (stripe,) = site.stripes_of(site.store(leaves))
     site.local.store.delete(stripe.blocks[-1])
     for peer in site.peers.values():
         peer.blocks |= {cid_of(it).multihash: it for it in leaves}
         peer.blocks.pop(stripe.blocks[-1], None)
-    stripes = site.stripes_of(convert(site, leaves, 1 << 30, []))
+    stripes = site.stripes_of(convert(site, leaves, 1 << 30, [stripe] * is_own))
     assert stripes and all(site.holders(block) for it in stripes for block in it.blocks)
 
 
