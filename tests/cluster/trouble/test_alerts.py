@@ -81,6 +81,7 @@ def test_a_dead_disk_is_retried_repeated_and_cleared_after_a_restart(tmp_path, r
 def test_a_healthy_node_that_is_nearly_full(tmp_path, receiver):
     (tmp_path / "file").write_bytes(os.urandom(59 * 2**20))
     with Cluster(tmp_path, 1, **options(receiver, **{"storage.max_size": "64MiB"})) as (node,):
+        wait_until(lambda: node.status()["verdict"] == "healthy", 30, "the first audit ends")
         node.cli("store", str(tmp_path / "file"))
         assert told(receiver, 1) == [("changed", "healthy")]
         assert receiver.messages[0]["title"].endswith("space is running out")
