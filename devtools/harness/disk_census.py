@@ -9,6 +9,7 @@ It parses stripe maps itself, and finds out what a stripe survives by trying eve
 from __future__ import annotations
 
 import argparse
+import contextlib
 import hashlib
 import itertools
 import json
@@ -261,11 +262,12 @@ def count_stripes(disks: Sequence[Disk], maps: Iterable[CID]) -> MapCopies:
 
 
 def _load(disks: Sequence[Disk], cid: CID) -> bytes | None:
-    path = next((disk.blocks[cid.multihash] for disk in disks if cid.multihash in disk.blocks), None)
-    try:
-        return path.read_bytes() if path else None
-    except FileNotFoundError:
-        return None
+    for disk in disks:
+        if path := disk.blocks.get(cid.multihash):
+            for folder in disk.folders[cid.multihash]:
+                with contextlib.suppress(FileNotFoundError):  # a running node may have moved this copy since
+                    return (folder / path.relative_to(path.parents[2])).read_bytes()
+    return None
 
 
 def catalog(data_dir: Path) -> dict[tuple[CID, str], CatalogRecord]:

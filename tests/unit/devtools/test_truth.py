@@ -138,3 +138,13 @@ def test_the_catalog_is_read_without_touching_it(tmp_path: Path) -> None:
     assert {key[1]: record.removed for key, record in records.items()} == {"kept": False, "gone": True}
     assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == files
     db.close()
+
+
+@pytest.mark.parametrize("dropped", [0, 1])
+def test_a_branch_is_read_from_another_disk_if_one_copy_has_gone(tmp_path: Path, dropped: int) -> None:
+    root, (branch,) = build_file(LEAVES)
+    folders = [tmp_path / "a", tmp_path / "b"]
+    copies = [put(folder, branch.data) for folder in folders]
+    disk = DiskCensus().disk(tmp_path, disks=folders)
+    copies[dropped].unlink()
+    assert len(count_root([disk], root).leaves) == len(LEAVES)
