@@ -171,6 +171,11 @@ class DiskManager(Worker):
         # Dead members count until they are forgotten, so that a node's failure does not fill the others' disks.
         self._members = self._cluster.quorum(self._config().cluster.replicas)
 
+    def _is_alone(self) -> bool:
+        """`_members` lags behind the placement until the next check, and a plan depends on both."""
+        members = self._cluster.quorum(self._config().cluster.replicas)
+        return members == self._members == 1 and not self._cluster.is_draining
+
     # --- checks --------------------------------------------------------------------------------------
 
     def _check(self) -> float:
@@ -266,7 +271,10 @@ class DiskManager(Worker):
     def _balance(self, rebalancer: Rebalancer, shards: list[int]) -> None:
         # A replica may be in a stripe that is not indexed yet, and could move to the disk of another of its blocks.
         cutoff_ns = self._audit.horizon.known_stripes_ns()
-        if moves := self._keeping_enough(self._plan(rebalancer, shards)):
+        was_alone, moves = self._is_alone(), self._plan(rebalancer, shards)
+        if not (was_alone and self._is_alone()):
+            moves = self._keeping_enough(moves)
+        if moves:
             # Each move sees the free space without the others, and together they would overfill a small disk.
             free = min((it.fill.free for it in self.disks.disks if it.is_writable and not it.fill.is_full), default=0)
             count = min(CONCURRENT_MOVES, len(moves), 1 + free // (8 * MAX_BLOCK))
@@ -291,8 +299,6 @@ class DiskManager(Worker):
         When a member joins, fewer copies belong on this node at once, but the member does not have its replicas yet.
         """
         replicas = self._config().cluster.replicas
-        if self._members == 1 and not self._cluster.is_draining:
-            return moves
         surplus = {it.block for it in moves if it.is_replica and it.copies < min(replicas, len(it.holders))}
         remote = count_remote_copies(self._cluster, surplus, replicas)
         kept = [it for it in moves if it.block not in surplus]

@@ -11,7 +11,9 @@ from p2pfs.config import Config
 from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.node.disks.disk_manager import DiskManager
 from p2pfs.node.repair.oldest_upload import COMMIT_S
+from p2pfs.store.disks.disk_set import Copies
 from p2pfs.store.disks.rebalance import Rebalancer
+from tests.green.world import ScriptedCluster
 from tests.unit.store.disks.machine import Machine
 
 
@@ -26,7 +28,7 @@ def site(tmp_path):
         site.here = SimpleNamespace(has_parity=True)
         site.manager = DiskManager(
             SimpleNamespace(run=lambda call, *args: call(*args), store=machine.store), machine.disks,
-            SimpleNamespace(is_draining=False), Config,
+            SimpleNamespace(is_draining=False, quorum=lambda replicas: 1), Config,
             SimpleNamespace(horizon=horizon, covers_pins_up_to=lambda at: at <= site.pins_seen_at),
             SimpleNamespace(here=site.here),
         )
@@ -58,6 +60,22 @@ def test_a_move_that_had_to_wait_is_tried_again(site, monkeypatch):
     site.stripes_ns = machine.store.stat_block(block).token
     site.manager._rebalance_some()
     assert [it != file for it in machine.files(block)] == [True]
+
+
+@pytest.mark.parametrize(("counted", "before", "after"), [(1, 2, 2), (1, 1, 2), (2, 2, 1)])
+def test_copies_stay_if_the_members_change_around_a_plan(site, counted, before, after):
+    machine, manager = site.machine, site.manager
+    site.here.has_parity, machine.disks.copies = False, lambda shard: Copies(2, 2)
+    (block,) = machine.put(1)
+    manager._members, manager._cluster = counted, ScriptedCluster(before).cluster
+
+    def share_of_one_among_two(shard):
+        manager._members, manager._cluster = 1, ScriptedCluster(after).cluster
+        return Copies(1, 1)
+
+    machine.disks.copies = share_of_one_among_two
+    manager._balance(Rebalancer(machine.disks, machine.store), [shard_of(block)])
+    assert len(machine.files(block)) == 2
 
 
 def test_a_write_with_too_few_copies_is_unchecked_until_the_pin_of_its_long_store_was_seen(site):
