@@ -60,11 +60,11 @@ def leaves(census: Sequence[Disk], roots: Iterable[CID]) -> dict[Multihash, int]
     sizes: dict[Multihash, int] = {}
     for root in roots:
         for leaf in count_root(census, root).leaves:
-            sizes[leaf] = _size(leaf, census)
+            sizes[leaf] = block_size(leaf, census)
     return sizes
 
 
-def _size(block: Multihash, census: Sequence[Disk]) -> int:
+def block_size(block: Multihash, census: Sequence[Disk]) -> int:
     """Return a block's size from any remaining replica: a surplus one may have been dropped since the census."""
     for disk in census:
         if block in disk.blocks:

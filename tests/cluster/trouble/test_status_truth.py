@@ -15,6 +15,7 @@ from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client
 from p2pfs.client.reports import Status
 from p2pfs.core.ipld.cid import CID
+from tests.cluster.trouble.disks import block_size
 
 KIB = 1024
 TIMEOUT_S = 60.0
@@ -67,8 +68,8 @@ def census(cluster: Cluster, stored: Sequence[StoredFile]) -> Census:
     for file in stored:
         root = disk_census.count_root(everywhere, file.cid)
         for block in (*root.branches, *root.leaves):
-            sizes = [disk.blocks[block].stat().st_size for disk in everywhere if block in disk.blocks]
-            rows.append((sizes[0], sum(block in disk.blocks for disk in reached), file.copies))
+            size = block_size(block, everywhere)
+            rows.append((size, sum(block in disk.blocks for disk in reached), file.copies))
 
     def amount(values: list[int]) -> tuple[int, int]:
         return len(values), sum(values)
