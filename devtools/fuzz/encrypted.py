@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from p2pfs.core.master_keys import key_text
-from p2pfs.crypt import directory_index, is_link, segments, without_key
+from p2pfs.crypt import AROUND, directory_index, is_link, segments, without_key
 from p2pfs.crypt.directory_index import IndexRow
 from p2pfs.crypt.links import EncryptedLink
 from p2pfs.crypt.segments import HEADER_BYTES, KEY_BYTES, SEGMENT_BYTES, Cipher
@@ -34,7 +34,7 @@ def check_link(parsed: ParsedLink) -> None:
     link, text = parsed
     assert is_link(text) and EncryptedLink.parse(str(link)) == link
     fragment = str(link).rpartition("#")[2]
-    assert text.endswith("#" + fragment)
+    assert text.rstrip(AROUND).endswith("#" + fragment)
     for shown in (link.public, repr(link), without_key(text)):
         # A name may contain any text, including the key's.
         assert fragment not in shown or text.count(fragment) > 1
