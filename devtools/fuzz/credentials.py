@@ -11,12 +11,12 @@ from p2pfs import errors
 from p2pfs.config import oidc
 from p2pfs.config.value_types import Kind
 from p2pfs.core.auth import sessions, tokens
-from p2pfs.core.auth.principal import user_name
+from p2pfs.core.auth.principal import subject_name, user_name
 from p2pfs.gateway.s3 import sts
 from p2pfs.gateway.s3.auth import policies
 
 KEY = bytes(32)
-CLAIMS = sessions.Claims("s3", "k" * 128, 2**32, user_name("ü" * 200), "0" * 16)
+CLAIMS = sessions.Claims("s3", "k" * 128, 2**32, user_name("ü" * 200), "0" * 16 + " " + subject_name("p", "ü" * 200))
 """The longest claims, and the only ones that are signed in the corpus."""
 OIDC_FIELDS = tuple(f" {it}=" for it in (*oidc.Provider._fields, *oidc.Rule._fields))
 _OIDC_KINDS: tuple[Kind[Any], ...] = (oidc.PROVIDERS, oidc.S3_RULES, oidc.CONSOLE_RULES, oidc.ORIGIN)

@@ -22,6 +22,7 @@ from p2pfs.core.meta.ledger import RowKey
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.common.node_client import NodeClient, Resolved
 from p2pfs.gateway.s3.auth import policies
+from p2pfs.gateway.s3.auth.policy_conditions import Value, tag_value
 from p2pfs.gateway.s3.auth.policy_context import HEADER_KEYS, decide_for, global_value
 
 
@@ -120,15 +121,15 @@ class GuardedNode(CallerNode):
         if bucket is None:
             return True
 
-        def context(condition_key: str) -> str | None:
+        def context(condition_key: str) -> Value:
             if condition_key in HEADER_KEYS:
                 return self._request.headers.get(HEADER_KEYS[condition_key])
             if action == "ListBucket" and condition_key == "s3:prefix":
                 return key
             if action == "GetObject" and condition_key.startswith("s3:existingobjecttag/"):
                 (row,) = self.rows_at([RowKey(OBJECT, name, key)], allow_stale=True)
-                return None if row is None else to_object(row).tags.get(condition_key.partition("/")[2])
-            return global_value(condition_key, self._request, "", self)
+                return None if row is None else tag_value(to_object(row).tags, condition_key)
+            return global_value(condition_key, self._request, ANONYMOUS, self)
 
         resource = name if action == "ListBucket" else f"{name}/{key}"
         decision = decide_for(self._request, bucket.policy, "", action, resource, context)

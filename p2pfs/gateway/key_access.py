@@ -72,6 +72,7 @@ class KeyNode(CallerNode):
     def _s3_request(self, bucket: str, key: str = "") -> S3Request:
         request = S3Request(self._request.environ, self._shared, self._backend, self._key_lookup, [])
         request.principal, request.address, request.method = self.principal, S3Address(bucket, key), "POST"
+        request.claim = None
         # Any other header would satisfy a policy's condition without having an effect.
         request.headers = {name: value for name, value in request.headers.items() if name in HEADER_KEYS.values()}
         return request

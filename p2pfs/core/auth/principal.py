@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import hashlib
 from typing import NamedTuple
+from urllib.parse import quote
 
 from p2pfs.core.auth.rights import KEY_ROLES, WRITE_ONCE_ROLES, Right
 
@@ -27,6 +29,8 @@ class Principal(NamedTuple):
     """When the access key expires, in Unix seconds."""
     policy: str = ""
     """A session's policy, which must allow each action too."""
+    session_name: str = ""
+    """Tells a session from the others of its key, in policies. Empty for the key itself, also in the console."""
 
     @property
     def is_anonymous(self) -> bool:
@@ -62,6 +66,16 @@ class Principal(NamedTuple):
 ANONYMOUS = Principal()
 LINK_HOLDER = Principal(id="share")
 """The visitor of a share link has no role. It gets only what the node finds under the link."""
+
+
+def subject_name(provider: str, subject: str) -> str:
+    """Return the `Principal.session_name` of a provider's subject. No such name is a folder that contains another."""
+    data = subject.encode(errors="surrogatepass")
+    name = f"{provider}/{quote(data, safe='+=,@:|')}"
+    if len(name) < MAX_USER_BYTES:
+        return name
+    digest = hashlib.sha256(data).hexdigest()[:32]
+    return name[:MAX_USER_BYTES - len(digest)] + digest  # longer than any name that is not cut
 
 
 def user_name(text: str) -> str:

@@ -14,6 +14,7 @@ from typing import Literal, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.auth.key_format import ACCESS_KEY
+from p2pfs.core.auth.principal import Principal
 from p2pfs.core.json_records import decode
 
 PREFIX = "p2pfs-session-"
@@ -35,6 +36,7 @@ class Claims(NamedTuple):
     """Unix time in seconds."""
     user: str
     nonce: str
+    """Random digits. A space and a provider's subject may follow: older nodes would refuse that as a new claim."""
 
 
 class Session(NamedTuple):
@@ -46,6 +48,16 @@ class Session(NamedTuple):
     """Older nodes ignore the token, and refuse the session because they do not know this ID."""
     secret: str
     token: str
+
+    @property
+    def name(self) -> str:
+        """Its `Principal.session_name`."""
+        claims = self.claims
+        return claims.nonce.partition(" ")[2] or claims.user or (self.access_key if claims.audience == "s3" else "")
+
+    def principal(self, parent: Principal) -> Principal:
+        """Return its holder, given the access key."""
+        return parent._replace(id=self.access_key, user=self.claims.user, policy=self.policy, session_name=self.name)
 
 
 def derive_key(secret: str, stored_secret: str, created_ms: int) -> bytes:

@@ -86,11 +86,12 @@ class Credentials:
 
     def new_session(
         self, parent: str, audience: Audience, seconds: int, user: str = "", policy: str = "", *,
-        proven_secret: str | None = None,
+        proven_secret: str | None = None, subject: str = "",
     ) -> Session:
         """Issue a session, which ends no later than its parent. Raises UnknownKey.
 
         Pass the secret that authenticated the caller, if any: the name may belong to another key by now.
+        `subject` is the `subject_name` of a provider's user.
         """
         key = self._parent(parent)
         if proven_secret not in (None, key.signer.secret):
@@ -98,7 +99,8 @@ class Credentials:
         expires = self._node.stamp_ms() // 1000 + seconds
         expires = int(min(expires, key.signer.principal.expires or expires))
         self.note_use(parent)
-        return sessions.issue(key.session_key, Claims(audience, parent, expires, user, secrets.token_hex(8)), policy)
+        nonce = f"{secrets.token_hex(8)} {subject}".rstrip()
+        return sessions.issue(key.session_key, Claims(audience, parent, expires, user, nonce), policy)
 
     def forget(self, access_key: str) -> None:
         """Make the next use of an access key ask the node."""
@@ -130,7 +132,7 @@ class Credentials:
         claims, _ = sessions.parse(token)
         key = self._parent(claims.parent)
         session = sessions.verify(key.session_key, token)
-        principal = key.signer.principal._replace(id=session.access_key, user=claims.user, policy=session.policy)
+        principal = session.principal(key.signer.principal)
         left_ms = min(claims.expires, principal.expires or claims.expires) * 1000 - self._node.stamp_ms()
         if left_ms <= 0:
             raise SessionExpired("the session has expired")

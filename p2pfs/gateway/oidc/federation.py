@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.config.oidc import Provider, Rule
-from p2pfs.core.auth.principal import user_name
+from p2pfs.core.auth.principal import subject_name, user_name
 from p2pfs.core.disk_report import printable_text
 from p2pfs.gateway.common.wildcards import as_pattern, matches
 from p2pfs.gateway.oidc.provider import Json, ProviderClient
@@ -45,6 +45,11 @@ class Identity(NamedTuple):
         """Its name in logs and events."""
         name = next(iter(self.values(self.provider.name_claim or "preferred_username")), "")
         return user_name(f"{self.provider.name}/{name or self.email or self.subject}")
+
+    @property
+    def session_name(self) -> str:
+        """Its name in policies. Unlike `user`, it is unique, and nobody can choose it."""
+        return subject_name(self.provider.name, self.subject)
 
     def values(self, claim: str) -> list[str]:
         """Return the strings of a claim. If there is none of that name, dots lead into nested objects."""

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 from urllib.parse import parse_qsl
 
 from p2pfs import errors
+from p2pfs.core.auth.key_format import ACCESS_KEY
 from p2pfs.core.auth.principal import Principal
 from p2pfs.core.auth.sessions import Session
 from p2pfs.gateway.buckets.error_codes import S3Error
@@ -24,7 +25,7 @@ from p2pfs.gateway.oidc.federation import Federation
 from p2pfs.gateway.oidc.provider import ProviderError
 from p2pfs.gateway.s3 import signing
 from p2pfs.gateway.s3.auth import policies
-from p2pfs.gateway.s3.auth.policy_conditions import ACCOUNT_ARN
+from p2pfs.gateway.s3.auth.identities import ACCOUNT, ACCOUNT_ARN, caller_arn, user_id
 from p2pfs.gateway.s3.request import SESSION_TOKEN, S3Request
 from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.s3.xml_documents import document
@@ -33,7 +34,6 @@ log = logging.getLogger(__name__)
 
 VERSION = "2011-06-15"
 NAMESPACE = f"https://sts.amazonaws.com/doc/{VERSION}/"
-ACCOUNT = "p2pfs"
 MAX_BODY_BYTES = 64 * 1024
 MIN_DURATION_S, DEFAULT_DURATION_S, MAX_DURATION_S = 900, 3600, 7 * 24 * 3600
 CORS = {"Access-Control-Allow-Origin": "*"}
@@ -119,13 +119,28 @@ def _assume_role(call: _Call) -> Fields:
     if caller.id:
         raise S3Error("AccessDenied", "Temporary credentials cannot make other credentials")
     # SDKs demand an ARN, so programs for MinIO send any text. One that means another key must not get this one.
-    arn = call.parameters.get("RoleArn", "")
-    if arn.startswith(ACCOUNT_ARN) and _role_name(arn) != caller.access_key:
+    if _names_another_key(call.request, call.parameters.get("RoleArn", ""), caller.access_key):
         raise S3Error("AccessDenied", f"This access key can only assume {ACCOUNT_ARN}role/{caller.access_key}")
     name = call.parameters.get("RoleSessionName", "")
     if name and not _SESSION_NAME.fullmatch(name):
         raise S3Error("ValidationError", "RoleSessionName can have up to 64 letters, digits and _+=,.@-")
+    if name in call.federation.providers:  # its ${aws:userid} would be the folder of all the provider's users
+        raise S3Error("ValidationError", "RoleSessionName cannot be the name of an identity provider")
     return _describe(_issue(call, caller.access_key, name, MAX_DURATION_S, secret))
+
+
+def _names_another_key(request: S3Request, arn: str, own_key: str) -> bool:
+    if arn.startswith(ACCOUNT_ARN):
+        return _role_name(arn) != own_key
+    path = arn.strip().rpartition(":")[2].split("/")
+    name = path[1] if path[0] == "assumed-role" and path[1:] else path[-1]
+    if name == own_key or not ACCESS_KEY.fullmatch(name):
+        return False
+    try:
+        request.node.signer(name)
+    except errors.NotFound:
+        return False
+    return True
 
 
 def _assume_role_with_web_identity(call: _Call) -> Fields:
@@ -145,7 +160,7 @@ def _assume_role_with_web_identity(call: _Call) -> Fields:
         raise S3Error.of("AccessDenied", error) from None
     except ProviderError as error:
         raise S3Error.of("IDPCommunicationError", error) from None
-    session = _issue(call, rule.key, identity.user, rule.lifetime_s)
+    session = _issue(call, rule.key, identity.user, rule.lifetime_s, subject=identity.session_name)
     log.info("made a session", extra={"id": session.access_key, "user": identity.user, "subject": identity.subject})
     return [
         *_describe(session), ("SubjectFromWebIdentityToken", identity.subject),
@@ -155,9 +170,7 @@ def _assume_role_with_web_identity(call: _Call) -> Fields:
 
 def _get_caller_identity(call: _Call) -> Fields:
     caller = _authenticate(call).principal
-    key = caller.access_key
-    arn, id = _session_names(key, caller.user or caller.id) if caller.id else (f"{ACCOUNT_ARN}user/{key}", key)
-    return [("Arn", arn), ("UserId", id), ("Account", ACCOUNT)]
+    return [("Arn", caller_arn(caller)), ("UserId", user_id(caller)), ("Account", ACCOUNT)]
 
 
 def _authenticate(call: _Call) -> Signer:
@@ -172,7 +185,9 @@ def _authenticate(call: _Call) -> Signer:
     return request.authenticate(claim, token)
 
 
-def _issue(call: _Call, parent: str, user: str, max_duration_s: int, proven_secret: str | None = None) -> Session:
+def _issue(
+    call: _Call, parent: str, user: str, max_duration_s: int, proven_secret: str | None = None, subject: str = ""
+) -> Session:
     """Make a session. It may be shorter than requested: clients go by its Expiration."""
     text, policy = call.parameters.get("DurationSeconds", str(DEFAULT_DURATION_S)), call.parameters.get("Policy")
     if not re.fullmatch("[0-9]{1,10}", text) or int(text) < MIN_DURATION_S:
@@ -182,7 +197,9 @@ def _issue(call: _Call, parent: str, user: str, max_duration_s: int, proven_secr
     credentials, seconds = call.request.credentials, min(int(text), max_duration_s)
     credentials.forget(parent)  # a replaced key's session would fail within seconds, yet its client would keep it
     try:
-        session = credentials.new_session(parent, "s3", seconds, user, policy or "", proven_secret=proven_secret)
+        session = credentials.new_session(
+            parent, "s3", seconds, user, policy or "", proven_secret=proven_secret, subject=subject
+        )
     except UnknownKey as error:
         raise S3Error("AccessDenied", f"The role is the access key {parent}, but {error}") from None
     call.request.principal = Principal(id=session.access_key, user=user, access_key=parent)  # for the access log
@@ -190,15 +207,11 @@ def _issue(call: _Call, parent: str, user: str, max_duration_s: int, proven_secr
 
 
 def _describe(session: Session) -> Fields:
-    arn, id = _session_names(session.claims.parent, session.claims.user or session.access_key)
-    return [("AssumedRoleUser", [("Arn", arn), ("AssumedRoleId", id)]), ("Credentials", [
+    holder = session.principal(Principal(access_key=session.claims.parent))
+    return [("AssumedRoleUser", [("Arn", caller_arn(holder)), ("AssumedRoleId", user_id(holder))]), ("Credentials", [
         ("AccessKeyId", session.access_key), ("SecretAccessKey", session.secret), ("SessionToken", session.token),
         ("Expiration", time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(session.claims.expires))),
     ])]
-
-
-def _session_names(parent: str, user: str) -> tuple[str, str]:
-    return f"arn:aws:sts::{ACCOUNT}:assumed-role/{parent}/{user}", f"{parent}:{user}"
 
 
 def _role_name(arn: str) -> str:

@@ -114,7 +114,9 @@ def _finish_flow(ctx: RequestContext, provider: ProviderClient, secret: str) -> 
         subject = f"{provider.settings.issuer} {identity.subject}"
         return _Bearer(*ctx.unguarded_node.personal_token(rule.role, rule.lifetime_s, identity.user, subject))
     try:
-        session = ctx.credentials.new_session(rule.key, "console", rule.lifetime_s, identity.user)
+        session = ctx.credentials.new_session(
+            rule.key, "console", rule.lifetime_s, identity.user, subject=identity.session_name
+        )
     except UnknownKey as error:
         raise errors.Forbidden(f"[oidc] console_rules gives you the access key {rule.key}, but {error}") from None
     return _Bearer(session.token, session.claims.expires)

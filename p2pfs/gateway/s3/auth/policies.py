@@ -1,4 +1,4 @@
-"""Bucket and session policies, evaluated as IAM defines them. Access keys are the users of one account.
+"""Bucket and session policies, evaluated as IAM defines them. `identities.py` says who the callers are.
 
 `validate` refuses a new policy that would not be enforced as written. A stored one may come from another version, so
 evaluation accepts anything: what it cannot evaluate counts as a match in a Deny, and as a mismatch in an Allow.
@@ -18,8 +18,9 @@ from typing import Any, NamedTuple
 from p2pfs.core.auth.sessions import MAX_POLICY_BYTES
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.common.wildcards import as_pattern, matches
+from p2pfs.gateway.s3.auth import identities
 from p2pfs.gateway.s3.auth.acls import OWNER_ID
-from p2pfs.gateway.s3.auth.policy_actions import BUCKET_ACTIONS, BUCKET_CHANGES, OBJECT_ACTIONS
+from p2pfs.gateway.s3.auth.policy_actions import BUCKET_ACTIONS, BUCKET_CHANGES, OBJECT_ACTIONS, undefined_for
 from p2pfs.gateway.s3.auth.policy_conditions import Condition, Context, PolicyValue, any_of, negate
 
 ARN = "arn:aws:s3:::"
@@ -29,6 +30,9 @@ VERSIONS = ("2008-10-17", "2012-10-17")
 _ELEMENTS = frozenset(("Sid", "Effect", "Principal", "Action", "NotAction", "Resource", "NotResource", "Condition"))
 _ACCOUNT = re.compile(f"arn:aws:iam::[^:*?]*:root|[0-9]{{12}}|{OWNER_ID}")
 _USER = re.compile("(?:(?:arn:aws:iam::[^:]*:)?user/(?:[^*?]*/)?)?([A-Za-z0-9._-]+)")
+_ROLE = re.compile("arn:[^/]*:(?:assumed-role/|role/(?:.*/)?)([^/]+).*")
+_NOBODY = "\0"
+"""No access key has this name."""
 _PREFIX = re.compile(rf"(?:{ARN}([^*?$]*))?\*")
 _OTHER_SERVICE = re.compile("(?!s3:)[a-z0-9-]+:")
 
@@ -55,7 +59,20 @@ class Statement(NamedTuple):
         )
 
     def applies_to(self, resource: str, context: Context) -> bool:
-        """Return whether the resource matches and the conditions hold."""
+        """Return whether the resource matches and the conditions hold.
+
+        A Deny that singles out an access key as a user also applies to its sessions. IAM would demand a permission to
+        assume the role, whereas any key here could otherwise shed the Deny with AssumeRole.
+        """
+        if self._matches(resource, context):
+            return True
+        parent = None if self.is_allow else context(identities.PARENT)
+        return (
+            isinstance(parent, str) and self._matches(resource, _as_user(parent, context))
+            and not self._matches(resource, _as_user(_NOBODY, context))
+        )
+
+    def _matches(self, resource: str, context: Context) -> bool:
         return self.has_resource(resource, context) and all(self._resolve(it.holds(context)) for it in self.conditions)
 
     def has_resource(self, resource: str, context: Context) -> bool:
@@ -92,7 +109,8 @@ class Statement(NamedTuple):
             return True
         if _ACCOUNT.fullmatch(principal):
             return not self.is_allow  # an Allow delegates to the account, where the key's role decides
-        return None if "*" in principal or "?" in principal else False
+        is_its_role = (role := _ROLE.fullmatch(principal)) is not None and role[1] == caller
+        return None if is_its_role or "*" in principal or "?" in principal else False
 
     def errors(self, bucket: str, get_role: RoleLookup) -> Iterator[str]:
         """Yield the reasons why this statement is invalid in a new policy for the bucket."""
@@ -126,6 +144,10 @@ class Statement(NamedTuple):
             yield from value.errors()
         for condition in self.conditions if patterns else ():
             yield from condition.errors()
+            # Such a condition must hold both with and without the value, which here would be stricter than in IAM.
+            if condition.holds(lambda key: None) == self.is_allow:
+                for action in sorted(filter(self.lists_action, undefined_for(condition.key))):
+                    yield f"The condition key {condition.key} does not apply to s3:{action}"
 
     def _has_target(self, bucket: str) -> bool:
         texts = [it.text for it in self.resources[False]]
@@ -143,6 +165,11 @@ class Statement(NamedTuple):
         if self.is_allow and role != "admin":
             for action in sorted(filter(self.lists_action, BUCKET_CHANGES)):
                 yield f"A policy cannot allow s3:{action}: that requires an access key with the role admin"
+
+
+def _as_user(access_key: str, context: Context) -> Context:
+    values = identities.user_values(access_key)
+    return lambda key: values.get(key) or context(key)
 
 
 def _access_key(principal: str) -> str:

@@ -35,3 +35,23 @@ OBJECT_ACTIONS = frozenset((
     "PutObjectVersionAcl", "PutObjectVersionTagging", "ReplicateDelete", "ReplicateObject", "ReplicateTags",
     "RestoreObject", "UpdateObjectEncryption",
 ))
+_LOCK_ACTIONS = frozenset((
+    "BypassGovernanceRetention", "GetObjectLegalHold", "GetObjectRetention", "PutObjectLegalHold", "PutObjectRetention",
+))
+_UNDEFINED_FOR = {
+    "s3:existingobjecttag": _LOCK_ACTIONS | {
+        "AbortMultipartUpload", "DeleteObject", "DeleteObjectVersion", "ListMultipartUploadParts", "PutObject",
+    },
+    "s3:versionid": _LOCK_ACTIONS,
+    "s3:prefix": frozenset(("ListBucketMultipartUploads",)),
+    "s3:delimiter": frozenset(("ListBucketMultipartUploads",)),
+    "s3:x-amz-server-side-encryption-customer-algorithm": frozenset((
+        "GetObject", "GetObjectAttributes", "GetObjectVersion", "GetObjectVersionAttributes",
+        "ListMultipartUploadParts",
+    )),
+}
+
+
+def undefined_for(key: str) -> frozenset[str]:
+    """Return the actions for which IAM gives a condition key no value, although their requests have one."""
+    return _UNDEFINED_FOR.get(key.partition("/")[0], frozenset())

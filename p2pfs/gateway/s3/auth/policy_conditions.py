@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import operator
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from decimal import Decimal
 from ipaddress import ip_address, ip_network
@@ -17,12 +17,13 @@ from typing import Any, NamedTuple
 
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.gateway.common.wildcards import as_pattern, matches
+from p2pfs.gateway.s3.auth.identities import ACCOUNT_ARN
 
-Context = Callable[[str], str | list[str] | None]
+Value = str | list[str] | frozenset[str | None] | None
+"""A list holds the values of a multivalued key. A set holds alternatives: a condition must agree on all of them."""
+Context = Callable[[str], Value]
 """Returns a request's value for a condition key normalized by `normalize_key`, or None if it has none."""
 
-ACCOUNT_ARN = "arn:aws:iam::p2pfs:"
-"""There is one account. Any account ID in a policy stands for it."""
 TAG_KEYS = "s3:requestobjecttagkeys"
 """The only key with several values."""
 MASTER_KEY = "s3:x-amz-server-side-encryption-aws-kms-key-id"
@@ -34,11 +35,11 @@ _KEYS = re.compile(
     "|object-lock-(mode|legal-hold|retain-until-date|remaining-retention-days)|x-amz-.+)"
 )
 _HEADER_KEYS = re.compile(
-    "s3:x-amz-(acl|content-sha256|copy-source|grant-(full-control|read|read-acp|write|write-acp)|meta-.+|tagging"
-    "|(metadata|tagging)-directive|object-lock-(mode|legal-hold|retain-until-date)|object-ownership|storage-class"
+    "s3:x-amz-(acl|content-sha256|copy-source|grant-(full-control|read|read-acp|write|write-acp)"
+    "|metadata-directive|object-ownership|storage-class"
     "|server-side-encryption(-aws-kms-key-id|-customer-algorithm)?|website-redirect-location)"
 )
-"""The `s3:x-amz-` keys of new policies, so that a misspelled one is refused. A stored policy may name any header."""
+"""The `s3:x-amz-` keys of new policies, which are those that IAM defines. A stored policy may name any header."""
 _IDENTITY_KEYS = frozenset(("aws:username", "aws:userid", "aws:principalarn"))
 _VARIABLE = re.compile(r"\$\{([^}]*)\}")
 _DEFAULT = re.compile(r"\s*(.*?)\s*,\s*'(.*)'\s*")
@@ -46,9 +47,22 @@ _OPERATOR = re.compile("(?:(ForAllValues|ForAnyValue):)?(.*?)(IfExists)?", re.DO
 
 
 def normalize_key(text: str) -> str:
-    """Normalize a condition key. Keys are case-insensitive, except for the name of a tag."""
-    kind, slash, tag = text.partition("/")
-    return kind.lower() + slash + tag
+    """Normalize a condition key. Keys are case-insensitive, and so is the name of a tag in them."""
+    return text.lower()
+
+
+def tag_value(tags: Mapping[str, str], key: str) -> Value:
+    """Return the value of a key that ends in a tag's name. Several tags may differ only in the case of their names."""
+    name = key.partition("/")[2]
+    return one_of(*(value for it, value in tags.items() if it.lower() == name))
+
+
+def one_of(*alternatives: Value) -> Value:
+    """Return the value of a single-valued key that could be any of these."""
+    distinct = frozenset(
+        it for value in alternatives for it in ([value] if value is None or isinstance(value, str) else value)
+    )
+    return distinct if len(distinct) > 1 else next(iter(distinct), None)
 
 
 def any_of(results: Iterable[bool | None]) -> bool | None:
@@ -84,6 +98,8 @@ class PolicyValue(NamedTuple):
             if key is None and default is None:
                 return None
             value = None if key is None else context(key)
+            if isinstance(value, frozenset):
+                return None
             text = value if isinstance(value, str) else default
             if text is None:
                 return False
@@ -191,7 +207,7 @@ class Condition(NamedTuple):
         assert match is not None, "every part is optional"
         is_negated, key = match[2] in NEGATED, normalize_key(key)
         if key == "aws:principalarn":
-            texts = [re.sub("^arn:aws:iam::[^:]*:", ACCOUNT_ARN, text) for text in texts]
+            texts = [re.sub("^arn:[^:]*:iam:[^:]*:[^:]*:", ACCOUNT_ARN, text) for text in texts]
         elif key == "s3:x-amz-copy-source":  # clients send it with or without the slash
             texts = [text.removeprefix("/") for text in texts]
         elif key == MASTER_KEY and match[2] != "Null":
@@ -204,6 +220,12 @@ class Condition(NamedTuple):
         if self.operator not in OPERATORS or not _KEYS.fullmatch(self.key):
             return None
         value = context(self.key)
+        if not isinstance(value, frozenset):
+            return self._holds_for(value, context)
+        results = {self._holds_for(it, context) for it in value}
+        return results.pop() if len(results) == 1 else None
+
+    def _holds_for(self, value: str | list[str] | None, context: Context) -> bool | None:
         actual = [value] if isinstance(value, str) else value or []
         if self.operator == "Null":
             return self._test(str(not actual), context)

@@ -13,6 +13,7 @@ from urllib.parse import parse_qsl
 
 from werkzeug.wrappers import Request
 
+from p2pfs.core.auth.principal import Principal
 from p2pfs.core.buckets import rows
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.gateway.buckets import sse
@@ -21,16 +22,25 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.proxies import source_addresses
 from p2pfs.gateway.s3 import object_lock_xml
 from p2pfs.gateway.s3.addressing import decode_source
-from p2pfs.gateway.s3.auth import acls, policies
-from p2pfs.gateway.s3.auth.policy_actions import LISTINGS
-from p2pfs.gateway.s3.auth.policy_conditions import ACCOUNT_ARN, MASTER_KEY, MASTER_KEY_ARN, TAG_KEYS, Context
+from p2pfs.gateway.s3.auth import acls, identities, policies
+from p2pfs.gateway.s3.auth.policy_actions import LISTINGS, undefined_for
+from p2pfs.gateway.s3.auth.policy_conditions import (
+    MASTER_KEY,
+    MASTER_KEY_ARN,
+    TAG_KEYS,
+    Context,
+    Value,
+    one_of,
+    tag_value,
+)
 from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.signing import UNSIGNED_PAYLOAD
 from p2pfs.gateway.s3.xml_documents import read_tagging
 
 DAY_MS = 86_400_000
 SOURCE = "x-amz-copy-source"
 HEADER_KEYS = {"aws:referer": "referer", "aws:useragent": "user-agent"}
-_UNIVERSAL_HEADERS = ("x-amz-content-sha256", "x-amz-server-side-encryption-customer-algorithm")
+DEFAULT_MAX_KEYS = "1000"
 
 
 def decide_for(
@@ -58,17 +68,12 @@ def _from_address(address: str, context: Context) -> Context:
     return lambda name: address or None if name == "aws:sourceip" else context(name)
 
 
-def global_value(name: str, request: Request, caller: str, node: NodeClient) -> str | None:
-    """Return the value of an `aws:` key other than SourceIp. `caller` is the access key, or empty if anonymous."""
+def global_value(name: str, request: Request, caller: Principal, node: NodeClient) -> str | None:
+    """Return the value of an `aws:` key other than SourceIp and the headers."""
     if name in ("aws:currenttime", "aws:epochtime"):
         now_ms = node.stamp_ms()
         return object_lock_xml.format_date(now_ms) if name == "aws:currenttime" else str(now_ms // 1000)
-    return {
-        "aws:securetransport": str(request.is_secure).lower(),
-        "aws:username": caller or None, "aws:userid": caller or "anonymous",
-        "aws:principaltype": "User" if caller else "Anonymous",
-        "aws:principalarn": f"{ACCOUNT_ARN}user/{caller}" if caller else None,
-    }.get(name)
+    return str(request.is_secure).lower() if name == "aws:securetransport" else identities.values(caller).get(name)
 
 
 class AccessCheck(NamedTuple):
@@ -89,21 +94,31 @@ class AccessCheck(NamedTuple):
         """The resource's ARN without the `arn:aws:s3:::` prefix."""
         return f"{self.bucket}/{self.key}" if self.key else self.bucket
 
-    def value(self, name: str) -> str | list[str] | None:
+    def value(self, name: str) -> Value:
         """Look up a condition key, as a `policy_conditions.Context`. Raises S3Error for a malformed input."""
+        value = self._value(name)
+        # Earlier versions gave the value. Dropping it would silently disable a stored Deny that protects something.
+        return one_of(value, None) if self.action in undefined_for(name) else value
+
+    def _value(self, name: str) -> Value:
         request, detail = self.request, name.partition(":")[2]
         if name in HEADER_KEYS:
             return request.headers.get(HEADER_KEYS[name])
-        if name.startswith("aws:"):
-            return global_value(name, request.wsgi, request.principal.access_key, request.node)
+        if not name.startswith("s3:"):
+            return global_value(name, request.wsgi, request.principal, request.node)
         if detail == "versionid":
             return self.version_id or None
         if detail.startswith("existingobjecttag/"):
-            return self._existing_tags().get(detail.partition("/")[2])
+            return tag_value(self._existing_tags(), name)
         if detail in ("prefix", "delimiter", "max-keys"):
             query = request.query if self.prefix is None else {"prefix": self.prefix}
+            if detail == "max-keys" and detail not in query and self.action in ("ListBucket", "ListBucketVersions"):
+                return one_of(DEFAULT_MAX_KEYS, None)  # omitting it must not evade a limit
             return query.get(detail) if self.action in LISTINGS else None
-        if detail in _UNIVERSAL_HEADERS:
+        if detail == "x-amz-content-sha256":  # a presigned URL has no such header
+            is_signed = request.principal.access_key and request.claim and not request.form
+            return request.headers.get(detail, UNSIGNED_PAYLOAD if is_signed else None)
+        if detail == "x-amz-server-side-encryption-customer-algorithm":
             return request.headers.get(detail)
         if not self.action.startswith(("Put", "Create", "Bypass")) or self._is_deletion():
             return None
@@ -115,7 +130,7 @@ class AccessCheck(NamedTuple):
         if name == TAG_KEYS:
             return list(self._new_tags())
         if detail.startswith("requestobjecttag/"):
-            return self._new_tags().get(detail.partition("/")[2])
+            return tag_value(self._new_tags(), name)
         return self._lock_value(detail) if detail.startswith("object-lock-") else self._header(detail)
 
     def _existing_tags(self) -> Mapping[str, str]:

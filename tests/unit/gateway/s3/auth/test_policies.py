@@ -63,7 +63,7 @@ def test_deny_overrides_allow() -> None:
     ({"StringLikeIfExists": {"aws:Referer": "https://a/*"}}, {}, True),
     ({"StringNotEquals": {"s3:x-amz-acl": "private"}}, {}, True),
     ({"StringNotEquals": {"s3:x-amz-acl": ["private", "x"]}}, {"s3_x-amz-acl": "x"}, False),
-    ({"StringEquals": {"s3:ExistingObjectTag/Kind": "a"}}, {"s3_existingobjecttag/Kind": "a"}, True),
+    ({"StringEquals": {"s3:ExistingObjectTag/Kind": "a"}}, {"s3_existingobjecttag/kind": "a"}, True),
     ({"Null": {"s3:x-amz-acl": "true"}}, {}, True),
     ({"Null": {"s3:x-amz-acl": "true"}}, {"s3_x-amz-acl": "private"}, False),
     ({"StringLike": {"s3:prefix": "a*"}, "Null": {"s3:delimiter": "false"}}, {"s3_prefix": "ab"}, False),
@@ -140,6 +140,7 @@ def test_variables_depend_on_the_version() -> None:
 
 @pytest.mark.parametrize("other", [
     {"Resource": "arn:aws:s3:::b/${aws:PrincipalTag/team}"}, {"Principal": {"AWS": "arn:aws:iam::*:user/*"}},
+    {"Principal": {"AWS": "arn:aws:iam::1:role/KEY"}}, {"Principal": {"AWS": "arn:aws:sts::1:assumed-role/KEY/a"}},
     {"NotAction": "s3:GetObject"}, {"Condition": {"Bool": {"aws:SecureTransport": "no"}}},
     {"Condition": {"BinaryEquals": {"aws:Referer": "YQ=="}}}, {"Condition": {"StringEquals": {"aws:SourceVpc": "x"}}},
 ])
