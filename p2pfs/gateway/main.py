@@ -74,13 +74,15 @@ def main() -> None:
         os._exit(0)  # stdin is still open, so the process would otherwise stay alive without accepting connections
 
     def check_accepting() -> float:
-        # The node only checks that this process is alive, so exit if the accept loop is failing.
         if any(worker.name == "http/accept" for worker in green.failing_workers()):
             terminate()
+        if config.get("heartbeat"):  # an older node would take it for counts
+            SIBLINGS.send_heartbeat(server.accept_error)
         return 1.0
 
     configure(config)
     gc.freeze()  # these objects live forever, and scanning them would block all requests for 20 ms
+    check_accepting()
     server.start()
     group = green.Group("process")
     group.loop("check", check_accepting)

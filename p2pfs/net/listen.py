@@ -20,8 +20,10 @@ BACKLOG = 1024
 """The length of the kernel's accept queue, enough to absorb a brief flood."""
 
 
-def listen_tcp(address: str, option: str = "[node] listen") -> tuple[socket.socket, str]:
-    """Bind HOST:PORT, and return the socket and the address with its actual port. Errors refer to `option`.
+def listen_tcp(address: str, option: str = "[node] listen", same_host: str = "") -> tuple[socket.socket, str]:
+    """Bind HOST:PORT, and return the socket and the address with its actual port.
+
+    Errors refer to `option`, or if the host is wrong to `same_host`, which names all options that have it.
 
     Raises Unready if this machine does not have the address or the name does not resolve, which can last for some
     minutes after a power cut. Raises UsageError, Refused.
@@ -33,7 +35,7 @@ def listen_tcp(address: str, option: str = "[node] listen") -> tuple[socket.sock
         family, _, _, _, sockaddr = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
         listener = socket.create_server(sockaddr, family=family, backlog=BACKLOG, dualstack_ipv6=host == "::")
     except (OSError, UnicodeError) as error:
-        raise _cannot_listen(address, option, error) from None
+        raise _cannot_listen(address, option, same_host or option, error) from None
     ip, bound = listener.getsockname()[:2]
     if ipaddress.ip_address(ip.partition("%")[0]).is_loopback and not is_loopback(address):
         log.warning(
@@ -43,13 +45,24 @@ def listen_tcp(address: str, option: str = "[node] listen") -> tuple[socket.sock
     return listener, f"[{host}]:{bound}" if ":" in host else f"{host}:{bound}"
 
 
-def _cannot_listen(address: str, option: str, error: OSError | UnicodeError) -> errors.P2pfsError:
+def has_lost_address(listener: socket.socket) -> bool:
+    """Return whether this machine no longer has a TCP listener's address. The socket itself never notices."""
+    try:
+        host, _, *scope = listener.getsockname()
+        with socket.socket(listener.family) as probe:
+            probe.bind((host, 0, *scope))
+    except OSError as error:
+        return error.errno == errno.EADDRNOTAVAIL
+    return False
+
+
+def _cannot_listen(address: str, option: str, same_host: str, error: OSError | UnicodeError) -> errors.P2pfsError:
     prefix, code = f"cannot listen on {address}", getattr(error, "errno", None)
     if isinstance(error, socket.gaierror) or code == errno.EADDRNOTAVAIL:
         reason = error.strerror if isinstance(error, socket.gaierror) else "this machine does not have that address"
         return errors.Unready(
-            f"{prefix}: {reason}; if DHCP or DNS is not ready yet, start again in a moment, else set {option} to an "
-            "address of this machine"
+            f"{prefix}: {reason}; if DHCP or DNS is not ready yet, start again in a moment, else set {same_host} to "
+            "an address of this machine"
         )
     if code == errno.EADDRINUSE:
         return errors.Refused(

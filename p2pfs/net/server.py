@@ -99,15 +99,18 @@ class Server:
         self._dispatcher = Dispatcher(self.handlers, self._limiter, self._limits)
         self._is_draining = False
         self._control_role: Callable[[], str] = lambda: "read"
+        self.accept_error = ""
+        """Why the last attempt to accept a connection failed, if it did."""
 
     # --- listening -----------------------------------------------------------------------------------
 
-    def listen_tcp(self, address: str, context: Context) -> str:
+    def listen_tcp(self, address: str, context: Context, same_host: str = "") -> str:
         """Bind HOST:PORT and return the address with its actual port. Raises UsageError, Refused, Unready.
 
         `context` is called for each connection, so that a renewed certificate takes effect immediately.
+        `same_host` is as for `listen.listen_tcp`.
         """
-        listener, bound = listen.listen_tcp(address)
+        listener, bound = listen.listen_tcp(address, same_host=same_host)
         self._endpoints.append(_Endpoint(listener, context))
         return bound
 
@@ -119,6 +122,10 @@ class Server:
         self._control_role = role
         listener = listen.listen_unix(path, mode)
         self._endpoints.append(_Endpoint(listener, None, path))
+
+    def has_lost_address(self) -> bool:
+        """Return whether this machine no longer has the address of a TCP listener."""
+        return any(listen.has_lost_address(it.listener) for it in self._endpoints if it.context)
 
     def start(self, handlers: dict[str, Handler]) -> None:
         """Register the handlers and start accepting connections."""
@@ -176,12 +183,14 @@ class Server:
         pause_s = ACCEPT_PAUSE_S
         while True:
             try:
+                self.accept_error = ""
                 return endpoint.listener.accept()
             except OSError as error:
                 if self._is_draining:
                     return None
                 # Running out of descriptors or memory is temporary, so back off instead of spinning.
                 log.warning("cannot accept a connection: %s; trying again in %g s", error, pause_s)
+                self.accept_error = error.strerror or str(error)
                 time.sleep(pause_s)
                 pause_s = min(2 * pause_s, MAX_ACCEPT_PAUSE_S)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import ssl
 import time
 from collections.abc import Callable, Iterator
@@ -34,6 +35,8 @@ class _Files:
         self.section = section
         self.contents: list[bytes] = []
         self.validity: dict[Path, tuple[float, float]] = {}
+        self.issuers_end = math.inf
+        """When the first of the other certificates in the chain expires. Some clients do without it."""
         self.error, self.failures = "", 0
 
     def read(self, paths: list[Path], activate: Callable[[], None]) -> None:
@@ -41,24 +44,37 @@ class _Files:
         try:
             if (contents := green.run_once("certificates", lambda: _read(paths)) if paths else []) != self.contents:
                 validity = green.run_once("certificates", lambda: _check(paths, contents))
+                issuers_end = _issuers_end(contents)
                 if self.contents and contents:
                     if (invalid := _invalid(validity)) and not _invalid(self.validity):
                         raise errors.ConfigError(f"{invalid[0]} has expired, or is not valid yet")
                     activate()
                     log.info("[%s] tls_cert: the new certificate is in use", self.section)
-                self.contents, self.validity = contents, validity
+                self.contents, self.validity, self.issuers_end = contents, validity, issuers_end
             self.failures = 0
         except (errors.P2pfsError, OSError, ValueError) as error:
             self.error, self.failures = str(error), self.failures + 1
+
+    @property
+    def is_valid(self) -> bool:
+        """Whether there are no files, or a certificate is in use that is valid now."""
+        return not _invalid(self.validity) if self.contents else not self.failures
 
     def faults(self, now: float) -> Iterator[str]:
         if self.failures > bool(self.contents):  # a renewal replaces the files one by one
             kept = ", so it keeps the earlier ones" * bool(self.contents)
             yield f"cannot use the files of [{self.section}] tls_cert and tls_key{kept} ({self.error}); correct them"
         for path, (start, end) in self.validity.items():
-            if end - now < min(WARNING_S, WARNING_SHARE * (end - start)):
-                when = time.strftime(f"{'expires' if end > now else 'expired'} on %F at %R UTC", time.gmtime(end))
+            if now < start:
+                yield f"has a certificate that is not valid before {_date(start)}; check the clock, or replace {path}"
+            elif end - now < min(WARNING_S, WARNING_SHARE * (end - start)):
+                when = f"{'expires' if end > now else 'expired'} on {_date(end)}"
                 yield f"has a certificate that {when}; replace {path} with a renewed one"
+        if self.issuers_end <= now:
+            yield (
+                f"sends an issuer's certificate that expired on {_date(self.issuers_end)}; put the current chain in "
+                f"[{self.section}] tls_cert"
+            )
 
 
 class CertificateWatcher(Worker):
@@ -78,7 +94,7 @@ class CertificateWatcher(Worker):
             gateway, cluster = self._config().gateway, self._config().cluster
             self._https.read([it for it in (gateway.tls_cert, gateway.tls_key) if it], lambda: None)
             for it in self._gateways:
-                it.use_certificate(_joined(self._https.contents).decode("ascii", "ignore"))
+                it.use_certificate(_joined(self._https.contents).decode("ascii", "ignore"), self._https.is_valid)
             self._cluster.read([it for it in (cluster.tls_cert, cluster.tls_key, cluster.tls_ca) if it], self._renew)
             for _, end in self._https.validity.values():
                 self._identity.expiries["https"] = end
@@ -95,6 +111,15 @@ class CertificateWatcher(Worker):
         node = self._config().node.name
         faults = (text for it in (self._https, self._cluster) for text in it.faults(time.time()))
         return [Problem("degraded", f"{node} {text}", (Advice("inspect", node),)) for text in faults]
+
+
+def _date(at: float) -> str:
+    return time.strftime("%F at %R UTC", time.gmtime(at))
+
+
+def _issuers_end(contents: list[bytes]) -> float:
+    issuers = x509.load_pem_x509_certificates(contents[0])[1:] if contents else []
+    return min((it.not_valid_after_utc.timestamp() for it in issuers), default=math.inf)
 
 
 def _read(paths: list[Path]) -> list[bytes]:

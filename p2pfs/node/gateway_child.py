@@ -14,6 +14,7 @@ import signal
 import socket
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 from p2pfs import errors, green, metrics
@@ -23,6 +24,8 @@ LISTENER_FD = 3
 STAMP_FD, COUNTS_FD = 4, 5
 """Those of `gateway/common/siblings.py`."""
 MAX_COUNTS_BYTES = 256 * 1024
+TICK_S = 2.0
+"""Twice the interval of the heartbeats."""
 PROGRAM = (
     "import sys; sys.path.insert(0, sys.argv[1]); import p2pfs.patched; "
     "from p2pfs.gateway.main import main; main()"
@@ -69,10 +72,20 @@ class GatewayChild:
                 while line:  # a signal cuts short a write that a long certificate chain makes wait
                     line = line[os.write(self._pipe_fd, line):]
 
-    def collect_counts(self) -> None:
-        """Add what the process counts to the node's metrics, until it exits."""
-        while report := self._counts.recv(MAX_COUNTS_BYTES):
-            metrics.add_gateway_counts(json.loads(report))
+    def heartbeats(self) -> Iterator[str | None]:
+        """Yield the process's heartbeats until it exits, and None for each TICK_S of silence.
+
+        A heartbeat says why it cannot accept connections, or is empty. What it counts is added to the node's metrics.
+        """
+        while True:
+            if not green.await_readable(self._counts.fileno(), TICK_S):
+                yield None
+            elif not (data := self._counts.recv(MAX_COUNTS_BYTES)):
+                return
+            elif isinstance(report := json.loads(data), str):
+                yield report
+            else:
+                metrics.add_gateway_counts(report)
 
     def is_running(self) -> bool:
         """Return whether the process is running. If it has exited, reap it and close its pipe."""
@@ -95,7 +108,8 @@ class GatewayChild:
                 os.kill(self._pid, signal.SIGKILL)  # the child is not reaped yet, so its PID cannot have been reused
             green.sleep(0.02)
         with self._counts:
-            self.collect_counts()
+            for _ in self.heartbeats():  # for its last counts
+                pass
 
 
 def _has_exited(pid: int) -> bool:

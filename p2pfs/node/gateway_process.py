@@ -11,9 +11,12 @@ from typing import Literal
 
 from p2pfs import errors, green
 from p2pfs.config import Config
-from p2pfs.net.listen import listen_tcp
+from p2pfs.core.advice import Advice
+from p2pfs.core.problems import Problem
+from p2pfs.net.listen import has_lost_address, listen_tcp
 from p2pfs.net.server import control_slots
-from p2pfs.node.gateway_child import COUNTS_FD, STAMP_FD, GatewayChild
+from p2pfs.node.gateway_child import COUNTS_FD, STAMP_FD, TICK_S, GatewayChild
+from p2pfs.node.listeners import lost_address_text, options_with_host
 from p2pfs.node.worker import Worker
 from p2pfs.pacing.spool import SpoolLimits
 from p2pfs.store.layout import TEMP
@@ -24,6 +27,8 @@ BIND_RETRY_S = 1.0
 """Interval between attempts to bind an address that is in use, for example by the gateway of a killed node."""
 STOP_TIMEOUT_S = 5.0
 """How long in-flight requests may continue once the processes have to exit."""
+SILENT_S, HUNG_S = 10.0, 30.0
+"""A process without a heartbeat is reported after the first of these, and killed after the second."""
 Section = Literal["gateway", "s3", "website", "share"]
 LISTEN_OPTIONS = {
     "gateway": "[gateway] listen", "s3": "[s3] listen", "website": "[s3] website_listen",
@@ -66,16 +71,44 @@ class GatewaySupervisor(Worker):
         self._listener: socket.socket | None = None
         self._processes = config.s3.processes if section == "s3" else 1
         self._children: dict[int, GatewayChild] = {}
-        self._has_warned = False
+        self._faults: dict[int, str] = {}
+        """Why a process does not serve, by its number. Only a heartbeat, its own or a successor's, clears that."""
         self._tls_pem = ""
+        self._is_certificate_valid = True
         self._changing = green.Semaphore(1)
         """Each signal has its own greenlet, and ending the processes takes seconds."""
 
     def _address(self, config: Config) -> str:
         return _addresses(config)[self._section]
 
+    @property
+    def is_down(self) -> bool:
+        """Whether it is configured, and a new client would not be served."""
+        return bool(self._address(self._config)) and (
+            bool(self._listener_fault()) or not self._is_certificate_valid or len(self._faults) == self._processes
+            or self._group.is_failing
+        )
+
+    def problems(self) -> list[Problem]:
+        """Return why clients are not served. The certificate and a process that keeps dying are reported elsewhere."""
+        node, option = self._config.node.name, LISTEN_OPTIONS[self._section]
+        faults = [self._listener_fault(), *(f"its process {it}; see its log" for it in self._faults.values())]
+        return [
+            Problem("degraded", f"{node} does not serve {AUDIENCES[self._section]} at {option}: {it}", (
+                Advice("inspect", node),
+            ))
+            for it in faults if it
+        ]
+
+    def _listener_fault(self) -> str:
+        if not (address := self._address(self._config)):
+            return ""
+        if self._listener is None:
+            return self.closed_reason and f"{self.closed_reason}, or leave it empty if it is not needed, and reload"
+        return lost_address_text(self._config, address) if has_lost_address(self._listener) else ""
+
     def start(self) -> None:
-        """Start listening. A port that is in use is not an error: the bind is retried."""
+        """Start listening. A port that is in use does not stop the node: the bind is retried."""
         address = self._address(self._config)
         self.closed_reason = "" if address else f"{LISTEN_OPTIONS[self._section]} is empty"
         if address:
@@ -96,12 +129,31 @@ class GatewaySupervisor(Worker):
         """Raises when the process exits, so that a crash loop shows up as a repeatedly failing worker."""
         assert self._listener is not None
         self._end_children(number)
-        if self._processes == 1:  # with more, another one would take the connection first
+        # With more processes, another would take the connection first. After a fault, only a start shows that it ended.
+        if self._processes == 1 and not self._faults and not self._group.is_failing:
             _await_connection(self._listener)
         self._children[number] = GatewayChild(self._listener, self._settings())
-        self._children[number].collect_counts()
+        self._watch(number)
         self._end_children(number)
         raise errors.Unready(f"the process that serves [{self._section}] has ended; another one replaces it")
+
+    def _watch(self, number: int) -> None:
+        """Follow a process until it exits or hangs."""
+        has_started, silent_s = False, 0.0
+        for accept_error in self._children[number].heartbeats():
+            if accept_error is not None:
+                has_started, silent_s = True, 0.0
+                self._faults.pop(number, None)
+                if accept_error:
+                    self._faults[number] = f"cannot accept connections ({accept_error})"
+                continue
+            silent_s += TICK_S  # not by the clock, which runs on while the whole machine is paused
+            if silent_s >= SILENT_S:
+                self._faults[number] = "does not respond, and will be replaced"
+            if silent_s + STOP_TIMEOUT_S >= HUNG_S:
+                break
+        if not has_started:
+            self._faults[number] = "does not start"
 
     def _end_children(self, *numbers: int) -> None:
         deadline = time.monotonic() + STOP_TIMEOUT_S
@@ -109,20 +161,18 @@ class GatewaySupervisor(Worker):
             self._children[number].terminate(deadline)
             del self._children[number]
 
-    def _listen(self) -> bool:
-        option = LISTEN_OPTIONS[self._section]
+    def _listen(self) -> None:
+        option, address = LISTEN_OPTIONS[self._section], self._address(self._config)
         try:
-            self._listener, address = listen_tcp(self._address(self._config), option)
+            self._listener, address = listen_tcp(address, option, options_with_host(self._config, address))
         except errors.P2pfsError as error:
-            if not self._has_warned:
+            if not self.closed_reason:
                 log.warning("%s: not serving: %s", option, error)
-            self._has_warned = True
             self.closed_reason = str(error)
-            return False
-        self._has_warned, self.closed_reason = False, ""
+            return
+        self.closed_reason = ""
         self.url = f"{'https' if self._config.gateway.tls_cert else 'http'}://{address}/"
         log.info("%s are served", AUDIENCES[self._section], extra={"url": self.url})
-        return True
 
     def _settings(self) -> bytes:
         config = self._config
@@ -138,6 +188,7 @@ class GatewaySupervisor(Worker):
             "log_level": config.log.level, "log_format": config.log.format, "access_log": config.log.access,
             "spool": spool_limits(config)._asdict(), "tls_pem": self._tls_pem,
             "requests": max(1, _max_requests(config) // self._processes), "siblings": [STAMP_FD, COUNTS_FD],
+            "heartbeat": True,
         }).encode()
 
     def reload(self, config: Config) -> None:
@@ -151,8 +202,9 @@ class GatewaySupervisor(Worker):
             for child in self._children.values():
                 child.send_settings(self._settings())
 
-    def use_certificate(self, pem: str) -> None:
-        """Serve new connections with this certificate and key."""
+    def use_certificate(self, pem: str, is_valid: bool = True) -> None:
+        """Serve new connections with this certificate and key. `is_valid` says whether clients accept it now."""
+        self._is_certificate_valid = is_valid
         if pem != self._tls_pem:
             self._tls_pem = pem
             for child in self._children.values():
@@ -177,6 +229,7 @@ class GatewaySupervisor(Worker):
         super().stop()
         self.drain()
         self._end_children(*self._children)
+        self._faults.clear()
         if self._listener is not None:
             self._listener.close()
             self._listener, self.url = None, ""

@@ -33,6 +33,7 @@ from p2pfs.node.keys.access_keys import AccessKeys
 from p2pfs.node.keys.keyring import Keyring
 from p2pfs.node.keys.master_key_worker import MasterKeyWorker
 from p2pfs.node.keys.master_keys import MasterKeys
+from p2pfs.node.listeners import ListenerWatcher, options_with_host
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.gossip import Gossip
 from p2pfs.node.members.handshake import Caller, new_instance
@@ -205,7 +206,9 @@ class Node:
             self._connections.spawn, max_connections=node.max_connections,
             peer_filter=self._rejection_reason, supervise=self._connections.supervise, threads=tls_threads,
         )
-        self.address = server.listen_tcp(node.listen, self.identity.server_context)
+        self.address = server.listen_tcp(
+            node.listen, self.identity.server_context, options_with_host(self.config, node.listen)
+        )
         if node.advertise:
             self.address = node.advertise
         self.control_path = str(self.config.control_path)
@@ -308,6 +311,7 @@ class Node:
         local, cluster, clock = services.local, services.cluster, services.clock
         return [
             AlertWorker(services), HealthMonitor(services), self._certificates, *self._gateways,
+            ListenerWatcher(self._server, local, lambda: self.config),
             self._server.close, local.store.stop_recount, self._connections.close,
             MirrorWorker(services), ConversionWorker(services), CapacityRecorder(services),
             services.audit, services.scrub, services.traffic,

@@ -145,3 +145,8 @@ def test_the_order_of_stopping_holds_even_if_every_step_fails(
         assert [name for name in stopped if name in order] == order
     assert {it.describe()["state"] for it in node.services.workers} == {"off"}
     new_node(tmp_path).stop()  # the data directory is unlocked
+
+
+def test_a_node_that_lacks_the_key_of_its_environment_is_not_healthy(node: Node) -> None:
+    node.services.is_provisioning = True
+    assert "has not created the access key" in str(status_report(node.services)["problems"])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import mmap
 import os
@@ -46,6 +47,12 @@ class Siblings:
             except OSError:  # the node is stalled or gone
                 metrics.add_gateway_counts(counts)
         return REPORT_S
+
+    def send_heartbeat(self, accept_error: str) -> None:
+        """Tell the node that this process responds, and why it cannot accept connections, if so."""
+        if self._counts is not None:
+            with contextlib.suppress(OSError):  # the node is stalled or gone
+                self._counts.send(json.dumps(accept_error).encode())
 
 
 SIBLINGS = Siblings()

@@ -91,6 +91,8 @@ class HttpServer:
         """The connections that have no request in flight, oldest first."""
         self.requests = FairShare(min(MAX_REQUESTS, max_requests))
         self.is_draining = False
+        self.accept_error = ""
+        """Why the last attempt to accept a connection failed, if it did."""
         self.proxies = Proxies()
         self._listener = listener
         self.tls = tls
@@ -117,8 +119,10 @@ class HttpServer:
     def _accept(self) -> None:
         while True:
             try:
+                self.accept_error = ""
                 sock, address = self._listener.accept()
             except OSError as error:
+                self.accept_error = error.strerror or str(error)
                 log.warning("cannot accept a connection: %s", error)
                 self._close_idle(1)
                 green.sleep(ACCEPT_PAUSE_S)

@@ -6,6 +6,7 @@ import re
 
 from werkzeug.wrappers import Response
 
+from p2pfs import errors
 from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.common.siblings import SIBLINGS
@@ -21,8 +22,15 @@ def healthz(ctx: RequestContext) -> Response:
 
 
 def readyz(ctx: RequestContext) -> Response:
-    """Readiness probe: check that the node responds. Raises Unreachable."""
-    ctx.unguarded_node.metrics()
+    """Readiness probe: check that the node responds, and serves clients at all its ports. Raises Unreachable.
+
+    `?exclude=listeners` is for a probe that restarts the node, which renews no certificate.
+    """
+    node = ctx.unguarded_node
+    node.metrics()
+    is_excluded = "listeners" in ctx.request.args.getlist("exclude")
+    if not is_excluded and (names := node.rows(allow_stale=True, unserved=True).get("unserved")):
+        raise errors.Unready(f"not served: {', '.join(names)}; see p2pfs-cli status")
     return Response("ok\n", content_type="text/plain")
 
 

@@ -18,7 +18,7 @@ def own_problems(services: Services) -> list[Problem]:
         *(problem for worker in services.workers for problem in worker.problems()),
         *_catalog_problems(services), *_key_problems(services), *_worker_problems(services.caller.name),
         *_map_problems(services), *duplicate_problems(services.cluster.members()), *_drain_problems(services),
-        *write_problems(services),
+        *write_problems(services), *_provisioning_problems(services),
     ])
 
 
@@ -71,6 +71,12 @@ def _key_problems(services: Services) -> list[Problem]:
         f"{services.caller.name} cannot decrypt the access keys {', '.join(keys[:5])}{' and more' * (len(keys) > 5)}: "
         "put back the secret that they were made with, or replace them (`p2pfs-cli s3 key`)"
     ), (Advice("inspect", services.caller.name),))]
+
+
+def _provisioning_problems(services: Services) -> list[Problem]:
+    node = services.caller.name
+    text = f"{node} has not created the access key and buckets of its environment yet; its log says why"
+    return [Problem("degraded", text, (Advice("inspect", node),))] if services.is_provisioning else []
 
 
 def _worker_problems(node: str) -> list[Problem]:

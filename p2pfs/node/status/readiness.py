@@ -4,8 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
+from p2pfs.node.gateway_process import GatewaySupervisor
 from p2pfs.node.meta.raft_transport import member_of
 from p2pfs.node.services import Services
+
+
+def unserved(services: Services) -> list[str]:
+    """Return the names of the gateways that are configured, and would not serve a new client."""
+    return [it.name for it in services.workers if isinstance(it, GatewaySupervisor) and it.is_down]
 
 
 def readiness(services: Services) -> dict[str, Any]:
@@ -19,6 +25,7 @@ def readiness(services: Services) -> dict[str, Any]:
     can_commit = bool(voters) or not cluster.dead_members()  # the first change needs every member
     has_majority_without = 2 * sum(it in reachable and it != cluster.id for it in voters) > len(voters)
     return {
+        "is_down": services.s3_gateway.is_down,
         "is_provisioning": services.is_provisioning, "write_quorum": quorum,
         "can_write": can_commit and len(writable) >= quorum,
         "others_can_read": has_majority_without,

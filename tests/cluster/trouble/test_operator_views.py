@@ -142,7 +142,7 @@ def test_an_http_process_that_keeps_ending_is_a_problem_on_every_node(tmp_path: 
             for pid in children.read_text().split():
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(int(pid), signal.SIGKILL)
-            return b.status()["problems"]
+            return [it for it in b.status()["problems"] if "does not start" not in it["text"]]
 
         (problem,) = wait_until(crash, WAIT_S, "the other node tells of it")
         assert problem["text"].startswith("worker http/s3 of node-a keeps failing")

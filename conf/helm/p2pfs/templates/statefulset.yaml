@@ -114,14 +114,14 @@ spec:
             {{- if .Values.website.enabled }}
             - {name: website, containerPort: 4882}
             {{- end }}
-          # Startup and liveness depend on this node alone, so a lost majority restarts nothing.
+          # Startup and liveness depend on this node alone, so a lost majority or an old certificate restarts nothing.
           startupProbe:
-            httpGet: {scheme: {{ $scheme }}, path: /readyz, port: console}
+            httpGet: {scheme: {{ $scheme }}, path: "/readyz?exclude=listeners", port: console}
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 360
           livenessProbe:
-            httpGet: {scheme: {{ $scheme }}, path: /readyz, port: console}
+            httpGet: {scheme: {{ $scheme }}, path: "/readyz?exclude=listeners", port: console}
             periodSeconds: 20
             timeoutSeconds: 10
             failureThreshold: 6

@@ -14,7 +14,7 @@ from p2pfs.net.handler_session import Session
 from p2pfs.node.buckets import orphaned_uploads
 from p2pfs.node.content.bucket_parity import bucket_policy
 from p2pfs.node.services import Services
-from p2pfs.node.status.readiness import readiness
+from p2pfs.node.status.readiness import readiness, unserved
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
 MAX_ROWS = 1001
@@ -37,11 +37,15 @@ def rows(services: Services, session: Session, line: Line) -> None:
     - `webhooks`: the names in this node's `[s3] webhooks`.
     - `is_old_enough`: allow a stale read, without contacting the leader first.
     - `clock`, on its own: the node's `stamp_ms` and `confirmed_ms`.
+    - `unserved`, which excludes all others: the gateways that are down.
     """
     request = wire.parse_json(session.body(), dict)
     if request.keys() == {"clock"}:
         clock = services.clock
         session.reply(wire.dump_json({"stamp_ms": clock.object_stamp_ms(), "confirmed_ms": clock.confirmed_ms()}))
+        return
+    if request.get("unserved"):
+        session.reply(wire.dump_json({"unserved": unserved(services)}))
         return
     if not request.get("is_old_enough"):
         services.proposer.refresh()
