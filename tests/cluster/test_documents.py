@@ -76,7 +76,8 @@ def test_a_cluster_in_five_minutes(tmp_path: Path) -> None:
             text = text.replace(page_address, address)
         return text
 
-    homes = {name: {"XDG_DATA_HOME": str(tmp_path / name)} for name in ("1", "2")}
+    gateways = dict.fromkeys(("P2PFS_GATEWAY_LISTEN", "P2PFS_S3_LISTEN"), "127.0.0.1:0")  # each machine has its own
+    homes = {name: {"XDG_DATA_HOME": str(tmp_path / name), **gateways} for name in ("1", "2")}
     sockets = [tmp_path / name / "p2pfs" / "control.sock" for name in homes]
     workdirs = [tmp_path / "place-1", tmp_path / "place-2"]
     for workdir in workdirs:
