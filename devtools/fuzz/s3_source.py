@@ -11,6 +11,7 @@ from p2pfs.core.mirror.source_rows import checked
 from p2pfs.gateway.s3.auth import policies
 from p2pfs.s3_source.bucket_settings import read_bucket
 from p2pfs.s3_source.listing import Keys, list_keys
+from p2pfs.s3_source.minio_totals import Total
 from p2pfs.s3_source.omissions import Omissions
 from p2pfs.s3_source.server import Server
 
@@ -41,6 +42,11 @@ def check_settings(info: BucketInfo) -> None:
     """The policy can be evaluated, and allows an access key nothing because of its name."""
     user, anyone = (policies.decide(info.policy, it, "GetObject", "docs/a", lambda _: None) for it in ("bob", ""))
     assert anyone or not user
+
+
+def check_totals(totals: dict[str, Total]) -> None:
+    """Each total can be compared with a listing's."""
+    assert all(it.keys >= 0 and it.bytes >= 0 for it in totals.values())
 
 
 def _server(get: object) -> Server:

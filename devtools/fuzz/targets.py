@@ -54,6 +54,7 @@ from p2pfs.node.handlers.requests import OPTIONS
 from p2pfs.node.members.handshake import parse_hello
 from p2pfs.node.meta.replicated_catalog import PinResponse
 from p2pfs.node.status.health import NodeHealth
+from p2pfs.s3_source.minio_totals import parse_totals
 from p2pfs.s3_source.server import UNREADABLE
 from p2pfs.setup.join_request import parse_join_response
 from p2pfs.store.capacity_file import parse_samples
@@ -140,6 +141,7 @@ TARGETS: dict[str, Target] = {
             "mirror-s3-settings", s3_source.parse_settings, UNREADABLE, s3_source.check_settings,
             ("Allow", "Deny", "Not", "*", "&#13;", "<Filter/>", "<Transition/>", "<Rule/>", *_JSON),
         ),
+        Target("mirror-s3-totals", parse_totals, UNREADABLE, s3_source.check_totals, _JSON),
         # content
         Target("varint", content.parse_varints, (Malformed,), content.check_varints, max_bytes=16),
         Target("cid", CID.decode, (errors.BadCid,), content.check_cid, _BINARY, max_bytes=256),

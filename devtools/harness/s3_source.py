@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
+import itertools
 import re
 import threading
+import time
 from collections.abc import Callable, Iterator
 from http.client import HTTPMessage
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -32,6 +35,40 @@ def answer(status: int, body: str, **fields: str) -> Fault:
     for name, value in {"Content-Length": str(len(body)), **fields}.items():
         headers[name] = value
     return lambda _: S3Response(status, headers, body.encode())
+
+
+def with_headers(**fields: str | None) -> Fault:
+    """Return a fault that replaces headers, or with None removes them. `_` in a name stands for `-`."""
+    def fault(response: S3Response) -> S3Response:
+        for name, value in fields.items():
+            del response.headers[name.replace("_", "-")]
+            if value is not None:
+                response.headers[name.replace("_", "-")] = value
+        return response
+
+    return fault
+
+
+def chunked(response: S3Response) -> S3Response:
+    """A fault that sends the body in chunks, without a length."""
+    body = b"%x\r\n%b\r\n" % (len(response.body), response.body) if response.body else b""
+    return with_headers(content_length=None, transfer_encoding="chunked")(response._replace(body=body + b"0\r\n\r\n"))
+
+
+class Throttling:
+    """A fault that allows some requests in each second, and answers the others as Amazon S3 does."""
+
+    def __init__(self, per_second: int) -> None:
+        self._per_second = per_second
+        self._counts = collections.defaultdict[int, Iterator[int]](itertools.count)
+        self.refused = 0
+
+    def __call__(self, response: S3Response) -> S3Response:
+        """Count a request."""
+        if next(self._counts[int(time.monotonic())]) < self._per_second:
+            return response
+        self.refused += 1
+        return answer(503, "<Error><Code>SlowDown</Code></Error>", **{"Retry-After": "1"})(response)
 
 
 @contextlib.contextmanager

@@ -54,7 +54,9 @@ def read_bucket(server: Server, name: str, at_ms: int, omissions: Omissions) -> 
         try:
             if body := _document(server, name, subresource):
                 server.run(translator.count, subresource, body)
-        except UNREADABLE:
+        except UNREADABLE as error:
+            if isinstance(error, Failed) and error.is_throttled:
+                raise
             omissions.add("settings that cannot be read, and would not be kept", f"{name} {subresource}")
     for kind, detail in translator.omitted:
         omissions.add(kind, f"{name} {detail}".strip())

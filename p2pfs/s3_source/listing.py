@@ -56,6 +56,20 @@ def list_buckets(server: Server, limit: int) -> dict[str, int]:
         query = {"continuation-token": token}
 
 
+def has_bucket(server: Server, bucket: str, prefix: str) -> bool:
+    """Ask for a bucket that the server does not list. A key may be allowed to list only a prefix."""
+    try:
+        server.get(bucket, {"list-type": "2", "max-keys": "1", "prefix": prefix, "encoding-type": "url"})
+    except Failed as error:
+        if error.code == "NoSuchBucket":
+            return False
+        if server.region or not REGION.fullmatch(error.region):
+            raise
+        server.region = error.region
+        return has_bucket(server, bucket, prefix)
+    return True
+
+
 def list_keys(server: Server, bucket: str, prefix: str, is_versioned: bool) -> Iterator[Keys]:
     """Yield pages that are not empty. Not every server sorts them as S3 does."""
     query = {"prefix": prefix, "encoding-type": "url"} | ({"versions": ""} if is_versioned else {"list-type": "2"})

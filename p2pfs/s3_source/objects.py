@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import re
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
@@ -15,17 +14,17 @@ from p2pfs.core.master_keys.wrapping import key_name
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.header_text import META, check_value
 from p2pfs.gateway.s3 import object_lock_xml
-from p2pfs.gateway.s3.checksums import ALGORITHMS
 from p2pfs.gateway.s3.handlers.put_object import STORAGE_CLASS, STORAGE_CLASSES, STORED_HEADERS
 from p2pfs.gateway.s3.website_config import redirect_header
-from p2pfs.gateway.s3.xml_documents import MAX_PARTS, read_tagging, unquote_etag
+from p2pfs.gateway.s3.xml_documents import read_tagging, unquote_etag
 from p2pfs.s3_source.bucket_settings import NOT_CONFIGURED, has_grants
+from p2pfs.s3_source.content_check import stored_checksums
 from p2pfs.s3_source.listing import Keys, Version, list_keys
 from p2pfs.s3_source.omissions import OBJECT_GRANTS, Omissions
 from p2pfs.s3_source.server import Failed, Response, Server, Strings
 
 MAX_RESUMES = 100
-_MD5_ETAG = re.compile("([0-9a-f]{32})(?:-([1-9][0-9]{0,4}))?")
+_CONTENT_RANGE = re.compile("bytes ([0-9]{1,18})-([0-9]{1,18})/.*")
 _CHECKSUMS = {"x-amz-checksum-mode": "ENABLED"}
 
 
@@ -95,13 +94,13 @@ class SourceBucket:
         try:
             for method in ("HEAD", "GET"):  # SeaweedFS answers HEAD for the whole object
                 with contextlib.closing(self._server.open(method, self.path(version), query)) as response:
-                    if (length := response.headers.get("content-length", "")) != str(version.size):
+                    if (length := _length(response.headers)) not in (None, version.size):
                         break
         except Failed as error:
             if error.status in (400, 404, 416, 501):
                 return None
             raise
-        return int(length) if re.fullmatch("[0-9]{1,18}", length) else None
+        return length if length is None or length >= 0 else None
 
     def _query(self, version: Version) -> dict[str, str]:
         return {"versionId": version.version_id} if self.info.versioning else {}
@@ -114,11 +113,17 @@ class SourceBucket:
             if error.status == 400 and re.search("encrypt|customer", str(error), re.IGNORECASE):
                 raise Failed("it is encrypted with a key of the client (SSE-C); copy it with that client") from None
             raise Changed(str(error)) if error.status == 404 else error from None
-        etag, length = unquote_etag(response.headers.get("etag", "")), response.headers.get("content-length")
-        # Some servers send no ETag for a folder.
-        if length != str(version.size - offset) or (version.size and etag != version.etag):
+        etag, sent = unquote_etag(response.headers.get("etag", "")), _content_range(response.headers)
+        failure = None
+        if version.size and etag != version.etag:  # some servers send no ETag for a folder
+            failure = Changed("its ETag is not the one that the source has listed")
+        elif offset != (int(sent[1]) if sent else 0):
+            failure = Failed("the source's response broke off, and it does not honour a Range for the rest")
+        elif _length(response.headers) not in (None, version.size - offset):
+            failure = Changed("its size is not the one that the source has listed")
+        if failure:
             response.close()
-            raise Changed("its ETag or size is not the one that the source has listed")
+            raise failure
         return response
 
     def _details(self, version: Version, headers: Strings) -> Details:
@@ -133,7 +138,7 @@ class SourceBucket:
         return Details({
             "headers": stored | redirect_header(headers), "tags": read_tagging(tagging) if tagging else {},
             "meta": {name.removeprefix(META): it for name, it in headers.items() if name.startswith(META)},
-            "lock": self._lock(version, headers) if self.info.lock else {}, "sums": _checksums(version, headers),
+            "lock": self._lock(version, headers) if self.info.lock else {}, "sums": stored_checksums(version, headers),
             "storage": storage if storage in STORAGE_CLASSES and storage != "STANDARD" else "",
         }, _encryption(headers))
 
@@ -156,7 +161,7 @@ class SourceBucket:
                 self._unsupported.add(subresource)
             if error.code in NOT_CONFIGURED:
                 return b""
-            if subresource == "acl":
+            if subresource == "acl" and not error.is_throttled:
                 self.omissions.add(OBJECT_GRANTS, f"{self.path(version)} (cannot be read)")
                 return b""
             raise (Changed if error.status == 404 else Failed)(f"its `{subresource}` cannot be read: {error}") from None
@@ -186,54 +191,25 @@ class Body:
             else:
                 view, self._offset = view[count:], self._offset + count
 
+    def require_end(self) -> None:
+        """Raise Failed if there is more content. Without a length, nothing else shows that."""
+        if not self._response.is_at_end():
+            raise Changed("the source sent more than the size that it has listed")
+
     def close(self) -> None:
         """End the download."""
         self._response.close()
 
 
-class EtagCheck:
-    """Compares content with its ETag, if that is its MD5 or the MD5 of its parts' MD5s."""
-
-    def __init__(self, version: Version, details: Details, part_sizes: list[int]) -> None:
-        match, algorithm = _MD5_ETAG.fullmatch(version.etag), details.encryption.get("sse")
-        is_md5 = match and (part_sizes and not algorithm if match[2] else algorithm != SSE_KMS)
-        self._expected = match[1] if match and is_md5 else ""
-        self._is_multipart = bool(part_sizes)
-        self._remaining = part_sizes[::-1] or [version.size]
-        self._part, self._digests = hashlib.md5(usedforsecurity=False), bytearray()
-
-    def update(self, data: memoryview) -> None:
-        """Add the next bytes."""
-        while self._expected and self._remaining:
-            self._part.update(piece := data[: self._remaining[-1]])
-            self._remaining[-1] -= len(piece)
-            if self._remaining[-1]:
-                return
-            self._remaining.pop()
-            self._digests += self._part.digest()
-            self._part, data = hashlib.md5(usedforsecurity=False), data[len(piece) :]
-
-    def verify(self) -> None:
-        """Raise Failed if the content is not the right one."""
-        digest = hashlib.md5(self._digests, usedforsecurity=False).digest() if self._is_multipart else self._digests
-        if self._expected and digest.hex() != self._expected:
-            raise Failed("the content that the source sent does not match its ETag")
+def _length(headers: Strings) -> int | None:
+    """Return the length of a body, which a chunked response need not tell."""
+    if re.fullmatch("[0-9]{1,18}", length := headers.get("content-length", "")):
+        return int(length)
+    return int(match[2]) + 1 - int(match[1]) if (match := _content_range(headers)) else None
 
 
-def part_count(version: Version) -> int:
-    """Return in how many parts a version was uploaded, or 0."""
-    count = int(match[2] or 0) if (match := _MD5_ETAG.fullmatch(version.etag)) else 0
-    return count if count <= MAX_PARTS else 0
-
-
-def _checksums(version: Version, headers: Strings) -> dict[str, str]:
-    for name, algorithm in ALGORITHMS.items():
-        if re.fullmatch("[A-Za-z0-9+/=]+(-[0-9]+)?", value := headers.get(algorithm.header, "")):
-            if not part_count(version):
-                return {name: value}
-            if "-" in value or headers.get("x-amz-checksum-type") == "FULL_OBJECT":
-                return {name: value, "type": "COMPOSITE" if "-" in value else "FULL_OBJECT"}
-    return {}
+def _content_range(headers: Strings) -> re.Match[str] | None:
+    return _CONTENT_RANGE.fullmatch(headers.get("content-range", ""))
 
 
 def _encryption(headers: Strings) -> dict[str, str]:

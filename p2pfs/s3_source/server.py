@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import random
 import re
 import ssl
 import time
@@ -19,11 +20,19 @@ from xml.etree.ElementTree import Element
 from p2pfs import errors
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.xml_documents import MAX_BYTES, read, value_at
+from p2pfs.s3_source.back_off import TRANSIENT_BASE_S, SharedBackOff, back_off_s, retry_after_s
 
 CONNECT_S, STALL_S = 10.0, 60.0
-PAUSES_S = (0.0, 0.1, 1.0)
-"""Before each attempt."""
-TRANSIENT = frozenset((408, 429, 500, 502, 503, 504))
+MAX_FAILURES, MAX_THROTTLED = 5, 10
+"""How often one request may fail in a transient way, and be throttled."""
+MAX_WAIT_S = 120.0
+"""A longer pause ends the round, so that `status` shows it."""
+TRANSIENT = frozenset((408, 500, 502, 503, 504))
+TRANSIENT_CODES = frozenset(("RequestTimeout", "RequestTimeoutException", "PriorRequestNotComplete"))
+THROTTLING_CODES = frozenset((
+    "SlowDown", "Throttling", "ThrottlingException", "ThrottledException", "RequestThrottled", "RequestLimitExceeded",
+    "RequestThrottledException", "TooManyRequestsException", "BandwidthLimitExceeded",
+))
 MAX_ERROR_BYTES = 16 * 1024
 INLINE_BYTES = 4096
 """Longer documents are parsed in a native thread."""
@@ -39,6 +48,11 @@ class Failed(errors.Refused):
     def __init__(self, message: str, status: int = 0, code: str = "", region: str = "") -> None:
         super().__init__(message)
         self.status, self.code, self.region = status, code, region
+
+    @property
+    def is_throttled(self) -> bool:
+        """Whether the server asks for fewer requests. With SlowDownRead, MinIO lacks the drives of one object."""
+        return self.code in THROTTLING_CODES or (self.status in (429, 503) and self.code != "SlowDownRead")
 
 
 UNREADABLE = Failed, S3Error, errors.Malformed
@@ -74,6 +88,13 @@ class Response:
             raise Failed(f"the source's response broke off, or has over {max_bytes} bytes")
         return body
 
+    def is_at_end(self) -> bool:
+        """Return whether the body has no further byte, and read it if it has one. Raises Failed."""
+        try:
+            return not self._raw.read(1)
+        except _BROKEN as error:
+            raise Failed(f"the source's response broke off: {error}") from None
+
     def close(self) -> None:
         """Keep the connection for another request if the body was read."""
         is_read = self._raw.length == 0 or (self._raw.chunked and self._raw.isclosed())
@@ -102,28 +123,41 @@ class Server:
             raise errors.UsageError("the CA bundle has no valid certificate in PEM format") from None
         self._sign = _signer(access_key, secret_key)
         self._idle: list[http.client.HTTPConnection] = []
+        self._back_off = SharedBackOff()
         self.run = run
+        self.is_minio = False
+        """Whether a response has come from MinIO."""
 
     def open(self, method: str, path: str, query: Mapping[str, str] = {}, headers: Mapping[str, str] = {}) -> Response:
-        """Return a successful response for `BUCKET[/KEY]`. Transient errors are retried."""
+        """Return a successful response for `BUCKET[/KEY]`. Transient errors and throttling are retried."""
         target = f"/{quote(path)}?{urlencode(query, quote_via=quote)}".removesuffix("?")
-        for pause_s in PAUSES_S:
-            if pause_s:
-                time.sleep(pause_s)
+        failures = throttled = 0
+        while failures < MAX_FAILURES and throttled < MAX_THROTTLED:
+            pauses, asked_s = self._wait_for_turn(), 0.0
             try:
-                response = self._send(method, target, headers, may_reuse=not pause_s)
+                response = self._send(method, target, headers, may_reuse=not failures + throttled)
             except _BROKEN as error:
                 failure = Failed(f"{self._host} does not answer: {error}")
-                continue
-            if response.status in (200, 204, 206):
-                return response
-            with contextlib.closing(response):
-                failure = _refusal(response)
-            if failure.status not in TRANSIENT:
+            else:
+                self.is_minio |= _is_minio(response.headers)
+                if response.status in (200, 204, 206):
+                    self._back_off.succeed(time.monotonic(), pauses)
+                    return response
+                with contextlib.closing(response):
+                    failure, asked_s = _refusal(response), retry_after_s(response.headers)
+            if failure.is_throttled:
+                throttled += 1
+                self._back_off.throttle(time.monotonic(), pauses, asked_s, random.random())
+            elif not failure.status or failure.status in TRANSIENT or failure.code in TRANSIENT_CODES:
+                failures += 1
+                time.sleep(back_off_s(TRANSIENT_BASE_S, failures, random.random()))
+            else:
+                self._back_off.succeed(time.monotonic(), pauses)
                 raise failure
         if not path:
             raise errors.Unreachable(str(failure))
-        self.open("GET", "").close()  # a server that is down must not fail each of its objects in turn
+        with contextlib.suppress(Failed):  # a refusal shows that it is up
+            self.open("GET", "").close()  # a server that is down must not fail each of its objects in turn
         raise failure
 
     def get(self, path: str, query: Mapping[str, str] = {}) -> bytes:
@@ -140,6 +174,16 @@ class Server:
         """Close the idle connections. Later requests open new ones."""
         while self._idle:
             self._idle.pop().close()
+
+    def _wait_for_turn(self) -> int:
+        """Return the number of pauses so far. Raises Unreachable."""
+        while (paused_s := self._back_off.paused_until - time.monotonic()) <= MAX_WAIT_S:
+            pauses = self._back_off.pauses
+            if wait_s := self._back_off.reserve(time.monotonic()):
+                time.sleep(wait_s)
+            if pauses == self._back_off.pauses:
+                return pauses
+        raise errors.Unreachable(f"{self._host} is throttling requests, and asks to wait for {paused_s:.0f} s")
 
     def _send(self, method: str, target: str, headers: Strings, may_reuse: bool) -> Response:
         url = f"{self._scheme}://{self._host}{target}"
@@ -195,8 +239,15 @@ def _split(url: str) -> tuple[str, str]:
     )
 
 
+def _is_minio(headers: Strings) -> bool:
+    """A proxy may replace the server's name, but leaves MinIO's host ID, which is a SHA-256."""
+    return headers.get("server", "").startswith("MinIO") or "x-minio-deployment-id" in headers or bool(
+        re.fullmatch("[0-9a-f]{64}", headers.get("x-amz-id-2", ""))
+    )
+
+
 def _refusal(response: Response) -> Failed:
-    code = message = region = ""
+    code, message, region = response.headers.get("x-minio-error-code", "")[:200], "", ""
     with contextlib.suppress(*UNREADABLE):  # a response to HEAD, or a proxy's, has no such document
         root = read(response.read_all(MAX_ERROR_BYTES), "Error")
         code, message, region = (value_at(root, it)[:200] for it in ("Code", "Message", "Region"))

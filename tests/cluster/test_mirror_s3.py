@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import json
 import random
 import re
 import uuid
+import zlib
 
 import pytest
 
 from devtools.harness.cluster import free_port, wait_until
 from devtools.harness.mirror import NAME, VERSIONING, Site
-from devtools.harness.s3_source import answer, faulty_proxy, follow_s3
+from devtools.harness.s3_source import Throttling, answer, chunked, faulty_proxy, follow_s3, with_headers
 from p2pfs import errors
 
 LARGE = random.Random(1).randbytes((5 << 20) + 7)
@@ -187,11 +189,97 @@ def test_an_object_that_no_listing_shows_any_more_is_not_deleted(source: Site, m
     assert not failures(mirror) and not mirror.versions("docs")
 
 
-def test_a_selected_bucket_that_is_not_listed_is_named(source: Site, mirror: Site) -> None:
-    source.faults["GET /$"] = answer(200, "<ListAllMyBucketsResult/>")
+@pytest.mark.parametrize("buckets", [answer(200, "<ListAllMyBucketsResult/>"), DENIED])
+def test_a_named_bucket_need_not_be_listed(source: Site, mirror: Site, buckets) -> None:
+    source.do("PUT", "/docs/in/a", b"a")
+    source.faults |= {"GET /$": buckets, "/docs.*prefix=&": DENIED}
+    if buckets is DENIED:
+        with pytest.raises(errors.Refused, match="name them as s3://BUCKET"):
+            follow_s3(mirror, source.url, source.access)
+        with pytest.raises(errors.Refused, match=r"s3://docs.*AccessDenied"):
+            follow_s3(mirror, source.url, source.access, only=["s3://docs"])
     follow_s3(mirror, source.url, source.access, only=["s3://docs/in/", "s3://typo"])
-    assert list(failures(mirror)) == ["docs"]
-    assert [it.partition("(1): ")[2] for it in mirror.client.mirrors()[0].omitted] == ["s3://typo"]
+    assert not failures(mirror) and mirror.do("GET", "/docs/in/a") == b"a"
+    state = mirror.client.mirrors()[0]
+    assert not state.retained and state.omitted[0].endswith("(1): s3://typo")
+    source.faults["/docs"] = DENIED
+    assert list(failures(mirror)) == ["docs"] and mirror.do("GET", "/docs/in/a") == b"a"
+
+
+def test_checksums_are_verified_where_the_etag_is_no_md5(source: Site, mirror: Site) -> None:
+    def crc32(data: bytes) -> str:
+        return base64.b64encode(zlib.crc32(data).to_bytes(4)).decode()
+
+    source.do("PUT", "/docs/kms", b"kms", x_amz_server_side_encryption="aws:kms", x_amz_checksum_crc32=crc32(b"kms"))
+    for key in ("composite", "full"):
+        put_parts(source, f"/docs/{key}", LARGE, b"end", x_amz_server_side_encryption="AES256")
+    of_parts = crc32(base64.b64decode(crc32(LARGE)) + base64.b64decode(crc32(b"end")))
+    source.faults |= {
+        "/composite$": with_headers(x_amz_checksum_crc32=f"{of_parts}-2"),
+        "/full$": with_headers(x_amz_checksum_crc32=crc32(LARGE + b"end"), x_amz_checksum_type="FULL_OBJECT"),
+        (damaged := "GET /docs/[a-z]+$"): lambda it: it._replace(body=it.body[:-1] + b"?"),
+    }
+    follow_s3(mirror, source.url, source.access)
+    found = failures(mirror)
+    assert len(found) == 3 and all("CRC32" in it for it in found.values()) and not mirror.versions("docs")
+    del source.faults[damaged]
+    assert not failures(mirror) and mirror.versions("docs") == source.versions("docs")
+
+
+def test_responses_need_no_length(source: Site, mirror: Site) -> None:
+    for key in ("chunked", "cut", "longer", "restarted"):
+        source.do("PUT", f"/docs/{key}", b"content", x_amz_server_side_encryption="aws:kms")  # so there is no MD5
+    source.do("PUT", "/docs/empty")
+    put_parts(source, "/docs/parts", LARGE, b"end")
+    source.faults |= {
+        "GET /docs/cut$": lambda it: it._replace(body=it.body[:3]),
+        "GET /docs/longer$": lambda it: it._replace(body=it.body + b"!"),
+        "GET /docs/restarted$": lambda it: with_headers(content_range=None)(it._replace(status=200, body=b"con")),
+        "GET ": chunked, "HEAD ": with_headers(content_length=None),
+    }
+    follow_s3(mirror, source.url, source.access)
+    found = failures(mirror)
+    assert len(found) == 2 and "more than" in found["docs/longer"] and "Range" in found["docs/restarted"], found
+    assert mirror.versions("docs") == [it for it in source.versions("docs") if f"docs/{it[0]}" not in found]
+    assert mirror.do("GET", "/docs/parts", query="partNumber=2") == b"end"
+
+
+@pytest.mark.trouble
+def test_a_source_that_throttles_is_copied_whole(source: Site, mirror: Site) -> None:
+    for number in range(60):
+        source.do("PUT", f"/docs/{number}", b"content")
+    source.faults[""] = throttling = Throttling(30)
+    follow_s3(mirror, source.url, source.access)
+    assert not failures(mirror) and not mirror.client.mirrors()[0].omitted
+    assert mirror.versions("docs") == source.versions("docs")
+    assert 0 < throttling.refused < 120
+
+
+def test_keys_that_minio_counts_and_does_not_list_are_a_failure(source: Site, mirror: Site) -> None:
+    def count(objects: int, size: int) -> None:
+        buckets = [{"name": "docs", "objects": objects, "size": size}]
+        source.faults["accountinfo"] = answer(200, json.dumps({"Buckets": buckets}))
+
+    def omitted() -> str:
+        assert not failures(mirror)
+        return "".join(mirror.client.mirrors()[0].omitted)
+
+    source.do("PUT", "/docs/a", b"a")
+    source.faults[""] = with_headers(server="nginx", x_amz_id_2="5e" * 32)
+    count(2, 5)
+    follow_s3(mirror, source.url, source.access, interval_s=0.1)
+    with pytest.raises(errors.Refused, match="--incomplete"):
+        mirror.client.promote_mirror(NAME)
+    assert "counts 2 keys, but lists 1" in failures(mirror)["docs/"]
+    for outdated in ((0, 0), (1, 4)):
+        count(*outdated)
+        assert "MinIO may hide" in omitted()
+    source.faults["accountinfo"] = DENIED
+    assert "AccessDenied" in omitted()
+    count(1, 1)
+    assert not omitted()
+    count(2, 5)
+    wait_until(lambda: mirror.client.mirrors()[0].failed, 30, "rounds that nobody has asked for notice it")
 
 
 def test_add_refuses_a_source_that_does_not_work(source: Site, mirror: Site) -> None:

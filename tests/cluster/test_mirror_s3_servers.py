@@ -8,6 +8,7 @@ import io
 import json
 import os
 import shutil
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -19,11 +20,12 @@ from devtools.competitors.base import Competitor
 from devtools.competitors.garage import Garage
 from devtools.competitors.seaweedfs import SeaweedFS
 from devtools.harness import minio
-from devtools.harness.cluster import ROOT, free_port
-from devtools.harness.mirror import Site
+from devtools.harness.cluster import ROOT, free_port, wait_until
+from devtools.harness.mirror import NAME, Site
 from devtools.harness.s3 import ACCESS, SECRET
 from devtools.harness.s3_source import follow_s3
 from p2pfs import errors
+from p2pfs.core.mirror.reports import MirrorState
 from tests.cluster.test_documents import code_blocks
 
 pytestmark = pytest.mark.slow
@@ -40,7 +42,7 @@ class MinioWithTls(Competitor):
         self.ports = [free_port()]
         self.make_certificate()
         self.daemon("minio", "server", f"--address=127.0.0.1:{self.ports[0]}", f"--certs-dir={self.folder}", "data",
-                    **minio.SETTINGS)
+                    **minio.SETTINGS, MINIO_SCANNER_SPEED="fastest")
 
 
 @pytest.fixture
@@ -57,6 +59,10 @@ def mirror(tmp_path, monkeypatch):
 def connect(url: str, access: str, secret: str, ca: str | None = None, checksums: str = "when_required") -> Any:
     config = Config(proxies={}, request_checksum_calculation=checksums)
     return boto3.Session(access, secret, region_name="p2pfs").client("s3", endpoint_url=url, verify=ca, config=config)
+
+
+def is_counted(state: MirrorState) -> bool:
+    return not state.failed and "MinIO may hide" not in str(state.omitted)
 
 
 def fill(s3: Any, bucket: str, many: int = 0, **extra: str) -> None:
@@ -115,6 +121,7 @@ def test_move_from_minio_over_https_as_the_manual_says(mirror: Site, tmp_path) -
         assert [(it.name, "SSE-C" in it.reason) for it in failed] == [("s3://bench/ssec", True)], failed
         ssec = old.list_object_versions(Bucket="bench", Prefix="ssec")["Versions"][0]
         old.delete_object(Bucket="bench", Key="ssec", VersionId=ssec["VersionId"])
+        wait_until(lambda: is_counted(mirror.client.sync_mirror("old", wait=True).mirror), 120, "MinIO's count")
         run(first)
         before = mirror.client.mirrors()[0]
         assert not before.retained and [it[:10] for it in before.omitted] == ["part sizes"], before
@@ -135,6 +142,47 @@ def test_move_from_minio_over_https_as_the_manual_says(mirror: Site, tmp_path) -
             ours, theirs = (getattr(it, f"get_{name}")(Bucket="locked") for it in (mirror.boto, old))
             assert comparable(ours) == comparable(theirs)
         assert mirror.s3("DELETE", "/locked/page", query={"versionId": oldest}).status == 403
+
+
+@pytest.mark.skipif(not (shutil.which("minio") and shutil.which("mc")), reason=f"{minio.MISSING}, and its client mc")
+def test_keys_that_minio_hides_stop_a_move_with_a_key_for_one_bucket(mirror: Site, tmp_path) -> None:
+    def sync() -> tuple[list[str], tuple[str, ...]]:
+        failed = []
+        state = mirror.client.sync_mirror(NAME, wait=True, report=failed.append).mirror
+        return [it.reason.partition(":")[0] for it in failed], state.omitted
+
+    with minio.running(tmp_path / "minio", {"MINIO_SCANNER_SPEED": "fastest"}) as port:
+        old = connect(url := f"http://127.0.0.1:{port}", ACCESS, SECRET)
+        old.create_bucket(Bucket="docs")
+        old.put_bucket_versioning(Bucket="docs", VersioningConfiguration={"Status": "Enabled"})
+        for key in ("a/b", "a", "deleted/b/c", "deleted", "folder/"):
+            old.put_object(Bucket="docs", Key=key, Body=key * (key[-1] != "/"), ServerSideEncryption="AES256")
+        old.delete_object(Bucket="docs", Key="deleted")
+        policy = {"Version": "2012-10-17", "Statement": [
+            {"Effect": "Allow", "Action": ["s3:Get*", "s3:ListBucket*"], "Resource": "arn:aws:s3:::docs*"},
+        ]}
+        (path := tmp_path / "policy.json").write_text(json.dumps(policy))
+        environment = {"PATH": os.environ["PATH"], "HOME": str(tmp_path)}
+        for command in (
+            ["alias", "set", "old", url, ACCESS, SECRET], ["admin", "user", "add", "old", "reader", SECRET],
+            ["admin", "policy", "create", "old", "reader", path],
+            ["admin", "policy", "attach", "old", "reader", "--user=reader"],
+        ):
+            subprocess.run(["mc", *command], env=environment, capture_output=True, timeout=60, check=True)
+        follow_s3(mirror, url, "reader", only=["s3://docs"])
+        assert any(sync())  # until MinIO has counted, there is a warning
+        wait_until(lambda: sync() == (["MinIO counts 5 keys, but lists 3"], ()), 120, "MinIO's count")
+        with pytest.raises(errors.Refused, match="--incomplete"):
+            mirror.client.promote_mirror(NAME)
+
+        finding = code_blocks((ROOT / "docs" / "MIGRATION.md").read_text(), "sh")[0]
+        found = subprocess.check_output(finding, shell=True, cwd=tmp_path / "minio/data/docs", text=True, timeout=60)
+        assert sorted(found.split()) == ["./a", "./deleted"]
+        for key in ("a", "deleted"):
+            subprocess.run(["mc", "rm", "--versions", "--force", f"old/docs/{key}"], env=environment, check=True,
+                           timeout=60)
+        wait_until(lambda: sync() == ([], ()), 120, "MinIO's new count")
+        assert [mirror.do("GET", f"/docs/{it}") for it in ("a/b", "deleted/b/c")] == [b"a/b", b"deleted/b/c"]
 
 
 def configure(s3: Any, bucket: str) -> dict[str, Any]:

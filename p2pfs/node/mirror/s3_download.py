@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -28,8 +29,9 @@ from p2pfs.node.services import Services
 from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.node.transfer.leaf_ingest import FileIngest
+from p2pfs.s3_source.content_check import ContentCheck, part_count
 from p2pfs.s3_source.listing import Version
-from p2pfs.s3_source.objects import Details, EtagCheck, SourceBucket, part_count
+from p2pfs.s3_source.objects import Details, SourceBucket
 from p2pfs.s3_source.omissions import OBJECT_KEYS
 from p2pfs.s3_source.server import UNREADABLE
 
@@ -123,9 +125,11 @@ class Downloader:
             error.__context__ = None
 
     def _download(self, ingest: Ingest, download: Download) -> None:
-        version, sizes = download.version, self._part_sizes(download.version)
+        version = download.version
+        part_sizes = functools.cache(functools.partial(self._part_sizes, version))
+        sizes = part_sizes(part_count(version))  # first, or the download would stall meanwhile
         with self._bucket.download(version) as (details, body):
-            check, settings = EtagCheck(version, details, sizes), self.encryption(version, details)
+            check, settings = ContentCheck(version, body.headers, part_sizes), self.encryption(version, details)
             download.key = os.urandom(segments.KEY_BYTES) if settings else b""
             download.fields.update(details.fields, encryption=settings, parts=[] if settings else pack_sizes(sizes))
 
@@ -138,10 +142,11 @@ class Downloader:
                     ingest.local.run(check.update, view)
 
             _store(ingest, download, fill)
+            body.require_end()
         check.verify()
 
-    def _part_sizes(self, version: Version) -> list[int]:
-        numbers, found = range(1, part_count(version) + 1), dict[int, int | None]()
+    def _part_sizes(self, version: Version, count: int) -> list[int]:
+        numbers, found = range(1, count + 1), dict[int, int | None]()
         if len(numbers) <= 1:
             return [version.size] * len(numbers)
         for_each(numbers, lambda it: found.update({it: self._bucket.part_size(version, it)}), PART_REQUESTS)

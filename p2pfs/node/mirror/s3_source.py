@@ -6,22 +6,26 @@ import contextlib
 import itertools
 from collections.abc import Iterable, Iterator
 
+from p2pfs import errors
 from p2pfs.core.buckets.names import NAME_RULE, is_bucket_name
 from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION_KINDS, bucket_row_key, object_of
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ledger_merge import Scope
-from p2pfs.core.meta.ledger import MAX_KEY_BYTES, Row, RowKey
+from p2pfs.core.meta.ledger import MAX_KEY_BYTES, Row, RowKey, value_of
 from p2pfs.core.mirror import history
 from p2pfs.core.mirror.source_rows import checked
 from p2pfs.node.content.replicate_and_pin import find_incomplete
 from p2pfs.node.mirror.copy import MAX_BUCKETS, Copy, batched
 from p2pfs.node.mirror.s3_download import STREAMS, Download, Downloader, with_own_key
+from p2pfs.node.mirror.s3_hidden_keys import HiddenKeys
 from p2pfs.node.mirror.s3_plan import KeyPlan
 from p2pfs.node.mirror.source import Depth, Period, for_each
 from p2pfs.node.mirror.view import BY_NAME
 from p2pfs.s3_source.bucket_settings import read_bucket
-from p2pfs.s3_source.listing import Keys, Version, list_buckets
-from p2pfs.s3_source.objects import Changed, SourceBucket, part_count
+from p2pfs.s3_source.content_check import part_count
+from p2pfs.s3_source.listing import Keys, Version, has_bucket, list_buckets
+from p2pfs.s3_source.minio_totals import Total
+from p2pfs.s3_source.objects import Changed, SourceBucket
 from p2pfs.s3_source.omissions import BUCKET_KEYS, Omissions
 from p2pfs.s3_source.server import UNREADABLE, Failed, Server
 
@@ -35,29 +39,37 @@ MAX_NAME_CHARS = 63
 class S3Source:
     """The `Source` for an S3 server."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, only: Iterable[str]) -> None:
+        """`only` is the mirror's selection."""
         self._server = server
+        self._named = {it.bucket: it.prefix for it in map(Scope.parse, only)}
+        """The selected buckets, each with one of its prefixes."""
+        self._hidden_keys = HiddenKeys(server)
 
     def buckets(self) -> list[str]:
         """See `Source.buckets`."""
-        return list(list_buckets(self._server, MAX_BUCKETS))
+        names = list(self._listed())
+        for name in sorted(self._named.keys() - names):
+            try:
+                names += [name] * has_bucket(self._server, name, self._named[name])
+            except UNREADABLE as error:
+                raise errors.Refused(f"s3://{name} cannot be listed: {error}") from None
+        return names
 
     def sync(self, copy: Copy, depth: Depth) -> Period:
         """See `Source.sync`."""
         clock, omissions = copy.services.clock, Omissions()
         start_ms = clock.now_ms()
+        self._hidden_keys.begin_round()
         with contextlib.closing(self._server):
-            listed = {_storable(name): at_ms for name, at_ms in list_buckets(self._server, MAX_BUCKETS).items()}
+            listed = {_storable(name): at_ms for name, at_ms in self._listed().items()}
             known = map(BY_NAME, itertools.chain(copy.scan(BUCKET), copy.failed_rows(BUCKET, "")))
-            named = {it.bucket for it in map(Scope.parse, copy.mirror.only)}
-            for name in sorted({*listed, *known, *named}):
+            for name in sorted({*listed, *known, *self._named}):
                 try:
-                    if name in listed and copy.mirror.selects(bucket_row_key(name)):
-                        self._copy_bucket(copy, depth, name, listed[name], omissions)
+                    if copy.mirror.selects(bucket_row_key(name)) and (name in listed or self._is_unlisted(copy, name)):
+                        self._copy_bucket(copy, depth, name, listed.get(name) or _created_ms(copy, name), omissions)
                         continue
-                    if name in (named or copy.buckets):
-                        self._require_absent(name)
-                    if name in named:
+                    if name in self._named:
                         omissions.add("selected buckets that the source does not have", name)
                     self._remove_bucket(copy, name)
                 except UNREADABLE as error:
@@ -74,6 +86,24 @@ class S3Source:
         """See `Source.close`."""
         self._server.close()
 
+    def _listed(self) -> dict[str, int]:
+        try:
+            return list_buckets(self._server, MAX_BUCKETS)
+        except Failed as error:
+            if error.code != "AccessDenied":
+                raise
+            if not self._named:
+                raise Failed(f"{error}; if the key may not list the buckets, name them as s3://BUCKET") from None
+            return {}
+
+    def _is_unlisted(self, copy: Copy, bucket: str) -> bool:
+        """Return whether the source has a bucket after all. Its list leaves out those that the key may not read."""
+        if bucket in self._named:
+            return has_bucket(self._server, bucket, self._named[bucket])
+        if bucket in copy.buckets and has_bucket(self._server, bucket, ""):
+            raise Failed("the source has it, but does not list it")
+        return False
+
     def _copy_bucket(self, copy: Copy, depth: Depth, name: str, at_ms: int, omissions: Omissions) -> None:
         if not is_bucket_name(name):
             raise Failed(f"p2pfs does not allow its name: {NAME_RULE}")
@@ -82,27 +112,18 @@ class S3Source:
             omissions.add(BUCKET_KEYS, f"{name} ({info.encryption['key']})")
             info = info.replace(encryption=default)
         # A look at each version may be owed from the round in which the bucket failed.
-        if copy.stored_failures([info.row_key, RowKey(OBJECT, name)]):
+        failures = copy.stored_failures([info.row_key, RowKey(OBJECT, name)]).values()
+        if not all(map(HiddenKeys.is_failure, failures)):
             depth = max(depth, Depth.SYNC)
         copy.write([checked(Row(info.row_key, 0, info.value()))])
         if name in copy.buckets:
-            _BucketRound(copy, SourceBucket(self._server, info, omissions), depth).run()
+            _BucketRound(copy, SourceBucket(self._server, info, omissions), depth).run(self._hidden_keys)
 
     def _remove_bucket(self, copy: Copy, name: str) -> None:
         if name in copy.buckets:
             for rows in _local_rows(copy, name):
                 copy.write(row._replace(value=None) for row in rows)
         copy.write([Row(bucket_row_key(name), 0, None)])
-
-    def _require_absent(self, bucket: str) -> None:
-        """A server also leaves a bucket out of its list if the key may no longer read it."""
-        try:
-            self._server.get(bucket, {"list-type": "2", "max-keys": "1"})
-        except Failed as error:
-            if error.code == "NoSuchBucket":
-                return
-            raise
-        raise Failed("the source has it, but does not list it")
 
 
 class _BucketRound:
@@ -113,13 +134,16 @@ class _BucketRound:
         self._depth = depth
         self._downloader = Downloader(copy, bucket)
         self._problem = ""
+        self._listed = Total()
 
-    def run(self) -> None:
+    def run(self, hidden_keys: HiddenKeys) -> None:
         """Copy the objects. What concerns no key that a row can have is recorded as a failure of the empty one."""
         try:
             for_each(self._pages(), self._copy_page, PAGES)
             if self._bucket.info.versioning and self._depth >= Depth.SYNC:
                 self._copy_unlisted(self._overlooked())
+            listed = self._listed if self._prefixes() == [""] else None
+            self._problem = self._problem or hidden_keys.check(self._copy, self._bucket, listed)
         except UNREADABLE as error:
             self._problem = f"it cannot be listed: {error}"
         if self._problem:
@@ -143,6 +167,7 @@ class _BucketRound:
                 upcoming = next(ours, None)
 
         for page in itertools.chain.from_iterable(map(self._bucket.keys, self._prefixes())):
+            self._listed = self._listed.plus(page)
             self._copy_unlisted(passed_over(page, max(page)))
             for key in [it for it in page if not _is_key(it)]:
                 self._problem = f"a key must have 1 to {MAX_KEY_BYTES} bytes, unlike {key[:200]!r}"
@@ -256,6 +281,12 @@ class _BucketRound:
                 if (plan.copied[version].parts if version in plan.copied else arrived.get(version)) == []:
                     kind = "part sizes, which are unknown or of encrypted objects"
                     self._bucket.omissions.add(kind, self._bucket.path(version))
+
+
+def _created_ms(copy: Copy, bucket: str) -> int:
+    """Only the list of buckets has their dates. Return one that stays the same from round to round."""
+    row = copy.lookup([bucket_row_key(bucket)]).get(bucket_row_key(bucket))
+    return value_of(row)["at"] if row else copy.mirror.created_ms
 
 
 def _local_rows(copy: Copy, bucket: str) -> list[Iterator[Row]]:

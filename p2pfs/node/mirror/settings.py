@@ -42,7 +42,7 @@ def open_source(services: Services, mirror: Mirror) -> Source:
     except errors.Refused:
         raise errors.Refused("its credentials were saved under an earlier cluster secret; add it again") from None
     if mirror.is_s3:
-        return green.run_once("mirror", lambda: _open_s3(services, mirror.source, credentials))
+        return green.run_once("mirror", lambda: _open_s3(services, mirror, credentials))
 
     def refuse_member(peer: PeerIdentity) -> str | None:
         return "that is a node of this cluster" if any(it.id == peer.id for it in services.cluster.members()) else None
@@ -50,12 +50,12 @@ def open_source(services: Services, mirror: Mirror) -> Source:
     return ClusterSource(ClusterLink(mirror.source, credentials, services.tls_threads, refuse_member))
 
 
-def _open_s3(services: Services, url: str, credentials: dict[str, str]) -> Source:
+def _open_s3(services: Services, mirror: Mirror, credentials: dict[str, str]) -> Source:
     """The imports would stall the hub, and cost memory that other nodes need not spend."""
     from p2pfs.node.mirror.s3_source import S3Source
     from p2pfs.s3_source.server import Server
 
-    return S3Source(Server(url, credentials, services.local.run))
+    return S3Source(Server(mirror.source, credentials, services.local.run), mirror.only)
 
 
 def add(services: Services, command: Command) -> None:
