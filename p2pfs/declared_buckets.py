@@ -103,8 +103,7 @@ class DeclaredBucket:
         rules = notifications.read_rules(to_xml("NotificationConfiguration", given))
         if unknown := [it.target for it in rules if it.target not in self._webhooks]:
             raise errors.UsageError(f"this node has no webhook {unknown[0]} in [s3] webhooks")
-        stored = [notifications.decoded(it)._asdict() for it in rules]
-        return {"notifications": stored, "notification_spellings": notifications.spellings(rules)}
+        return notifications.bucket_fields(rules)
 
 
 def warnings(old: BucketInfo, new: BucketInfo, changed: Collection[str]) -> Iterator[str]:

@@ -280,6 +280,46 @@ def test_an_ignored_input_satisfies_no_condition(server: Server) -> None:
     assert server.store("DELETE", f"{path}/k", b"", version, bypass).outcome == DENIED
 
 
+@pytest.mark.parametrize("denied", ["a b", "a+b"])
+def test_a_copy_source_with_a_plus_reveals_nothing_about_a_denied_key(server: Server, denied: str) -> None:
+    path, allowed = server.bucket(), ({"a b", "a+b"} - {denied}).pop()
+    server.policy(path, deny("GetObject", Resource=f"arn:aws:s3:::{path[1:]}/{denied}"))
+
+    def results() -> Iterator[tuple[Any, ...]]:
+        for method in ("PUT", "DELETE"):
+            server.admin(method, f"{path}/{denied}", b"secret" * (method == "PUT"))
+            response = server.store("PUT", f"{path}/copy", headers={"x-amz-copy-source": f"{path}/a+b"})
+            yield response.outcome, *response.texts("Message"), server.admin("GET", f"{path}/copy").body
+
+    server.admin("PUT", f"{path}/copy", b"before")
+    ((outcome, _, content),) = set(results())
+    assert (outcome, content) == (DENIED if denied == "a b" else (404, "NoSuchKey"), b"before")
+    server.admin("PUT", f"{path}/{allowed}", b"open")
+    assert set(results()) == {((200, ""), b"open")}
+
+
+def test_a_condition_on_the_copy_source_sees_the_key_that_is_read(server: Server) -> None:
+    path = server.bucket()
+    server.admin("PUT", f"{path}/c++/a", b"a")
+    for operator, outcome in (("StringLike", DENIED), ("StringNotLike", (200, ""))):
+        server.policy(path, deny("PutObject", Condition={operator: {"s3:x-amz-copy-source": f"{path[1:]}/c++/*"}}))
+        assert server.store("PUT", f"{path}/k", headers={"x-amz-copy-source": f"{path}/c++/a"}).outcome == outcome
+
+
+def test_an_anonymous_reader_may_ask_for_a_download_of_the_same_type(server: Server) -> None:
+    path = f"{server.bucket()}/a.png"
+    server.admin("PUT", path, b"<script>", headers=PUBLIC)
+    for value in ("attachment", "Attachment;", 'attachment; filename="my cat.PNG"', "attachment;filename=b.png",
+                  "attachment; filename=\"u.png\"; filename*=UTF-8''%C3%BC.png"):
+        query = {"response-content-disposition": value}
+        assert server.anonymous("GET", path, query=query).headers["Content-Disposition"] == value
+        assert server.anonymous("GET", path, query=query | {"response-content-type": "text/html"}).status == 400
+    for value in ("inline", "attachment, inline", "attachment; filename=a.html", 'attachment; filename="a.exe"; x=.png',
+                  "attachment; filename=a.png; filename*=UTF-8''a.exe", "attachment; filename*=UTF-8''a.exe%00.png",
+                  "attachment; filename=a.exe%00.png", "attachment; filename=a", "attachment; filename=a.exe .png"):
+        assert server.anonymous("GET", path, query={"response-content-disposition": value}).status == 400, value
+
+
 def test_an_anonymous_reader_cannot_choose_response_headers(server: Server) -> None:
     path, as_page = server.bucket(), {"response-content-type": "text/html"}
     server.admin("PUT", f"{path}/k", b"<script>", headers={**PUBLIC, "content-type": "image/png"})

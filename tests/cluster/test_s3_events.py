@@ -113,7 +113,7 @@ def test_encoded_filters_match_and_a_refused_key_holds_up_no_other(site: Site, m
     keys = [f"year=2026/my docs/{number}+" for number in range(13)]
     with monkeypatch.context() as patch:
         patch.setattr(site.main, "status", lambda message: 500 if object_of(message)["key"] == keys[0] else 200)
-        for key in ("year%3D2026/my+docs/%2B", *keys):
+        for key in ("year=2026/my+docs/+", *keys):
             site.s3.put_object(Bucket=bucket, Key=key)
         site.s3.delete_object(Bucket=bucket, Key=keys[0])
         assert names_by_key(site.main.wait(bucket, 12)).keys() == set(keys[1:])
@@ -121,6 +121,18 @@ def test_encoded_filters_match_and_a_refused_key_holds_up_no_other(site: Site, m
     site.notify(bucket)
     (details,) = (it for it in buckets.rows(site.node, "bucket") if it.row_key.key == bucket)
     assert json.loads(details.value or "").keys() == {"at"}, "no setting is left"
+
+
+@pytest.mark.parametrize(("prefix", "keys"), [
+    ("c++/", {"c++/a", "c  /a"}), ("at=10%3A00/", {"at=10%3A00/a", "at=10:00/a"}), ("50%cafe", {"50%cafe"}),
+])
+def test_a_filter_also_matches_as_it_was_written(site: Site, prefix: str, keys: set[str]) -> None:
+    written = rule(prefix=prefix) | {"Id": "literal"}
+    bucket = site.bucket(f"literal-{len(prefix)}", written)
+    assert site.s3.get_bucket_notification_configuration(Bucket=bucket)["QueueConfigurations"] == [written]
+    for key in ("other", *keys):
+        site.s3.put_object(Bucket=bucket, Key=key)
+    assert names_by_key(site.main.wait(bucket, len(keys))) == {key: [PUT] for key in keys}
 
 
 def test_every_writer_causes_events(site: Site, tmp_path: Path) -> None:

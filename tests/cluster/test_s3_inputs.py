@@ -305,6 +305,18 @@ def test_a_plus_in_a_copy_source_is_a_space(client: S3Client) -> None:
         assert client("GET", "/photos/copy").body == key.encode()
 
 
+def test_a_plus_in_a_copy_source_is_a_plus_if_only_that_object_exists(client: S3Client) -> None:
+    source = {"x-amz-copy-source": "photos/c++/a%20b"}
+    assert client("PUT", "/photos/copy", headers=source).texts("Key") == ["c  /a b"]
+    client("PUT", "/photos/c++/a b", b"plus")
+    assert client("PUT", "/photos/copy", headers=source).status == 200
+    assert client("GET", "/photos/copy").body == b"plus"
+    upload = {"uploadId": client("POST", "/photos/copy", query={"uploads": ""}).texts("UploadId")[0]}
+    assert client("PUT", "/photos/copy", query=upload | {"partNumber": "1"}, headers=source).status == 200
+    assert client("DELETE", "/photos/copy", query=upload).status == 204
+    assert client("PUT", "/photos/c++/a b", headers=source).outcome == (400, "InvalidRequest"), "it is onto itself"
+
+
 def test_a_copy_into_a_bucket_without_versioning_is_the_null_version(s3: Any, node: Node) -> None:
     s3.create_bucket(Bucket="unversioned")
     source = {"Bucket": "photos", "Key": "versioned"}

@@ -18,7 +18,7 @@ from p2pfs.gateway.oidc.federation import Federation
 from p2pfs.gateway.s3 import access_log_fields, minio_endpoints, routing, sts, xml_documents
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
 from p2pfs.gateway.s3.auth import authorization
-from p2pfs.gateway.s3.handlers import cors, post_object
+from p2pfs.gateway.s3.handlers import copy_object, cors, post_object
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
 
@@ -88,6 +88,8 @@ def _handle(request: S3Request, environ: dict[str, Any]) -> S3Response:
         post_object.read_form(request)
         routing.check_inputs(operation, request.query, request.headers)
     if operation.right:
+        if operation.name in ("CopyObject", "UploadPartCopy"):
+            copy_object.choose_source(request)
         version_id = request.query.get("versionId", "")
         authorization.authorize(request, operation.right, operation.action, request.bucket, request.key, version_id)
         authorization.authorize_inputs(request, operation.action)

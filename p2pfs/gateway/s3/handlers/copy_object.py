@@ -56,6 +56,31 @@ def parse_source(text: str) -> CopySource:
     return CopySource(bucket, check_key_length(key), unquote(version_id))
 
 
+def choose_source(request: S3Request) -> None:
+    """Let a raw `+` in the source be a plus, if the caller can read that object and none with a space in its place.
+
+    This rewrites the header before the request is authorized, so that policies and the log see the key that is read.
+    An object that the caller may not read counts as absent, so its existence changes nothing.
+    """
+    name, mark, query = request.headers.get(SOURCE, "").partition("?")
+    if "+" in name:
+        literal = name.replace("+", "%2B") + mark + query
+        if not _is_readable(request, request.headers[SOURCE]) and _is_readable(request, literal):
+            request.headers = request.headers | {SOURCE: literal}  # the signature covers the original
+
+
+def _is_readable(request: S3Request, source: str) -> bool:
+    origin = parse_source(source)
+    try:
+        authorization.authorize(request, Right.READ, "GetObject", *origin)
+        request.backend.object(*origin)
+    except S3Error as error:
+        if error.code != "AccessDenied" and not error.code.startswith("NoSuch"):
+            raise
+        return False
+    return True
+
+
 def resolve_source(request: S3Request) -> tuple[CopySource, Object]:
     """Authorize and look up the source of a copy, and check its preconditions. Raises S3Error."""
     origin = parse_source(request.headers[SOURCE])

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import functools
+import re
 from collections.abc import Mapping
+from posixpath import splitext
+from urllib.parse import unquote
 
 from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
@@ -24,6 +27,7 @@ from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
 
 _OVERRIDES = {f"response-{lower}": name for lower, name in STORED_HEADERS.items()}
+_FILE_NAME = re.compile(r"""; *(?:filename=(?:"([^"]*)"|([^\s";,]+))|filename\*=utf-8''([^\s";,]+))""", re.IGNORECASE)
 
 
 def get(request: S3Request) -> S3Response:
@@ -72,9 +76,21 @@ def _overrides(request: S3Request) -> dict[str, str]:
     """Return the headers that `response-*` parameters set. Without a signature, they could turn an image into a page.
     """
     headers = {_OVERRIDES[name]: check_value(name, it) for name, it in request.query.items() if name in _OVERRIDES}
-    if headers and not request.principal.access_key:
-        raise S3Error("InvalidRequest", "Only a signed request may override response headers")
+    if not request.principal.access_key and not all(
+        name == "Content-Disposition" and _is_download(value, request.key) for name, value in headers.items()
+    ):
+        raise S3Error("InvalidRequest", "Only a signed request may override response headers, except to ask for an "
+                                        "attachment whose name has the extension of the key")
     return headers
+
+
+def _is_download(disposition: str, key: str) -> bool:
+    """Return whether this only saves the object. With another extension, an image could be saved as a program."""
+    names = [unquote("".join(it)) for it in _FILE_NAME.findall(disposition)]
+    return _FILE_NAME.sub("", disposition).strip("; ").lower() == "attachment" and all(
+        it.isprintable() and not re.search(r"[/\\;]|\s\.", it) and splitext(it)[1].lower() == splitext(key)[1].lower()
+        for it in names
+    )
 
 
 def _metadata_headers(meta: Mapping[str, str]) -> dict[str, str]:

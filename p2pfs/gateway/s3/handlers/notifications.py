@@ -34,7 +34,10 @@ def configuration(request: S3Request) -> S3Response:
     """Handle GetBucketNotificationConfiguration and PutBucketNotificationConfiguration."""
     bucket = request.backend.bucket(request.bucket)
     if request.method == "GET":
-        rules = [as_written(Rule(**it), bucket.notification_spellings) for it in bucket.notifications]
+        firsts: dict[str, Rule] = {}
+        for it in bucket.notifications:
+            firsts.setdefault(it["id"], Rule(**it))
+        rules = [as_written(it, bucket.notification_spellings) for it in firsts.values()]
         return xml_response("NotificationConfiguration", list(map(_element, rules)))
     if request.headers.get(SKIP_VALIDATION, "false").lower() not in ("true", "false"):
         raise _invalid(f"{SKIP_VALIDATION} must be true or false", SKIP_VALIDATION, request.headers[SKIP_VALIDATION])
@@ -42,19 +45,33 @@ def configuration(request: S3Request) -> S3Response:
     if rules:
         request.backend.require(Feature.NOTIFICATIONS)  # older members have no webhooks either
         _check_targets(rules, request.node.rows(webhooks=True, allow_stale=True).get("webhooks", ()))
-    stored = [decoded(rule)._asdict() for rule in rules]
-    request.backend.update_bucket(bucket, notifications=stored, notification_spellings=spellings(rules))
+    request.backend.update_bucket(bucket, **bucket_fields(rules))
     return S3Response(status=200)
 
 
+def bucket_fields(rules: list[Rule]) -> dict[str, Any]:
+    """Return the fields of `BucketInfo` for rules as they were written. Raises S3Error.
+
+    A filter such as `c++/` may be meant literally, so a rule that decoding changes is stored a second time, as it was
+    written. Every version matches both alike, and only a webhook's first matching rule sends an event.
+    """
+    stored = [*map(decoded, rules), *(it for it in rules if it != decoded(it))]
+    if len(stored) > MAX_RULES:
+        raise S3Error("InvalidArgument", f"A bucket may have up to {MAX_RULES} notification configurations, and one "
+                                         "with + or % in a filter counts twice")
+    return {"notifications": [it._asdict() for it in stored], "notification_spellings": spellings(rules)}
+
+
 def decoded(rule: Rule) -> Rule:
-    """Return a rule with literal filters. Amazon's are URL-encoded, and MinIO's are not. Raises S3Error."""
+    """Return a rule with literal filters. Amazon's are URL-encoded, and MinIO's are not."""
+    return rule if rule.is_minio else rule._replace(prefix=_decode(rule.prefix), suffix=_decode(rule.suffix))
+
+
+def _decode(text: str) -> str:
     try:
-        return rule if rule.is_minio else rule._replace(
-            prefix=unquote_plus(rule.prefix, errors="strict"), suffix=unquote_plus(rule.suffix, errors="strict")
-        )
-    except UnicodeDecodeError:
-        raise _invalid("A filter must be URL-encoded UTF-8", "Value", rule.prefix + rule.suffix) from None
+        return unquote_plus(text, errors="strict")
+    except UnicodeDecodeError:  # as in `50%cafe`, which can only be literal
+        return text
 
 
 def spellings(rules: list[Rule]) -> dict[str, str]:
@@ -69,7 +86,7 @@ def as_written(rule: Rule, known: object) -> Rule:
     """Undo `decoded`, given the `spellings`. Even without them, the result means the same if it is put again."""
     def spell(name: str, literal: str) -> str:
         candidates = (known.get(f"{name} {rule.id}") if isinstance(known, dict) else None, literal)
-        fitting = (it for it in candidates if isinstance(it, str) and unquote_plus(it) == literal)
+        fitting = (it for it in candidates if isinstance(it, str) and _decode(it) == literal)
         return next(fitting, quote_plus(literal, safe="/"))
 
     if rule.is_minio:

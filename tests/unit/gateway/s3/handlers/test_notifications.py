@@ -37,7 +37,7 @@ def rule(events: str = "ObjectCreated:*", *filters: str, target: str = "p2pfs:sq
     (rule("ObjectCreated:*", "prefix=a") + rule("ObjectCreated:Put", "suffix=b"), "InvalidArgument"),
     (rule("ObjectCreated:*", "suffix=.a") + rule("ObjectCreated:*", "suffix=.b") + rule("ObjectRemoved:*"), ""),
     (rule("ObjectCreated:*", "prefix=a+") + rule("ObjectCreated:*", "prefix=a%20b"), "InvalidArgument"),
-    (rule("ObjectCreated:*", "prefix=%FF"), "InvalidArgument"),
+    (rule("ObjectCreated:*", "prefix=%FF"), ""),
     (rule("ObjectCreated:*", "prefix=%FF", target="minio:sqs::a"), ""),
     (rule() + rule(target="p2pfs:sqs::b"), ""),
     (rule(more="<Id>x</Id>") + rule("ObjectRemoved:*", more="<Id>x</Id>"), "InvalidArgument"),
