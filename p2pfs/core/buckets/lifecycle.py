@@ -11,9 +11,11 @@ or `expire_marks`. Older versions read a null as absent and apply the rest of th
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import itertools
+from collections.abc import Iterable, Sequence
 from typing import Any
 
+from p2pfs.core.buckets import object_lock
 from p2pfs.core.buckets.rows import Object
 
 DAY_MS = 24 * 3600 * 1000
@@ -50,15 +52,18 @@ def unpack(stored: Rule) -> Rule:
 
 def active_rules(stored: Iterable[Rule]) -> list[Rule]:
     """Return the enabled rules, except those with an unknown field, which may be a filter of a later version."""
-    return [
-        rule for rule in map(unpack, stored) if rule.get("is_enabled") and rule.keys() <= FIELDS and _is_sound(rule)
-    ]
+    rules = (unpack(it) for it in stored if isinstance(it, dict) and isinstance(it.get("filtered", {}), dict))
+    return [rule for rule in rules if rule.get("is_enabled") and rule.keys() <= FIELDS and _is_sound(rule)]
 
 
 def _is_sound(rule: Rule) -> bool:
-    """A rule from a backup may be anything. A wrong count would delete too early, or stop the pass for all buckets."""
+    """A rule from a backup or a mirror may be anything, and could delete too early or stop the pass for all buckets."""
     counts = (rule.get(name, 0) for name in _COUNTS if name != "old_days" or not removes_surplus(rule))
-    return isinstance(rule.get("prefix"), str) and all(type(it) is int and 0 <= it < 2**62 for it in counts)
+    return (
+        isinstance(rule.get("prefix"), str) and isinstance(rule.get("tags", {}), dict)
+        and all(type(it) is int and 0 <= it < 2**62 for it in counts)
+        and all(type(rule.get(name, 0)) is int for name in ("expire_at", "size_above", "size_below"))
+    )
 
 
 def removes_surplus(rule: Rule) -> bool:
@@ -97,3 +102,27 @@ def expiration_ms(rule: Rule, obj: Object) -> int | None:
         return due_ms(obj.at, rule["expire_days"])
     at_ms: int = rule.get("expire_at", 0)
     return at_ms if at_ms > 0 else None
+
+
+def removes_noncurrent(rule: Rule) -> bool:
+    """Return whether a rule has an action for noncurrent versions."""
+    return rule.get("old_days") is not None or removes_surplus(rule)
+
+
+def is_noncurrent_due(rule: Rule, obj: Object, successor: Object, now_ms: int) -> bool:
+    """Return whether a rule that `removes_noncurrent` removes a version which is not among its `old_kept`."""
+    # The successor may have been stamped by an older version whose clock was behind.
+    is_old = (days := rule.get("old_days")) is None or due_ms(max(successor.at, obj.at), days) <= now_ms
+    return is_old and passes_filters(rule, obj) and not object_lock.is_locked(obj.lock, now_ms)
+
+
+def due_versions(rules: Iterable[Rule], versions: Sequence[Object], now_ms: int) -> list[Object]:
+    """Return the content that one pass would delete or hide, given all versions of a key, newest first."""
+    due: dict[int, Object] = {}
+    for rule in rules:
+        if versions and versions[0].key.startswith(rule["prefix"]):
+            if (at_ms := expiration_ms(rule, versions[0])) is not None and at_ms <= now_ms:
+                due[versions[0].id] = versions[0]
+            pairs = itertools.pairwise(versions[rule.get("old_kept", 0) :] if removes_noncurrent(rule) else ())
+            due |= {obj.id: obj for successor, obj in pairs if is_noncurrent_due(rule, obj, successor, now_ms)}
+    return [it for it in due.values() if it.cid]

@@ -16,16 +16,16 @@ from collections.abc import Callable, Iterator, Sequence
 from operator import methodcaller
 
 from p2pfs import errors, green
-from p2pfs.core.buckets import events, object_lock
+from p2pfs.core.buckets import events
 from p2pfs.core.buckets.lifecycle import (
     DAY_MS,
     Rule,
     active_rules,
     due_ms,
     expiration_ms,
-    passes_filters,
+    is_noncurrent_due,
     removes_markers,
-    removes_surplus,
+    removes_noncurrent,
 )
 from p2pfs.core.buckets.rows import (
     BUCKET,
@@ -127,17 +127,14 @@ class LifecycleWorker(Worker):
 
     def _expire_versions(self, bucket: BucketInfo, rule: Rule, now_ms: int) -> int:
         """Remove versions that have been noncurrent for too long, except the newest `old_kept` and locked ones."""
-        if (days := rule.get("old_days")) is None and not removes_surplus(rule):
+        if not removes_noncurrent(rule):
             return 0
         count = 0
         for newest, older in self._versions(bucket, rule):
             versions = itertools.chain([newest] if newest else [], older)
             kept = collections.deque(itertools.islice(versions, rule.get("old_kept", 0) + 1), MAX_WITNESSES)
             for successor, row in itertools.pairwise(itertools.chain([kept[-1]], versions)):
-                obj = _dated(row)
-                # The successor may have been stamped by an older version whose clock was behind.
-                is_due = days is None or due_ms(max(_dated(successor).at, obj.at), days) <= now_ms
-                if is_due and passes_filters(rule, obj) and not object_lock.is_locked(obj.lock, now_ms):
+                if is_noncurrent_due(rule, _dated(row), _dated(successor), now_ms):
                     count += self._drop(bucket, row, _witnesses(list(kept)))
         return count
 
