@@ -326,3 +326,12 @@ def test_foreign_version_ids_work_everywhere(source: Site, mirror: Site, tmp_pat
     batch = "".join(f"<Object><Key>a</Key><VersionId>{it}</VersionId></Object>" for it in ids[1:])
     assert mirror.do("POST", "/docs", f"<Delete>{batch}</Delete>".encode(), "delete").count(b"<Deleted>") == 2
     assert listed_after(ids[1]) == [mirror.s3("HEAD", "/docs/a").headers["x-amz-version-id"]] == [ids[2]]
+
+
+@pytest.mark.parametrize("mirror", [{"storage__max_size": "4MiB"}], indirect=True)
+def test_an_object_that_can_never_fit_stops_no_other(source: Site, mirror: Site) -> None:
+    source.do("PUT", "/docs/large", LARGE)
+    source.do("PUT", "/docs/small", b"small")
+    follow_s3(mirror, source.url, source.access)
+    assert failures(mirror) == {"docs/large": "it has 5.00 MiB, and this cluster can hold 4.00 MiB in all"}
+    assert mirror.do("GET", "/docs/small") == b"small"

@@ -12,6 +12,7 @@ from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import code_of, digest_of, matches
 from p2pfs.core.mirror.messages import FRAME, MAX_PULLED
+from p2pfs.core.mirror.records import distinct
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.net.client_connection import ResponseStream
 from p2pfs.node.content.replicate_and_pin import ensure_all_replicated, find_blocks, renew_leases
@@ -25,6 +26,8 @@ RUN_BYTES = 32 << 20
 """About this much is asked for in one request."""
 RUN_S = 2
 """Under a rate limit, a run is what takes this long, so that the source never waits long for its reader."""
+SAMPLED_BYTES = 64 << 30
+"""Of more than this, only a sample of the leaves is counted, which bounds the memory."""
 UNREADABLE = errors.NotFound, errors.Corrupt, errors.Malformed
 
 
@@ -36,23 +39,12 @@ class BlockPull:
         self._services = copy.services
         self._link = link
         self._ingest = ingest
-        self._branches: set[CID] = set()
         self._refusals: collections.deque[tuple[CID, str]] = collections.deque(maxlen=MAX_PULLED)
 
     def run(self, roots: Mapping[CID, int]) -> dict[CID, str]:
         """Make roots of these sizes durable. Return those that stay incomplete, with the reasons."""
-        levels = [batched(roots.items(), MAX_PULLED)]
-        while levels:
-            if (batch := next(levels[-1], None)) is None:
-                levels.pop()
-                continue
-            self._fetch_missing({cid: size for cid, size in batch if not cid.is_identity})
-            branches = [cid for cid in dict(batch) if not cid.is_leaf and cid not in self._branches]
-            # What exceeds a limit is not fetched, and so is found to be incomplete below.
-            if branches and len(levels) <= dag.MAX_PATH_DEPTH and len(self._branches) < dag.MAX_BLOCKS:
-                self._branches.update(branches)
-                self._ingest.flush()
-                levels.append(batched(self._children(branches), MAX_PULLED))
+        for sizes in self._walk(roots):
+            self._fetch_missing(sizes)
         self._ingest.flush()
         incomplete = ensure_all_replicated(self._services, self._ingest, list(roots))
         if len(incomplete) < len(roots):
@@ -62,6 +54,33 @@ class BlockPull:
             root: next((reason for cid, reason in refusals.items() if cid in text), text)
             for root, text in incomplete.items()
         }
+
+    def exceeds(self, root: CID, limit_bytes: int) -> bool:
+        """Return whether a root's distinct leaves are larger than a limit. This fetches only branches."""
+        step, sampled, total = 1 + limit_bytes // SAMPLED_BYTES, set[CID](), 0
+        for sizes in self._walk({root: 0}):
+            self._fetch_missing({cid: size for cid, size in sizes.items() if not cid.is_leaf})
+            new = {it for it in sizes if it.is_leaf and not distinct(it) % step} - sampled
+            sampled |= new
+            total += step * sum(min(sizes[it], wire.MAX_BLOCK) for it in new)
+            if total > limit_bytes or len(sampled) > dag.MAX_BLOCKS // step:
+                return True
+        return False
+
+    def _walk(self, roots: Mapping[CID, int]) -> Iterator[dict[CID, int]]:
+        """Yield blocks and their sizes, in batches. The caller must fetch the branches of each."""
+        levels, seen = [batched(roots.items(), MAX_PULLED)], set[CID]()
+        while levels:
+            if (batch := next(levels[-1], None)) is None:
+                levels.pop()
+                continue
+            yield {cid: size for cid, size in batch if not cid.is_identity}
+            branches = [cid for cid in dict(batch) if not cid.is_leaf and cid not in seen]
+            # What exceeds a limit is not fetched, and so is found to be incomplete.
+            if branches and len(levels) <= dag.MAX_PATH_DEPTH and len(seen) < dag.MAX_BLOCKS:
+                seen.update(branches)
+                self._ingest.flush()
+                levels.append(batched(self._children(branches), MAX_PULLED))
 
     def _children(self, branches: Iterable[CID]) -> Iterator[tuple[CID, int]]:
         for cid in branches:

@@ -26,7 +26,7 @@ from p2pfs.node.mirror.block_pull import BlockPull
 from p2pfs.node.mirror.cluster_link import CONNECTIONS, ClusterLink
 from p2pfs.node.mirror.copy import BATCH_ROWS, MAX_BUCKETS, Copy, batched
 from p2pfs.node.mirror.feed import without_plain_secret
-from p2pfs.node.mirror.source import Depth, Period, for_each
+from p2pfs.node.mirror.source import Depth, Period, capacity_bytes, for_each, too_large
 
 UNIT_BYTES = 64 << 20
 """Small contents are copied together up to this size."""
@@ -209,10 +209,15 @@ class _Round:
 
     def _copy_unit(self, unit: Unit) -> None:
         policy, by_root = unit
-        has_map = not next(iter(by_root)).is_leaf
+        has_map, capacity = not next(iter(by_root)).is_leaf, capacity_bytes(self._services, policy)
         ingest = new_ingest(self._services, {}, policy if has_map else Redundancy.of_replicas(policy.replicas))
         with open_ingest(ingest):
-            incomplete = BlockPull(self._copy, self._link, ingest).run({it: _size(by_root[it]) for it in by_root})
+            pull, sizes = BlockPull(self._copy, self._link, ingest), {it: _size(by_root[it]) for it in by_root}
+            incomplete = {
+                root: too_large(size, capacity) for root, size in sizes.items()
+                if size > capacity and not root.is_leaf and pull.exceeds(root, capacity)
+            }
+            incomplete |= pull.run({root: size for root, size in sizes.items() if root not in incomplete})
             ingest.commit()
             fields = redundancy_fields(policy, ingest.coding or (Coding(policy) if policy.is_coded else None))
             self._copy.write(

@@ -24,7 +24,7 @@ from p2pfs.node.content.ingest_setup import new_ingest, open_ingest
 from p2pfs.node.content.replicate_and_pin import renew_leases
 from p2pfs.node.mirror.copy import Copy
 from p2pfs.node.mirror.s3_plan import KeyPlan
-from p2pfs.node.mirror.source import for_each
+from p2pfs.node.mirror.source import capacity_bytes, for_each, too_large
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.node.transfer.ingest import Ingest
@@ -97,7 +97,10 @@ class Downloader:
 
     def _copy_unit(self, unit: list[Download]) -> None:
         policy = bucket_policy(self._services, self._bucket.info.name)
-        is_leaf = unit[0].version.size <= self._leaf_bytes
+        is_leaf = (size := unit[0].version.size) <= self._leaf_bytes
+        if not is_leaf and size > (capacity := capacity_bytes(self._services, policy)):
+            unit[0].plan.failures[unit[0].version] = errors.TooBig(too_large(size, capacity))
+            return
         ingest = new_ingest(self._services, {}, Redundancy.of_replicas(policy.replicas) if is_leaf else policy)
         with open_ingest(ingest):
             for_each(unit, lambda it: self._try_download(ingest, it), min(len(unit), STREAMS))

@@ -7,7 +7,12 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple, Protocol, TypeVar
 
 from p2pfs import green
+from p2pfs.core.mirror.source_rows import MAX_SIZE
+from p2pfs.core.redundancy import Redundancy
+from p2pfs.node.members.own_disks import current_members
 from p2pfs.node.mirror.copy import Copy
+from p2pfs.node.services import Services
+from p2pfs.units import format_size
 
 T = TypeVar("T")
 
@@ -48,6 +53,19 @@ class Source(Protocol):
 
     def close(self) -> None:
         """Close the connections."""
+
+
+def capacity_bytes(services: Services, policy: Redundancy) -> int:
+    """Return the most content that this cluster could hold. Fetching more would only leave no room for the rest."""
+    members = [it for it in current_members(services.cluster, services.disk_manager.disks) if it.state != "left"]
+    sizes = [it.used_bytes + it.free_bytes for it in members]
+    overhead = min(policy.overhead, sum(max(1, it.disks) for it in members))
+    return int(sum(sizes) / overhead) if all(sizes) else MAX_SIZE
+
+
+def too_large(size: int, capacity: int) -> str:
+    """Return the reason for not copying content."""
+    return f"it has {format_size(size)}, and this cluster can hold {format_size(capacity)} in all"
 
 
 def for_each(items: Iterable[T], work: Callable[[T], object], concurrency: int) -> None:
