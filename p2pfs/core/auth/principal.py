@@ -31,6 +31,8 @@ class Principal(NamedTuple):
     """A session's policy, which must allow each action too."""
     session_name: str = ""
     """Tells a session from the others of its key, in policies. Empty for the key itself, also in the console."""
+    is_confined: bool = False
+    """Whether the key came from a mirror's source, and the mirror still retains the promoted state."""
 
     @property
     def is_anonymous(self) -> bool:
@@ -46,7 +48,7 @@ class Principal(NamedTuple):
     def is_limited(self) -> bool:
         """Whether it is confined to buckets, as every access key is but one of an admin without any limit."""
         return bool(self.access_key) and (
-            self.role != "admin" or any((self.buckets, self.prefix, self.expires, self.policy))
+            self.role != "admin" or any((self.buckets, self.prefix, self.expires, self.policy, self.is_confined))
         )
 
     @property

@@ -163,7 +163,7 @@ class Credentials:
         buckets = found.get("buckets", [found["bucket"]] if found["bucket"] else [])  # an older node omits fields
         principal = Principal(
             found["role"], access_key=found["access_key"], buckets=tuple(buckets), prefix=found.get("prefix", ""),
-            expires=found.get("expires"),
+            expires=found.get("expires"), is_confined=found.get("is_confined", False),
         )
         return _Key(
             Signer(principal, found["secret_key"]), bytes.fromhex(found.get("session_key", "")),

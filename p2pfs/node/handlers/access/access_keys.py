@@ -51,6 +51,7 @@ def signer(services: Services, session: Session, line: Line) -> None:
     session.reply(wire.dump_json({
         **_describe(row, used_ms), "secret_key": secret, "is_use_due": services.access_keys.is_use_due(used_ms),
         "session_key": sessions.derive_key(secret, value["secret"], value["at"]).hex(),
+        "is_confined": value.get("confined_until", 0) > (services.clock.confirmed_ms() or 0),
     }))
 
 
