@@ -111,6 +111,7 @@ Usage:
   p2pfs-cli [options] mirror restore [--as-of=TIME] [--incomplete] [--] NAME SOURCE TARGET
   p2pfs-cli [options] mirror promote [--as-of=TIME] [--incomplete] [--secret-file=FILE] [--force]
                       [--dry-run] NAME
+  p2pfs-cli [options] mirror prune [--as-of=TIME] [--force] NAME
   p2pfs-cli [options] mirror rm [--force] NAME
   p2pfs-cli [options] completion SHELL
   p2pfs-cli [options] manual [PAGE]
@@ -219,7 +220,8 @@ Verbs for mirrors:
   mirror ack  confirm that a mass deletion at the source was intended, so that it can expire here
   mirror restore  give s3://BUCKET[/PREFIX] as it was the name s3://NEW_BUCKET, or a pin a new name
   mirror promote  stop following, and make the last complete state this cluster's own; with --force, even
-            if keys are missing
+            if keys are missing. --dry-run lists the rules, locks and keys that would take effect
+  mirror prune  after a promotion, delete the history that is later than the promoted state, or than --as-of
   mirror rm  remove a mirror; with --force, also its history and all of its copy that is not promoted
 
 Verbs for your shell:

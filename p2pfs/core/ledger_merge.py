@@ -246,11 +246,11 @@ def _unchanged(current: Row) -> RestorePlan:
 
 
 def _is_same(existing: Row, row: Row) -> bool:
-    """Return whether two rows differ at most in how their content is stored and their key wrapped, or in `used`."""
+    """Return whether two rows differ only in how they are stored, wrapped or dated by this cluster."""
     def compared(value: dict[str, Any]) -> dict[str, Any]:
         if isinstance(metadata := value.get("seal"), dict):
             value["seal"] = metadata | dict.fromkeys(wrapping.FIELDS)
-        return value | {"coding": None, "replicas": None, "used": None, "arrived": None}
+        return value | dict.fromkeys(("coding", "replicas", "used", "arrived", "since", "confined_until"))
 
     return compared(value_of(existing)) == compared(value_of(row))
 

@@ -154,7 +154,7 @@ def test_promotion_as_of_lists_and_keeps_what_came_later(source: Site, mirror: S
     mirror.sync()
     entries = []
     mirror.client.promote_mirror(NAME, as_of=good, report=entries.append)
-    assert {(it.outcome, it.name) for it in entries if it.outcome != "promoted"} == {
+    assert {(it.outcome, it.name) for it in entries if it.outcome in ("set-aside", "brought-back")} == {
         ("set-aside", "s3://docs/changed"), ("set-aside", "s3://new"), ("brought-back", "s3://gone"),
         ("brought-back", "s3://gone/key"),
     }

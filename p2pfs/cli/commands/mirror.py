@@ -17,7 +17,7 @@ def mirror(call: Invocation) -> int:
     """Run a `mirror` subcommand."""
     commands = {
         "add": _add, "ls": _list, "sync": _sync, "verify": _sync, "ack": _acknowledge, "restore": _restore,
-        "promote": _promote, "rm": _remove,
+        "promote": _promote, "prune": _prune, "rm": _remove,
     }
     return next(run for word, run in commands.items() if call.options[word])(call, call.options["NAME"])
 
@@ -108,7 +108,17 @@ def _promote(call: Invocation, name: str) -> int:
     verb = "would be" if options["--dry-run"] else "is"
     call.output.result(jsonable(result), f"{name} {verb} promoted with {_state(result)}")
     _warn(call, result.mirror)
+    if not options["--dry-run"]:
+        kept = exact_duration(result.mirror.retain_s)
+        call.output.remark(f"whatever is deleted here, `p2pfs-cli mirror restore` has this state for {kept}")
     return int(bool(result.problems) and not options["--force"])
+
+
+def _prune(call: Invocation, name: str) -> int:
+    options = call.options
+    result = call.client.prune_mirror(name, as_of=_parse_time(options["--as-of"]), force=options["--force"])
+    call.output.result(jsonable(result), f"{name} retains nothing that arrived after {_state(result)}")
+    return 0
 
 
 def _remove(call: Invocation, name: str) -> int:
@@ -132,7 +142,10 @@ def _warn(call: Invocation, state: MirrorState) -> None:
     if state.error:
         call.output.finding(f"{state.name} has stopped: {state.error}")
     if state.has_alert:
-        call.output.finding(f"the source has deleted much of its data; see p2pfs-cli mirror ls --removed {state.name}")
+        call.output.finding(
+            "the source has deleted much of its data, or has a rule that will; see p2pfs-cli mirror ls --removed "
+            f"{state.name}, and p2pfs-cli mirror promote --dry-run {state.name}"
+        )
 
 
 def _parse_time(text: str | None) -> float | None:

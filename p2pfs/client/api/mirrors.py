@@ -87,6 +87,10 @@ class MirrorsApi(ClientBase):
             dry_run=bool(dry_run), secrets=_secrets(secret_file),
         )
 
+    def prune_mirror(self, name: str, *, as_of: float | None = None, force: bool = False) -> MirrorResult:
+        """Delete a promoted mirror's history after a time, by default after the promoted state. That takes `force`."""
+        return self._ask_mirror("prune", name, as_of_ms=_ms(as_of), force=bool(force))
+
     def remove_mirror(self, name: str, *, force: bool = False) -> MirrorState:
         """Remove a mirror, and return what it was. Deleting its copy or its history takes `force`."""
         return self._ask_mirror("remove", name, force=bool(force)).mirror

@@ -224,6 +224,8 @@ class Object(_Record):
     """For a multipart upload in progress, the headers `if-match` and `if-none-match` with which it was started."""
     arrived: int = 0
     """The epoch in which a mirror copied it (`core/mirror/history.py`)."""
+    since: int = 0
+    """The epoch in which the mirror copied its content, if that is earlier."""
     foreign_id: str = ""
     """The version ID that it had at another S3 server. Clients see this one, but `id` gives the order."""
 
@@ -232,7 +234,7 @@ class Object(_Record):
 
         It has no unknown fields either: like lock and ACL, they may grant or record something for this version alone.
         """
-        return self.replace(lock=lock, acl=acl, is_null=True, upload=0, arrived=0, foreign_id="", unknown={})
+        return self.replace(lock=lock, acl=acl, is_null=True, upload=0, arrived=0, since=0, foreign_id="", unknown={})
 
     @property
     def version_id(self) -> str:

@@ -9,13 +9,26 @@ from __future__ import annotations
 import heapq
 import itertools
 import math
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, NamedTuple
 
 from p2pfs.core.buckets import object_lock
 from p2pfs.core.buckets.rows import OBJECT, dump_value
 from p2pfs.core.meta.ledger import Row, RowKey, value_of
-from p2pfs.core.mirror.records import RETAINED, Mirror, distinct
+from p2pfs.core.mirror.records import EVERYWHERE, RETAINED, Checkpoint, Mirror, distinct
+
+
+class Span(NamedTuple):
+    """A row, and the epochs in which the copy had it."""
+
+    row: Row
+    value: dict[str, Any]
+    start: int
+    end: float
+
+    def includes(self, epoch: int) -> bool:
+        """Return whether the row belongs to a checkpoint."""
+        return self.start <= epoch < self.end
 
 
 def retain(mirror: Mirror, row: Row, epoch: int) -> tuple[RowKey, str]:
@@ -33,10 +46,40 @@ def unwrap(retained: Row) -> tuple[Row, int]:
     return Row(row_key, retained.seq, dump_value(value)), epoch
 
 
+def spans(current: Iterable[Row], retained: Iterable[Row]) -> list[Span]:
+    """Return the spans of retained rows, and then those of current ones."""
+    ended = itertools.chain(map(unwrap, retained), zip(current, itertools.repeat(math.inf)))
+    return [Span(row, value := value_of(row), value.get("arrived", 0), end) for row, end in ended]
+
+
 def as_of(epoch: int, current: Iterable[Row], retained: Iterable[Row]) -> list[Row]:
-    """Return those rows of one key that belong to a checkpoint."""
-    later = (row for row, replaced in map(unwrap, retained) if replaced > epoch)
-    return [row for row in (*current, *later) if value_of(row).get("arrived", 0) <= epoch]
+    """Return those rows of one key that belong to a checkpoint. A promotion retains rows that are still current."""
+    return list({it.row.row_key: it.row for it in spans(current, retained) if it.includes(epoch)}.values())
+
+
+def changes(life: Sequence[Span], aspect: Callable[[dict[str, Any]], object]) -> list[int]:
+    """Return the epochs in which an aspect of one thing changed. While there is no such thing, that is None."""
+    seen = [it for it in life if it.start < it.end]
+    values: dict[int, object] = {-1: None} | {int(it.end): None for it in seen if it.end < math.inf}
+    values |= {it.start: aspect(it.value) or None for it in seen}
+    return [epoch for before, epoch in itertools.pairwise(sorted(values)) if values[before] != values[epoch]]
+
+
+def still_needed(overdue: Iterable[Checkpoint]) -> Iterator[Checkpoint]:
+    """Of the checkpoints that are older than the retention, newest first, yield those that must stay.
+
+    These are the first, each that is the last without a gap in some group, and the last without any.
+    """
+    always_lacking: set[str] | None = None
+    for index, it in enumerate(overdue):
+        lacking = always_lacking if EVERYWHERE in it.gaps else {
+            gap for gap in it.gaps if always_lacking is None or gap in always_lacking
+        }
+        if not index or not it.gaps or lacking != always_lacking:
+            yield it
+        if not it.gaps:
+            return
+        always_lacking = lacking
 
 
 def arranged(rows: Iterable[Row]) -> list[Row]:
@@ -63,6 +106,11 @@ def is_bound(mirror: Mirror, row: Row, now_ms: int | None) -> bool:
     value = value_of(row)
     is_own = "id" in value and value.get("arrived", 0) < mirror.created_ms
     return is_own and object_lock.is_locked(value.get("lock", {}), now_ms)
+
+
+def without_lock(row: Row) -> Row:
+    """Return a version that `is_bound` no longer."""
+    return row._replace(value=dump_value({name: it for name, it in value_of(row).items() if name != "lock"}))
 
 
 def joined(streams: Iterable[Iterable[Row]], by: Callable[[Row], Any]) -> Iterator[list[list[Row]]]:

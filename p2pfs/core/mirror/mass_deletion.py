@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
+
+from p2pfs.core.buckets.lifecycle import Rule, due_versions
+from p2pfs.core.buckets.rows import OBJECT, object_of
+from p2pfs.core.meta.ledger import Row, value_of
 
 WINDOW_MS = 24 * 3600 * 1000
 MAX_WINDOWS = 4
@@ -28,11 +32,9 @@ class LossWindow(NamedTuple):
         is_much = self.lost_rows >= SHARE * self.rows or 0 < SHARE * self.bytes <= self.lost_bytes
         return is_much and (self.lost_rows >= MIN_ROWS or self.lost_bytes >= MIN_BYTES)
 
-    def after_change(self, old: Mapping[str, Any], new: Mapping[str, Any]) -> LossWindow:
-        """Count a row's change. Another wrapped key is a loss too: only the source may have its master key."""
-        is_kept = all(old.get(name) == new.get(name) for name in ("cid", "size", "seal", "parts"))
-        is_kept &= new.get("id", 0) >= old.get("id", 0)  # a lower one would hide the other versions
-        if is_kept or "cid" not in old or old.get("arrived", 0) > self.epoch:
+    def after_loss(self, old: Mapping[str, Any]) -> LossWindow:
+        """Count a row whose content is gone."""
+        if "cid" not in old or content_epoch(old) > self.epoch:
             return self
         return self._replace(lost_rows=self.lost_rows + 1, lost_bytes=self.lost_bytes + old.get("size", 0))
 
@@ -41,6 +43,44 @@ class LossWindow(NamedTuple):
         return self._replace(
             rows=self.rows - self.lost_rows, bytes=self.bytes - self.lost_bytes, lost_rows=0, lost_bytes=0
         )
+
+
+def keeps_content(old: Mapping[str, Any], new: Mapping[str, Any]) -> bool:
+    """Return whether a change loses nothing. Another wrapped key does: only the source may have its master key."""
+    is_same = all(old.get(name) == new.get(name) for name in ("cid", "size", "seal", "parts"))
+    return is_same and bool(new.get("id", 0) >= old.get("id", 0))  # a lower one would hide the other versions
+
+
+def content_epoch(value: Mapping[str, Any]) -> int:
+    """Return when a row's content arrived. Changes to its tags, locks or dates do not make that later."""
+    epoch: int = value.get("since", value.get("arrived", 0))
+    return epoch
+
+
+def expires_early(old: Row, new: Row, rules: Sequence[Rule], now_ms: int) -> bool:
+    """Return whether a change makes a pin, or by its bucket's rules an object, expire within a day. That is a loss."""
+    def is_due(row: Row) -> bool:
+        if row.row_key.kind == OBJECT:
+            return bool(rules and due_versions(rules, [object_of(row)], now_ms + WINDOW_MS))
+        expires = value_of(row).get("expires")
+        return type(expires) is int and expires <= now_ms + WINDOW_MS
+
+    return is_due(new) and not is_due(old)
+
+
+def is_mass_expiry(
+    windows: Sequence[LossWindow], keys: Iterable[list[Row]], old: Sequence[Rule], new: Sequence[Rule], now_ms: int
+) -> bool:
+    """Return whether a change of rules causes a mass deletion within a day. Each key has its versions, newest first."""
+    for rows in keys:
+        versions = list(map(object_of, rows))
+        anyway = {it.id for it in due_versions(old, versions, now_ms + WINDOW_MS)}
+        for obj in due_versions(new, versions, now_ms + WINDOW_MS):
+            if obj.id not in anyway:
+                windows = [it.after_loss(obj.json_fields()) for it in windows]
+        if any(it.is_massive or 0 < it.rows <= it.lost_rows for it in windows):
+            return True
+    return False
 
 
 def windows_after_round(

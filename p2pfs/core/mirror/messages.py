@@ -49,7 +49,7 @@ class Page(NamedTuple):
 class Command(NamedTuple):
     """A request of an operator. A setting that is None stays as it is."""
 
-    do: Literal["add", "list", "entries", "sync", "verify", "acknowledge", "restore", "promote", "remove"]
+    do: Literal["add", "list", "entries", "sync", "verify", "acknowledge", "restore", "promote", "prune", "remove"]
     name: str = ""
     source: Annotated[str, at_most(2048)] = ""
     credentials: dict[str, str] | None = None

@@ -47,6 +47,8 @@ class Mirror(NamedTuple):
     only: tuple[str, ...] = ()
     state: Literal["adopting", "following", "promoting", "promoted", "removing"] = "following"
     promoted_epoch: int = 0
+    retains_promoted: bool = False
+    """Whether its promotion retains every version, so that no state depends on a writable bucket. 0.8 did not."""
 
     @property
     def row_key(self) -> RowKey:
@@ -103,8 +105,6 @@ class Progress(NamedTuple):
     """The last request after which a round has ended."""
     error: str = ""
     received_bytes: int = 0
-    claimed_bytes: int = 0
-    """The sizes of all rows that ever arrived."""
     repaired: int = 0
     """The rows whose content the last verification had to fetch again."""
     omitted: tuple[str, ...] = ()

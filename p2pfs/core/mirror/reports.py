@@ -41,7 +41,10 @@ class MirrorEntry(NamedTuple):
     """A bucket, object, pin or key of a mirror."""
 
     outcome: str
-    """`copied`, `retained`, `failed`, `missing`, `set-aside`, `brought-back`, `promoted`, or as in an import."""
+    """`copied`, `retained`, `failed`, `missing`, `set-aside`, `brought-back`, `promoted`, or as in an import.
+
+    What a promotion switches on is `takes-effect`, or `changed` if that was within the retention. `advice` follows it.
+    """
     kind: str
     name: str
     version_id: str = ""

@@ -15,7 +15,7 @@ from p2pfs.core.mirror.records import PIN, PIN_GROUPS, distinct
 LEDGER_KINDS = (BUCKET, *ledger_merge.KEY_KINDS, *VERSION_KINDS)
 """The kinds that a source shows."""
 REDUNDANCY_FIELDS = ("replicas", "coding")
-LOCAL_FIELDS = (*REDUNDANCY_FIELDS, "arrived", "was")
+LOCAL_FIELDS = (*REDUNDANCY_FIELDS, "arrived", "since", "was", "confined_until")
 """The fields that each cluster has for itself."""
 LOCAL_BYTES = 256
 MAX_SIZE = 1 << 50

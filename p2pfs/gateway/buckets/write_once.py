@@ -16,7 +16,7 @@ from p2pfs.gateway.buckets.error_codes import S3Error
 RETRY_MS = 60_000
 """A repeat within this time is a client's retry, and does not make the object younger."""
 _PER_WRITE = frozenset((
-    "at", "id", "foreign_id", "is_null", "upload", "blocks", "replicas", "coding", "lock", "arrived",
+    "at", "id", "foreign_id", "is_null", "upload", "blocks", "replicas", "coding", "lock", "arrived", "since",
 ))
 """The fields in which two writes of the same object may differ."""
 

@@ -9,12 +9,19 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
 
 from p2pfs import errors, green
+from p2pfs.core.buckets.lifecycle import Rule, active_rules
 from p2pfs.core.buckets.read_only import MIRROR_ORIGIN, claim_key
-from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_value
+from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION_KINDS, bucket_row_key, dump_value
 from p2pfs.core.disk_report import printable_text
-from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn, value_of, weight
+from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_VALUE_BYTES, Row, RowKey, Txn, value_of, weight
 from p2pfs.core.mirror import history
-from p2pfs.core.mirror.mass_deletion import windows_after_round
+from p2pfs.core.mirror.mass_deletion import (
+    content_epoch,
+    expires_early,
+    is_mass_expiry,
+    keeps_content,
+    windows_after_round,
+)
 from p2pfs.core.mirror.records import EVERYWHERE, MAX_GAPS, Checkpoint, Failure, dump_record
 from p2pfs.core.mirror.source_rows import source_fields, standby_settings
 from p2pfs.core.repair.rate_limit import RateLimit
@@ -28,8 +35,10 @@ T = TypeVar("T")
 BATCH_ROWS = 200
 BATCH_BYTES = 160 * 1024
 MAX_BUCKETS = 10_000
-MAX_CLAIMED_BYTES = 2**61
+MAX_HELD_BYTES = 2**61
 """Keeps a source from overflowing the ledger's sums with invented sizes."""
+HUGE_BYTES = 2**40
+"""Larger rows may fill only half of that, so that they cannot crowd out the others."""
 
 
 class Superseded(errors.Unready):
@@ -51,6 +60,8 @@ class Copy(MirrorView):
         self._rows: dict[RowKey, str | None] = {}
         self._expected: dict[RowKey, int] = {}
         self._weight = 0
+        self._held_bytes: int | None = None
+        self._lifecycle: dict[str, list[Rule]] = {}
         self._error: errors.P2pfsError | None = None
 
     def note(self, **progress: Any) -> None:
@@ -117,11 +128,20 @@ class Copy(MirrorView):
         if isinstance(self.services.proposer.commit(Txn(((mirror.row_key, dump_record(mirror)),), (*seen,))), RowKey):
             raise Superseded(f"the mirror {mirror.name} was changed meanwhile; try again")
 
+    def retain(self, rows: Iterable[Row]) -> Iterator[None]:
+        """Retain current rows as if they were replaced now, yielding now and then."""
+        retained = (history.retain(self.mirror, row, self.progress.epoch) for row in rows)
+        return self.rewrite(it for it in retained if len(it[1]) <= MAX_VALUE_BYTES)  # only an adopted row is longer
+
     def erase(self, local_keys: Iterable[RowKey]) -> Iterator[None]:
         """Delete rows for good, yielding now and then."""
-        for batch in batched(local_keys, BATCH_ROWS):
-            for row_key in batch:
-                self._put(row_key, None)
+        return self.rewrite(zip(local_keys, itertools.repeat(None)))
+
+    def rewrite(self, local_rows: Iterable[tuple[RowKey, str | None]]) -> Iterator[None]:
+        """Write rows without retaining what they replace, yielding now and then."""
+        for batch in batched(local_rows, BATCH_ROWS):
+            for row_key, value in batch:
+                self._put(row_key, value)
                 self._flush(BATCH_BYTES)
             self._flush()
             yield
@@ -164,15 +184,19 @@ class Copy(MirrorView):
         if source_fields(old) == source_fields(new):
             if "replicas" not in new or old.get("coding") == new.get("coding"):
                 return ""
-            new["arrived"] = old.get("arrived", 0)  # the content was stored anew
-        elif self.mirror.state == "following" and self.progress.claimed_bytes + new.get("size", 0) > MAX_CLAIMED_BYTES:
+            new |= {"arrived": old.get("arrived", 0), "since": content_epoch(old)}  # the content was stored anew
+        elif not self._hold(new.get("size", 0)):
             return "the source claims an impossible total size"
         elif row_key.kind == BUCKET and (reason := self._write_bucket(row_key, new)):
             return reason
         else:
             if current:
                 self._put(*history.retain(self.mirror, current, self.progress.epoch))
-            self._count(old, new)
+                if keeps_content(old, new) and "cid" in old and not self._expires_early(current, row):
+                    new["since"] = content_epoch(old)
+                else:
+                    self._count_loss(old)
+            self.note(has_changes=True)
             new["arrived"] = self.progress.epoch
         self._put(self.mirror.local_key(row_key), row.value and dump_value(new))
         self._expected[self.mirror.local_key(row_key)] = current.seq if current else ABSENT
@@ -187,20 +211,47 @@ class Copy(MirrorView):
             self._put(claim, dump_value({"mirror": self.mirror.name}))
             self._expected |= {claim: ABSENT, row_key: ABSENT}
             self.buckets.add(row_key.key)
+        self._change_rules(row_key.key, active_rules(settings.get("lifecycle", ())))
         self._put(row_key, standby_settings(settings) if settings else None)
         return ""
 
-    def _count(self, old: Mapping[str, Any], new: Mapping[str, Any]) -> None:
-        self.note(
-            has_changes=True, claimed_bytes=self.progress.claimed_bytes + new.get("size", 0),
-            losses=tuple(it.after_change(old, new) for it in self.progress.losses),
-        )
+    def _hold(self, size: int) -> bool:
+        """Count the size of a new row, unless the sum would be too large. What expires makes room again."""
+        if not size or self.mirror.state != "following":
+            return True
+        if self._held_bytes is None:
+            totals = self.totals()
+            self._held_bytes = totals.bytes + totals.retained_bytes
+        if fits := self._held_bytes + size <= (MAX_HELD_BYTES // 2 if size > HUGE_BYTES else MAX_HELD_BYTES):
+            self._held_bytes += size
+        return fits
+
+    def _expires_early(self, old: Row, new: Row) -> bool:
+        rules = self._rules(new.row_key.bucket) if new.row_key.kind == OBJECT else []
+        return expires_early(old, new, rules, self.services.clock.now_ms())
+
+    def _count_loss(self, old: Mapping[str, Any]) -> None:
+        self.note(losses=tuple(it.after_loss(old) for it in self.progress.losses))
         if any(it.is_massive for it in self.progress.losses):
             self._raise_alert()
 
+    def _rules(self, bucket: str) -> list[Rule]:
+        if bucket not in self._lifecycle:
+            row = self.lookup([row_key := bucket_row_key(bucket)]).get(row_key)
+            self._lifecycle[bucket] = active_rules(value_of(row).get("lifecycle", ())) if row else []
+        return self._lifecycle[bucket]
+
+    def _change_rules(self, bucket: str, rules: list[Rule]) -> None:
+        """Raise the alert for what the rules will delete: the source may be gone before it has applied them."""
+        old, self._lifecycle[bucket] = self._rules(bucket), rules
+        if self.mirror.state == "following" and any(it not in old for it in rules):
+            keys = (history.arranged(rows) for rows, _ in self.histories(VERSION_KINDS, [bucket]))
+            if is_mass_expiry(self.progress.losses, keys, old, rules, self.services.clock.now_ms()):
+                self._raise_alert()
+
     def _raise_alert(self) -> None:
         if self.mirror.state == "following" and not self.has_alert:
-            log.warning("the source of the mirror %s has deleted or overwritten much of its data", self.mirror.name)
+            log.warning("the source of the mirror %s is deleting or overwriting much of its data", self.mirror.name)
         self.note(alerts=self.progress.alerts + 1, losses=tuple(it.after_alert() for it in self.progress.losses))
 
     def _set_failure(self, row_key: RowKey, before: Mapping[RowKey, str | None], reason: str) -> None:

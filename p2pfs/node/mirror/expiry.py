@@ -3,34 +3,93 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from p2pfs import errors
 from p2pfs.core.buckets.read_only import claim_key
 from p2pfs.core.buckets.rows import VERSION_KINDS, bucket_row_key, parity_row_key
-from p2pfs.core.meta.ledger import Row
+from p2pfs.core.meta.ledger import MAX_SEQ, Row
 from p2pfs.core.mirror import history
-from p2pfs.core.mirror.records import RETAINED
-from p2pfs.node.mirror.copy import Copy
+from p2pfs.core.mirror.history import Span
+from p2pfs.core.mirror.records import RETAINED, Checkpoint
+from p2pfs.core.mirror.source_rows import is_same
+from p2pfs.node.mirror.copy import BATCH_ROWS, Copy, batched
+from p2pfs.node.mirror.view import as_of_text
+from p2pfs.units import format_size
+
+SCAN_ROWS = 10 * BATCH_ROWS
 
 
 def expire(copy: Copy) -> Iterator[None]:
-    """Delete all that precedes the last complete state which is older than the retention, yielding now and then.
+    """Delete the states that were replaced before the retention began, yielding now and then.
 
-    So the last complete state always stays. Nothing is deleted during an alert, or without a confirmed time.
+    The last complete state always stays. Nothing is deleted during an alert, without a confirmed time, or within the
+    retention after a promotion: that ends the alert, and lets the source's rules and keys act.
     """
     now_ms = copy.services.clock.confirmed_ms()
     if now_ms is None or copy.has_alert:
         return
-    checkpoints, cutoff_ms = copy.checkpoints(), now_ms - 1000 * copy.mirror.retain_s
-    oldest = next((it for it in checkpoints if not it.gaps and it.closed_ms <= cutoff_ms), None)
-    if oldest is None:
+    cutoff_ms = now_ms - 1000 * copy.mirror.retain_s
+    if copy.mirror.state == "promoted" and next(copy.checkpoints()).closed_ms > cutoff_ms:
         return
-    yield from copy.erase(copy.checkpoint_key(it.epoch) for it in checkpoints)  # first, so that none lacks a row
-    yield from copy.erase(
-        row.row_key for row in copy.own_rows(RETAINED)
-        if history.unwrap(row)[1] <= oldest.epoch and not history.is_bound(copy.mirror, row, now_ms)
+    overdue = itertools.dropwhile(lambda it: it.closed_ms > cutoff_ms, copy.checkpoints())
+    if kept := [it.epoch for it in history.still_needed(overdue)]:
+        yield from _keep_only(
+            copy, lambda it: it.epoch > kept[0] or it.epoch in kept,
+            lambda it: it.end > kept[0] or any(map(it.includes, kept)),
+        )
+
+
+def prune(copy: Copy, last: Checkpoint) -> Iterator[None]:
+    """Delete the states of a promoted mirror that follow `last`, and all that only they have."""
+    return _keep_only(copy, lambda it: it.epoch <= last.epoch or it.at_ms == MAX_SEQ, lambda it: it.start <= last.epoch)
+
+
+def refuse_to_prune(copy: Copy, last: Checkpoint) -> Iterator[None]:
+    """Raise Refused, which says how much `prune` would delete, unless that is nothing."""
+    count = size = 0
+    for rows in batched(copy.own_rows(RETAINED), SCAN_ROWS):
+        sizes = [it.value.get("size", 0) for it in history.spans((), rows) if it.start > last.epoch]
+        count, size = count + len(sizes), size + sum(sizes)
+        yield
+    if count:
+        raise errors.Refused(
+            f"this would delete the history after {as_of_text(last.at_ms)}: {count} of the retained things, with "
+            f"{format_size(size)}; --force does so"
+        )
+
+
+def _keep_only(copy: Copy, has_state: Callable[[Checkpoint], bool], has_row: Callable[[Span], bool]) -> Iterator[None]:
+    now_ms = copy.services.clock.confirmed_ms()
+    # The states go first, so that none lacks a row.
+    yield from copy.erase(copy.checkpoint_key(it.epoch) for it in copy.checkpoints() if not has_state(it))
+    for rows in batched(copy.own_rows(RETAINED), SCAN_ROWS):
+        yield from copy.erase(
+            row.row_key for row, span in zip(rows, history.spans((), rows), strict=True)
+            if not has_row(span) and not history.is_bound(copy.mirror, row, now_ms)
+        )
+        yield
+
+
+def check_no_loss(copy: Copy) -> Iterator[None]:
+    """Raise Refused if removing the mirror would delete anything that no bucket of this cluster has."""
+    totals = copy.totals()
+    refusal = errors.Refused(
+        f"this would delete the mirror's objects ({totals.objects}), pins ({totals.pins}) and history "
+        f"({totals.retained}); --force does so. Its buckets: {', '.join(sorted(copy.buckets)[:10]) or 'none'}"
     )
+    if totals.objects or totals.pins:
+        raise refusal
+    for rows in batched(copy.own_rows(RETAINED), BATCH_ROWS):
+        spans = history.spans((), rows)
+        live = copy.lookup(it.row.row_key for it in spans if it.row.row_key.kind in VERSION_KINDS)
+        if not all(is_same(_unlocked(it.row), _unlocked(live.get(it.row.row_key))) for it in spans):
+            raise refusal
+        yield
+
+
+def _unlocked(row: Row | None) -> Row | None:
+    return row and history.without_lock(row)
 
 
 def check_unlocked(copy: Copy) -> Iterator[None]:

@@ -13,7 +13,6 @@ from p2pfs.core.ledger_merge import KEY_KINDS, NOT_APPLIED, UNCHANGED
 from p2pfs.core.master_keys.registry import bucket_key_name, with_wrapped_keys
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.core.meta.ledger import MAX_SEQ, Row, value_of
-from p2pfs.core.meta.pins import Pin
 from p2pfs.core.mirror import history
 from p2pfs.core.mirror.records import FAILED, PIN, PIN_GROUPS, RETAINED
 from p2pfs.core.mirror.reports import MirrorEntry
@@ -22,7 +21,6 @@ from p2pfs.node.mirror.copy import BATCH_ROWS, Copy, batched
 from p2pfs.node.mirror.report import entry
 from p2pfs.node.mirror.restore import Entries, import_rows, publish
 from p2pfs.node.recovery.restore_rows import Restorer
-from p2pfs.store.meta.catalog import Catalog
 
 MAX_MASTER_KEYS = 1000
 States = Iterator[tuple[list[Row], list[Row]]]
@@ -100,21 +98,19 @@ def _source_value(row: Row) -> str:
     return dump_value(dict(sorted(source_fields(value_of(row)).items())))
 
 
-def pin_remarks(copy: Copy, epoch: int) -> Entries:
-    """Yield the pins of a state that have expired since, or that become the newest version of a name in use here."""
-    catalog = copy.services.replicated_catalog
-    for _, then in copy.states(epoch, [PIN], PIN_GROUPS):
-        for row in then:
-            pin = pin_of(row).as_of(copy.services.clock.now_ms())
-            if pin.removed:
-                yield entry("set-aside", row, "it has expired")
-            elif pin.name and catalog.run(_is_new_version, catalog.catalog, pin):
-                yield entry("promoted", row, "this cluster's pin of that name becomes an earlier version")
-        yield None
+def _retain_versions(copy: Copy, bucket: str) -> Iterator[None]:
+    """Keep the history whole, whatever lifecycle rules, policies and access keys then do to the bucket."""
+    now_ms = copy.services.clock.confirmed_ms()
+    rows = (row for kind in VERSION_KINDS for row in copy.scan(kind, bucket))
+    return copy.retain(
+        history.without_lock(row) if history.is_bound(copy.mirror, row, now_ms) else row  # its bucket keeps the lock
+        for row in rows if value_of(row).get("arrived") != copy.progress.epoch  # what was brought back is retained
+    )
 
 
-def _is_new_version(catalog: Catalog, pin: Pin) -> bool:
-    return catalog.find_name(pin.name) is not None and catalog.record(pin.key) is None
+def _confined(key: Row, until_ms: int) -> Row:
+    """An admin key could otherwise invite a machine or forget a disk in the console, and so destroy the history."""
+    return key._replace(value=dump_value(value_of(key) | {"confined_until": until_ms}))
 
 
 def _release_buckets(copy: Copy, restorer: Restorer) -> Entries:
@@ -125,6 +121,7 @@ def _release_buckets(copy: Copy, restorer: Restorer) -> Entries:
     now_ms = copy.services.clock.confirmed_ms()
     locked = {it.row_key.bucket for it in bound()}
     for row_key in map(bucket_row_key, sorted(copy.buckets)):
+        yield from _retain_versions(copy, row_key.key)
         row = copy.lookup([row_key]).get(row_key)
         settings = source_fields(value_of(row)) if row else {}
         if row_key.key in locked:
@@ -135,7 +132,8 @@ def _release_buckets(copy: Copy, restorer: Restorer) -> Entries:
     for rows in batched(bound(), BATCH_ROWS):
         done = list(import_rows(restorer, (history.unwrap(it)[0] for it in rows)))
         yield from (it for it in done if it.outcome != UNCHANGED)
-        yield from copy.erase(row.row_key for row, it in zip(rows, done, strict=True) if it.outcome not in NOT_APPLIED)
+        returned = (row for row, it in zip(rows, done, strict=True) if it.outcome not in NOT_APPLIED)
+        yield from copy.rewrite((row.row_key, history.without_lock(row).value) for row in returned)
 
 
 def promote(copy: Copy, restorer: Restorer, source_keys: list[bytes]) -> Entries:
@@ -151,7 +149,8 @@ def promote(copy: Copy, restorer: Restorer, source_keys: list[bytes]) -> Entries
         publish(services, batch)
         yield None
     keys = (_reencrypted(copy, row, source_keys) for kind in KEY_KINDS for row in copy.scan(kind))
-    yield from import_rows(restorer, filter(None, keys))
+    until_ms = services.clock.stamp_ms() + int(1000 * copy.mirror.retain_s)
+    yield from import_rows(restorer, (_confined(it, until_ms) for it in keys if it))
     yield from _release_buckets(copy, restorer)
     for _, group in copy.groups(PIN):  # from now on, the catalog decides how long their content lives
         copy.write(row._replace(value=None) for row in copy.scan(PIN, group))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import functools
 from collections.abc import Iterator, Mapping
-from operator import methodcaller
 
 from p2pfs import errors, metrics
 from p2pfs.core import ledger_merge
@@ -14,7 +13,7 @@ from p2pfs.core.buckets.names import SCHEME, split_name
 from p2pfs.core.buckets.rows import BUCKET
 from p2pfs.core.meta.ledger import MIRROR, Row, value_of
 from p2pfs.core.mirror import history
-from p2pfs.core.mirror.records import FOLLOWER, PIN, RETAINED, Checkpoint, Follower, load_record
+from p2pfs.core.mirror.records import FOLLOWER, PIN, RETAINED, Follower, load_record
 from p2pfs.core.mirror.reports import MirroredBy, MirrorEntry, MirrorState
 from p2pfs.core.problems import Problem
 from p2pfs.node.meta.ledger_bulk import all_rows
@@ -80,7 +79,8 @@ def _faults(it: MirrorState, now: float) -> Iterator[str]:
         return
     if it.has_alert:
         yield (
-            f"saw a mass deletion at its source, so nothing expires; see `p2pfs-cli mirror ls --removed {it.name}`, "
+            "saw a mass deletion at its source, or a rule that causes one, so nothing expires; see "
+            f"`p2pfs-cli mirror ls --removed {it.name}` and `p2pfs-cli mirror promote --dry-run {it.name}`, "
             f"and only if that was intended, run `p2pfs-cli mirror ack {it.name}`"
         )
     if it.error:
@@ -126,10 +126,9 @@ def copied_entries(view: MirrorView) -> Iterator[MirrorEntry]:
 
 def retained_entries(view: MirrorView) -> Iterator[MirrorEntry]:
     """Yield what the source has replaced or deleted, each with a time as of which it was still there."""
-    @functools.lru_cache(1024)
-    def checkpoint_before(epoch: int) -> list[Checkpoint]:
-        return [load_record(Checkpoint, it) for it in view.read(methodcaller("after", view.checkpoint_key(epoch), 1))]
-
+    checkpoint_before = functools.lru_cache(1024)(view.checkpoint_before)
     for row, epoch in map(history.unwrap, view.own_rows(RETAINED)):
-        states = [it for it in checkpoint_before(epoch) if it.epoch >= value_of(row).get("arrived", 0)]
-        yield entry("retained", row, f"last in the state of {as_of_text(states[0].at_ms)}" if states else "in no state")
+        if (state := checkpoint_before(epoch)) and state.epoch >= value_of(row).get("arrived", 0):
+            yield entry("retained", row, f"last in the state of {as_of_text(state.at_ms)}")
+        else:
+            yield entry("retained", row, "in no state")

@@ -46,7 +46,7 @@ def restore_bucket(view: MirrorView, epoch: int, scope: Scope, target: str, rest
 
 
 def _moved(row: Row, bucket: str) -> Row:
-    value = {name: it for name, it in value_of(row).items() if name not in ("lock", "acl", "arrived")}
+    value = {name: it for name, it in value_of(row).items() if name not in ("lock", "acl", "arrived", "since")}
     return Row(row.row_key._replace(bucket=bucket), 0, dump_value(value))
 
 

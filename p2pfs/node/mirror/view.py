@@ -43,6 +43,7 @@ class Totals(NamedTuple):
     pins: int
     bytes: int
     retained: int
+    retained_bytes: int
     failed: dict[str, int]
     """By group."""
 
@@ -130,9 +131,10 @@ class MirrorView:
         usage, kind = self.read(LedgerReader.usage_by_bucket), self.mirror.kind
         objects = [it for (name, bucket), it in usage.items() if name in VERSION_KINDS and bucket in self.buckets]
         pins = [it for (name, _), it in usage.items() if name == kind(PIN)]
+        retained = [it for (name, _), it in usage.items() if name.startswith(kind(RETAINED))]
         return Totals(
             sum(it.rows for it in objects), sum(it.rows for it in pins), sum(it.bytes for it in (*objects, *pins)),
-            sum(it.rows for (name, _), it in usage.items() if name.startswith(kind(RETAINED))),
+            sum(it.rows for it in retained), sum(it.bytes for it in retained),
             {group: it.rows for (name, group), it in usage.items() if name == kind(FAILED)},
         )
 
@@ -144,6 +146,11 @@ class MirrorView:
         """Return the key of a checkpoint's row."""
         return RowKey(self.mirror.kind(CHECKPOINT), version=-epoch)
 
+    def checkpoint_before(self, epoch: int) -> Checkpoint | None:
+        """Return the last state without the changes of an epoch."""
+        rows = self.read(methodcaller("after", self.checkpoint_key(epoch), 1))
+        return load_record(Checkpoint, rows[0]) if rows else None
+
     def choose(self, as_of_ms: int | None, is_incomplete: bool, groups: Collection[str] | None = None) -> Checkpoint:
         """Return the last state up to a time. Raises NotFound, and Refused if it has gaps in these groups."""
         def has_gaps(it: Checkpoint) -> bool:
@@ -154,6 +161,7 @@ class MirrorView:
             oldest = min((it.at_ms for it in self.checkpoints() if it.at_ms < MAX_SEQ), default=None)
             raise errors.NotFound(
                 f"the oldest state that {self.mirror.name} has is of {as_of_text(oldest)}" if oldest else
+                f"the history of {self.mirror.name} has expired" if self.mirror.state == "promoted" else
                 f"{self.mirror.name} has no complete state; --incomplete takes what has arrived"
             )
         if has_gaps(chosen) and not is_incomplete:
@@ -164,19 +172,31 @@ class MirrorView:
             )
         return chosen
 
-    def states(
-        self, epoch: int, kinds: Collection[str], groups: Iterable[str] = ("",), prefix: str = ""
+    def histories(
+        self, kinds: Collection[str], groups: Iterable[str] = ("",), prefix: str = ""
     ) -> Iterator[tuple[list[Row], list[Row]]]:
-        """Yield each key's rows as they are now, and as they were at a checkpoint."""
+        """Yield each key's current rows, and its retained ones."""
         pairs = list(itertools.product(kinds, groups))
         current = [self.scan(kind, group, prefix) for kind, group in pairs]
         retained = [self.stored(self.mirror.kind(RETAINED + kind), group, prefix) for kind, group in pairs]
         for found in history.joined([*current, *retained], BY_NAME):
-            now = list(itertools.chain(*found[: len(pairs)]))
-            # After a promotion, rows without `arrived` are the work of this cluster's clients.
-            copied = [it for it in now if "arrived" in value_of(it)] if self.mirror.state == "promoted" else now
-            then = history.as_of(epoch, copied, itertools.chain(*found[len(pairs) :]))
-            yield now, history.arranged(then) if kinds == VERSION_KINDS else then
+            yield list(itertools.chain(*found[: len(pairs)])), list(itertools.chain(*found[len(pairs) :]))
+
+    def states(
+        self, epoch: int, kinds: Collection[str], groups: Iterable[str] = ("",), prefix: str = ""
+    ) -> Iterator[tuple[list[Row], list[Row]]]:
+        """Yield each key's rows as they are now, and as they were at a checkpoint."""
+        for now, retained in self.histories(kinds, groups, prefix):
+            if kinds == VERSION_KINDS:
+                yield now, history.arranged(history.as_of(epoch, self._copied(now), retained))
+            else:
+                yield now, history.as_of(epoch, now, retained)
+
+    def _copied(self, versions: list[Row]) -> list[Row]:
+        """After a promotion, clients write to the buckets. What they add has no `arrived`."""
+        if self.mirror.state != "promoted":
+            return versions
+        return [] if self.mirror.retains_promoted else [it for it in versions if "arrived" in value_of(it)]
 
 
 def as_of_text(at_ms: int) -> str:

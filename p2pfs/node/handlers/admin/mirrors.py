@@ -24,6 +24,7 @@ from p2pfs.node.members.identity import encryption_keys_of
 from p2pfs.node.meta.ledger_bulk import frozen_ledger
 from p2pfs.node.mirror import expiry, promotion, report, restore, settings
 from p2pfs.node.mirror.copy import Copy
+from p2pfs.node.mirror.effects import Effects
 from p2pfs.node.mirror.restore import Entries
 from p2pfs.node.mirror.view import MirrorView
 from p2pfs.node.recovery.restore_rows import Restorer
@@ -65,7 +66,7 @@ class _Call:
         actions: dict[str, Callable[[], None]] = {
             "add": self._add, "entries": self._entries, "sync": self._sync, "verify": self._verify,
             "acknowledge": self._acknowledge, "restore": self._restore, "promote": self._promote,
-            "remove": self._remove,
+            "prune": self._prune, "remove": self._remove,
         }
         actions[self._command.do]()
         counts = self._outcomes
@@ -162,7 +163,7 @@ class _Call:
             scope, target = Scope.parse(command.source), Scope.parse(command.target)
             if target.prefix:
                 raise errors.UsageError("the target is a whole bucket; objects keep their keys")
-            if view.mirror.state == "promoted" and not command.incomplete:
+            if view.mirror.state == "promoted" and not (view.mirror.retains_promoted or command.incomplete):
                 raise errors.Refused("what was changed here since the promotion is not retained; add --incomplete")
             entries = restore.restore_bucket(view, self._choose(view, scope[:1]), scope, target.bucket, self._restorer)
             self._send(entries, quiet=("restored", "unchanged"))
@@ -170,25 +171,29 @@ class _Call:
     def _promote(self) -> None:
         command, copy = self._command, self._open()
         copy.require_state("following", "promoting")
-        epoch = self._promoted_epoch(copy) if copy.mirror.state == "following" else self._resumed_epoch(copy)
+        is_new = copy.mirror.state == "following"
+        epoch = self._promoted_epoch(copy) if is_new else self._resumed_epoch(copy)
+        effects = Effects(copy, epoch)
+        self._send(effects.entries())
+        if command.as_of_ms is None and copy.has_alert:
+            self._send(effects.advice())
+            raise errors.Refused(
+                "the source has deleted much of its data, or has a rule that will; choose an earlier state with "
+                f"--as-of, or if that was intended, run `p2pfs-cli mirror ack {command.name}`"
+            )
         self._send(promotion.missing_keys(copy, epoch, self._source_keys, registers=not command.dry_run))
-        self._send(promotion.pin_remarks(copy, epoch))
         if command.dry_run:
             self._send(promotion.roll_back(copy, epoch, is_dry=True))
+            self._send(effects.advice())
             return
         if self._outcomes["missing"] and not command.force:
             raise errors.Refused("keys are missing; --force promotes without them")
-        copy.stop(state="promoting", promoted_epoch=epoch)
+        copy.stop(state="promoting", promoted_epoch=epoch, retains_promoted=is_new or copy.mirror.retains_promoted)
         log.warning("promoting the mirror %s", command.name)
         self._send(promotion.promote(self._open(), self._restorer, self._source_keys))
 
     def _promoted_epoch(self, copy: Copy) -> int:
         command = self._command
-        if command.as_of_ms is None and copy.has_alert:
-            raise errors.Refused(
-                "the source has deleted much of its data; choose an earlier state with --as-of, or if that was "
-                f"intended, run `p2pfs-cli mirror ack {command.name}`"
-            )
         if command.as_of_ms is None and not command.incomplete and not copy.progress.complete_ms:
             raise errors.Refused(f"{command.name} has no complete state; --incomplete takes what has arrived")
         return self._choose(copy)
@@ -201,14 +206,23 @@ class _Call:
             self._as_of = load_record(Checkpoint, row).at_ms / 1000
         return epoch
 
+    def _prune(self) -> None:
+        command, copy = self._command, self._open()
+        copy.require_state("promoted")
+        if command.as_of_ms is not None:
+            checkpoint = copy.choose(command.as_of_ms, is_incomplete=True)
+        elif (promoted := copy.checkpoint_before(copy.mirror.promoted_epoch + 1)) is not None:
+            checkpoint = promoted
+        else:
+            raise errors.NotFound(f"the history of {command.name} has expired")
+        self._as_of = checkpoint.at_ms / 1000
+        self._send(expiry.prune(copy, checkpoint) if command.force else expiry.refuse_to_prune(copy, checkpoint))
+
     def _remove(self) -> None:
         copy = self._open()
         state = self._last_state = report.state_of(copy)
-        if (state.objects or state.pins or state.retained) and not self._command.force:
-            raise errors.Refused(
-                f"this would delete the mirror's objects ({state.objects}), pins ({state.pins}) and history "
-                f"({state.retained}); --force does so. Its buckets: {', '.join(sorted(copy.buckets)[:10]) or 'none'}"
-            )
+        if not self._command.force:
+            self._send(expiry.check_no_loss(copy))
         self._send(expiry.check_unlocked(copy))
         copy.stop(state="removing")
         log.warning("removing the mirror %s", state.name)
