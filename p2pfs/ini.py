@@ -19,11 +19,14 @@ KnownKeys = Mapping[str, Collection[str]]
 """The valid keys of each section. `cluster NAME` matches [cluster work], [cluster home] and so on."""
 
 _SETTING = re.compile(r"([^=:]*)[=:](.*)")
+_HEADER = re.compile(r"\[([^]]+)\][\s,]*(.*)")
+_JSON_LINE = re.compile(r'[]{}"]|\[\s*(?:[{"]|$)')
 QUOTES = ('""', "''", "“”", "„“", "\u2018\u2019", "«»")
 PADDING = " \t\r\n\xa0\ufeff"
 """What editors leave around a name or value, including a byte-order mark."""
 _COMMENT = re.compile(r"\s[#;]")
 INLINE_COMMENT_HINT = "a comment needs a line of its own; after a value it is part of the value"
+OWN_LINE_HINT = "each [section] and each setting needs a line of its own, indented no further than the one before"
 _PATH_MISTAKES = (
     (_COMMENT, INLINE_COMMENT_HINT),
     # A placeholder that a shell, systemd, configparser, a template or the reader of a manual should have replaced.
@@ -73,7 +76,8 @@ def parse_sections(text: str, path: str, known: KnownKeys) -> dict[str, dict[str
 
     The syntax is that of `configparser`, which takes quadratic time on some files: `[section]`, `key = value` or `key:
     value`, and whole-line comments that start with # or ;. A value continues on lines that are indented further, even
-    across comments and blank lines.
+    across comments and blank lines. Unlike there, JSON need not be indented, and a setting is never dropped: it is an
+    error after a header, or as a part of the previous value.
     """
     values: dict[str, list[str]] = {}
     locations: dict[str, str] = {}
@@ -85,9 +89,13 @@ def parse_sections(text: str, path: str, known: KnownKeys) -> dict[str, dict[str
         indent = len(line) - len(line.lstrip())
         if not content or content[0] in "#;":
             continue
-        if name and indent > depth:
+        if name and (indent > depth or _continues_json(values[name], content)):
+            if _is_misplaced(content, section, known):
+                raise errors.ConfigError(f"{location}: {OWN_LINE_HINT}")
             values[name].append(content)
-        elif match := re.match(r"\[(.+)\]", content):
+        elif match := _HEADER.match(content):
+            if match[2][:1] not in ("", "#", ";"):
+                raise errors.ConfigError(f"{location}: text follows the header; {OWN_LINE_HINT}")
             section, name = _section(match[1], sections, location, known), ""
             sections[section] = {}
         else:
@@ -98,6 +106,20 @@ def parse_sections(text: str, path: str, known: KnownKeys) -> dict[str, dict[str
         section, _, key = name.rpartition(".")
         sections[section][key] = Setting("\n".join(lines), locations[name])
     return sections
+
+
+def _continues_json(lines: list[str], content: str) -> bool:
+    """No setting or header begins as such a line does."""
+    start = lines[0] or (lines[1] if len(lines) > 1 else content)
+    return start[0] in "{[" and _JSON_LINE.match(content) is not None
+
+
+def _is_misplaced(content: str, section: str, known: KnownKeys) -> bool:
+    """Return whether a line that continues a value is a header, or a setting of the section."""
+    if header := _HEADER.match(content):
+        return _kind(" ".join(header[1].split()), known) in known
+    key, equals, _ = content.partition("=")
+    return bool(equals) and key.strip().lower() in known[_kind(section, known)]
 
 
 def _section(section: str, sections: Collection[str], location: str, known: KnownKeys) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable
 
 from p2pfs import errors, ini
@@ -17,6 +18,7 @@ _KNOWN = {
     "bucket NAME": [*SETTINGS["bucket"], *(it + FROM_FILE for it in DOCUMENTS)],
     "key NAME": [it + FROM_FILE if it == "secret" else it for it in SETTINGS["key"]],
 }
+_SECOND_SETTING = re.compile(rf"\s(?:{'|'.join(it for keys in _KNOWN.values() for it in keys)})\s*=", re.IGNORECASE)
 
 
 def read_declarations(path: str) -> list[Declaration]:
@@ -52,6 +54,8 @@ def _values(settings: dict[str, ini.Setting], read: Callable[[str, str], str]) -
             raise errors.ConfigError(f"{location}: give {name} or {name}{FROM_FILE}, not both")
         if key not in DOCUMENTS and ini.has_comment(text):
             raise errors.ConfigError(f"{location}: {ini.INLINE_COMMENT_HINT}")
+        if key not in DOCUMENTS and _SECOND_SETTING.search(text):
+            raise errors.ConfigError(f"{location}: {ini.OWN_LINE_HINT}")
         if text and name != key:  # messages do not quote the path, which may be the secret itself
             text = read(text, f"{key} of {location}").strip(ini.PADDING)
         if not text:

@@ -149,7 +149,7 @@ def test_bad_values_give_line_key_and_what_is_allowed(ini: Write, section: str, 
         ("[node]\nname\n", "line 2: neither a [section] nor key = value"),
         ("[node]\nname = a\nname = b\n", "line 3: name appears twice"),
         ("[node]\n[node]\n", "line 2: [node] appears twice"),
-        ("[node]\nname = a\n  zone = b\n", "line 2: node.name"),
+        ("[node]\nname = a\n  zone = b\n", "line 3: each [section] and each setting"),
         ("[node]\n = a\n", "line 2: neither a [section] nor key = value"),
         ("[node]\nname = a\n\n  b\n", "line 2: node.name"),
     ],
@@ -436,7 +436,7 @@ def test_any_file_is_a_config_or_a_config_error(tmp_path_factory: pytest.TempPat
 
 
 LINES = st.lists(st.sampled_from([
-    "[node]", "[node]  x", "name = a = b", "  zone=c", "\tLISTEN =", "control = info\r", "format", " more",
+    "[node]", "[node]  # x", "name = a = b", "zone=c", "LISTEN =", "\tx=y", "control = info\r", "format", " more",
     "    still more", "", "# no", "  ; no", " = x", "\N{NO-BREAK SPACE}capacity = 1",
 ]), max_size=12)
 
@@ -451,7 +451,11 @@ def test_a_file_is_read_as_configparser_reads_it(text: str) -> None:
         with pytest.raises(errors.ConfigError):
             loading.parse_text(text, "a")
         return
-    given = loading.parse_text(text, "a")
+    try:
+        given = loading.parse_text(text, "a")
+    except errors.ConfigError:  # it takes no setting for a part of another, and knows the keys
+        assert "node.x" in wanted or any("capacity" in it for it in wanted.values())
+        return
     # configparser keeps empty lines in a value, but no option depends on them.
     assert {name: setting.text.split() for name, setting in given.items()} == {k: v.split() for k, v in wanted.items()}
 

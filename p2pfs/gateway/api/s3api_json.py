@@ -12,6 +12,8 @@ from p2pfs.gateway.s3.xml_documents import document
 
 _MAX_DEPTH = 8
 _FILTERS = ("Filter", "And", "Condition")
+_NOT_TEXT = re.compile("[\x00-\x08\x0b-\x1f\ud800-\udfff\ufffe\uffff]")
+"""What XML cannot hold, or would change."""
 Fields = dict[str, Any]
 
 
@@ -42,7 +44,7 @@ def _elements(fields: Fields, depth: int) -> Iterator[tuple[str, Any]]:
     def content(name: str, value: object) -> object:
         if isinstance(value, dict) and depth and (value or name in _FILTERS):
             return list(_elements(value, depth - 1))
-        if name not in _FILTERS and (isinstance(value, int) or (isinstance(value, str) and value.isprintable())):
+        if name not in _FILTERS and isinstance(value, int | str) and not _NOT_TEXT.search(str(value)):
             return value
         raise errors.UsageError(f"the value of {name} is not valid")
 
