@@ -14,6 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.unit.setup.test_install import SHARED
+
 ROOT = Path(__file__).parents[1]
 WAIT_S = 240.0
 pytestmark = pytest.mark.slow
@@ -63,7 +65,11 @@ def test_a_node_starts_stores_and_gets(kind: str, python: Path, tmp_path: Path) 
     assert (python.parents[1] / "share/man/man1/p2pfs-cli.1").is_file()
     planned = run(programs / "p2pfs-node", "install", "--user", "--dry-run", folder=tmp_path)
     assert f"{tmp_path}/.local/bin/p2pfs-cli -> {programs}/p2pfs-cli" in planned
-    assert "p2pfs-node.service" in planned and "man5/client.ini.5" in planned
+    written = {it.split()[0].removeprefix(f"{tmp_path}/") for it in planned.splitlines() if it.startswith("/")}
+    assert {it for it in written if not it.startswith(".local/share/doc/p2pfs/") or it.endswith(".pyc")} == {
+        ".local/bin/p2pfs-cli", ".local/bin/p2pfs-node", ".config/systemd/user/p2pfs-node.service",
+        *(f".local/share/{it}" for it in SHARED),
+    }
 
     control = {"P2PFS_NODE": str(tmp_path / "data/control.sock")}
     options = ["-o", "node.data_dir=data", "--listen=127.0.0.1:0", "-o", "gateway.listen=", "-o", "s3.listen="]

@@ -66,9 +66,10 @@ def packaged_files() -> dict[str, Path]:
         installed = importlib.metadata.files("p2pfs") or []
     except importlib.metadata.PackageNotFoundError:
         installed = []
+    # The package has folders named `share` too, and pip compiles even the manual's examples.
     packaged = {
-        str(path).rpartition("/share/")[2] if "/share/" in str(path) else str(path).removeprefix("share/"):
-        Path(str(path.locate())) for path in installed if "share" in path.parts
+        "/".join(path.parts[path.parts.index("share") + 1 :]): Path(str(path.locate())) for path in installed
+        if "share" in path.parts and path.parts[0] != "p2pfs" and "__pycache__" not in path.parts
     }
     if SERVICE not in packaged:
         raise errors.Refused("the service files are missing from this installation of p2pfs: install it with pip")

@@ -6,6 +6,7 @@ import os
 import shutil
 import subprocess
 import sys
+from importlib import metadata
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,12 @@ from p2pfs import daemon, errors
 from p2pfs.setup import command, install, system_files
 
 PROGRAMS = Path("/opt/p2pfs/bin")
+SHARED = (
+    "bash-completion/completions/p2pfs-cli", "bash-completion/completions/p2pfs-node",
+    "fish/vendor_completions.d/p2pfs-cli.fish", "fish/vendor_completions.d/p2pfs-node.fish",
+    "man/man1/p2pfs-cli.1", "man/man1/p2pfs-node.1", "man/man5/client.ini.5", "man/man5/node.ini.5",
+    "zsh/site-functions/_p2pfs",
+)
 
 
 @pytest.fixture
@@ -41,6 +48,40 @@ def test_user_install_and_remove(home: Path) -> None:
     assert os.readlink(home / ".local/bin/p2pfs-cli") == f"{PROGRAMS}/p2pfs-cli"
     list(install.install(["--user", "--remove"]))
     assert files(home) == {"mine"}
+
+
+@pytest.mark.parametrize("is_from_pip", [False, True])
+def test_all_that_is_written_and_removed(
+    home: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch, is_from_pip: bool
+) -> None:
+    shared = set(SHARED)
+    if is_from_pip:
+        shared.add("doc/p2pfs/docs/example.py")
+        site = tmp_path_factory.mktemp("share") / "env/lib/python3/site-packages"
+        listed = [
+            "p2pfs/gateway/share/pages.py", "p2pfs/client/share/__pycache__/get.pyc", "../../../bin/p2pfs-cli",
+            *(f"../../../share/{it}" for it in (*shared, system_files.SERVICE, "doc/p2pfs/docs/__pycache__/a.pyc")),
+        ]
+        (site / "p2pfs-1.dist-info").mkdir(parents=True)
+        (site / "p2pfs-1.dist-info/RECORD").write_text("".join(f"{it},,\n" for it in listed))
+        for path in (site / it for it in listed):
+            path.resolve().parent.mkdir(parents=True, exist_ok=True)
+            path.touch()
+        monkeypatch.setattr(system_files, "__file__", str(site / "p2pfs/setup/system_files.py"))
+        monkeypatch.setattr(metadata, "files", lambda _: metadata.Distribution.at(site / "p2pfs-1.dist-info").files)
+    (home / ".local/share").mkdir(parents=True)
+    (home / ".local/share/pages.py").write_text("mine")
+    list(install.install(["--user"]))
+    assert files(home) == {
+        ".local/bin/p2pfs-cli", ".local/bin/p2pfs-node", ".config/systemd/user/p2pfs-node.service",
+        *(f".local/share/{it}" for it in (*shared, "pages.py")),
+    }
+    assert set(map(str, system_files.files(PROGRAMS, per_user=False))) == {
+        "/usr/local/bin/p2pfs-cli", "/usr/local/bin/p2pfs-node", "/etc/systemd/system/p2pfs-node.service",
+        *(f"/usr/local/share/{it}" for it in shared),
+    }
+    list(install.install(["--user", "--remove"]))
+    assert files(home) == {".local/share/pages.py"} and (home / ".local/share/pages.py").read_text() == "mine"
 
 
 def test_system_and_user_units(home: Path) -> None:
