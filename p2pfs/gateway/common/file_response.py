@@ -46,10 +46,13 @@ def requested_ranges(header: str, size: int) -> list[ByteRange] | None:
     return None if ranges is None or sum(stop - start for start, stop in ranges) > size else ranges
 
 
-def respond(request: Request, read: Read, size: int, content_type: str | Callable[[], str], etag: str) -> Response:
+def respond(
+    request: Request, read: Read, size: int, content_type: str | Callable[[], str], etag: str, encoding: str = ""
+) -> Response:
     """Respond with the bytes from `read`, or with the requested ranges of them.
 
     A callable `content_type` sniffs the start of the file. If no range touches the start, no Content-Type is sent.
+    `encoding` is the Content-Encoding that the bytes have.
     """
     # Ranges are defined for GET alone (RFC 9110, 14.2).
     header = range_header(request.headers, Validators(etag)) if request.method == "GET" else None
@@ -59,6 +62,8 @@ def respond(request: Request, read: Read, size: int, content_type: str | Callabl
         error_reply = Response(f"{error}\n", 416, content_type="text/plain; charset=utf-8")
         error_reply.headers["Content-Range"] = f"bytes */{size}"
         return error_reply
+    if encoding and spans is not None and len(spans) > 1:
+        spans = None  # clients would try to decode the multipart body
     if not isinstance(content_type, str):
         content_type = content_type() if spans is None else _type_of_ranges(content_type, spans)
     if spans is None:
@@ -69,6 +74,8 @@ def respond(request: Request, read: Read, size: int, content_type: str | Callabl
     else:
         response = _multipart(read, spans, size, content_type)
     response.headers["Accept-Ranges"] = "bytes"
+    if encoding:
+        response.headers["Content-Encoding"] = encoding
     return response
 
 

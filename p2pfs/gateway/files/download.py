@@ -35,9 +35,8 @@ def file_response(request: Request, node: NodeClient, row: FileRow, is_download:
     failed = failed_precondition(request.headers, Validators(etag), is_read=True)
     if failed is not None and failed not in NOT_MODIFIED:
         raise ConditionFailed(f"{failed} does not hold: the ETag is {etag}")
-    response = Response(status=304) if failed else respond(request, read, size, row.content_type or sniff, etag)
-    if row.content_encoding and not is_download and response.status_code == 200:
-        response.headers["Content-Encoding"] = row.content_encoding
+    content_type, encoding = row.content_type or sniff, "" if is_download else row.content_encoding or ""
+    response = Response(status=304) if failed else respond(request, read, size, content_type, etag, encoding)
     set_etag(response, etag)
     return sandboxed(response, "attachment" if is_download else "inline", last_segment(row.path))
 

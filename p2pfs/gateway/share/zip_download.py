@@ -67,7 +67,7 @@ class _Layout:
             raise _too_large()
         record = entry.central_record(0)
         self.count += 1
-        self.offset += len(entry.header()) + entry.size + len(entry.descriptor(0))
+        self.offset += len(entry.header()) + entry.packed_size + len(entry.descriptor(0))
         self.directory_bytes += len(record)
         self.hash.update(record + (found.cid.multihash if found.cid else b""))
         return entry
@@ -148,24 +148,27 @@ class Archive:
             if len(data) != entry.size:
                 raise errors.Malformed(f"{cid} does not have the size that its directory states")
             crcs[index] = crc32(data)
-            return entry.header() + data + entry.descriptor(crcs[index])
+            return b"".join((entry.header(), *entry.pack([data]), entry.descriptor(crcs[index])))
 
-        def checksummed(offset: int, length: int) -> Iterator[bytes]:
+        def checksummed() -> Iterator[bytes]:
+            length = entry.size
             if found.encrypted:
-                chunks = node.read_plain(found.encrypted.content(node), offset, length)
+                chunks = node.read_plain(found.encrypted.content(node), 0, length)
             else:  # one more byte shows a file that is longer than its directory states
-                chunks = node.read(cid, offset, length + 1)
+                chunks = node.read(cid, 0, length + 1)
             for chunk in chunks:
                 if (length := length - len(chunk)) < 0:
                     raise errors.Malformed(f"{cid} is longer than its directory states")
                 crcs[index] = crc32(chunk, crcs[index])
                 yield chunk
+            if length:
+                raise errors.Malformed(f"{cid} is shorter than its directory states")
 
         if block_loader.is_small(cid, entry.size) and not found.encrypted:
             yield block_loader.SmallBlock(cid, entry.size, whole)
         else:
             yield entry.header
-            yield RangeBody(checksummed, 0, entry.size)
+            yield RangeBody(lambda *_: entry.pack(checksummed()), 0, entry.packed_size)
             yield lambda: entry.descriptor(crcs[index])
 
 

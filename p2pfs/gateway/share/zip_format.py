@@ -1,6 +1,9 @@
 """The records of an uncompressed zip (PKWARE's APPNOTE), and names that Windows and macOS accept.
 
 `zipfile` cannot tell an archive's length in advance, and keeps every entry in memory.
+
+A file's CRC follows its content. Java's reader of streams allows that only for deflated entries, so the content goes
+into deflate's uncompressed blocks (RFC 1951, 3.2.4), whose length is known in advance.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ import stat
 import struct
 import time
 import unicodedata
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 MAX_16, MAX_32 = 0xFFFF, 0xFFFFFFFF
@@ -19,6 +23,8 @@ MAX_NAME_BYTES = 255
 MAX_EXTENSION_CHARS = 16
 _VERSION, _VERSION_ZIP64, _MADE_ON_UNIX = 20, 45, 3 << 8
 _HAS_DESCRIPTOR, _IS_UTF8 = 1 << 3, 1 << 11
+_STORED, _DEFLATED = 0, 8
+_BLOCK_HEADER = struct.Struct("<?HH")
 _DOS_DIRECTORY = 0x10
 _YEAR_1980 = 315_532_800
 _REFUSED = re.compile(r'[\x00-\x1f<>:"/\\|?*\ud800-\udfff]')
@@ -35,42 +41,70 @@ class Entry(NamedTuple):
     is_executable: bool
     offset: int
 
+    @property
+    def packed_size(self) -> int:
+        """The length of the content in the zip."""
+        return self.size + _BLOCK_HEADER.size * (-(-self.size // MAX_16) + self._is_padded)
+
+    @property
+    def _is_padded(self) -> bool:
+        """Readers disagree on whether a length of exactly MAX_32 has a ZIP64 descriptor. An empty block avoids it."""
+        return self.size + _BLOCK_HEADER.size * -(-self.size // MAX_16) == MAX_32
+
+    def pack(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield the content as it is in the zip, given chunks of at most `size` bytes in all."""
+        if self._is_padded:
+            yield _BLOCK_HEADER.pack(False, 0, MAX_16)
+        done = 0
+        for chunk in chunks:
+            rest = memoryview(chunk)
+            pieces: list[bytes | memoryview] = []
+            while rest:
+                if done % MAX_16 == 0:
+                    length = min(MAX_16, self.size - done)
+                    pieces.append(_BLOCK_HEADER.pack(done + length == self.size, length, length ^ MAX_16))
+                pieces.append(piece := rest[: MAX_16 - done % MAX_16])
+                rest, done = rest[len(piece) :], done + len(piece)
+            yield b"".join(pieces)
+
     def header(self) -> bytes:
         """Return what precedes the content. It has the size, so that a reader of a pipe finds the end."""
-        size, extra = self._narrow(self.size, self.size)
-        return b"PK\3\4" + self._common(0, size, extra) + self.name + extra
+        sizes, extra = self._narrow()
+        return b"PK\3\4" + self._common(0, sizes, extra) + self.name + extra
 
     def descriptor(self, crc: int) -> bytes:
         """Return what follows the content, whose CRC is known only then."""
-        layout = "<IQQ" if self.size >= MAX_32 else "<III"
-        return b"PK\7\x08" + struct.pack(layout, crc, self.size, self.size) if self.size else b""
+        layout = "<IQQ" if self.packed_size >= MAX_32 else "<III"
+        return b"PK\7\x08" + struct.pack(layout, crc, self.packed_size, self.size) if self.size else b""
 
     def central_record(self, crc: int) -> bytes:
         """Return its record in the central directory."""
-        size, extra = self._narrow(self.size, self.size, self.offset)
+        sizes, extra = self._narrow(self.offset)
         if self.name.endswith(b"/"):
             attributes = (stat.S_IFDIR | 0o755) << 16 | _DOS_DIRECTORY
         else:
             attributes = (stat.S_IFREG | (0o755 if self.is_executable else 0o644)) << 16
         return b"".join((
-            b"PK\1\2", struct.pack("<H", _MADE_ON_UNIX | _VERSION_ZIP64), self._common(crc, size, extra),
-            struct.pack("<6xII", attributes, MAX_32 if size == MAX_32 else self.offset), self.name, extra,
+            b"PK\1\2", struct.pack("<H", _MADE_ON_UNIX | _VERSION_ZIP64), self._common(crc, sizes, extra),
+            struct.pack("<6xII", attributes, MAX_32 if MAX_32 in sizes else self.offset), self.name, extra,
         ))
 
-    def _common(self, crc: int, size: int, extra: bytes) -> bytes:
+    def _common(self, crc: int, sizes: tuple[int, int], extra: bytes) -> bytes:
         year, month, day, hour, minute, second = time.gmtime(min(max(self.mtime, _YEAR_1980), MAX_32))[:6]
         return struct.pack(
-            "<HH2xHHIIIHH", _VERSION_ZIP64 if max(self.size, self.offset) >= MAX_32 else _VERSION,
-            _IS_UTF8 | (_HAS_DESCRIPTOR if self.size else 0), hour << 11 | minute << 5 | second // 2,
-            (year - 1980) << 9 | month << 5 | day, crc, size, size, len(self.name), len(extra),
+            "<HHHHHIIIHH", _VERSION_ZIP64 if max(self.packed_size, self.offset) >= MAX_32 else _VERSION,
+            _IS_UTF8 | (_HAS_DESCRIPTOR if self.size else 0), _DEFLATED if self.size else _STORED,
+            hour << 11 | minute << 5 | second // 2, (year - 1980) << 9 | month << 5 | day, crc, *sizes, len(self.name),
+            len(extra),
         )
 
-    def _narrow(self, *numbers: int) -> tuple[int, bytes]:
-        """Return the 32-bit size and the extra fields. ZIP64 takes all numbers or none: unzip can misread a subset."""
+    def _narrow(self, *offset: int) -> tuple[tuple[int, int], bytes]:
+        """Return the 32-bit sizes and the extra fields. ZIP64 takes all numbers or none: unzip can misread a subset."""
+        numbers = self.size, self.packed_size, *offset
         unix_time = b"UT" + struct.pack("<HBI", 5, 1, min(max(self.mtime, 0), MAX_32))  # the DOS time has no zone
         if max(numbers) < MAX_32:
-            return self.size, unix_time
-        return MAX_32, struct.pack(f"<HH{len(numbers)}Q", 1, 8 * len(numbers), *numbers) + unix_time
+            return (self.packed_size, self.size), unix_time
+        return (MAX_32, MAX_32), struct.pack(f"<HH{len(numbers)}Q", 1, 8 * len(numbers), *numbers) + unix_time
 
 
 def end_records(count: int, offset: int, size: int) -> bytes:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import io
+import shutil
+import subprocess
 import zipfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -72,8 +74,21 @@ def test_zip64(sizes: list[int], tmp_path: Path) -> None:
     length, chunks = download(*[[file(str(number), size) for number, size in enumerate(sizes)]] * 3)
     with (tmp_path / "sparse.zip").open("w+b") as out:
         for chunk in chunks:
-            out.seek(len(chunk), io.SEEK_CUR) if chunk is ZEROS else out.write(chunk)
+            out.seek(len(chunk), io.SEEK_CUR) if len(chunk) >= len(ZEROS) // 2 else out.write(chunk)
         assert out.tell() == length
         with zipfile.ZipFile(out) as archive:
             assert [it.file_size for it in archive.filelist[1:]] == sizes
             assert (archive.filelist[1].extract_version, archive.read(archive.filelist[-1])) == (20, bytes(3))
+
+
+def test_a_reader_of_a_stream_finds_every_end(tmp_path: Path) -> None:
+    sizes = [0, 1, 65534, 65535, 65536, 2 * 65535, 3_000_000]
+    length, chunks = download(*[[file(str(it), it) for it in sizes]] * 3)
+    data = b"".join(chunks)
+    with zipfile.ZipFile(io.BytesIO(data)) as archive:
+        assert (len(data), archive.testzip()) == (length, None)
+        # Java's reader refuses a stored entry whose CRC follows it.
+        assert all(it.compress_type == zipfile.ZIP_DEFLATED for it in archive.filelist if it.flag_bits & 8)
+    if jar := shutil.which("jar"):
+        subprocess.run([jar, "x"], input=data, cwd=tmp_path, check=True, timeout=60)
+        assert {it.name: it.read_bytes() for it in tmp_path.glob("top/*")} == {str(it): bytes(it) for it in sizes}
