@@ -96,7 +96,7 @@ def _parse_entry(shape: type[Entry], name: str, *words: str) -> Entry:
     for field, _, value in (word.partition("=") for word in words):
         if field not in shape._fields[1:]:
             raise errors.UsageError(f"{name} has an unknown field; there are: {', '.join(shape._fields[1:])}")
-        if field in fields or not value or not value.isprintable():
+        if field in fields or not value or not re.sub(r"[^\S\x00-\x1f\x85]", " ", value).isprintable():
             raise errors.UsageError(f"{name}: {field} needs one printable value")
         if ini.unquote(value) != value:  # it would silently match nobody
             raise errors.UsageError(f'{name}: {field} can only be quoted as {field}="a b"')

@@ -8,7 +8,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.config import Config, load, to_ini
-from p2pfs.config.oidc import Rule
+from p2pfs.config.oidc import CONSOLE_RULES, Rule
 
 PROVIDERS = 'corp issuer=https://id.test/ client_id=a secret_file="/a b" scopes="a b", k8s issuer=k8s jwks_file=/k'
 FIRST, SECOND = 'corp group="cn=Büro #1, dc=a" role=admin', "corp email=o'neil@* key=photos lifetime=1h"
@@ -58,3 +58,7 @@ def test_mistakes(option: str, text: str, cause: str) -> None:
     with pytest.raises(errors.ConfigError, match=cause) as raised:
         with_variables(**{option: text})
     assert "hidden" not in str(raised.value)
+
+
+def test_a_group_may_have_any_space() -> None:
+    assert CONSOLE_RULES.parse('corp group="営業\u3000部" role=read')[0].group == "営業\u3000部"

@@ -50,6 +50,8 @@ class CodeFlow(NamedTuple):
         settings = self.provider.settings
         if not hmac.compare_digest(query.get("state", "").encode(), self._derive("state").encode()):
             raise id_tokens.refusal("this is not the login that this browser began last; begin again")
+        if "iss" not in query and self.provider.has("authorization_response_iss_parameter_supported"):  # RFC 9207
+            raise id_tokens.refusal(f"the answer has no iss, although {settings.name} says that it sends one")
         if query.get("iss", settings.issuer) != settings.issuer:
             raise id_tokens.refusal(f"the answer is from the issuer {query['iss']!r}, not from {settings.issuer!r}")
         if "error" in query or "code" not in query:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from p2pfs import errors
@@ -11,6 +11,11 @@ from p2pfs.core.auth.principal import subject_name, user_name
 from p2pfs.core.disk_report import printable_text
 from p2pfs.gateway.common.wildcards import as_pattern, matches
 from p2pfs.gateway.oidc.provider import Json, ProviderClient
+
+_UNVERIFIED = (
+    ". Rules with email= need an address with email_verified, which providers such as Entra ID and Authentik omit or "
+    "set to false; use subject= or group="
+)
 
 
 class Identity(NamedTuple):
@@ -68,14 +73,15 @@ class Identity(NamedTuple):
             and (not rule.group or rule.group in self.groups)
         )
 
-    def first_rule(self, rules: Iterable[Rule], description: str) -> Rule:
+    def first_rule(self, rules: Sequence[Rule], description: str) -> Rule:
         """Return the first rule that it meets. Raises Forbidden, with what an admin needs to write one."""
         rule = next(filter(self.meets, rules), None)
         if rule is None:
+            lacks_email = not self.email and any(it.email for it in rules if it.provider == self.provider.name)
             raise errors.Forbidden(printable_text(
                 f"no rule {description} admits {self.user} (subject: {self.subject}; verified email: "
                 f"{self.email or 'none'}; groups: {', '.join(self.groups) or 'none'})"
-            ))
+            ) + _UNVERIFIED * lacks_email)
         return rule
 
 

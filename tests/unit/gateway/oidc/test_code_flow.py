@@ -85,3 +85,10 @@ def test_a_failed_userinfo_does_not_lead_to_a_later_rule(idp: MockProvider, flow
 def test_userinfo_is_optional(idp: MockProvider, flow: CodeFlow) -> None:
     del idp.documents[DISCOVERY]["userinfo_endpoint"]
     assert log_in(idp, flow).first_rule(RULES, "").role == "store"
+
+
+def test_a_provider_that_advertises_iss_must_send_it(idp: MockProvider, flow: CodeFlow) -> None:
+    idp.documents[DISCOVERY]["authorization_response_iss_parameter_supported"] = True
+    with pytest.raises(errors.IdentityRefused, match="no iss"):
+        log_in(idp, flow)
+    assert flow.finish(idp.authorize(flow.authorization_url()) | {"iss": idp.url}, RULES).subject == "ann"

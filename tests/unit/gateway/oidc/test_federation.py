@@ -172,3 +172,13 @@ def test_a_private_ca(idp: MockProvider, tmp_path: Path) -> None:
 def test_rules(conditions: Json, claims: Json, is_met: bool) -> None:
     identity = Identity(Provider("corp", groups_claim="realm.roles"), claims)
     assert identity.meets(Rule("corp")._replace(**conditions)) == is_met
+
+
+@pytest.mark.parametrize("claims", [{}, {"email_verified": False}])
+def test_a_refusal_explains_an_unverified_address(claims: Json) -> None:
+    identity = Identity(Provider("corp"), {"sub": "s" * 255, "email": "a@k.test", **claims})
+    with pytest.raises(errors.Forbidden, match=r"email_verified.*subject= or group="):
+        identity.first_rule([Rule("corp", email="*@k.test")], "here")
+    with pytest.raises(errors.Forbidden) as raised:
+        identity.first_rule([Rule("corp", group="a"), Rule("other", email="*")], "here")
+    assert "email_verified" not in str(raised.value)
