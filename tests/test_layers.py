@@ -17,7 +17,7 @@ import pytest
 PACKAGE = Path(__file__).parents[1] / "p2pfs"
 MAX_MODULES = 25
 
-LEAVES = {"errors", "units", "ini", "sparse", "config", "metrics", "secret_files", "terminal", "version"}
+LEAVES = {"errors", "units", "ini", "sparse", "config", "metrics", "secret_files", "terminal", "version", "linux"}
 IMPURE = {
     "asyncio", "concurrent", "datetime", "fcntl", "io", "logging", "mmap", "multiprocessing", "os", "pathlib", "random",
     "secrets", "select", "selectors", "shutil", "signal", "socket", "socketserver", "ssl", "subprocess", "tempfile",
@@ -38,6 +38,7 @@ LAYERS = {
     "metrics": Layer(set(), "metrics is a leaf"),
     "terminal": Layer(set(), "terminal is a leaf"),
     "units": Layer({"errors"}, "units is a leaf: it may only raise our errors"),
+    "linux": Layer(set(), "linux is a leaf"),
     "sparse": Layer(set(), "sparse is a leaf"),
     "ini": Layer({"errors"}, "ini is a leaf: it may only raise our errors"),
     "secret_files": Layer({"errors"}, "secret_files is a leaf: it may only raise our errors"),
@@ -67,7 +68,7 @@ LAYERS = {
         "nothing imports the tops",
     ),
     "client": Layer({"errors", "units", "ini", "sparse", "version", "core", "crypt", "net", "client", "local_tree",
-                     "secret_files"},
+                     "secret_files", "linux"},
                     "client is for anyone's Python: no gevent, no node, no store"),
     "cli": Layer(LEAVES | {"core", "crypt", "client", "cli", "local_tree", "compute_cid", "logs"},
                  "cli is a client, not a node"),

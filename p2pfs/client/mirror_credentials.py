@@ -7,6 +7,7 @@ import re
 
 from p2pfs import errors, ini
 from p2pfs.client import credentials_file
+from p2pfs.net import pem
 
 MAX_FILE_CHARS = 16 * 1024
 MAX_CA_CHARS = 8 * 1024
@@ -27,7 +28,10 @@ def read_credentials(path: str, source: str, profile: str | None) -> dict[str, s
     if profile:
         raise errors.UsageError("a profile is for the credentials of an S3 server")
     try:
-        return {name: _read(os.path.join(path, name)) for name in ("ca.pem", "cert.pem", "key.pem")}
+        return {
+            name: pem.read_file(os.path.expanduser(f"{path}/{name}"), 2 * MAX_FILE_CHARS).decode()[:MAX_FILE_CHARS]
+            for name in ("ca.pem", "cert.pem", "key.pem")
+        }
     except OSError as error:
         raise errors.UsageError(
             f"{error.filename}: {error.strerror}; HOST:PORT needs the directory that `p2pfs-cli grant --role=mirror` "
@@ -54,7 +58,7 @@ def _read_s3(path: str, profile: str | None) -> dict[str, str]:
     credentials = {"access_key": key.access_key, "secret_key": key.secret_key, "region": options.get("region", "")}
     if options.get("ca_bundle"):
         bundle = os.path.join(os.path.dirname(path), os.path.expanduser(options["ca_bundle"]))
-        text = _read_bytes(bundle, f"{path} names it as the CA bundle").decode("ascii", "ignore")
+        text = pem.normalize(_read_bytes(bundle, f"{path} names it as the CA bundle")).decode()
         credentials["ca"] = "\n".join(_CERTIFICATE.findall(text))  # the file may have a private key too
         if not 0 < len(credentials["ca"]) <= MAX_CA_CHARS:
             raise errors.UsageError(f"{bundle} must have the server's CA in PEM format, in up to {MAX_CA_CHARS} bytes")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
@@ -17,8 +18,11 @@ MAX_WEBHOOKS = 64
 ALLOWED = "NAME URL [token_file=PATH] [ca_file=PATH], separated by commas or lines; or empty"
 ALERT_FORMATS = ("ntfy", "slack", "json")
 _FILES = ("token_file", "ca_file")
-_BETWEEN_WEBHOOKS = re.compile(rf"""[,\n]|;(?= ?["']?[\w.-]{{1,63}} ["']?(?:https?://|{DISCARD}))""")
-"""A URL may contain a semicolon, so one separates only before another name and URL."""
+_NEXT = rf"""["']?[\w.-]{{1,63}}["']?[^\S\n]+["']?(?:https?://|{DISCARD})"""
+_BETWEEN_WEBHOOKS = re.compile(
+    rf"""\n|;(?= ?{_NEXT})|(?<!\S),|,(?=[\s,]|$|{_NEXT}|https?://|(?:{"|".join(_FILES)})=)""", re.IGNORECASE
+)
+"""A URL may contain commas and semicolons, so one separates only before what is clearly no part of it."""
 
 
 class Webhook(NamedTuple):
@@ -33,11 +37,28 @@ class Webhook(NamedTuple):
         return " ".join([self.name, self.url, *(f"{it}={getattr(self, it)}" for it in _FILES if getattr(self, it))])
 
 
+def by_unique_name(webhooks: Iterable[Webhook]) -> dict[str, Webhook]:
+    """Name the targets of alerts, which may share a format: `slack`, `slack-2` and so on."""
+    counts: Counter[str] = Counter()
+    named = {}
+    for it in webhooks:
+        counts[it.name] += 1
+        named[it.name if counts[it.name] == 1 else f"{it.name}-{counts[it.name]}"] = it
+    return named
+
+
 def _parse_all(text: str) -> tuple[Webhook, ...]:
     entries = (ini.unquote(it.strip()).split() for it in _BETWEEN_WEBHOOKS.split(list_syntax.unwrap(text)))
     webhooks = tuple(_parse(*map(ini.unquote, words)) for words in entries if words)
-    if not len(webhooks) == len({it.name for it in webhooks}) <= MAX_WEBHOOKS:
-        raise errors.UsageError(f"there may be up to {MAX_WEBHOOKS} webhooks, with different names")
+    if len(webhooks) > MAX_WEBHOOKS:
+        raise errors.UsageError(f"there may be up to {MAX_WEBHOOKS} webhooks")
+    return webhooks
+
+
+def _parse_for_events(text: str) -> tuple[Webhook, ...]:
+    webhooks = _parse_all(text)
+    if len({it.name for it in webhooks}) < len(webhooks):
+        raise errors.UsageError("the webhooks need different names")
     return webhooks
 
 
@@ -79,6 +100,6 @@ def _redact(webhooks: Iterable[Webhook]) -> str:
     return _show(it._replace(url=re.sub(r"(//[^/?]+)[/?].+", r"\1/...", it.url)) for it in webhooks)
 
 
-WEBHOOKS = Kind[tuple[Webhook, ...]]("webhooks", ALLOWED, _parse_all, _show, _redact)
+WEBHOOKS = Kind[tuple[Webhook, ...]]("webhooks", ALLOWED, _parse_for_events, _show, _redact)
 ALERT_WEBHOOKS = Kind("webhooks", ALLOWED.replace("NAME", "FORMAT"), _parse_for_alerts, _show, _redact)
 COMMAND = Kind("command", "a line for /bin/sh, or empty", _parse_command, redact=lambda it: "(set)" if it else "")

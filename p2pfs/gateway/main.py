@@ -19,6 +19,7 @@ from p2pfs.gateway.http.proxies import Proxies
 from p2pfs.gateway.http.server import MAX_REQUESTS, HttpServer, tls_context
 from p2pfs.gateway.http.threads import BODY_THREADS, SPOOL
 from p2pfs.gateway.web.event_stream import FEED
+from p2pfs.net.pem import load_chain
 from p2pfs.net.tls import load_pem
 from p2pfs.pacing.spool import SpoolLimits
 
@@ -58,7 +59,7 @@ def main() -> None:
                 if pem := config.get("tls_pem"):  # the last pair that worked; it applies to new handshakes
                     load_pem(renewed, pem.encode())
                 else:
-                    renewed.load_cert_chain(config["tls_cert"], config["tls_key"], password="")
+                    load_chain(renewed, config["tls_cert"], config["tls_key"])
                 server.tls = renewed
             except OSError as error:
                 log.error("[gateway] tls_cert and tls_key cannot be used: %s", error)

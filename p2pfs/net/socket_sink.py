@@ -8,6 +8,7 @@ import socket
 import termios
 from collections.abc import Callable
 
+from p2pfs import linux
 from p2pfs.net.timeouts import queued_bytes
 
 MAX_UNSENT_BYTES = 1280 * 1024
@@ -23,7 +24,7 @@ SIOCOUTQNSD = 0x894B
 def limit_unsent(sock: socket.socket) -> None:
     """Keep a slow client from filling megabytes of the kernel's memory. A listener passes this on."""
     if sock.family != socket.AF_UNIX:
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, MAX_UNSENT_BYTES)
+        sock.setsockopt(socket.IPPROTO_TCP, linux.TCP_NOTSENT_LOWAT, MAX_UNSENT_BYTES)
 
 
 class SocketSink:

@@ -25,6 +25,7 @@ from typing import Any, NamedTuple, TypeVar
 from p2pfs import errors
 from p2pfs.core.auth import invitation, rights
 from p2pfs.core.auth.rights import Right
+from p2pfs.net.pem import in_memory, load_chain, plain_file
 from p2pfs.secret_files import require_private
 
 PEM = "-----BEGIN "
@@ -83,9 +84,12 @@ def _context(kind: type[C], protocol: int, ca: str, cert: str, key: str) -> C:
     context.check_hostname = False  # a member is identified by its key, not by its address
     context.verify_mode = ssl.CERT_REQUIRED
     try:
-        context.load_verify_locations(**({"cadata": ca} if ca.startswith(PEM) else {"cafile": ca}))
-        # With an empty passphrase, an encrypted key is an error instead of a prompt on the daemon's terminal.
-        context.load_cert_chain(cert, key, password="")
+        if ca.startswith(PEM):
+            context.load_verify_locations(cadata=ca)
+        else:
+            with plain_file(ca) as path:
+                context.load_verify_locations(path)
+        load_chain(context, cert, key)
     except (OSError, ValueError) as error:
         raise errors.ConfigError(f"cannot use {ca}, {cert} and {key} for TLS: {error}") from None
     return context
@@ -93,10 +97,8 @@ def _context(kind: type[C], protocol: int, ca: str, cert: str, key: str) -> C:
 
 def load_pem(context: ssl.SSLContext, pem: bytes) -> None:
     """Load a certificate chain and its key, without writing them to a disk. Raises OSError, and spoils the context."""
-    with open(os.memfd_create("certificate"), "wb") as file:
-        file.write(pem)
-        file.flush()
-        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}", password="")  # or OpenSSL would prompt for one
+    with in_memory(pem) as path:
+        load_chain(context, path, path)
 
 
 def server_context(ca: str, cert: str, key: str, guest_lookup: GuestLookup | None = None) -> ssl.SSLContext:

@@ -14,7 +14,7 @@ from typing import Any, cast
 from urllib.parse import urlsplit
 
 from p2pfs import errors
-from p2pfs.net import dns
+from p2pfs.net import dns, pem
 from p2pfs.version import VERSION
 
 MAX_RESPONSE_BYTES = 64 * 1024
@@ -27,7 +27,7 @@ BODY_S = 0.25
 def tls_context(ca_file: Path | None) -> ssl.SSLContext:
     """Return a context that trusts `ca_file`, or else the system's authorities. Reads files. Raises ConfigError."""
     try:
-        return ssl.create_default_context(cafile=ca_file)
+        return pem.trusting(ca_file)
     except OSError as error:
         raise errors.ConfigError(f"cannot use {ca_file} as a webhook's ca_file: {error.strerror}") from None
 

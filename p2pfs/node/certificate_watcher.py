@@ -15,6 +15,7 @@ from p2pfs import errors, green
 from p2pfs.config import Config
 from p2pfs.core.advice import Advice
 from p2pfs.core.problems import Problem
+from p2pfs.net.pem import read_file
 from p2pfs.net.tls import load_pem
 from p2pfs.node.gateway_process import GatewaySupervisor
 from p2pfs.node.members.identity import Identity
@@ -123,11 +124,7 @@ def _issuers_end(contents: list[bytes]) -> float:
 
 
 def _read(paths: list[Path]) -> list[bytes]:
-    contents = []
-    for path in paths:
-        with path.open("rb") as file:
-            contents.append(file.read(MAX_FILE_BYTES))
-    return contents
+    return [read_file(path, MAX_FILE_BYTES) for path in paths]
 
 
 def _joined(contents: list[bytes]) -> bytes:

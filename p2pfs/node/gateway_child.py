@@ -17,7 +17,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from p2pfs import errors, green, metrics
+from p2pfs import errors, green, linux, metrics
 
 LISTENER_FD = 3
 """The descriptor on which the process inherits the listening socket, as with systemd (sd_listen_fds(3))."""
@@ -34,7 +34,7 @@ PROGRAM = (
 
 @functools.cache
 def _shared_memory() -> int:
-    fd = os.memfd_create("gateways")
+    fd = linux.memfd_create("gateways")
     os.ftruncate(fd, mmap.PAGESIZE)
     return fd
 

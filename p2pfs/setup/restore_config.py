@@ -14,9 +14,10 @@ from p2pfs.client.rpc.connection_pool import SYSTEM_SOCKET
 from p2pfs.config import ALL_OPTIONS, Config, load, new_secret, split_address, to_ini, value_types
 from p2pfs.config.oidc import PROVIDERS, Provider
 from p2pfs.config.options import PRIVATE_OPTIONS, WEBHOOK_OPTIONS
-from p2pfs.config.webhooks import WEBHOOKS, Webhook
+from p2pfs.config.webhooks import WEBHOOKS, Webhook, by_unique_name
 from p2pfs.core.recovery_kit import Kit
 from p2pfs.net.certificates import derive_authority, read_pem
+from p2pfs.net.pem import read_file
 from p2pfs.node.members import fallback_secret
 from p2pfs.node.members.identity import CLUSTER_FILE, KEY_FILE
 from p2pfs.setup.node_files import SECRET_FILE
@@ -113,8 +114,8 @@ class RestoredConfig:
         if (path := given.get(_OWN_CA[0])) and not self._is_own_certificate(path):
             raise errors.Refused(f"{path} is no certificate of the node with these disks: {_OWN_CA_REMEDY}")
         for name, prefix in zip(WEBHOOK_OPTIONS, ("webhook", "alert"), strict=True):
-            webhooks = WEBHOOKS.parse(settings.get(name, ""))
-            settings[name] = WEBHOOKS.show(tuple(self._webhook(it, f"{prefix}-{it.name}") for it in webhooks))
+            webhooks = by_unique_name(ALL_OPTIONS[name].kind.parse(settings.get(name, ""))).items()
+            settings[name] = WEBHOOKS.show(tuple(self._webhook(it, f"{prefix}-{stem}") for stem, it in webhooks))
         if "oidc.providers" in settings.keys() - self._given:
             providers = PROVIDERS.parse(settings["oidc.providers"])
             settings["oidc.providers"] = PROVIDERS.show(tuple(map(self._with_files, providers)))
@@ -144,7 +145,7 @@ class RestoredConfig:
     def _is_own_certificate(self, path: str) -> bool:
         """The id follows from the key, so a node with a new key would find its disks foreign."""
         with contextlib.suppress(OSError, ValueError):
-            return self._settings["node.id"] in ("", read_pem(Path(path).expanduser().read_bytes()).id)
+            return self._settings["node.id"] in ("", read_pem(read_file(Path(path).expanduser())).id)
         return False
 
     def _drop_https(self) -> None:

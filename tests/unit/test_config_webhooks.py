@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
+from devtools.harness.webhook import receiving
 from p2pfs import errors
 from p2pfs.config import Config, load, merge_reloadable, override_warnings, to_ini
+from p2pfs.node.alerts.delivery import Targets
 from p2pfs.setup import minio_webhooks
 
 TOKEN = "very-secret"
@@ -43,6 +46,7 @@ def test_tokens_are_reloaded_and_never_shown(tmp_path: Path) -> None:
 @pytest.mark.parametrize("text", [
     "a", f"http://a/{TOKEN}", "a:b http://a", f"a http://user:{TOKEN}@a", f"a http://a {TOKEN}", "a ftp://a",
     f"a http://a token={TOKEN}", f"a http://a token_file={TOKEN}", "a http://a:99999", "a http://", "a http://a/ü",
+    "a http://a/,http://b", f"a http://a/,token_file={TOKEN}",
     "a http://a..b", "a http://a, a http://b", "a http://a ca_file=/ca.pem", "a https://a ca_file=/absent/ca.pem",
 ])
 def test_mistakes_are_refused_without_quoting_a_token(text: str) -> None:
@@ -70,3 +74,24 @@ def test_minios_variables(tmp_path: Path) -> None:
     assert [it[:2] for it in config.s3.webhooks] == [("_", "http://a/b%2Cc"), ("My_hook", "https://b")]
     assert [(it.name, config.token_of(it)) for it in config.s3.webhooks if it.token_file] == [("My_hook", TOKEN)]
     assert TOKEN not in str(environ)
+
+
+@pytest.mark.parametrize(("text", "urls"), [
+    ("ntfy https://a/t?tags=a,b", ["https://a/t?tags=a,b"]),
+    ("ntfy https://a/t?tags=a,json\nslack https://b/x,y,json http://c,",
+     ["https://a/t?tags=a,json", "https://b/x,y", "http://c"]),
+    ('["slack https://a/1","slack https://a/2"]', ["https://a/1", "https://a/2"]),
+])
+def test_urls_with_commas_and_several_alert_targets_of_one_format(tmp_path: Path, text: str, urls: list[str]) -> None:
+    config = load(environ={"P2PFS_ALERTS_WEBHOOKS": text})
+    assert [it.url for it in config.alerts.webhooks] == urls
+    (tmp_path / "node.ini").write_text(to_ini(config))
+    assert load(tmp_path / "node.ini", environ={}) == config
+
+
+def test_each_slack_webhook_gets_the_alert() -> None:
+    with receiving() as first, receiving() as second:
+        targets = Targets(load(environ={"P2PFS_ALERTS_WEBHOOKS": f"slack {first.url}, slack {second.url}"}))
+        alert = mock.Mock(title="title", text="text")
+        assert {it: targets.deliver(it, alert) for it in targets.names} == {"slack": "", "slack-2": ""}
+        assert first.messages == second.messages == [{"text": "title\ntext"}]

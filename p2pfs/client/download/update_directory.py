@@ -7,7 +7,7 @@ import os
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from p2pfs import errors
+from p2pfs import errors, linux
 from p2pfs.client.answers import Entry
 from p2pfs.client.download import decrypt, matching_ranges
 from p2pfs.client.download.dir_blocks import DirectoryBlocks
@@ -236,7 +236,7 @@ def copy_ranges(old_fd: int, new_fd: int, ranges: Ranges) -> None:
     """Copy the correct ranges, as reflinks where supported. Ranges that fail to copy are fetched later."""
     with contextlib.suppress(OSError):
         for start, stop in ranges:
-            while start < stop and (count := os.copy_file_range(old_fd, new_fd, stop - start, start, start)):
+            while start < stop and (count := linux.copy_file_range(old_fd, new_fd, stop - start, start)):
                 start += count
 
 

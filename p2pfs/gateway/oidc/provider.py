@@ -20,6 +20,7 @@ from p2pfs import errors, green
 from p2pfs.config.oidc import Provider
 from p2pfs.config.value_types import is_url
 from p2pfs.core.disk_report import printable_text
+from p2pfs.net import pem
 
 log = logging.getLogger(__name__)
 
@@ -146,7 +147,7 @@ class ProviderClient:
     def _tls_context(self) -> ssl.SSLContext:
         path = self.settings.ca_file
         try:
-            return green.run_once("oidc-ca", lambda: ssl.create_default_context(cafile=path or None))
+            return green.run_once("oidc-ca", lambda: pem.trusting(path))
         except OSError as error:
             raise self.error(f"cannot use the ca_file {path}: {error.strerror}") from None
 

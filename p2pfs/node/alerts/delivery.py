@@ -11,8 +11,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from p2pfs import errors, green
+from p2pfs import errors, green, linux
 from p2pfs.config import Config
+from p2pfs.config.webhooks import by_unique_name
 from p2pfs.core.disk_report import printable_text
 from p2pfs.core.status.alerts import Alert
 
@@ -33,7 +34,7 @@ class Targets:
 
     def __init__(self, config: Config) -> None:
         self.config = config
-        self._webhooks = {it.name: it for it in config.alerts.webhooks}
+        self._webhooks = by_unique_name(config.alerts.webhooks)
         self._clients: dict[str, Callable[[Sequence[str]], WebhookClient]] = {}
         self.names = [*self._webhooks, *[COMMAND] * bool(config.alerts.command)]
 
@@ -50,7 +51,7 @@ class Targets:
                 if name == COMMAND:
                     _run(self.config.alerts.command, alert)
                 else:
-                    body, headers = _request(name, alert)
+                    body, headers = _request(self._webhooks[name].name, alert)
                     with contextlib.closing(self._client(name, headers)) as client:
                         client.post(body.encode())
         except (errors.P2pfsError, OSError) as error:
@@ -82,7 +83,7 @@ def _run(command: str, alert: Alert) -> None:
     """`subprocess` would fork, and the child would inherit the locks of other threads."""
     environment = {name: os.environ[name] for name in _INHERITED if name in os.environ}
     environment |= {"ALERT_TITLE": alert.title, "ALERT_VERDICT": alert.verdict, "ALERT_EVENT": alert.event}
-    with open(os.memfd_create("alert"), "w+b") as message, open(os.memfd_create("errors"), "w+b") as output:
+    with open(linux.memfd_create("alert"), "w+b") as message, open(linux.memfd_create("errors"), "w+b") as output:
         os.pwrite(message.fileno(), f"{alert.text}\n".encode(), 0)
         green.watch_children()
         pid = os.posix_spawn("/bin/sh", ["sh", "-c", command], environment, setpgroup=0, file_actions=[

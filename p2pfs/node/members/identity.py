@@ -22,6 +22,7 @@ from p2pfs.config.value_types import Secret
 from p2pfs.core.auth import rights, tokens
 from p2pfs.net import certificates, tls
 from p2pfs.net.certificates import Authority, Key, PublicKey
+from p2pfs.net.pem import read_file
 from p2pfs.node.members.fallback_secret import load_own_secret
 from p2pfs.secret_files import require_private
 from p2pfs.store.datadir import is_data_dir, write_atomically
@@ -185,7 +186,7 @@ class Identity:
     @staticmethod
     def _read_id(path: str) -> str:
         try:
-            bearer = certificates.read_pem(Path(path).read_bytes())
+            bearer = certificates.read_pem(read_file(path))
         except (OSError, ValueError) as error:
             raise errors.ConfigError(f"[cluster] tls_cert: {path} is no certificate: {error}") from None
         if bearer.rights is not None:
@@ -281,7 +282,7 @@ def _node_id(key: Key) -> str:
 
 def _read_expiry(path: str | Path) -> float | None:
     try:
-        return certificates.read_pem(Path(path).read_bytes()).expires
+        return certificates.read_pem(read_file(path)).expires
     except (OSError, ValueError):
         return None  # the code that uses the certificate reports the error
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import os
 import ssl
 from collections.abc import Iterable, Iterator, Mapping
 
@@ -13,7 +12,7 @@ from p2pfs.core.features import explain_unknown_verb
 from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey
 from p2pfs.core.mirror.messages import MAX_LOOKUPS, Page
 from p2pfs.core.protocol import wire
-from p2pfs.net import tls
+from p2pfs.net import pem, tls
 from p2pfs.net.bulk_tls import BodyThreads
 from p2pfs.net.client_connection import Connection, connect, split_address
 from p2pfs.node.mirror.copy import batched
@@ -102,10 +101,7 @@ class ClusterLink:
 
 def _tls_context(credentials: Mapping[str, str]) -> ssl.SSLContext:
     ca, certificate, key = (credentials.get(name, "") for name in FILES)
-    # OpenSSL takes a key only from a path. This one is never on a disk.
-    with open(os.memfd_create("mirror"), "w", encoding="ascii", errors="replace") as file:
-        print(certificate, key, sep="\n", file=file, flush=True)
-        path = f"/proc/self/fd/{file.fileno()}"
+    with pem.in_memory(f"{certificate}\n{key}\n".encode("ascii", "replace")) as path:
         if tls.PEM in ca:
             with contextlib.suppress(errors.ConfigError):
                 return tls.client_context(ca[ca.index(tls.PEM) :], path, path)

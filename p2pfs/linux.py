@@ -1,0 +1,37 @@
+"""Features of Linux that a Python lacks if it was built for an old C library, as conda-forge's is."""
+
+from __future__ import annotations
+
+import errno
+import os
+
+TCP_NOTSENT_LOWAT = 25
+_MFD_CLOEXEC = 1
+
+
+def memfd_create(name: str) -> int:
+    """Return the descriptor of a new file that is only in memory. Raises OSError."""
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create(name)
+    return _call("memfd_create", name.encode(), _MFD_CLOEXEC)
+
+
+def copy_file_range(source: int, target: int, count: int, offset: int) -> int:
+    """Copy up to `count` bytes to the same offset of another file, and return their number. Raises OSError."""
+    if hasattr(os, "copy_file_range"):
+        return os.copy_file_range(source, target, count, offset, offset)
+    import ctypes
+
+    read_at, write_at = (ctypes.byref(ctypes.c_int64(offset)) for _ in range(2))
+    return _call("copy_file_range", source, read_at, target, write_at, ctypes.c_size_t(min(count, 1 << 30)), 0)
+
+
+def _call(name: str, *args: object) -> int:
+    import ctypes  # imported late, since most Pythons do not need it
+
+    function = getattr(ctypes.CDLL(None, use_errno=True), name, None)
+    if function is None:
+        raise OSError(errno.ENOSYS, f"the C library has no {name}")
+    if (result := int(function(*args))) < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
