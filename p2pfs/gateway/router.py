@@ -24,7 +24,7 @@ from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.common.response_cache import ResponseCache
 from p2pfs.gateway.common.session_cookie import isolate
 from p2pfs.gateway.http import access_log, metrics
-from p2pfs.gateway.http.server import OVERLOADED, refuse_overload
+from p2pfs.gateway.http.server import REFUSAL, refuse_overload
 from p2pfs.gateway.ipfs import handler as ipfs
 from p2pfs.gateway.share import handler as share
 from p2pfs.gateway.web import assets, dashboard_endpoints, event_stream, health_and_metrics, html_pages, login
@@ -99,7 +99,7 @@ class Router:
             environ[access_log.DETAILS] = _describe(request)
         start_response = isolate(request, start_response)
         ctx = RequestContext(request, self._node, self.authenticator, self._guard)
-        if not environ.get(OVERLOADED) and (cached := self._cache.get(ctx)) is not None:
+        if REFUSAL not in environ and (cached := self._cache.get(ctx)) is not None:
             environ[metrics.ROUTE_KEY] = cached.route
             start_response(cached.status, cached.headers)
             metrics.record_request(cached.route, "GET", 200, time.monotonic() - started)

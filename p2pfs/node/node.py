@@ -246,6 +246,7 @@ class Node:
         replicator = Replicator(local, cluster, self._data_dir / TEMP)
         stripes = StripeStore(local, self._disks, cluster, fetcher, self._data_dir)
         stripes.here.on_upgrade = ledger.raft_node.format_upgraded
+        stripes.loader.reads.find_pins = lambda root: replicated_catalog.run(catalog.find_cid, root)
         audit = Audit(local, cluster, fetcher, replicator, anti_entropy, gc_roots, lambda: self.config, stripes)
         self._parity_check = ParityCheck(stripes, lambda: self.config.storage.scrub_period)
         scrub_checks = replicated_catalog.check, ledger.scrub, self._parity_check.check_sample

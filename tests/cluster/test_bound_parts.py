@@ -64,9 +64,9 @@ def rearrange(site: Site, kind: str, name: str, parts: Sequence[Any]) -> None:
 
 
 def fails(send: Callable[..., Any], *args: Any) -> bool:
-    """An error that is found in the content comes after the response's headers."""
+    """An error that is found in the content is a 503 at its start, and later comes after the response's headers."""
     try:
-        return bool(send(*args).status == 500)
+        return bool(send(*args).status in (500, 503))
     except ConnectionResetError:
         return True
 

@@ -16,7 +16,7 @@ from p2pfs import Client
 PART_BYTES = 8 << 20
 PARTS = 16
 DATA_VERBS = {
-    "CHANGE", "GET", "GETS", "OBJECTS", "PLACE", "PLACES", "POUR", "PUT", "PUTS", "READ", "ROWS", "STORE", "TAKE",
+    "CHANGE", "GET", "GETS", "OBJECTS", "PLACE", "PLACES", "POURHEAD", "PUT", "PUTS", "READ", "ROWS", "STORE", "TAKE",
 }
 
 
@@ -50,7 +50,7 @@ def test_requests_for_each_part_and_range(tmp_path) -> None:
                 etag = s3("PUT", "/bucket/key", part, {**upload, "partNumber": str(number)}).headers["ETag"]
                 listed += f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
         s3("POST", "/bucket/key", f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode(), upload)
-        with costing_at_most(cluster, OBJECTS=1, POUR=1, TAKE=8):
+        with costing_at_most(cluster, OBJECTS=1, POURHEAD=1, TAKE=8):
             for number, part in enumerate(parts):
                 span = f"bytes={number * PART_BYTES}-{(number + 1) * PART_BYTES - 1}"
                 assert s3("GET", "/bucket/key", headers={"range": span}).body == part

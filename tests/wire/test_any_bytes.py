@@ -150,7 +150,7 @@ BETWEEN_MEMBERS = (
 
 @pytest.mark.parametrize(("kind", "allowed"), [
     ("guest", "JOIN"), ("read", READING), ("store", STORING), ("admin", ALL), ("mirror", "FOLLOW PULL"),
-    ("local", f"{ALL} FETCH POUR READPLAIN POURPLAIN ADMIT ROWS CHANGE WRITE OBJECTS LEAVES SIGNER "
+    ("local", f"{ALL} FETCH POUR POURHEAD READPLAIN POURPLAIN ADMIT ROWS CHANGE WRITE OBJECTS LEAVES SIGNER "
               "BROWSE REPIN UNPINS KIT"),
     ("member", f"{ALL} {BETWEEN_MEMBERS}"),
 ])

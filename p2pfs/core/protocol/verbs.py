@@ -95,6 +95,8 @@ VERBS: dict[str, Verb] = table(
          takes_descriptor=True, streams_out=True),
     Verb("POUR", (("ref", TEXT), ("offset", INT), ("length", INT)), READ | LOCAL,
          "send bytes of a file into the passed connection", takes_descriptor=True, streams_out=True),
+    Verb("POURHEAD", (("ref", TEXT), ("offset", INT), ("length", INT)), READ | LOCAL,
+         "like POUR, after the head of a response", MAX_MESSAGE, takes_descriptor=True, streams_out=True),
     Verb("READPLAIN", (("offset", INT), ("length", INT)), READ | LOCAL, "decrypted bytes of content, given its key",
          MAX_MESSAGE, streams_out=True),
     Verb("POURPLAIN", (("offset", INT), ("length", INT)), READ | LOCAL,

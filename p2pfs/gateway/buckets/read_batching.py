@@ -54,10 +54,12 @@ class ObjectReads:
         if cid.codec != RAW or cid.is_identity or not self._node.supports(Feature.OBJECT_BATCHES):
             return self._node.read(cid, offset, length)
 
-        def send_to(client: socket.socket) -> int:
+        def send_to(client: socket.socket, head: bytes) -> int:
             # A batch waits for no client, so the leaf would be read again for what does not fit in the socket's buffer.
             fits = length < client.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
-            sent = self._leaves.submit(((ref, size, offset, length), client), TIMEOUT_S) if fits else 0
-            return sent or self._node.send_direct(ref, offset, length, client)
+            leaf = (ref, size, offset, length, head.decode("latin-1")) if head else (ref, size, offset, length)
+            sent = self._leaves.submit((leaf, client), TIMEOUT_S) if fits else 0
+            return sent or self._node.send_direct(ref, offset, length, client, head)
 
-        return NodeRange(self._node.node_range(ref, offset, length).request, send_to)
+        whole = self._node.node_range(ref, offset, length)
+        return NodeRange(whole.request, send_to, whole.takes_head)

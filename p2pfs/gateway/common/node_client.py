@@ -34,7 +34,7 @@ from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.gateway.common.master_keys import MasterKeyCache
 from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
 from p2pfs.gateway.http.body import RawBody
-from p2pfs.gateway.http.streaming import ClientGone, NodeRange, Read
+from p2pfs.gateway.http.streaming import ClientGone, NodeRange, NotSent, Read
 from p2pfs.net.bulk_tls import BodyThreads
 from p2pfs.net.client_connection import ResponseStream
 from p2pfs.pacing.sending import Chunks
@@ -71,6 +71,8 @@ class DirectSendResult(NamedTuple):
 
     sent: int
     is_gone: bool
+    error: str = ""
+    """Why no more was sent, if the request had a head."""
 
 
 class ObjectContent(NamedTuple):
@@ -91,8 +93,8 @@ class Page(NamedTuple):
     """The value to pass as `after` to get the next page; null on the last page."""
 
 
-LeafRange = tuple[str, int, int, int]
-"""The CID and size of a raw leaf, and an offset and a length within it."""
+LeafRange = tuple[str, int, int, int] | tuple[str, int, int, int, str]
+"""The CID and size of a raw leaf, an offset and a length within it, and any head to send with it."""
 ChunkSource = Callable[[Callable[[], None]], Chunks]
 """Yields content as it arrives, each chunk valid until the next.
 
@@ -157,7 +159,7 @@ class NodeClient(Client):
     def node_range(self, ref: str, offset: int, length: int) -> NodeRange:
         """Like `read`, but always from the node."""
         request = partial(self._stream, "READ", ref, offset, length)
-        return NodeRange(request, partial(self.send_direct, ref, offset, length))
+        return NodeRange(request, partial(self.send_direct, ref, offset, length), self.supports(Feature.DEFERRED_HEADS))
 
     @contextmanager
     def _stream(self, verb: str, *args: Any, body: bytes | None = None) -> Iterator[ResponseStream]:
@@ -174,13 +176,15 @@ class NodeClient(Client):
         """Like `read` for encrypted content, which the node decrypts unless it is too old. Raises Corrupt."""
         if not self.supports(Feature.DECRYPTION):
             return map(bytes, content.decrypt(partial(self.read, content.cid), offset, offset + length))
-        body = wire.dump_json(content.to_wire())
+        fields = content.to_wire()
 
-        def send_to(client: socket.socket) -> int:
+        def send_to(client: socket.socket, head: bytes) -> int:
+            body = wire.dump_json(fields | {"head": head.decode("latin-1")})
             parts = self._calls.stream(self._deadline(), "POURPLAIN", offset, length, body=body, fds=(client.fileno(),))
             return _sent(wire.decode_body(DirectSendResult, parts.end))
 
-        return NodeRange(partial(self._stream, "READPLAIN", offset, length, body=body), send_to)
+        request = partial(self._stream, "READPLAIN", offset, length, body=wire.dump_json(fields))
+        return NodeRange(request, send_to, self.supports(Feature.DEFERRED_HEADS))
 
     def supports(self, feature: Feature) -> bool:
         """Return False if the node lacks a feature of this process, as between an upgrade and the node's restart."""
@@ -201,11 +205,11 @@ class NodeClient(Client):
                 ("READPLAIN" in shown.get("verbs", ()), "SOCKET" in shown.get("records", ()), "policy" in shown),
             )
 
-    def send_direct(self, ref: str, offset: int, length: int, client: socket.socket) -> int:
+    def send_direct(self, ref: str, offset: int, length: int, client: socket.socket, head: bytes = b"") -> int:
         """Let the node write to the client's socket. Return the bytes sent, which may be fewer with an old node."""
-        return _sent(self._calls.parts(
-            self._deadline(), DirectSendResult, "POUR", ref, offset, length, fds=(client.fileno(),)
-        ).end)
+        verb, body = ("POURHEAD", head) if head else ("POUR", None)
+        parts = self._calls.stream(self._deadline(), verb, ref, offset, length, body=body, fds=(client.fileno(),))
+        return _sent(wire.decode_body(DirectSendResult, parts.end))
 
     def send_leaves(self, ranges: list[tuple[LeafRange, socket.socket]]) -> list[int]:
         """Let the node write each range to its client, as far as that takes no waiting. Return the bytes sent."""
@@ -472,6 +476,8 @@ class NodeClient(Client):
 def _sent(end: DirectSendResult) -> int:
     if end.is_gone:
         raise ClientGone(end.sent)
+    if end.error:
+        raise (errors.Unready if end.sent else NotSent)(end.error)
     return end.sent
 
 

@@ -55,8 +55,8 @@ MAX_CONNECTIONS = 8192
 """At this number, the connection that has waited longest for a request is closed."""
 KEEPALIVE = {socket.TCP_KEEPIDLE: 60, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 6}
 """TCP's probes find a client that has vanished long before its pause would count as a stall."""
-OVERLOADED = "p2pfs.overloaded"
-"""The WSGI environ key for whether the request has to be refused. See `refuse_overload`."""
+REFUSAL = "p2pfs.refusal"
+"""The WSGI environ key for the error with which the request has to be refused. See `refuse_overload`."""
 LINGER_S = 2.0
 """How long incoming data is discarded before closing, so that the client can still read the response."""
 ACCEPT_PAUSE_S = 0.1
@@ -74,9 +74,12 @@ _party = functools.lru_cache(1024)(host_key)
 
 
 def refuse_overload(environ: dict[str, Any]) -> None:
-    """Raise Busy if the client has its share of requests. An application calls this first, and responds with 503."""
-    if environ.get(OVERLOADED):
-        raise errors.Busy("too many requests are in progress, and this address has its share of them")
+    """Raise Busy if the client has its share of requests. An application calls this first, and responds with 503.
+
+    If its body fails before the first byte, the application is called again, and this raises Unready.
+    """
+    if REFUSAL in environ:
+        raise environ.pop(REFUSAL)
 
 
 class HttpServer:
@@ -211,10 +214,11 @@ class HttpConnection:
         writer = ResponseWriter(self._sock, head, body)
         environ = self._environ(head, body)
         party = _party(environ["REMOTE_ADDR"] or self._client)
-        is_refused = environ[OVERLOADED] = not self._server.requests.try_acquire(party)
-        writer.must_close |= is_refused
+        if is_refused := not self._server.requests.try_acquire(party):
+            environ[REFUSAL] = errors.Busy("too many requests are in progress, and this address has its share of them")
+            writer.must_close = True
         try:
-            writer.write(self._server.application(environ, writer.start))
+            self._respond(environ, writer)
         except BaseException as error:
             writer.fail(error)
             self._is_cut_off = writer.is_cut_off
@@ -238,6 +242,16 @@ class HttpConnection:
         if not body.can_drain:
             self._linger(LINGER_S)
         return False
+
+    def _respond(self, environ: dict[str, Any], writer: ResponseWriter) -> None:
+        try:
+            writer.write(self._server.application(environ, writer.start))
+        except errors.P2pfsError as error:
+            if not writer.is_pending:
+                raise
+            log.warning("%s: the content cannot be read: %s", writer, error)  # it may name blocks and members
+            environ[REFUSAL] = errors.Unready("the content cannot be read at the moment; try again later")
+            writer.write(self._server.application(environ, writer.start))
 
     def _environ(self, head: Head, body: Body) -> dict[str, Any]:
         """Build the WSGI environ, adding the raw request target (RAW_URI) and the headers by their real names (FIELDS).
@@ -287,7 +301,7 @@ class ResponseWriter:
         template, positions = _header_template(names)
         if not ((text := "".join(values)).isascii() and text.isprintable()):
             values = tuple(map(_field_value, values))
-        self._status = status
+        self._status, self._is_chunked = status, False
         self._length = values[positions["content-length"]] if "content-length" in positions else ""
         self._has_body = self._head.method != "HEAD" and not status.startswith(("1", "204", "304"))
         lines = [f"HTTP/1.1 {status}{template % values}"]
@@ -302,6 +316,11 @@ class ResponseWriter:
         if self.must_close or self._head.version == "1.0":
             lines.append(f"Connection: {'close' if self.must_close else 'keep-alive'}")
         self._pending_head = "\r\n".join([*lines, "\r\n"]).encode("latin-1")
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether there is a response of which nothing was sent, so that another can replace it."""
+        return bool(self._status) and not self._has_started
 
     def write(self, result: Iterable[bytes]) -> None:
         """Send the application's response. Raises OSError, Busy and whatever the application raises."""
@@ -321,11 +340,13 @@ class ResponseWriter:
         """Send the response, but return the rest of a large document if the client is slow."""
         try:
             if isinstance(result, RangeBody) and self._has_body:
-                self._send(b"", has_more=self._length != "0")
+                result.head, size = self._pending_head, len(self._pending_head)
                 try:
                     result.send_to(self._sock)
                 finally:
-                    self.sent += result.sent
+                    if not result.head:
+                        self._pending_head, self._has_started, self.head_bytes = b"", True, size
+                        self.sent += size + result.sent
                 return None
             return self._write_chunks(result if self._has_body else ())
         finally:

@@ -62,11 +62,21 @@ class ClientGone(ConnectionError):
         self.sent = sent
 
 
+class NotSent(errors.Unready):
+    """The node could not read the start of a range, and has written nothing to the client."""
+
+
 class NodeRange(Iterator[bytes]):
     """A byte range of a file, which can be iterated here or written directly to the client's socket by the node."""
 
-    def __init__(self, request: Request, send_to: Callable[[socket.socket], int]) -> None:
-        """`send_to` returns the bytes that it has sent, which may be fewer than all. Raises OSError, P2pfsError."""
+    def __init__(
+        self, request: Request, send_to: Callable[[socket.socket, bytes], int], takes_head: bool = False
+    ) -> None:
+        """`send_to` sends a head, which is empty unless `takes_head`, and the range.
+
+        It returns the bytes sent of both, which may be fewer than all. Raises OSError, P2pfsError.
+        """
+        self.takes_head = takes_head
         self.request = request
         self.send_to = send_to
         self._iterator = _parts(request)
@@ -97,6 +107,8 @@ class RangeBody:
 
     sent = 0
     """The bytes that `send_to` has sent, also if it raised."""
+    head = b""
+    """The response's headers, for as long as certainly none of them were sent. They wait for the first content."""
 
     def __init__(self, read: Read, start: int, length: int) -> None:
         self._read = read
@@ -123,7 +135,13 @@ class RangeBody:
                     self._send_pieces(sock, fitting)
             else:
                 self._let_node_send(sock, pieces)
+        self._send_head(sock, has_more=False)
         return self.sent
+
+    def _send_head(self, sock: socket.socket, has_more: bool = True) -> None:
+        head, self.head = self.head, b""
+        if head:
+            send(sock, head, has_more)
 
     def _advance(self, sent: int) -> None:
         self._offset += sent
@@ -132,6 +150,7 @@ class RangeBody:
     def _send_pieces(self, sock: socket.socket, pieces: Iterator[bytes | memoryview]) -> None:
         length = self.length
         for piece in pieces:
+            self._send_head(sock)
             send(sock, piece)
             self._advance(len(piece))
             del piece  # the next one may wait long for the client
@@ -139,11 +158,20 @@ class RangeBody:
             raise errors.ProtocolError(f"{length} bytes were requested, {length - self.length} received")
 
     def _let_node_send(self, sock: socket.socket, pieces: NodeRange) -> None:
+        if not pieces.takes_head:
+            self._send_head(sock)
+        head, self.head = self.head, b""
         try:
-            self._advance(pieces.send_to(sock))
+            sent = pieces.send_to(sock, head)
         except ClientGone as error:
-            self._advance(error.sent)
+            self._advance(max(0, error.sent - len(head)))
             raise
+        except (NotSent, errors.Busy):  # after any other error, the node may have sent a part
+            self.head = head
+            raise
+        if sent < len(head):
+            send(sock, head[sent:], has_more=True)
+        self._advance(max(0, sent - len(head)))
         if self.length:
             PacedSender(SocketSink(sock), SPOOL).await_room()
 
@@ -169,6 +197,7 @@ class CompositeBody(RangeBody):
             if not isinstance(piece, RangeBody):
                 self.sent += self._send_generated(sock, piece)
             elif piece.length:
+                self._send_head(sock)
                 if self._is_chunked:
                     send(sock, b"%x\r\n" % piece.length)
                 try:
@@ -177,6 +206,7 @@ class CompositeBody(RangeBody):
                     self.sent += piece.sent
                 if self._is_chunked:
                     send(sock, b"\r\n")
+        self._send_head(sock, has_more=self._is_chunked)
         if self._is_chunked:
             send(sock, b"0\r\n\r\n")
         return self.sent
@@ -187,6 +217,7 @@ class CompositeBody(RangeBody):
                 data = make()
             if self._is_chunked and data:
                 data = b"%x\r\n%b\r\n" % (len(data), data)
+            self._send_head(sock, has_more=bool(data))
             content.length = len(data)
             yield memoryview(data)[offset:]
 

@@ -94,7 +94,7 @@ def find_blocks(services: Services, cids: Sequence[CID], mode: str = "renew") ->
     if not absent or services.fetcher.stripes is None:
         return holder_sets, absent
     reader, exchange = services.stripes.reader, services.stripes.exchange
-    reader.await_index()
+    services.stripes.loader.await_index()
     stripes = {stripe for cid in absent for stripe in reader.stripes_of(cid.multihash)}
     topology = exchange.topology()
     located = exchange.locate(topology, stripes, mode)

@@ -98,8 +98,12 @@ def member_id(session: Session) -> str:
 
 
 def find(services: Services, line: Line) -> ResolvedRef:
-    """Resolve the REF in the request's first argument."""
-    return Resolver(services).find(line.args[0])
+    """Resolve the REF in the request's first argument, and note the stripe map that reading it may need."""
+    resolved, reads = Resolver(services).find(line.args[0]), services.stripes.loader.reads
+    reads.note_read(resolved.trail[0] if resolved.trail else resolved.cid)
+    if resolved.coding and resolved.coding.map:
+        reads.note_maps([resolved.coding.map])
+    return resolved
 
 
 def find_plain(services: Services, line: Line, allows_sse_c: bool = False) -> ResolvedRef:

@@ -6,6 +6,7 @@ import socket
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from stat import S_ISSOCK
 from typing import Any
 
@@ -64,6 +65,7 @@ def plaintext(
 ) -> Chunks:
     """Yield a range of the plaintext. Each chunk is authenticated, and valid until the next. Raises Corrupt."""
     ahead = ahead or services.reader.read_ahead(session.quota_key)
+    services.stripes.loader.reads.note_read(content.cid)
 
     def read(offset: int, length: int) -> Chunks:
         return reads.enter_context(closing(services.reader.stream(content.cid, offset, offset + length, ahead)))
@@ -154,17 +156,42 @@ def _stall_as_error(session: Session) -> Iterator[None]:
         raise errors.DeadlinePassed(f"{session.stream.peer_name} did not read what was sent to it in time") from None
 
 
-def send_directly(services: Services, session: Session, read: Read, length: int) -> None:
-    """Write `length` bytes to the socket that came with the request, and respond as POUR does."""
-    is_gone, work = False, Work()
+def decode_head(text: object) -> bytes:
+    """Return the bytes of a head that came in JSON, one for each character. Raises ProtocolError."""
+    if not isinstance(text, str) or (not text.isascii() and max(text) > "\xff"):
+        raise errors.ProtocolError("the head of a response must be text in Latin-1")
+    return text.encode("latin-1")
+
+
+def _after_head(head: bytes, read: Read, sent: int, ahead: ReadAhead) -> Chunks:
+    rest = head[sent:]
+    with closing(read(max(0, sent - len(head)), ahead)) as chunks:
+        for chunk in chunks:
+            if rest:
+                yield rest
+                rest = b""
+            yield chunk
+
+
+def send_directly(services: Services, session: Session, read: Read, length: int, head: bytes = b"") -> None:
+    """Write `length` bytes to the socket that came with the request, and respond as POUR does.
+
+    A `head` goes first, once content is at hand. An error is then part of the response, which says what was sent.
+    """
+    end: dict[str, Any] = {"is_gone": False}
+    work = Work()
     # Close the socket before responding: the gateway can only reset the connection if it holds the last descriptor.
     with socket.socket(fileno=session.take_descriptor(S_ISSOCK, "a connection")) as client:
         sender = PacedSender(SocketSink(client, services.send_threads.run), services.spool, work.check)
         session.is_paused = lambda: sender.is_waiting
-        with report_progress(session, lambda: {"bytes": sender.sent, "size": length}, work.fail):
+        with report_progress(session, lambda: {"bytes": max(0, sender.sent - len(head)), "size": length}, work.fail):
             try:
-                sender.send(_Blocks(services, session, read, length))
+                sender.send(_Blocks(services, session, partial(_after_head, head, read), len(head) + length))
             except OSError:
-                is_gone = True
-    session.traffic.sent_bytes += sender.sent
-    session.reply(wire.dump_json({"sent": sender.sent, "is_gone": is_gone}))
+                end["is_gone"] = True
+            except errors.P2pfsError as error:
+                if not head:
+                    raise
+                end["error"] = str(error) or error.token
+    session.traffic.sent_bytes += max(0, sender.sent - len(head))
+    session.reply(wire.dump_json({"sent": sender.sent, **end}))

@@ -68,6 +68,7 @@ HANDLERS: dict[str, Handler] = {
     "READS": read.read_batch,
     "FETCH": read.fetch,
     "POUR": read.stream_to_socket,
+    "POURHEAD": read.stream_to_socket,
     "LIST": stat_and_list.list_entries,
     "PINS": list_pins.pins,
     "PAGE": list_pins.page,

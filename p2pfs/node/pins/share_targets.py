@@ -111,6 +111,7 @@ def _find(services: Services, target: Target, path: str) -> Found:
 
 def _below(services: Services, pin: Pin, names: Sequence[str]) -> Found:
     path = [name.encode("utf-8", "surrogateescape") for name in names if name]
+    services.stripes.loader.reads.note_read(pin.cid)
     cid = dag.resolve_all(services.fetcher.branch, pin.cid, path)[-1]
     entry = services.reader.entry(cid)
     if entry["type"] not in ("file", "directory"):
@@ -143,6 +144,7 @@ def _in_bucket(services: Services, target: Target, key: str) -> Found:
     if key and not key.endswith("/"):
         row = services.raft_node.read(lambda reader: reader.row(RowKey(OBJECT, bucket, key)))
         if row is not None and not is_customer((obj := object_of(row)).encryption):
+            services.stripes.loader.reads.note_rows([row.value])
             return {"cid": obj.cid, "size": obj.length, "object": row.value}
         key += "/"
     if not target.is_folder or (key != target.path and not _has_objects(services, bucket, key)):

@@ -57,7 +57,7 @@ class StripeSurvey:
         """Return the stripes of those leaves that have any. Those of a new pin are not live yet, but count too."""
         here, has_map = self._services.stripes.here, bool(self._coding and self._coding.map)
         if here.has_parity:
-            self._services.stripes.reader.await_index()
+            self._services.stripes.loader.await_index()
         if not here.index.is_used:
             return {}
         try:

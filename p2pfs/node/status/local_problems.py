@@ -18,7 +18,7 @@ def own_problems(services: Services) -> list[Problem]:
         *(problem for worker in services.workers for problem in worker.problems()),
         *_catalog_problems(services), *_key_problems(services), *_worker_problems(services.caller.name),
         *_map_problems(services), *duplicate_problems(services.cluster.members()), *_drain_problems(services),
-        *write_problems(services), *_provisioning_problems(services),
+        *write_problems(services), *_provisioning_problems(services), *_index_problems(services),
     ])
 
 
@@ -51,6 +51,13 @@ def _drain_problems(services: Services) -> list[Problem]:
     disks = [it for it in services.disk_reports.own() if it.id != DATA_DIR_ID or it.is_working]
     quorum = config.write_quorum if cluster.size == 1 else 1
     return [*problems, *disk_drain_problems(disks, services.disk_reports.target_copies(), quorum)]
+
+
+def _index_problems(services: Services) -> list[Problem]:
+    return [] if services.stripes.loader.is_loaded else [Problem("degraded", (
+        f"{services.caller.name} is still indexing its stripes; until then it repairs none, and a read that needs a "
+        "rebuild may fail there unless it names a pin or an object"
+    ), (Advice("wait"),))]
 
 
 def _map_problems(services: Services) -> list[Problem]:

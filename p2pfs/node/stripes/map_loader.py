@@ -15,13 +15,14 @@ from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import CodedBlocks
 from p2pfs.core.stripes import stripe_map
 from p2pfs.node.stripes.local_stripes import LocalStripes
+from p2pfs.node.stripes.read_maps import ReadMaps
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.store.blocks.stripe_index import StripeIndexLost
 
 log = logging.getLogger(__name__)
 
 LOAD_TIMEOUT_S = 30.0
-"""How long a read waits for the index before it reports a block as missing."""
+"""How long a read waits for the index before it gives up."""
 POLL_S = 0.1
 MAX_EXPECTED_MAPS = 10_000
 
@@ -46,6 +47,7 @@ class MapLoader:
         self.unreadable: dict[Multihash, bool] = {}
         """Map blocks that could not be loaded, and whether each is live."""
         self.has_seen_parity = here.has_parity
+        self.reads = ReadMaps(lambda: not self.is_loaded or bool(self._expected))
         self.on_stripes_changed: Callable[[Collection[int]], None] = lambda shards: None
         self.on_replicas_changed: Callable[[Collection[int]], None] = lambda shards: None
         self.on_stale: Callable[[Collection[int]], None] = lambda shards: None
@@ -79,6 +81,7 @@ class MapLoader:
 
     def check(self) -> None:
         """Notice a lost index. Call this every few seconds."""
+        self.reads.trim()
         if self._resets != self._here.index.resets:
             self._resets, self._unsynced = self._here.index.resets, set(range(SHARDS))
             self.on_stale(range(SHARDS))
@@ -95,11 +98,22 @@ class MapLoader:
         expected = set(self._expected)
         return lambda: self._expected.difference_update(expected)
 
-    def await_index(self) -> None:
-        """Wait until the maps of the pins so far are loaded, but at most LOAD_TIMEOUT_S."""
+    def await_index(self, is_enough: Callable[[], object] = bool) -> None:
+        """Wait until the maps of the pins so far are loaded or `is_enough`, but at most LOAD_TIMEOUT_S.
+
+        Meanwhile, load the maps of the current reads. The audit may take hours to reach them.
+        """
         expected, deadline = set(self._expected), time.monotonic() + LOAD_TIMEOUT_S
         while (not self.is_loaded or not expected.isdisjoint(self._expected)) and time.monotonic() < deadline:
-            green.sleep(POLL_S)
+            if is_enough():
+                return
+            if (cid := self.reads.take()) is None:
+                green.sleep(POLL_S)
+                continue
+            with contextlib.suppress(errors.P2pfsError, StripeIndexLost):  # the audit reports it
+                data = self._fetcher.branch(cid)
+                self.index_block(cid, data, is_live=False)
+                self.reads.note_maps(self._here.local.run(stripe_map.decode, cid, data).maps)
 
     def sync(self, shards: Mapping[int, CodedBlocks]) -> None:
         """Replace what the index has from these shards of the live set."""

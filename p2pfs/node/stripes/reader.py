@@ -41,9 +41,11 @@ class StripeReader:
         """Return the known stripes that contain a block, the live ones first."""
         return self._exchange.here.stripes_of([block])[0]
 
-    def await_index(self) -> None:
-        """See `StripeSource.await_index`."""
-        self._loader.await_index()
+    def await_stripe(self, block: Multihash) -> None:
+        """See `StripeSource.await_stripe`."""
+        self._loader.await_index(lambda: self.stripes_of(block))
+        if not self._loader.is_loaded and not self.stripes_of(block):
+            raise errors.Unready("a block may have to be rebuilt, and the stripes are still being indexed; try again")
 
     def holders(self, blocks: Sequence[Multihash]) -> dict[Multihash, str]:
         """See `StripeSource.holders`."""

@@ -36,8 +36,8 @@ class StripeSource(Protocol):
     def read_from(self, id: str, block: multihash.Multihash, view: memoryview) -> int:
         """Read a block, unverified, from the member that `holders` named. After a P2pfsError, try `read`."""
 
-    def await_index(self) -> None:
-        """Wait a limited time until the stripes of all pins so far are known."""
+    def await_stripe(self, block: multihash.Multihash) -> None:
+        """Wait a limited time until it is known whether the block is in a stripe. Raises Unready."""
 
 
 class Fetcher:
@@ -62,7 +62,7 @@ class Fetcher:
     ) -> int:
         """Read a block into a 2 MiB buffer and return its length. `read_local` replaces `LocalStore.read`.
 
-        Raises NotFound (saying which members were asked), Corrupt (all replicas are damaged), DeadlinePassed.
+        Raises NotFound (saying which members were asked), Corrupt (all replicas are damaged), DeadlinePassed, Unready.
         """
         if cid.is_identity:
             data = multihash.digest_of(cid.multihash)
@@ -132,7 +132,7 @@ class Fetcher:
                 raise type(error)(f"{error}; {stripe_error}") from None
             if stripes is None:
                 raise
-            stripes.await_index()
+            stripes.await_stripe(cid.multihash)
             if (length := stripes.read(cid.multihash, view)) is None:
                 raise
             return length

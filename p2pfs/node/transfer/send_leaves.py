@@ -29,11 +29,13 @@ class LeafRange(NamedTuple):
     start: int
     stop: int
     fd: int
+    head: bytes = b""
+    """What precedes the range, and is sent only with it."""
 
     def send(self, leaf: memoryview) -> int:
         """Write as much of the range as the socket accepts now, and return that count."""
         try:
-            return os.write(self.fd, leaf[self.start : self.stop])
+            return os.writev(self.fd, [self.head, leaf[self.start : self.stop]])
         except OSError:  # full or disconnected; the caller finds out which when it sends the rest
             return 0
 

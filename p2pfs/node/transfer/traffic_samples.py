@@ -12,6 +12,7 @@ from p2pfs.node.worker import Worker
 WRITE_VERBS = {"STORE", "IMPORT", "WRITE"}
 READ_VERBS = {
     "READ", "READS", "OBJECTS", "LEAVES", "FETCH", "POUR", "RESOLVE", "BLOCK", "EXPORT", "READPLAIN", "POURPLAIN",
+    "POURHEAD",
 }
 CONTENT_ROUTES = {"website", "share", "ipfs", "pins"}
 """S3 is counted by operation instead, because its port also answers health checks."""

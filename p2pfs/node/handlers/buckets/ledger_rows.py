@@ -50,6 +50,9 @@ def rows(services: Services, session: Session, line: Line) -> None:
     if not request.get("is_old_enough"):
         services.proposer.refresh()
     response = services.raft_node.read(lambda reader: run_queries(reader, request))
+    services.stripes.loader.reads.note_rows(
+        row[5] for name in ("places", "rows", "versions") for row in response.get(name, ()) if row
+    )
     if request.get("records"):
         response["records"] = list(wire.RECORDS)
     if request.get("verbs"):

@@ -15,7 +15,7 @@ from p2pfs.core.protocol import object_batch, wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
 from p2pfs.node.buckets.listed_objects import listed_objects
-from p2pfs.node.handlers.responses import send_rows
+from p2pfs.node.handlers.responses import decode_head, send_rows
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.send_leaves import LeafRange, send_leaves
 
@@ -39,6 +39,7 @@ def objects(services: Services, session: Session, line: Line) -> None:
     services.proposer.refresh()
     by_key = services.raft_node.read(lambda reader: reader.rows_at(row_key for row_key, _ in lookups))
     rows = [by_key.get(row_key) for row_key, _ in lookups]
+    services.stripes.loader.reads.note_rows(row.value for row in by_key.values())
     cids = [_small_cid(row) if row and is_wanted else None for row, (_, is_wanted) in zip(rows, lookups, strict=True)]
     contents: dict[CID, bytes] = {}
     if any(cids):
@@ -58,7 +59,8 @@ def _small_cid(row: Row) -> CID | None:
 def leaves(services: Services, session: Session, line: Line) -> None:
     """LEAVES: write a range of each leaf to the socket that was passed for it, as far as that takes no waiting.
 
-    The request is a list of `[cid, size, offset, length]`, and the response lists the bytes sent to each socket.
+    The request is a list of `[cid, size, offset, length]`, each with an optional head as for POURHEAD. The response
+    lists the bytes sent to each socket.
     """
     requests = wire.parse_json(session.body(), list)
     if len(requests) > MAX_OBJECTS:
@@ -74,16 +76,16 @@ def leaves(services: Services, session: Session, line: Line) -> None:
             raise errors.TooBig(f"the leaves of one request must not total more than {wire.MAX_BLOCK} bytes")
         with services.paced_buffers.share_for(session.quota_key).buffer() as scratch:
             sent = send_leaves(services.local, services.fetcher, ranges, scratch)
-    session.traffic.sent_bytes += sum(sent)
+    session.traffic.sent_bytes += sum(max(0, count - len(it.head)) for count, it in zip(sent, ranges, strict=True))
     session.reply(wire.dump_json(sent))
 
 
 def _leaf_range(request: object, fd: int) -> LeafRange:
     match request:
-        case [str(text), int(size), int(offset), int(length)] if 0 <= offset < offset + length <= size:
+        case [str(text), int(size), int(offset), int(length), *head] if 0 <= offset < offset + length <= size:
             cid = CID.parse(text)
             if cid.codec == RAW and not cid.is_identity and not os.get_blocking(fd):
-                return LeafRange(cid, size, offset, offset + length, fd)
+                return LeafRange(cid, size, offset, offset + length, fd, decode_head(head[0] if head else ""))
     raise errors.ProtocolError("LEAVES requires a raw CID, its size, a range within it, and a non-blocking socket")
 
 
@@ -96,5 +98,6 @@ def list_objects(services: Services, session: Session, line: Line) -> None:
             raise errors.ProtocolError("LISTOBJECTS requires a prefix, and whether to include versions")
     backend = services.objects
     rows = (backend.list_versions if with_versions else backend.list_objects)(bucket, prefix)
+    rows = services.stripes.loader.reads.noting(rows)
     send_rows(session, listed_objects(services.master_keys, rows, with_keys=request.get("keys") is True))
     session.reply()

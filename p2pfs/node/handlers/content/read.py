@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import cache, partial
+from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.buckets.encryption import is_managed
@@ -19,7 +20,7 @@ from p2pfs.crypt.encrypted_content import EncryptedContent, Headers
 from p2pfs.net.server import Session
 from p2pfs.node.buckets.encryption import content_of
 from p2pfs.node.handlers.requests import find, find_plain
-from p2pfs.node.handlers.responses import Read, plaintext, reply_paced, send_directly, send_parts
+from p2pfs.node.handlers.responses import Read, decode_head, plaintext, reply_paced, send_directly, send_parts
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.car_export import CarExport
 from p2pfs.node.transfer.progress import report_progress
@@ -77,19 +78,21 @@ def fetch(services: Services, session: Session, line: Line) -> None:
 def stream_to_socket(services: Services, session: Session, line: Line) -> None:
     """POUR: write a byte range of a file directly to an HTTP client's socket, bypassing the gateway process.
 
-    The response is `{sent, is_gone}`.
+    The response is `{sent, is_gone}`. POURHEAD has the head of the HTTP response as its body.
     """
     _, offset, length = line.args
+    head = b"" if line.verb.max_body is None else session.body()
     resolve = cache(lambda: find_plain(services, line).cid)  # it may raise only after the descriptor was taken
 
     def chunks(sent: int, ahead: ReadAhead) -> Chunks:
         return _range(services, resolve(), offset, offset + length, sent, ahead)
 
-    send_directly(services, session, chunks, length)
+    send_directly(services, session, chunks, length, head)
 
 
 def block(services: Services, session: Session, line: Line) -> None:
     """BLOCK: return a verified block from any node."""
+    services.stripes.loader.reads.note_read(line.args[0])  # a mount begins with the root of a pinned directory
     reply_paced(services, session, lambda view: bytes(view[: services.reader.block(line.args[0], view)]))
 
 
@@ -121,21 +124,29 @@ def object_key(services: Services, session: Session, line: Line) -> None:
 
 def read_plain(services: Services, session: Session, line: Line) -> None:
     """READPLAIN: like READ, for the plaintext of encrypted content."""
-    sent = send_parts(services, session, _plain_reader(services, session, line), line.args[1])
+    sent = send_parts(services, session, _plain_reader(services, session, line, session.body()), line.args[1])
     session.reply(wire.dump_json({"sent": sent}))
 
 
 def send_plain_directly(services: Services, session: Session, line: Line) -> None:
-    """POURPLAIN: like POUR, for the plaintext of encrypted content."""
-    send_directly(services, session, _plain_reader(services, session, line), line.args[1])
+    """POURPLAIN: like POUR, for the plaintext of encrypted content. With a `head`, it is like POURHEAD."""
+    body, head = session.body(), b""
+    with suppress(errors.ProtocolError):  # reading raises it, once the descriptor is taken
+        head = _parse_plain_request(body)[1]
+    send_directly(services, session, _plain_reader(services, session, line, body), line.args[1], head)
 
 
-def _plain_reader(services: Services, session: Session, line: Line) -> Read:
-    body, (offset, length) = session.body(), line.args
+def _parse_plain_request(body: bytes) -> tuple[dict[str, Any], bytes]:
+    fields = wire.parse_json(body, dict)
+    return fields, decode_head(fields.get("head", ""))
+
+
+def _plain_reader(services: Services, session: Session, line: Line, body: bytes) -> Read:
+    offset, length = line.args
 
     @cache  # it may raise only after `send_directly` has taken the descriptor
     def parse() -> EncryptedContent:
-        content = EncryptedContent.from_wire(wire.parse_json(body, dict), _headers)
+        content = EncryptedContent.from_wire(_parse_plain_request(body)[0], _headers)
         session.title = str(content.cid)
         return content
 

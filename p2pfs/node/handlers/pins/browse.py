@@ -49,6 +49,7 @@ def browse(services: Services, session: Session, line: Line) -> None:
     scan, bucket, state = decode(_Request, fields, strict=True)
     if bucket:
         entries, position = services.raft_node.read(lambda reader: _objects(reader, bucket, state, scan))
+        services.stripes.loader.reads.note_rows(it.get("value") for it in entries)
     else:
         entries, position = _pins(services, state == "removed", scan)
     session.reply(wire.dump_json({"entries": entries, "next": position}))

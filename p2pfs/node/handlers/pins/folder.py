@@ -78,7 +78,8 @@ def _objects(services: Services, request: FolderRequest) -> list[Fields]:
 
     services.objects.bucket(request.bucket)  # this also brings the replica up to date
     found = services.raft_node.read(scan)
-    objects = listed_objects(services.master_keys, (row for _, row in found if row), not request.with_deleted)
+    rows = services.stripes.loader.reads.noting(row for _, row in found if row)
+    objects = listed_objects(services.master_keys, rows, not request.with_deleted)
     return [fields if row is None else fields | next(objects) for fields, row in found]
 
 
