@@ -5,7 +5,7 @@ Handlers get this client instead of the plain one, so the check applies wherever
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Mapping
 
 from werkzeug.wrappers import Request
 
@@ -19,19 +19,82 @@ from p2pfs.core.buckets.names import SCHEME, split_name, split_version
 from p2pfs.core.buckets.rows import OBJECT, BucketInfo, to_object
 from p2pfs.core.ipld.cid import begins_with_cid
 from p2pfs.core.meta.ledger import RowKey
-from p2pfs.gateway.common.caller_node import CallerNode
+from p2pfs.gateway.common.caller_node import CallerNode, Checks
 from p2pfs.gateway.common.node_client import NodeClient, Resolved
 from p2pfs.gateway.s3.auth import policies
 from p2pfs.gateway.s3.auth.policy_conditions import Value, tag_value
 from p2pfs.gateway.s3.auth.policy_context import HEADER_KEYS, decide_for, global_value
 
 
+class AnonymousChecks(Checks):
+    """The checks for one anonymous request. Reads are checked by name: by `may_show`, and by `GuardedNode`."""
+
+    def __init__(self, node: NodeClient, request: Request) -> None:
+        self._node, self._request = node, request
+        self._buckets: dict[str, BucketInfo | None] = {}
+
+    def may_show(self, name: str) -> bool:
+        """Return whether a listing may contain this name and its CID."""
+        if not name.startswith(SCHEME):
+            return True
+        bucket, _, key = name.removeprefix(SCHEME).partition("/")
+        return self.allows("ListBucket", bucket, key) and self.allows("GetObject", bucket, key)
+
+    def may_list_bucket(self, bucket: str) -> bool:
+        """Return whether a list of buckets may contain this one."""
+        return self.may_show(f"{SCHEME}{bucket}/")
+
+    def authorize(
+        self, action: str, bucket: str, key: str = "", version: str = "", headers: Mapping[str, str] | None = None
+    ) -> None:
+        """Raise Forbidden for any change."""
+        if not action.startswith("Get"):
+            raise errors.Forbidden(f"s3:{action} needs a token; log in")
+
+    def authorize_listing(self, action: str, bucket: str, prefix: str, delimiter: str = "") -> str:
+        """Allow it, since `may_show` decides on each entry."""
+        return prefix
+
+    def may_overwrite(self, bucket: str, key: str) -> bool:
+        """Refuse it."""
+        return False
+
+    def allows(self, action: str, name: str, key: str) -> bool:
+        """Return whether an anonymous caller may perform the action. For a listing, `key` is the prefix."""
+        bucket = self.bucket(name)
+        if bucket is None:
+            return True
+
+        def context(condition_key: str) -> Value:
+            if condition_key in HEADER_KEYS:
+                return self._request.headers.get(HEADER_KEYS[condition_key])
+            if action == "ListBucket" and condition_key == "s3:prefix":
+                return key
+            if action == "GetObject" and condition_key.startswith("s3:existingobjecttag/"):
+                (row,) = self._node.rows_at([RowKey(OBJECT, name, key)], allow_stale=True)
+                return None if row is None else tag_value(to_object(row).tags, condition_key)
+            return global_value(condition_key, self._request, ANONYMOUS, self._node)
+
+        resource = name if action == "ListBucket" else f"{name}/{key}"
+        decision = decide_for(self._request, bucket.policy, "", action, resource, context)
+        if not any(bucket.block.values()):
+            return decision is not False
+        return bool(decision) and not (bucket.block.get("RestrictPublicBuckets") and policies.is_public(bucket.policy))
+
+    def bucket(self, name: str) -> BucketInfo | None:
+        """Return a bucket, which is read once."""
+        if name not in self._buckets:
+            # A local read is enough: the name lookup has just updated this replica, and pins must not need a quorum.
+            self._buckets[name] = self._node.find_bucket(name, allow_stale=True)
+        return self._buckets[name]
+
+
 class GuardedNode(CallerNode):
     """A node client for one anonymous request."""
 
     def __init__(self, node: NodeClient, request: Request) -> None:
-        super().__init__(node, request, ANONYMOUS)
-        self._buckets: dict[str, BucketInfo | None] = {}
+        self._checks = AnonymousChecks(node, request)
+        super().__init__(node, request, ANONYMOUS, self._checks)
 
     def resolve(self, ref: str) -> Resolved:
         """Resolve a REF. Raises Forbidden even for a missing object, so that keys cannot be probed."""
@@ -67,7 +130,7 @@ class GuardedNode(CallerNode):
         bucket = split_name(ref_text(ref))[0]
 
         def readable() -> Generator[Entry, None, bytes]:
-            yield from (it for it in entries if self._allows("GetObject", bucket, it.name))
+            yield from (it for it in entries if self._checks.allows("GetObject", bucket, it.name))
             return entries.end
 
         return ResponseStream(readable())
@@ -75,7 +138,7 @@ class GuardedNode(CallerNode):
     def transfers(self) -> list[Transfer]:
         """List transfers. Names are blanked if any bucket is restricted, because an S3 download is named by its CID."""
         transfers = super().transfers()
-        if transfers and self._has_restricted_bucket():
+        if transfers and any(map(_is_restricted, self.local_buckets())):
             return [it._replace(name="") for it in transfers]
         return transfers
 
@@ -85,19 +148,8 @@ class GuardedNode(CallerNode):
         if not status.lost_pins:
             return status
         return status._replace(lost_pins=[
-            it for it in status.lost_pins if not _is_restricted(self._bucket(it.name.partition("/")[0]))
+            it for it in status.lost_pins if not _is_restricted(self._checks.bucket(it.name.partition("/")[0]))
         ])
-
-    def may_show(self, name: str) -> bool:
-        """Return whether a listing may contain this name and its CID."""
-        if not name.startswith(SCHEME):
-            return True
-        bucket, _, key = name.removeprefix(SCHEME).partition("/")
-        return self._allows("ListBucket", bucket, key) and self._allows("GetObject", bucket, key)
-
-    def may_list_bucket(self, bucket: str) -> bool:
-        """Return whether a list of buckets may contain this one."""
-        return self.may_show(f"{SCHEME}{bucket}/")
 
     def _may_be_object(self, ref: str) -> bool:
         if begins_with_cid(ref):
@@ -111,40 +163,9 @@ class GuardedNode(CallerNode):
         if split_version(ref)[1] is not None:
             self.require_token("older versions of objects")
         bucket, _, key = ref.removeprefix(SCHEME).partition("/")
-        if not self._allows(action, bucket, key):
+        if not self._checks.allows(action, bucket, key):
             raise errors.Forbidden(f"the public access block or the policy of the bucket {bucket} denies anonymous "
                                    f"s3:{action}; send a token")
-
-    def _allows(self, action: str, name: str, key: str) -> bool:
-        """Return whether an anonymous caller may perform the action. For a listing, `key` is the prefix."""
-        bucket = self._bucket(name)
-        if bucket is None:
-            return True
-
-        def context(condition_key: str) -> Value:
-            if condition_key in HEADER_KEYS:
-                return self._request.headers.get(HEADER_KEYS[condition_key])
-            if action == "ListBucket" and condition_key == "s3:prefix":
-                return key
-            if action == "GetObject" and condition_key.startswith("s3:existingobjecttag/"):
-                (row,) = self.rows_at([RowKey(OBJECT, name, key)], allow_stale=True)
-                return None if row is None else tag_value(to_object(row).tags, condition_key)
-            return global_value(condition_key, self._request, ANONYMOUS, self)
-
-        resource = name if action == "ListBucket" else f"{name}/{key}"
-        decision = decide_for(self._request, bucket.policy, "", action, resource, context)
-        if not any(bucket.block.values()):
-            return decision is not False
-        return bool(decision) and not (bucket.block.get("RestrictPublicBuckets") and policies.is_public(bucket.policy))
-
-    def _bucket(self, name: str) -> BucketInfo | None:
-        if name not in self._buckets:
-            # A local read is enough: the name lookup has just updated this replica, and pins must not need a quorum.
-            self._buckets[name] = self.find_bucket(name, allow_stale=True)
-        return self._buckets[name]
-
-    def _has_restricted_bucket(self) -> bool:
-        return any(map(_is_restricted, self.local_buckets()))
 
 
 def _is_restricted(bucket: BucketInfo | None) -> bool:

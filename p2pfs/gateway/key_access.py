@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
 
 from werkzeug.wrappers import Request
 
 from p2pfs import errors
 from p2pfs.core.auth.principal import Principal
 from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.meta.folder_scan import Scan
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.common.authentication import token_of
-from p2pfs.gateway.common.caller_node import CallerNode
+from p2pfs.gateway.common.caller_node import Checks
 from p2pfs.gateway.common.credentials import Credentials
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.addressing import S3Address
@@ -28,11 +26,11 @@ _RIGHTS = {it.action: it.right for it in sorted(OPERATIONS, key=lambda it: it.ri
 """The highest right that an operation with each action needs."""
 
 
-class KeyNode(CallerNode):
-    """A node client for one request of a caller who logged in with an access key."""
+class KeyChecks(Checks):
+    """The checks for one request of a caller who logged in with an access key."""
 
     def __init__(self, node: NodeClient, request: Request, principal: Principal, credentials: Credentials) -> None:
-        super().__init__(node, request, principal)
+        self._node, self._request, self._principal = node, request, principal
         self._key_lookup = credentials
         self._backend = Backend(node)
 
@@ -57,21 +55,17 @@ class KeyNode(CallerNode):
         self._enforce(request, action)
         return authorization.listing_bound(request, action, prefix) or prefix
 
-    def browse(self, scan: Scan, bucket: str = "", state: str = "live") -> tuple[list[dict[str, Any]], str | None]:
-        """Return what the key may list of a page."""
-        if not bucket:
-            return ([], None) if self.principal.is_limited else super().browse(scan, bucket, state)
-        action = "ListBucket" if state == "live" else "ListBucketVersions"
-        prefix = self.authorize_listing(action, bucket, scan.folder + scan.begins, "" if scan.is_recursive else "/")
-        return super().browse(scan._replace(begins=prefix.removeprefix(scan.folder)), bucket, state)
+    def may_show(self, name: str) -> bool:
+        """Allow it, since the listing was authorized. `files/redaction.py` hides the CID."""
+        return True
 
     def may_list_bucket(self, bucket: str) -> bool:
         """Return whether the bucket is among the caller's, as in ListBuckets."""
-        return self.principal.is_in_scope(bucket)
+        return self._principal.is_in_scope(bucket)
 
     def _s3_request(self, bucket: str, key: str = "") -> S3Request:
-        request = S3Request(self._request.environ, self._shared, self._backend, self._key_lookup, [])
-        request.principal, request.address, request.method = self.principal, S3Address(bucket, key), "POST"
+        request = S3Request(self._request.environ, self._node, self._backend, self._key_lookup, [])
+        request.principal, request.address, request.method = self._principal, S3Address(bucket, key), "POST"
         request.claim = None
         # Any other header would satisfy a policy's condition without having an effect.
         request.headers = {name: value for name, value in request.headers.items() if name in HEADER_KEYS.values()}

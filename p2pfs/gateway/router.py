@@ -17,7 +17,7 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.gateway import api
 from p2pfs.gateway.anonymous_access import GuardedNode
 from p2pfs.gateway.common.authentication import PRINCIPAL, Authenticator
-from p2pfs.gateway.common.caller_node import CallerNode
+from p2pfs.gateway.common.caller_node import AllowAll, CallerNode
 from p2pfs.gateway.common.error_status import ERROR_TOKEN, error_response
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
@@ -82,14 +82,15 @@ class Router:
         options.federation.configure(config.get("oidc", {}))
         self.authenticator = Authenticator(self._node, config["anonymous"], config["names"], options.accepts_keys)
 
-    def _guard(self, request: Request, principal: Principal) -> NodeClient:
+    def _guard(self, request: Request, principal: Principal) -> CallerNode:
         if principal.access_key:
-            from p2pfs.gateway.key_access import KeyNode  # it imports all of S3
+            from p2pfs.gateway.key_access import KeyChecks  # it imports all of S3
 
-            return KeyNode(self._node, request, principal, self.authenticator.credentials)
+            checks = KeyChecks(self._node, request, principal, self.authenticator.credentials)
+            return CallerNode(self._node, request, principal, checks)
         if principal.is_anonymous:
             return GuardedNode(self._node, request)
-        return CallerNode(self._node, request, principal) if principal.user else self._node
+        return CallerNode(self._node, request, principal, AllowAll())
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Handle one request, from the response cache if possible."""

@@ -114,7 +114,7 @@ def describe(ctx: RequestContext, bucket: BucketInfo) -> BucketDetails:
         (bucket.policy or None) if ctx.principal.may(Right.ADMINISTER) else None,
         None if is_limited else _redundancy(ctx, bucket.name), list(map(from_stored, bucket.lifecycle)),
         _encryption(bucket), _website(bucket.website),
-        len(bucket.cors) if ctx.node.may("GetBucketCORS", bucket.name) else None,
+        len(bucket.cors) if ctx.node.checks.may("GetBucketCORS", bucket.name) else None,
     )
 
 

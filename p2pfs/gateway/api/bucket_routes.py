@@ -129,11 +129,11 @@ def _read(call: ApiCall) -> BucketInfo:
 
 def _may_show(call: ApiCall, bucket: str) -> bool:
     node = call.ctx.node
-    if not node.may_list_bucket(bucket):
+    if not node.checks.may_list_bucket(bucket):
         return False
     return not node.principal.is_limited or (
-        all(node.may(action, bucket) for action in _DETAIL_ACTIONS)
-        and all(node.may_list_all(action, bucket) for action in LISTINGS)
+        all(node.checks.may(action, bucket) for action in _DETAIL_ACTIONS)
+        and all(node.checks.may_list_all(action, bucket) for action in LISTINGS)
     )
 
 
@@ -151,10 +151,10 @@ def _list(call: ApiCall) -> BucketPage:
 def _create(call: ApiCall) -> BucketDetails:
     check_bucket_name(call.body.name)
     lock_header = {"x-amz-bucket-object-lock-enabled": str(call.body.lock)}
-    call.ctx.node.authorize("CreateBucket", call.body.name, headers=lock_header)
+    call.ctx.node.checks.authorize("CreateBucket", call.body.name, headers=lock_header)
     backend, bucket = Backend(call.ctx.node), BucketInfo(call.body.name, 0, call.ctx.node.stamp_ms())
     if call.body.versioning and not call.body.lock:
-        call.ctx.node.authorize("PutBucketVersioning", bucket.name)
+        call.ctx.node.checks.authorize("PutBucketVersioning", bucket.name)
         bucket = bucket.replace(versioning="Enabled")
     backend.create_bucket(bucket.with_object_lock() if call.body.lock else bucket)
     return describe(call.ctx, backend.bucket(bucket.name))
@@ -175,7 +175,8 @@ def _delete(call: ApiCall) -> BucketChange:
     if details.uploads:
         lost.append(f"Its unfinished uploads will be lost: {details.uploads}, with {format_size(details.bytes)}.")
     if not call.is_dry_run:
-        Backend(call.ctx.node).delete_bucket(bucket.name, lambda: call.ctx.node.authorize("DeleteBucket", bucket.name))
+        node = call.ctx.node
+        Backend(node).delete_bucket(bucket.name, lambda: node.checks.authorize("DeleteBucket", bucket.name))
     return BucketChange(details, lost, call.is_dry_run)
 
 
@@ -237,7 +238,7 @@ def _set_access(call: ApiCall, bucket: BucketInfo) -> _Planned:
         if bucket.policy:
             lost.append(f"The bucket's policy will be discarded, with all that it allows and denies: {bucket.policy}")
         if bucket.acl:
-            call.ctx.node.authorize("PutBucketAcl", bucket.name)
+            call.ctx.node.checks.authorize("PutBucketAcl", bucket.name)
             lost.append(f"The bucket's ACL, {bucket.acl}, will be discarded.")
     if policy:
         lost.append(f"Anyone who can reach the S3 endpoint will be able to download every object in {bucket.name}.")
@@ -249,7 +250,7 @@ def _set_access(call: ApiCall, bucket: BucketInfo) -> _Planned:
 def _get_document(action: str, text_of: Callable[[BucketInfo], str]) -> Callable[[ApiCall], BucketDocument]:
     def handle(call: ApiCall) -> BucketDocument:
         bucket = _read(call)
-        call.ctx.node.authorize(action, bucket.name)
+        call.ctx.node.checks.authorize(action, bucket.name)
         return BucketDocument(text := text_of(bucket), revision_of(text))
 
     return handle
@@ -265,7 +266,7 @@ def _new_document(call: ApiCall, current: str, subject: str) -> bytes:
 @_update
 def _set_policy(call: ApiCall, bucket: BucketInfo) -> _Planned:
     if not (body := _new_document(call, bucket.policy, "the policy")):
-        call.ctx.node.authorize("DeleteBucketPolicy", bucket.name)
+        call.ctx.node.checks.authorize("DeleteBucketPolicy", bucket.name)
         return bucket_losses.of_policy(bucket, ""), {"policy": ""}
     policy = read_policy(call.ctx.node, bucket.name, body)
     public_access.check_policy(bucket, policy)
@@ -329,7 +330,7 @@ def _change(
     """`action` is what an access key needs for the change. Without one, S3 has no such operation."""
     def handle(call: ApiCall) -> BucketChange:
         if action:
-            call.ctx.node.authorize(action, _read(call).name)
+            call.ctx.node.checks.authorize(action, _read(call).name)
         return handler(call)
 
     return Route(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import socket
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager
 from functools import partial
 from typing import Any, NamedTuple
@@ -16,7 +16,6 @@ from p2pfs.client.answers import Imported, PinRow, Restored
 from p2pfs.client.argument_checks import Ref
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
 from p2pfs.client.upload.receipts import Stored
-from p2pfs.core.auth.principal import Principal
 from p2pfs.core.auth.tokens import Token
 from p2pfs.core.buckets.names import is_bucket_name
 from p2pfs.core.buckets.rows import BucketInfo, WireRow, bucket_row_key, to_bucket
@@ -105,9 +104,8 @@ While it waits it calls the given keep-alive, since the node drops a silent uplo
 class NodeClient(Client):
     """A client that all greenlets can share. It raises only P2pfsError."""
 
-    principal = Principal("admin", "gateway")
-    """For whom it acts. `CallerNode` sets this and `origin`, and its subclasses override the checks below."""
     origin: Origin | None = None
+    """What events say about its changes. `CallerNode` sets this, and has the checks of what a caller may do."""
 
     def __init__(self, address: str, threads: BodyThreads | None = None) -> None:
         super().__init__(address)
@@ -223,51 +221,6 @@ class NodeClient(Client):
                 connection.close()  # or its next request could claim sockets that this one left unclaimed
                 raise
         return wire.parse_json(response.result, list)
-
-    def may_show(self, name: str) -> bool:
-        """Return whether a listing may contain this name and its CID. See `anonymous_access.GuardedNode`."""
-        return True
-
-    def may_list_bucket(self, bucket: str) -> bool:
-        """Return whether a list of buckets may contain this one."""
-        return True
-
-    def authorize(
-        self, action: str, bucket: str, key: str = "", version: str = "", headers: Mapping[str, str] | None = None
-    ) -> None:
-        """Raise Forbidden if the caller has an access key that may not do this. See `key_access.KeyNode`."""
-
-    def authorize_listing(self, action: str, bucket: str, prefix: str, delimiter: str = "") -> str:
-        """Like `authorize`. Return the prefix that is to be listed, which may be a longer one."""
-        return prefix
-
-    def may(self, action: str, bucket: str, key: str = "", version: str = "") -> bool:
-        """Return whether `authorize` passes."""
-        try:
-            self.authorize(action, bucket, key, version)
-        except (errors.Forbidden, errors.NotFound):
-            return False
-        return True
-
-    def may_list_all(self, action: str, bucket: str, prefix: str = "") -> bool:
-        """Return whether `authorize_listing` passes for all keys with this prefix."""
-        try:
-            return self.authorize_listing(action, bucket, prefix) == prefix
-        except (errors.Forbidden, errors.NotFound):
-            return False
-
-    def may_overwrite(self, bucket: str, key: str) -> bool:
-        """Return whether the caller's upload may replace an object."""
-        return True
-
-    def has_token(self) -> bool:
-        """Return whether the caller is not anonymous."""
-        return not self.principal.is_anonymous
-
-    def require_token(self, what: str) -> None:
-        """Raise Forbidden if the caller is anonymous."""
-        if not self.has_token():
-            raise errors.Forbidden(f"{what} are not shown without a token; log in")
 
     def shards(self) -> str:
         """Return the state of the cluster's shards, one character per shard (see `core/status/dashboard_stats.py`)."""

@@ -13,9 +13,10 @@ from p2pfs.core.auth import rights
 from p2pfs.core.auth.principal import Principal
 from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.common.authentication import Authenticator
+from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.common.node_client import NodeClient
 
-Guard = Callable[[Request, Principal], NodeClient]
+Guard = Callable[[Request, Principal], CallerNode]
 """Returns a client that does only what a caller may."""
 
 
@@ -45,7 +46,7 @@ class RequestContext:
         return self._authenticator.principal(self.request)
 
     @functools.cached_property
-    def node(self) -> NodeClient:
+    def node(self) -> CallerNode:
         """The client that acts for the caller."""
         return self._guard(self.request, self.principal)
 

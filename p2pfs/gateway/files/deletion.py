@@ -13,7 +13,7 @@ from p2pfs.core.buckets.rows import NULL_VERSION, Object
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.batch_deletion import DeleteOp, delete_all
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files import lookup, selection
 from p2pfs.gateway.files.file_rows import BY_CID, FileRow, name_in, pin_name
 
@@ -54,7 +54,7 @@ class Deleted(NamedTuple):
     """If it is not null, more may remain: repeat the request with this as `after`."""
 
 
-def delete(node: NodeClient, request: DeleteRequest, is_dry_run: bool) -> Deleted:
+def delete(node: CallerNode, request: DeleteRequest, is_dry_run: bool) -> Deleted:
     """Delete the next files of a selection. What no longer exists is skipped."""
     state = "any" if request.permanent else "live"
     rows, following = selection.next_rows(node, request.paths, request.version, state, request.after, is_dry_run)
@@ -77,7 +77,7 @@ def _bytes(rows: list[FileRow]) -> int:
 class _Plan:
     """Collects the deletions, so that a refusal comes before any of them and a dry run decides the same."""
 
-    def __init__(self, node: NodeClient, is_permanent: bool) -> None:
+    def __init__(self, node: CallerNode, is_permanent: bool) -> None:
         self.restorable: list[FileRow] = []
         self.lost: list[FileRow] = []
         self.locked = 0
@@ -119,7 +119,7 @@ class _Plan:
         if versioning and (row.version or self._is_permanent):
             self._add_versions(row, bucket, key)
             return
-        self._node.authorize("DeleteObject", bucket, key, row.version or "")
+        self._node.checks.authorize("DeleteObject", bucket, key, row.version or "")
         self._objects[bucket].append(DeleteOp(key))
         row = row._replace(versions=1)
         if versioning == "Suspended" and (null := self._null_version(bucket, key)):
@@ -140,7 +140,7 @@ class _Plan:
         else:
             versions = list(self._backend.history(bucket, key))
         for version in versions:
-            self._node.authorize("DeleteObject", bucket, key, version.version_id)
+            self._node.checks.authorize("DeleteObject", bucket, key, version.version_id)
         now_ms = self._node.confirmed_ms() if any(it.lock for it in versions) else 0
         if any(object_lock.is_locked(it.lock, now_ms) for it in versions):
             self.locked += 1

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files import lookup, row_sources
 from p2pfs.gateway.files.cursors import Page, Source, decode_cursor, encode_cursor, read_page
 from p2pfs.gateway.files.file_rows import BY_CID, FILE_MARK, FileRow, is_folder, pin_name, relative_to
@@ -56,7 +56,7 @@ class Folder(NamedTuple):
     """The number of rows on all pages, if this request has read them all."""
 
 
-def list_folder(node: NodeClient, path: str, query: Query) -> Folder:
+def list_folder(node: CallerNode, path: str, query: Query) -> Folder:
     """Return a page of a folder. Raises NotFound, Forbidden, and Refused if it is too large for the order."""
     if not is_folder(path):
         raise errors.UsageError(f"the path of a folder ends with a slash, unlike {path[:200]!r}")
@@ -98,7 +98,7 @@ def _read_all(found: Sources) -> list[FileRow]:
     raise errors.Refused(f"this folder is too large for any order but by name; the limit is {MAX_SORTED_ROWS} rows")
 
 
-def _open(node: NodeClient, path: str, selected: Filter) -> tuple[Folder, Sources]:
+def _open(node: CallerNode, path: str, selected: Filter) -> tuple[Folder, Sources]:
     pins = partial(row_sources.names, node, "", path, selected)
     if path in ("", SCHEME):
         has_pins = not path and not node.principal.is_limited
@@ -108,8 +108,9 @@ def _open(node: NodeClient, path: str, selected: Filter) -> tuple[Folder, Source
     if place := lookup.in_bucket(node, path):
         bucket = place.bucket.name
         objects = partial(row_sources.names, node, bucket, place.key, selected)
-        is_writable = place.key.startswith(node.principal.prefix) or node.may("PutObject", bucket, f"{place.key}file")
-        is_versioned = place.bucket.versioning == "Enabled" and node.may("GetBucketVersioning", bucket)
+        is_within_prefix = place.key.startswith(node.principal.prefix)
+        is_writable = is_within_prefix or node.checks.may("PutObject", bucket, f"{place.key}file")
+        is_versioned = place.bucket.versioning == "Enabled" and node.checks.may("GetBucketVersioning", bucket)
         return Folder(path, "bucket", is_writable, versioning=is_versioned), [("objects", objects)]
     pinned = lookup.in_pin(node, path)
     found: Sources = [] if path.startswith(BY_CID) else [("names", pins)]
@@ -122,7 +123,7 @@ def _open(node: NodeClient, path: str, selected: Filter) -> tuple[Folder, Source
     return Folder(path, "directory", bool(name), name or None), found
 
 
-def _buckets(node: NodeClient, selected: Filter, pins: Source) -> Iterator[tuple[str, Source]]:
+def _buckets(node: CallerNode, selected: Filter, pins: Source) -> Iterator[tuple[str, Source]]:
     """Yield the buckets and the pins, and in a search the objects of each bucket. Pins outlast a lost ledger."""
     def buckets(position: str, limit: int) -> Page:
         with contextlib.suppress(errors.Unready):

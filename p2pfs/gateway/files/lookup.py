@@ -15,7 +15,7 @@ from p2pfs.core.meta.pins import MAX_NAME_BYTES
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.common import block_loader
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files.file_rows import (
     BY_CID,
     FileRow,
@@ -43,7 +43,7 @@ class InPin(NamedTuple):
     """The path below the root, without a slash at either end."""
 
 
-def in_bucket(node: NodeClient, path: str) -> InBucket | None:
+def in_bucket(node: CallerNode, path: str) -> InBucket | None:
     """Return the bucket and key of a path, or None if it is that of a pin. Raises NotFound, Forbidden.
 
     Afterwards, the node's replica has every write that was acknowledged before.
@@ -55,7 +55,7 @@ def in_bucket(node: NodeClient, path: str) -> InBucket | None:
     name, key = split_name(name_in(path))
     if not key.isascii() and any("\ud800" <= char <= "\udfff" for char in key):
         raise errors.UsageError("a key must be valid UTF-8")
-    if not node.may_show(name_in(path)):
+    if not node.checks.may_show(name_in(path)):
         raise errors.Forbidden(f"the bucket {name} does not allow this without a token; log in")
     if bucket := node.find_bucket(name):
         return InBucket(bucket, key)
@@ -64,13 +64,13 @@ def in_bucket(node: NodeClient, path: str) -> InBucket | None:
     raise errors.NotFound(f"there is no bucket {name[:63]!r}")
 
 
-def removed_pin(node: NodeClient, name: str) -> FileRow | None:
+def removed_pin(node: CallerNode, name: str) -> FileRow | None:
     """Return the version to restore if all versions of a name are removed."""
     entries = node.browse(Scan("", 1, begins=name, is_recursive=True), state="removed")[0]
     return next((pin_row(node, name, it) for it in entries if it["key"] == name), None)
 
 
-def in_pin(node: NodeClient, path: str) -> InPin | None:
+def in_pin(node: CallerNode, path: str) -> InPin | None:
     """Return the pin that a path is, or else the pinned directory with the longest name that contains it."""
     name = path[:-1] if is_folder(path) else name_in(path)
     if path.startswith(BY_CID):
@@ -90,7 +90,7 @@ def in_pin(node: NodeClient, path: str) -> InPin | None:
     return found
 
 
-def entry_at(node: NodeClient, place: InPin, root: CID | None = None) -> FileRow | None:
+def entry_at(node: CallerNode, place: InPin, root: CID | None = None) -> FileRow | None:
     """Return what is at a place, optionally in another version of the pin, or None."""
     if not place.inner:
         return place.pin
@@ -111,13 +111,13 @@ def entry_at(node: NodeClient, place: InPin, root: CID | None = None) -> FileRow
     return entry_row(node, place.pin.path + place.inner, cid, node.resolve(str(cid)).size if cid.is_leaf else None)
 
 
-def find(node: NodeClient, path: str, version: str = "") -> FileRow:
+def find(node: CallerNode, path: str, version: str = "") -> FileRow:
     """Return the file or stored directory at a path, or one of its versions. Raises NotFound, Forbidden."""
     row = None
     if place := in_bucket(node, path):
         if version:
             node.require_token("older versions of objects")
-        node.authorize("GetObject", place.bucket.name, place.key, version)
+        node.checks.authorize("GetObject", place.bucket.name, place.key, version)
         with contextlib.suppress(S3Error):
             obj = Backend(node).object(place.bucket.name, place.key, version)
             row = object_row(place.bucket.name, obj, node.stamp_ms()) if obj.cid else None
@@ -130,10 +130,10 @@ def find(node: NodeClient, path: str, version: str = "") -> FileRow:
     return row._replace(version=version or None)
 
 
-def _pin_version(node: NodeClient, path: str, root: CID) -> FileRow | None:
+def _pin_version(node: CallerNode, path: str, root: CID) -> FileRow | None:
     place = in_pin(node, path)
     if place is not None and place.inner:
         return entry_at(node, place, root)
     name = name_in(path) if place is None else pin_name(place.pin)
     pin = node.one_pin(name, root)
-    return pin_row(node, name, pin) if pin and ("until" not in pin or node.has_token()) else None
+    return pin_row(node, name, pin) if pin and not ("until" in pin and node.principal.is_anonymous) else None

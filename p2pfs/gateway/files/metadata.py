@@ -12,7 +12,7 @@ from p2pfs.core.buckets import encryption
 from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.header_text import META, check_value
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files import lookup
 from p2pfs.gateway.files.object_copy import NEEDS_CUSTOMER_KEY, ObjectCopy
 from p2pfs.gateway.files.revisions import check_revision, revision_of
@@ -46,18 +46,18 @@ class NewTags(NamedTuple):
     revision: str
 
 
-def read(node: NodeClient, path: str, version: str) -> ObjectMetadata:
+def read(node: CallerNode, path: str, version: str) -> ObjectMetadata:
     """Describe a version of an object, by default the current one."""
     return _describe(node, *_find(node, path, version), version)
 
 
-def set_tags(node: NodeClient, path: str, version: str, new: NewTags) -> ObjectMetadata:
+def set_tags(node: CallerNode, path: str, version: str, new: NewTags) -> ObjectMetadata:
     """Replace a version's tags in place."""
     bucket, old = _find(node, path, version)
     tags = check_tags(list(new.tags.items()), MAX_OBJECT_TAGS)
 
     def update(current: Object) -> Object:
-        node.authorize("PutObjectTagging", bucket, old.key, version, {"x-amz-tagging": urlencode(tags)})
+        node.checks.authorize("PutObjectTagging", bucket, old.key, version, {"x-amz-tagging": urlencode(tags)})
         check_revision(new.revision, _describe(node, bucket, current, version).revision, "the object")
         return current.replace(tags=tags)
 
@@ -65,12 +65,12 @@ def set_tags(node: NodeClient, path: str, version: str, new: NewTags) -> ObjectM
     return _describe(node, bucket, backend.update_metadata(bucket, old.key, version, update), version)
 
 
-def set_headers(node: NodeClient, path: str, new: NewMetadata) -> ObjectMetadata:
+def set_headers(node: CallerNode, path: str, new: NewMetadata) -> ObjectMetadata:
     """Replace the metadata by copying the object onto itself, since that of a version never changes."""
     bucket, old = _find(node, path, "")
     if encryption.is_customer(old.encryption):
         raise errors.Refused(f"{path[:200]!r} {NEEDS_CUSTOMER_KEY}")
-    if not node.may_overwrite(bucket, old.key):
+    if not node.checks.may_overwrite(bucket, old.key):
         raise errors.Forbidden(f"this access key has the role {node.principal.role}, which cannot change an object")
     headers = _as_received(new.headers, old)
     changed = old.replace(headers=stored_headers(headers), meta=user_metadata(headers))
@@ -82,21 +82,21 @@ def set_headers(node: NodeClient, path: str, new: NewMetadata) -> ObjectMetadata
     return _describe(node, bucket, changed)
 
 
-def _find(node: NodeClient, path: str, version: str) -> tuple[str, Object]:
+def _find(node: CallerNode, path: str, version: str) -> tuple[str, Object]:
     node.require_token("metadata and tags")
     if (place := lookup.in_bucket(node, path)) is None or not place.key:
         raise errors.UsageError("only objects in buckets have metadata and tags")
-    node.authorize("GetObject", place.bucket.name, place.key, version)
+    node.checks.authorize("GetObject", place.bucket.name, place.key, version)
     obj = Backend(node).object(place.bucket.name, place.key, version)
     if not obj.cid:
         raise errors.NotFound("this version is a delete marker")
     return place.bucket.name, obj
 
 
-def _describe(node: NodeClient, bucket: str, obj: Object, version: str = "") -> ObjectMetadata:
+def _describe(node: CallerNode, bucket: str, obj: Object, version: str = "") -> ObjectMetadata:
     is_hidden = encryption.is_customer(obj.encryption)
     headers = None if is_hidden else {name: _as_text(value) for name, value in _headers_of(obj).items()}
-    tags = obj.tags if node.may("GetObjectTagging", bucket, obj.key, version) else None
+    tags = obj.tags if node.checks.may("GetObjectTagging", bucket, obj.key, version) else None
     return ObjectMetadata(headers, tags, revision_of(obj.id, obj.etag, headers, tags))
 
 

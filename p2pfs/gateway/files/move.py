@@ -21,7 +21,7 @@ from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.checks import check_key
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files import lookup, selection
 from p2pfs.gateway.files.file_rows import BY_CID, FileRow, file_path, is_folder, name_in, pin_name
 from p2pfs.gateway.files.object_copy import NEEDS_CUSTOMER_KEY, ObjectCopy
@@ -64,7 +64,7 @@ class Moved(NamedTuple):
     """If it is not null, more may remain: repeat the request with this as `after`."""
 
 
-def move(node: NodeClient, request: MoveRequest, is_dry_run: bool) -> Moved:
+def move(node: CallerNode, request: MoveRequest, is_dry_run: bool) -> Moved:
     """Move the next files of a selection. What no longer exists is left out."""
     request = request._replace(paths=selection.outermost(request.paths))
     _check_request(node, request)
@@ -79,7 +79,7 @@ def move(node: NodeClient, request: MoveRequest, is_dry_run: bool) -> Moved:
     return Moved(len(sizes), sum(sizes), plan.skipped, list(plan.lost), following)
 
 
-def _check_request(node: NodeClient, request: MoveRequest) -> None:
+def _check_request(node: CallerNode, request: MoveRequest) -> None:
     to, name = request.to, request.name
     if not is_folder(to) or to == SCHEME or to.startswith(BY_CID):
         raise errors.UsageError(f"{to[:200]!r} is not a folder that can be written; a folder's path ends with a slash")
@@ -100,7 +100,7 @@ def _check_request(node: NodeClient, request: MoveRequest) -> None:
 class _Plan:
     """Collects the moves, so that a missing right comes before any of them and a dry run decides the same."""
 
-    def __init__(self, node: NodeClient, request: MoveRequest) -> None:
+    def __init__(self, node: CallerNode, request: MoveRequest) -> None:
         self.skipped: list[Skipped] = []
         self.lost: dict[str, None] = {}
         self._node = node
@@ -161,7 +161,7 @@ class _Plan:
         to_bucket, _, to_key = target.removeprefix(SCHEME).partition("/")
         old = backend.object(bucket, key)
         copy = ObjectCopy(bucket, old, to_bucket, check_key(to_key))
-        node.authorize("DeleteObject", bucket, key)
+        node.checks.authorize("DeleteObject", bucket, key)
         copy.authorize(node, backend)
         if encryption.is_customer(old.encryption):
             raise errors.Refused(f"it {NEEDS_CUSTOMER_KEY}")
@@ -205,14 +205,14 @@ class _Plan:
         self._entries[source.pin] += [(source.inner, None), (place.inner, str(row.cid))]
 
 
-def _losses(node: NodeClient, copy: ObjectCopy, source: BucketInfo, target: BucketInfo) -> Iterator[str]:
+def _losses(node: CallerNode, copy: ObjectCopy, source: BucketInfo, target: BucketInfo) -> Iterator[str]:
     """Yield what a user may not expect of a move, as far as S3 would tell this caller."""
     old = copy.source
     if source.versioning:
         yield f"Existing versions stay under the old name, with any locks, and count in the size of {source.name}."
-    if old.acl and node.may("GetObjectAcl", source.name, old.key):
+    if old.acl and node.checks.may("GetObjectAcl", source.name, old.key):
         yield "The public ACLs of objects do not move along."
-    if "mode" in target.lock and node.may("GetBucketObjectLockConfiguration", target.name):
+    if "mode" in target.lock and node.checks.may("GetBucketObjectLockConfiguration", target.name):
         yield f"The moved objects will be locked for the default retention of {target.name}."
     if (
         policies.is_public_object(target.policy, f"{target.name}/{copy.to_key}")

@@ -10,7 +10,7 @@ from p2pfs.core.buckets import encryption
 from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files.upload import store_content
 from p2pfs.gateway.s3.handlers.copy_object import share_content
 from p2pfs.gateway.s3.website_config import REDIRECT_LOCATION
@@ -27,19 +27,20 @@ class ObjectCopy(NamedTuple):
     to_key: str
     acl: str = ""
 
-    def authorize(self, node: NodeClient, backend: Backend, version: str = "") -> None:
+    def authorize(self, node: CallerNode, backend: Backend, version: str = "") -> None:
         """Raise Forbidden unless the caller may read the source and upload the copy."""
         old = self.source
-        node.authorize("GetObject", self.bucket, old.key, version)
+        node.checks.authorize("GetObject", self.bucket, old.key, version)
         if old.tags:
-            node.authorize("GetObjectTagging", self.bucket, old.key, version)
+            node.checks.authorize("GetObjectTagging", self.bucket, old.key, version)
         kept = {  # an S3 client would have to ask for these, so a policy's conditions apply to them
             "x-amz-tagging": urlencode(old.tags), "x-amz-storage-class": old.storage, "x-amz-acl": self.acl,
             REDIRECT_LOCATION: old.headers.get(REDIRECT_LOCATION), **self._kept_encryption(backend),
         }
-        node.authorize("PutObject", self.to_bucket, self.to_key, headers={name: it for name, it in kept.items() if it})
+        headers = {name: it for name, it in kept.items() if it}
+        node.checks.authorize("PutObject", self.to_bucket, self.to_key, headers=headers)
 
-    def build(self, node: NodeClient, backend: Backend) -> Object:
+    def build(self, node: CallerNode, backend: Backend) -> Object:
         """Return the version to commit. Content is copied only to encrypt it."""
         old, target = self.source, backend.cached_bucket(self.to_bucket)
         new = old.as_copy(lock={}, acl=self.acl).replace(key=self.to_key, at=node.stamp_ms())

@@ -9,7 +9,7 @@ from p2pfs import errors
 from p2pfs.core.buckets.names import split_name
 from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files import lookup, selection
 from p2pfs.gateway.files.file_rows import FileRow, name_in, pin_name
 from p2pfs.gateway.files.object_copy import NEEDS_CUSTOMER_KEY, ObjectCopy
@@ -36,7 +36,7 @@ class Recovered(NamedTuple):
     """If it is not null, more may remain: repeat the request with this as `after`."""
 
 
-def recover(node: NodeClient, request: RecoverRequest, role: str, is_dry_run: bool) -> Recovered:
+def recover(node: CallerNode, request: RecoverRequest, role: str, is_dry_run: bool) -> Recovered:
     """Restore the next files of a selection. Raises NotFound if there is nothing to restore."""
     rows, following = selection.next_rows(node, request.paths, request.version, "removed", request.after, is_dry_run)
     if not (rows or following or request.after):
@@ -58,11 +58,11 @@ def recover(node: NodeClient, request: RecoverRequest, role: str, is_dry_run: bo
     return Recovered(len(rows), sum(row.size or 0 for row in rows), examples, following)
 
 
-def _authorize(node: NodeClient, backend: Backend, row: FileRow, is_copy: bool) -> None:
+def _authorize(node: CallerNode, backend: Backend, row: FileRow, is_copy: bool) -> None:
     bucket, key = split_name(name_in(row.path))
     if not is_copy:
         for marker in _markers(backend, bucket, key):
-            node.authorize("DeleteObject", bucket, key, marker.version_id)
+            node.checks.authorize("DeleteObject", bucket, key, marker.version_id)
         return
     if row.encrypted and node.principal.is_limited:
         raise errors.Forbidden(f"{row.path[:200]!r} {NEEDS_CUSTOMER_KEY}")
@@ -75,11 +75,11 @@ def _markers(backend: Backend, bucket: str, key: str) -> list[Object]:
     return list(takewhile(lambda it: not it.cid, backend.history(bucket, key)))[::-1]
 
 
-def _recover_object(node: NodeClient, backend: Backend, row: FileRow, is_copy: bool) -> None:
+def _recover_object(node: CallerNode, backend: Backend, row: FileRow, is_copy: bool) -> None:
     bucket, key = split_name(name_in(row.path))
     if is_copy:
         copy = ObjectCopy(bucket, backend.object(bucket, key, row.version or ""), bucket, key)
-        if not node.may_overwrite(bucket, key):
+        if not node.checks.may_overwrite(bucket, key):
             backend = backend.without_overwrites()
         backend.put(bucket, copy.build(node, backend), None)
         return

@@ -12,7 +12,7 @@ from p2pfs.core.buckets.rows import OBJECT, BucketInfo, parse_object
 from p2pfs.core.ipld.directory_pages import entries_from
 from p2pfs.core.meta.folder_scan import MAX_WORK, Entry, Scan, has_words, name_before, position_after
 from p2pfs.gateway.common import block_loader
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files.cursors import Page
 from p2pfs.gateway.files.file_rows import FileRow, entry_row, last_segment, object_row, pin_row
 
@@ -34,26 +34,26 @@ class Filter(NamedTuple):
         return name.startswith(self.begins) and has_words(name, self.search.casefold().split())
 
 
-def visible_buckets(node: NodeClient, after: str = "") -> Iterator[BucketInfo]:
+def visible_buckets(node: CallerNode, after: str = "") -> Iterator[BucketInfo]:
     """Yield the buckets that the caller may list, from this node's replica, so that pins never need a Raft leader."""
-    return (it for it in node.local_buckets(after) if node.may_list_bucket(it.name))
+    return (it for it in node.local_buckets(after) if node.checks.may_list_bucket(it.name))
 
 
-def buckets(node: NodeClient, selected: Filter, position: str, limit: int) -> Page:
+def buckets(node: CallerNode, selected: Filter, position: str, limit: int) -> Page:
     """Return a page of buckets."""
     rows: list[FileRow] = []
     for bucket in visible_buckets(node, position):
         if selected.matches(bucket.name):
             if len(rows) == limit:
                 return rows, rows[-1].name
-            is_counted = not node.principal.is_limited or node.may_list_all("ListBucket", bucket.name)
+            is_counted = not node.principal.is_limited or node.checks.may_list_all("ListBucket", bucket.name)
             count, size = node.row_usage(OBJECT, bucket.name) if is_counted else (None, None)
             path = f"{SCHEME}{bucket.name}/"
             rows.append(FileRow(bucket.name, path, "folder", "bucket", size, bucket.at / 1000, objects=count))
     return rows, None
 
 
-def names(node: NodeClient, bucket: str, folder: str, selected: Filter, position: str, limit: int) -> Page:
+def names(node: CallerNode, bucket: str, folder: str, selected: Filter, position: str, limit: int) -> Page:
     """Return a page of a bucket's objects, or without a bucket of pins. `folder` is a prefix of keys or names."""
     scan = Scan(folder, limit, position, selected.begins, selected.search, selected.is_recursive)
     entries, following = _browse_visible(node, scan, bucket, selected.state)
@@ -74,10 +74,10 @@ def names(node: NodeClient, bucket: str, folder: str, selected: Filter, position
     return [it for it in rows if it.kind != "prefix" or it.path not in pinned], following
 
 
-def _browse_visible(node: NodeClient, scan: Scan, bucket: str, state: str) -> tuple[list[Entry], str | None]:
+def _browse_visible(node: CallerNode, scan: Scan, bucket: str, state: str) -> tuple[list[Entry], str | None]:
     """Browse without the objects that the caller may not see. A position names a key, so it must not follow one."""
     def may_show(key: str) -> bool:
-        return not bucket or node.may_show(f"{SCHEME}{bucket}/{key}")
+        return not bucket or node.checks.may_show(f"{SCHEME}{bucket}/{key}")
 
     limit = scan.limit
     for _ in range(MAX_HIDDEN_PAGES):
@@ -91,13 +91,13 @@ def _browse_visible(node: NodeClient, scan: Scan, bucket: str, state: str) -> tu
     raise errors.Forbidden(f"the bucket {bucket} hides too many objects here to be listed without a token; log in")
 
 
-def unnamed_pins(node: NodeClient, selected: Filter, position: str, limit: int) -> Page:
+def unnamed_pins(node: CallerNode, selected: Filter, position: str, limit: int) -> Page:
     """Return a page of the pins without a name, newest first. They are listed by their CIDs."""
     pins, following = node.versions_page("", limit, position or None, selected.state == "removed")
     return [pin_row(node, "", it) for it in pins if selected.matches(it["cid"])], following
 
 
-def directory(node: NodeClient, folder: FileRow, selected: Filter, position: str, limit: int) -> Page:
+def directory(node: CallerNode, folder: FileRow, selected: Filter, position: str, limit: int) -> Page:
     """Return a page of a stored directory's own entries."""
     assert folder.cid is not None
     rows: list[FileRow] = []

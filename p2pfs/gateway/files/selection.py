@@ -7,7 +7,7 @@ from functools import partial
 
 from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files import lookup, row_sources
 from p2pfs.gateway.files.cursors import Page, Source, read_page
 from p2pfs.gateway.files.file_rows import BY_CID, FileRow, is_folder, name_in
@@ -32,7 +32,7 @@ def outermost(paths: Sequence[str]) -> list[str]:
 
 
 def next_rows(
-    node: NodeClient, paths: Sequence[str], version: str, state: str, after: str | None, is_dry_run: bool,
+    node: CallerNode, paths: Sequence[str], version: str, state: str, after: str | None, is_dry_run: bool,
     limit: int = ROWS_PER_REQUEST,
 ) -> Page:
     """Return the rows that one request to change a selection handles, and the cursor for the next request."""
@@ -50,12 +50,12 @@ def next_rows(
     return rows, after
 
 
-def expand(node: NodeClient, path: str, state: str = "live") -> Source:
+def expand(node: CallerNode, path: str, state: str = "live") -> Source:
     """Return the source of all that is at or below a path, in this `Filter.state`. A stored directory is one row."""
     return partial(_read, node, path, state)
 
 
-def _read(node: NodeClient, path: str, state: str, position: str, limit: int) -> Page:
+def _read(node: CallerNode, path: str, state: str, position: str, limit: int) -> Page:
     if place := lookup.in_bucket(node, path):
         if is_folder(path):
             selected = row_sources.Filter(state=state, is_recursive=True)
@@ -71,7 +71,7 @@ def _read(node: NodeClient, path: str, state: str, position: str, limit: int) ->
     return own + rows, following
 
 
-def _itself(node: NodeClient, path: str, is_removed: bool) -> list[FileRow]:
+def _itself(node: CallerNode, path: str, is_removed: bool) -> list[FileRow]:
     if not is_removed:
         place = lookup.in_pin(node, path)
         row = place and lookup.entry_at(node, place)

@@ -13,7 +13,7 @@ from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME, split_name
 from p2pfs.core.ipld.directory import DirEntry
 from p2pfs.gateway.common import block_loader, file_names, tar_response
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.common.tar_response import Piece, TarPath
 from p2pfs.gateway.files import lookup, selection
 from p2pfs.gateway.files.cursors import all_rows
@@ -25,7 +25,7 @@ NOTE = "NOT-INCLUDED.txt"
 MAX_NOTED = 1000
 
 
-def respond(request: Request, node: NodeClient, folder: str, select: Sequence[str] | None = None) -> Response:
+def respond(request: Request, node: CallerNode, folder: str, select: Sequence[str] | None = None) -> Response:
     """Respond with an archive of a folder, or of the paths in it that end with `select`. Raises NotFound."""
     if not is_folder(folder):
         raise errors.UsageError(f"the path of a folder ends with a slash, unlike {folder[:200]!r}")
@@ -34,7 +34,7 @@ def respond(request: Request, node: NodeClient, folder: str, select: Sequence[st
         raise errors.UsageError(f"the selection is not inside {folder[:200]!r}")
     for path in paths:  # afterwards, an error can only abort the download
         if (place := lookup.in_bucket(node, path)) and is_folder(path):
-            node.authorize_listing("ListBucket", place.bucket.name, place.key)
+            node.checks.authorize_listing("ListBucket", place.bucket.name, place.key)
         else:
             rows, following = selection.expand(node, path)("", 1)
             if not rows and following is None:
@@ -46,7 +46,7 @@ def respond(request: Request, node: NodeClient, folder: str, select: Sequence[st
 
 
 def respond_with_rows(
-    request: Request, node: NodeClient, rows: Iterator[FileRow], folder: str, top: str, name: str
+    request: Request, node: CallerNode, rows: Iterator[FileRow], folder: str, top: str, name: str
 ) -> Response:
     """Respond with the archive `name` of these rows, in whose paths `top` replaces `folder`."""
     pieces = block_loader.batched(node, _pieces(node, rows, folder, top))
@@ -55,7 +55,7 @@ def respond_with_rows(
     return sandboxed(response, "attachment", f"{name}.tar")
 
 
-def _pieces(node: NodeClient, rows: Iterator[FileRow], folder: str, top: str) -> Iterator[Piece]:
+def _pieces(node: CallerNode, rows: Iterator[FileRow], folder: str, top: str) -> Iterator[Piece]:
     links: set[TarPath] = set()
     notes: list[str] = []
     omitted, taken = 0, set()
@@ -81,8 +81,8 @@ def _pieces(node: NodeClient, rows: Iterator[FileRow], folder: str, top: str) ->
     yield partial(bytes, tar_response.END_OF_ARCHIVE)
 
 
-def _denial(node: NodeClient, row: FileRow) -> str:
-    if row.kind == "object" and not node.may("GetObject", *split_name(name_in(row.path))):
+def _denial(node: CallerNode, row: FileRow) -> str:
+    if row.kind == "object" and not node.checks.may("GetObject", *split_name(name_in(row.path))):
         return "your access key may not read it"
     return ""
 

@@ -18,9 +18,10 @@ from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.checks import check_key
 from p2pfs.gateway.buckets.header_text import check_value
+from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.common.error_status import ConditionFailed
 from p2pfs.gateway.common.file_names import type_by_name
-from p2pfs.gateway.common.node_client import ChunkSource, NodeClient
+from p2pfs.gateway.common.node_client import ChunkSource
 from p2pfs.gateway.common.tar_upload import entry_segments, file_chunks, read_tar, store_tar
 from p2pfs.gateway.common.upload_body import Upload, check_plain_body, expected_sha256
 from p2pfs.gateway.files import lookup
@@ -42,7 +43,7 @@ class Uploaded(NamedTuple):
     """The pin that got a new version."""
 
 
-def upload(request: Request, node: NodeClient, path: str, role: str, may_replace: bool) -> Uploaded:
+def upload(request: Request, node: CallerNode, path: str, role: str, may_replace: bool) -> Uploaded:
     """Store the request's body, which is a tar if the path is that of a folder."""
     check_plain_body(request)
     if path.startswith(BY_CID) or not path or (path.startswith(SCHEME) and "/" not in path.removeprefix(SCHEME)):
@@ -77,7 +78,7 @@ def upload(request: Request, node: NodeClient, path: str, role: str, may_replace
     return Uploaded(path, files, size, None)
 
 
-def store_content(node: NodeClient, backend: Backend, bucket: str, source: ChunkSource, template: Object) -> Object:
+def store_content(node: CallerNode, backend: Backend, bucket: str, source: ChunkSource, template: Object) -> Object:
     """Store an object's content, encrypted if that is the bucket's default. Return `template` with that content."""
     md5 = hashlib.md5(usedforsecurity=False)
 
@@ -92,15 +93,15 @@ def store_content(node: NodeClient, backend: Backend, bucket: str, source: Chunk
 
 
 def _put_object(
-    node: NodeClient, backend: Backend, bucket: str, key: str, source: ChunkSource, content_type: str, may_replace: bool
+    node: CallerNode, backend: Backend, bucket: str, key: str, source: ChunkSource, content_type: str, may_replace: bool
 ) -> Object:
     def require_absent(current: Object | None) -> None:
         if current is not None:
             raise ConditionFailed(f"{SCHEME}{bucket}/{key} already exists")
 
     check_key(key)
-    node.authorize("PutObject", bucket, key)
-    if not node.may_overwrite(bucket, key):
+    node.checks.authorize("PutObject", bucket, key)
+    if not node.checks.may_overwrite(bucket, key):
         backend = backend.without_overwrites()
     if content_type in UNKNOWN_TYPES:
         content_type = type_by_name(key) or "application/octet-stream"
@@ -108,7 +109,7 @@ def _put_object(
     return backend.put(bucket, obj, None if may_replace else require_absent)
 
 
-def _into_pins(node: NodeClient, body: Upload, path: str, role: str, may_replace: bool) -> Uploaded:
+def _into_pins(node: CallerNode, body: Upload, path: str, role: str, may_replace: bool) -> Uploaded:
     def check_absent() -> None:
         if not may_replace and (found := lookup.in_pin(node, path)) and lookup.entry_at(node, found):
             raise ConditionFailed(f"{path[:200]!r} already exists")

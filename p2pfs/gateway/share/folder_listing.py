@@ -12,7 +12,7 @@ from functools import partial
 from werkzeug.wrappers import Request, Response
 
 from p2pfs.core.buckets.names import split_name
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files import row_sources, tar_download
 from p2pfs.gateway.files.cursors import all_rows, decode_cursor, encode_cursor
 from p2pfs.gateway.files.file_rows import FileRow
@@ -23,7 +23,7 @@ ROWS_PER_PAGE = 500
 
 
 def page_of_rows(
-    node: NodeClient, folder: Opened, after: str | None, *, is_recursive: bool = False
+    node: CallerNode, folder: Opened, after: str | None, *, is_recursive: bool = False
 ) -> tuple[list[FileRow], str | None]:
     """Return a page, and the next cursor, which does not reveal the folders above the link.
 
@@ -39,7 +39,7 @@ def page_of_rows(
     return rows, None if following is None else encode_cursor("", following)
 
 
-def page(node: NodeClient, folder: Opened, after: str | None) -> tuple[list[Item], str | None]:
+def page(node: CallerNode, folder: Opened, after: str | None) -> tuple[list[Item], str | None]:
     """Return a page of what a browser can open, and the next cursor."""
     rows, cursor = page_of_rows(node, folder, after)
     items = [item for row in rows if (item := _item(folder, row))]
@@ -48,12 +48,12 @@ def page(node: NodeClient, folder: Opened, after: str | None) -> tuple[list[Item
     return items, cursor
 
 
-def as_archive(request: Request, node: NodeClient, folder: Opened, name: str) -> Response:
+def as_archive(request: Request, node: CallerNode, folder: Opened, name: str) -> Response:
     """Respond with the folder as a tar archive that unpacks to `name`."""
     return tar_download.respond_with_rows(request, node, rows_below(node, folder), folder.prefix, f"{name}/", name)
 
 
-def rows_below(node: NodeClient, folder: Opened) -> Iterator[FileRow]:
+def rows_below(node: CallerNode, folder: Opened) -> Iterator[FileRow]:
     """Return the pins or objects at any depth, by name. A stored directory is a single row."""
     everything = partial(row_sources.names, node, *_place(folder), row_sources.Filter(is_recursive=True))
     return all_rows(everything) if folder.cid is None else iter([_directory(folder)])

@@ -12,7 +12,7 @@ from p2pfs import errors, green
 from p2pfs.core.ipld import branch, dag
 from p2pfs.core.ipld.cid import CID, DAG_PB
 from p2pfs.gateway.common import block_loader
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files.file_rows import EncryptedRow, FileRow
 from p2pfs.gateway.share.folder_listing import rows_below
 from p2pfs.gateway.share.link_lookup import Opened
@@ -38,7 +38,7 @@ class Found(NamedTuple):
     encrypted: EncryptedRow | None = None
 
 
-def walk(node: NodeClient, folder: Opened) -> Iterator[Found]:
+def walk(node: CallerNode, folder: Opened) -> Iterator[Found]:
     """Yield the entries depth first. Raises the errors of reading, and Malformed."""
     stack: list[Iterator[Found]] = [(_of_row(row, folder) for row in rows_below(node, folder))]
     steps = 0
@@ -55,7 +55,7 @@ def walk(node: NodeClient, folder: Opened) -> Iterator[Found]:
             stack.append(_children(node, found.cid, found))
 
 
-def total(node: NodeClient, folder: Opened) -> Total:
+def total(node: CallerNode, folder: Opened) -> Total:
     """Add up the folder, or as much of it as the limits allow."""
     files = size = omitted = 0
     deadline = time.monotonic() + COUNT_S
@@ -82,7 +82,7 @@ def _of_row(row: FileRow, folder: Opened) -> Found:
     return Found(path, "SSE-C" if row.encrypted else row.type, mtime, row.size or 0, row.cid, encrypted=encrypted)
 
 
-def _children(node: NodeClient, cid: CID, parent: Found) -> Iterator[Found]:
+def _children(node: CallerNode, cid: CID, parent: Found) -> Iterator[Found]:
     load = partial(block_loader.load, node)
     for entry in dag.entries(load, cid):
         fields: dict[str, Any] = (

@@ -10,11 +10,11 @@ from p2pfs import errors
 from p2pfs.core.auth import share_links
 from p2pfs.core.auth.principal import LINK_HOLDER
 from p2pfs.gateway.common import html_template
+from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.common.error_status import ConditionFailed, error_response
 from p2pfs.gateway.common.file_names import escaped
 from p2pfs.gateway.common.file_response import add_sandbox
 from p2pfs.gateway.common.html_template import accepts_html
-from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.files.download import file_response, opaque_etag
 from p2pfs.gateway.share import folder_listing, folder_walk, pages, transfer, zip_download
@@ -65,7 +65,7 @@ def _respond(ctx: RequestContext) -> Response:
     return _page(Response(), pages.listing(names, opened.expires, items, not after, next_after, total))
 
 
-def _file(request: Request, node: NodeClient, opened: Opened, name: str) -> Response:
+def _file(request: Request, node: CallerNode, opened: Opened, name: str) -> Response:
     row = opened.row(node, name)
     return file_response(request, node, row, "download" in request.args, opaque_etag(row))
 

@@ -12,7 +12,7 @@ from werkzeug.wrappers import Request, Response
 from p2pfs import errors
 from p2pfs.core.protocol import share_transfer
 from p2pfs.core.protocol.share_transfer import DIGEST_BYTES, PIECE_BYTES, Entry, Head
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files.download import opaque_etag
 from p2pfs.gateway.files.file_rows import EncryptedRow, FileRow
 from p2pfs.gateway.http.streaming import CompositeBody, PieceFactory
@@ -21,7 +21,7 @@ from p2pfs.gateway.share.folder_listing import page_of_rows
 from p2pfs.gateway.share.link_lookup import Opened
 
 
-def respond(request: Request, node: NodeClient, opened: Opened, path: str) -> Response:
+def respond(request: Request, node: CallerNode, opened: Opened, path: str) -> Response:
     """Respond with a range of a file, or a page of a folder. Raises UsageError."""
     name = path.rstrip("/").rpartition("/")[2] or opened.name
     if opened.cid is None or opened.size is None:
@@ -44,7 +44,7 @@ def respond(request: Request, node: NodeClient, opened: Opened, path: str) -> Re
     )
 
 
-def _page(node: NodeClient, folder: Opened, name: str, after: str | None) -> Head:
+def _page(node: CallerNode, folder: Opened, name: str, after: str | None) -> Head:
     rows, cursor = page_of_rows(node, folder, after, is_recursive=True)  # no URL could name a subfolder such as `..`
     entries = tuple(
         Entry(folder.path_of(it), "encrypted" if it.encrypted else it.type, _size(node, it), _modified(it))
@@ -54,7 +54,7 @@ def _page(node: NodeClient, folder: Opened, name: str, after: str | None) -> Hea
     return Head(name, modified=_modified(row, folder.pinned), entries=entries, next=cursor or "")
 
 
-def _size(node: NodeClient, row: FileRow) -> int:
+def _size(node: CallerNode, row: FileRow) -> int:
     """An imported directory need not state the sizes of its files, but the client accepts no more than is listed."""
     if not row.size and row.kind == "entry" and row.type == "file":
         return node.resolve(str(row.cid)).size or 0

@@ -17,7 +17,7 @@ from zlib_ng.zlib_ng import crc32
 
 from p2pfs import errors, green
 from p2pfs.gateway.common import block_loader
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.common.tar_response import Piece
 from p2pfs.gateway.files.download import sandboxed
 from p2pfs.gateway.http.streaming import CompositeBody, PieceFactory, RangeBody
@@ -40,7 +40,7 @@ class TooLarge(errors.UsageError):
     """The folder exceeds a limit of zips. The text is for visitors."""
 
 
-def respond(node: NodeClient, folder: Opened, name: str) -> Response:
+def respond(node: CallerNode, folder: Opened, name: str) -> Response:
     """Respond with a zip that unpacks to `name`. Raises TooLarge, and the errors of reading."""
     if not _measuring.acquire(timeout=QUEUE_S):
         raise errors.Busy("too many zips are being prepared")
@@ -76,7 +76,7 @@ class _Layout:
 class Archive:
     """One download. Creating it measures the folder."""
 
-    def __init__(self, node: NodeClient, walk: Callable[[], Iterator[Found]], top: str) -> None:
+    def __init__(self, node: CallerNode, walk: Callable[[], Iterator[Found]], top: str) -> None:
         self._node, self._walk, self._top = node, walk, top
         self._numbers = array("I")
         """For each entry, the number that makes its name unique, or 0."""

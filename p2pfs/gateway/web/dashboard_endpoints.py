@@ -95,7 +95,7 @@ def pins(ctx: RequestContext) -> Response:
     if "fresh" in query:
         PINS.invalidate()
     matching, versions = PINS.get(ctx.node)
-    matching = [pin for pin in matching if ctx.node.may_show(pin.name)]
+    matching = [pin for pin in matching if ctx.node.checks.may_show(pin.name)]
     if terms:
         matching = [
             pin for pin in matching if all(term in pin.name.casefold() or term in str(pin.cid) for term in terms)

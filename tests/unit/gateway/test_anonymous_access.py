@@ -10,6 +10,7 @@ from werkzeug.wrappers import Request
 from p2pfs.client.answers import Transfer
 from p2pfs.client.reports import LostPin
 from p2pfs.core.auth.principal import Principal
+from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.router import Router
 from tests.unit.core.dags import raw
@@ -39,3 +40,12 @@ def test_names(monkeypatch: pytest.MonkeyPatch, is_anonymous: bool, lost: list[s
     node = Router(NodeClient.__new__(NodeClient))._guard(Request({}), Principal("read", "" if is_anonymous else "id"))
     assert [it.name for it in node.status().lost_pins or []] == lost
     assert [it.name for it in node.transfers()] == [transfer]
+
+
+def test_no_client_allows_anything_by_default() -> None:
+    node = NodeClient("/nowhere")
+    assert not {"principal", "authorize", "authorize_listing", "may_show", "may_overwrite", "checks"} & set(dir(node))
+    with pytest.raises(TypeError, match="checks"):
+        CallerNode(node, Request({}), Principal())  # type: ignore[call-arg]
+    checks = Router(node)._guard(Request({}), Principal()).checks
+    assert not checks.may("PutObject", "b", "k") and not checks.may_overwrite("b", "k")

@@ -33,7 +33,8 @@ def now(monkeypatch: pytest.MonkeyPatch) -> list[float]:
 
 @pytest.fixture(autouse=True)
 def _without_buckets(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pfs.gateway.router.GuardedNode", lambda node, *_: node)
+    for name in ("GuardedNode", "CallerNode"):
+        monkeypatch.setattr(f"p2pfs.gateway.router.{name}", lambda node, *_: node)
 
 
 class FakeNode:
