@@ -91,6 +91,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         with cluster:
             make_key(cluster[0].control)
             make_key(cluster[0].control, "KEY", "store")
+            make_key(cluster[0].control, "reader", "read")
             site, key = Site(idp, Caller(s3), http, {}, {}), Caller(s3, "KEY")
             site.signers.update(key=key, assumed=key.assume(RoleSessionName="job"), web=site.web_identity())
             form = urlencode({"access_key": "KEY", "secret_key": SECRET}).encode()
@@ -140,6 +141,15 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 def test_whom_a_condition_denies(site: Site, operator: str, key: str, value: str, denied: set[str]) -> None:
     site.deny(bucket := site.bucket("k"), "GetObject", {operator: {key: value}})
     assert site.denied(bucket, "k") == denied
+
+
+@pytest.mark.parametrize(("name", "status"), [("reader", 403), ("KEY", 200)])
+def test_a_session_gets_no_allow_that_excepts_its_key(site: Site, name: str, status: int) -> None:
+    bucket = site.bucket()
+    condition = {"StringNotEquals": {"aws:username": name, "aws:PrincipalType": "Anonymous"}}
+    assert site.set_policy(bucket, statement("Allow", "PutObject", f"{bucket}/*", Condition=condition)).status == 204
+    reader = Caller(site.admin.port, "reader")
+    assert [it("PUT", f"/{bucket}/k").status for it in (reader, reader.assume())] == [status] * 2
 
 
 def test_a_deny_can_name_a_key_without_its_sessions(site: Site) -> None:

@@ -61,16 +61,15 @@ class Statement(NamedTuple):
     def applies_to(self, resource: str, context: Context) -> bool:
         """Return whether the resource matches and the conditions hold.
 
-        A Deny that singles out an access key as a user also applies to its sessions. IAM would demand a permission to
-        assume the role, whereas any key here could otherwise shed the Deny with AssumeRole.
+        What singles out an access key as a user also binds its sessions: a Deny for it, or an Allow for all but it. IAM
+        would demand a permission to assume the role, whereas any key here could otherwise escape with AssumeRole.
         """
-        if self._matches(resource, context):
-            return True
-        parent = None if self.is_allow else context(identities.PARENT)
-        return (
-            isinstance(parent, str) and self._matches(resource, _as_user(parent, context))
-            and not self._matches(resource, _as_user(_NOBODY, context))
-        )
+        applies = self._matches(resource, context)
+        if applies != self.is_allow or not isinstance(parent := context(identities.PARENT), str):
+            return applies
+        for_parent = self._matches(resource, _as_user(parent, context))
+        is_singled_out = for_parent != applies == self._matches(resource, _as_user(_NOBODY, context))
+        return for_parent if is_singled_out else applies
 
     def _matches(self, resource: str, context: Context) -> bool:
         return self.has_resource(resource, context) and all(self._resolve(it.holds(context)) for it in self.conditions)
