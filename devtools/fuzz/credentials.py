@@ -16,7 +16,8 @@ from p2pfs.gateway.s3 import sts
 from p2pfs.gateway.s3.auth import policies
 
 KEY = bytes(32)
-CLAIMS = sessions.Claims("s3", "k" * 128, 2**32, user_name("ü" * 200), "0" * 16 + " " + subject_name("p", "ü" * 200))
+CLAIMS = sessions.Claims("s3", "k" * 128, 2**32, user_name("ü" * 200), "0" * 16)
+LONGEST_CLAIMS = CLAIMS._replace(nonce=f"{CLAIMS.nonce} {subject_name('p', 'ü' * 200)}")
 """The longest claims, and the only ones that are signed in the corpus."""
 OIDC_FIELDS = tuple(f" {it}=" for it in (*oidc.Provider._fields, *oidc.Rule._fields))
 _OIDC_KINDS: tuple[Kind[Any], ...] = (oidc.PROVIDERS, oidc.S3_RULES, oidc.CONSOLE_RULES, oidc.ORIGIN)
@@ -57,7 +58,7 @@ def parse_session_policy(data: bytes) -> str:
 
 def check_session_policy(policy: str) -> None:
     """Check that a valid policy fits into a token, can be evaluated, and agrees with its shortcut."""
-    assert sessions.verify(KEY, sessions.issue(KEY, CLAIMS, policy).token).policy == policy
+    assert sessions.verify(KEY, sessions.issue(KEY, LONGEST_CLAIMS, policy).token).policy == policy
     for action, resource in (("GetObject", "b/a/x"), ("ListBucket", "b"), ("ListAllMyBuckets", "")):
         policies.session_allows(policy, action, resource, {"s3:prefix": "a/", "aws:username": "a"}.get)
         for prefix in policies.session_prefixes(policy, action):

@@ -10,8 +10,10 @@ import pytest
 from devtools.harness.webhook import receiving
 from p2pfs import errors
 from p2pfs.config import Config, load, merge_reloadable, override_warnings, to_ini
+from p2pfs.config.webhooks import ALERT_WEBHOOKS
 from p2pfs.node.alerts.delivery import Targets
 from p2pfs.setup import minio_webhooks
+from p2pfs.setup.restore_config import RestoredConfig
 
 TOKEN = "very-secret"
 
@@ -95,3 +97,11 @@ def test_each_slack_webhook_gets_the_alert() -> None:
         alert = mock.Mock(title="title", text="text")
         assert {it: targets.deliver(it, alert) for it in targets.names} == {"slack": "", "slack-2": ""}
         assert first.messages == second.messages == [{"text": "title\ntext"}]
+
+
+def test_restore_keeps_the_token_of_each_alert_target(tmp_path: Path) -> None:
+    text = "ntfy http://a/1 token_file=/gone/1, ntfy http://a/2 token_file=/gone/2"
+    kit = mock.Mock(settings={"alerts.webhooks": text}, files={"/gone/1": b"1", "/gone/2": b"2"}, secrets=[])
+    restored = RestoredConfig(tmp_path, [], [], kit, [])
+    webhooks = ALERT_WEBHOOKS.parse(restored._settings["alerts.webhooks"])
+    assert [restored._files[it.token_file] for it in webhooks if it.token_file] == [b"1", b"2"]
