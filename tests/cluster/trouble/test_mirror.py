@@ -103,9 +103,10 @@ def test_impossible_states_do_not_defeat_a_promotion(sites) -> None:
     with NodeClient(str(source.node.control)) as client:
         value = json.loads(client.rows_at([RowKey("object", "docs", "c")])[0][5])
         source.do("DELETE", "/docs/a")
-        absurd = json.dumps(value | {"size": 2**50})
-        for keys in (range(1024), range(1024, 2048)):  # more than a source may claim
-            client.change(Txn(tuple((RowKey("object", "docs", str(key)), absurd) for key in keys)))
+        for keys in (range(1024), range(1024, 2048)):  # these add up to all that a source may claim
+            values = {str(key): json.dumps(value | {"size": 2**50 - 3 * (key == 0)}) for key in keys}
+            client.change(Txn(tuple((RowKey("object", "docs", key), it) for key, it in values.items())))
+        mirror.client.sync_mirror(NAME, wait=True)
         source.do("PUT", "/docs/real", b"after the absurd ones")
         with pytest.raises(RuntimeError, match="impossible total size"):
             mirror.sync()
