@@ -12,7 +12,13 @@ from xml.etree import ElementTree
 from devtools.harness.mirror import Site
 from devtools.harness.s3 import SECRET, S3Client, post_form
 from p2pfs import errors
+from p2pfs.gateway.s3.handlers.bucket_settings import fixed, unsupported
+from p2pfs.gateway.s3.operations import OPERATIONS
 
+WRITES = {
+    it.name for it in OPERATIONS if it.method in ("PUT", "POST", "DELETE") and it.handler not in (fixed, unsupported)
+}
+"""The intruder needs a move for each."""
 FAR = "2099-01-01T00:00:00Z"
 ARN = "arn:p2pfs:sqs::hook:webhook"
 
@@ -106,6 +112,7 @@ class Intruder:
                 "PUT", self.bucket(), rng.choice(bodies), {query: ""}
             )
             self.operations[f"Delete{name}"] = lambda query=query: self.ask("DELETE", self.bucket(), b"", {query: ""})
+        self.operations = {name: self.operations[name] for name in WRITES}
         client, export = site.client, site.cluster.folder / "export"
         self.commands = {
             "store": lambda: client.store(io.BytesIO(self.junk()), name=self.pin(), keep=1),
@@ -140,7 +147,7 @@ class Intruder:
 
     def ask(self, method: str, path: str, body: bytes = b"", query=None, **headers: str) -> bool:
         self.response = self.s3(method, path, body, query or {}, {k.replace("_", "-"): v for k, v in headers.items()})
-        assert self.response.status < 500, self.response
+        assert self.response.status < 500, self.response.body
         return self.response.status < 300
 
     def bucket(self) -> str:
