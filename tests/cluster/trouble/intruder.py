@@ -136,12 +136,14 @@ class Intruder:
         }
 
     def play(self, moves: dict, after_each=lambda: None) -> set[str]:
-        """Make each move once, in a random order, and return those that were accepted."""
+        """Make each move in a random order, at other targets if it is refused. Return those that were accepted."""
         accepted = set()
         for name in self.rng.sample(sorted(moves), len(moves)):
-            with contextlib.suppress(errors.NotFound, errors.Refused, errors.UsageError, FileNotFoundError):
-                if moves[name]():
-                    accepted.add(name)
+            for _ in range(5):
+                with contextlib.suppress(errors.NotFound, errors.Refused, errors.UsageError, FileNotFoundError):
+                    if moves[name]():
+                        accepted.add(name)
+                        break
             after_each()
         return accepted
 

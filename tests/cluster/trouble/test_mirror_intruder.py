@@ -76,7 +76,7 @@ def await_lifecycle_pass(mirror: Site) -> None:
     mirror.do("PUT", "/zzz/canary")
     mirror.do("PUT", "/zzz", lifecycle(), "lifecycle")
     restart(mirror)
-    wait_until(lambda: not mirror.versions("zzz"), 60, "a lifecycle pass")
+    wait_until(lambda: mirror.s3("HEAD", "/zzz/canary").status == 404, 60, "a lifecycle pass")
 
 
 def collect(mirror: Site) -> None:
