@@ -40,6 +40,10 @@ RESTORED, REPLACED, REMOVED, UNCHANGED, DISCARDED = "restored", "replaced", "rem
 KEPT, SKIPPED, MISSING = NOT_APPLIED = "kept", "skipped", "missing"
 """Not applied: the cluster's own row is kept, the row cannot be written, or some of its blocks are missing."""
 OUTCOMES = (RESTORED, REPLACED, REMOVED, UNCHANGED, DISCARDED, *NOT_APPLIED)
+_OTHER_SETTINGS = "the bucket has other settings now; --force replaces them"
+MINOR_DIFFERENCE = "the bucket has other tags, notifications or another quota now; --force replaces them"
+"""Clients compare a reason with this text: it is no failure, since no data is exposed or expires because of it."""
+_MINOR_SETTINGS = {"at", "tags", "quota", "notifications", "notification_spellings"}
 DISPLACED = "displaced-"
 """Prefix of the history name of conflicts that preserve what an import or a restore replaced."""
 MAX_LOAD_ROWS = 200
@@ -302,7 +306,8 @@ def _write_bucket(table: RestoreTarget, row: Row, policy: MergePolicy) -> Restor
         if old.get("versioning") and not new.get("versioning"):
             return RestorePlan(KEPT, "its settings would turn off versioning")
         if not policy.settings:
-            return RestorePlan(KEPT, "the bucket has other settings now; --force replaces them")
+            is_minor = all(old.get(it) == new.get(it) for it in (old.keys() | new.keys()) - _MINOR_SETTINGS)
+            return RestorePlan(KEPT, MINOR_DIFFERENCE if is_minor else _OTHER_SETTINGS)
     return _put(current, row)
 
 

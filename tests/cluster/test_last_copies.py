@@ -109,6 +109,21 @@ def test_an_import_fails_without_the_settings_of_a_bucket_in_use_and_exports_go_
         assert [it.name for it in backup.glob("*.jsonl")] == ["ledger.jsonl"]
 
 
+def test_an_import_fails_only_for_kept_settings_that_protect_data(tmp_path: Path) -> None:
+    backup = str(tmp_path / "backup")
+    with serving(tmp_path) as (node,):
+        node.cli("s3", "mb", "photos")
+        before = settings(node, "photos")
+        node.cli("s3", "export", backup)
+        for changed, code in (
+            ({"tags": {"a": "b"}}, 0), ({"quota": 1 << 30}, 0), ({"tags": {"a": "b"}, "acl": "public-read"}, 1),
+            ({"later": 1}, 1),
+        ):
+            change(node, (RowKey("bucket", "", "photos"), before | changed))
+            done = node.cli("s3", "import", backup, check=False)
+            assert done.returncode == code and done.stdout.startswith("kept  s3://photos"), (changed, done)
+
+
 def test_a_damaged_export_does_not_let_an_emptied_cluster_remove_the_earlier_ones(tmp_path: Path) -> None:
     backup = tmp_path / "backup"
     with serving(tmp_path) as (node,):

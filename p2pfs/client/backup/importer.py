@@ -21,7 +21,7 @@ from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.rows import BUCKET, PARITY, parity_row_key
 from p2pfs.core.ipld import car, dag
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ledger_merge import KEPT, MISSING, Scope
+from p2pfs.core.ledger_merge import KEPT, MINOR_DIFFERENCE, MISSING, Scope
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.protocol import wire
 
@@ -44,7 +44,7 @@ class OutcomeCounter:
         if result.outcome not in ledger_merge.OUTCOMES:
             raise errors.ProtocolError(f"the node reports the unknown outcome {result.outcome[:40]!r}")
         self._counts.update({result.outcome: 1, "displaced": result.displaced})
-        if result.outcome == KEPT and result.kind in (BUCKET, PARITY):
+        if result.outcome == KEPT and result.kind in (BUCKET, PARITY) and result.reason != MINOR_DIFFERENCE:
             self.kept_buckets.add(result.name)
         if self._report is not None:
             self._report(result)

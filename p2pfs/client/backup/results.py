@@ -72,7 +72,8 @@ class Merged(ExtraFields, _Merged):
     """Row counts by outcome, for an import or for restoring or discarding conflicts."""
 
     kept_settings: int = 0
-    """The buckets whose settings an import was to restore, and did not. Their rows also count as `kept`."""
+    """The buckets whose settings an import was to restore, and did not. Their rows also count as `kept`. One that
+    differs only in its tags, notifications or quota counts only there."""
 
 
 class Conflict(NamedTuple):
