@@ -93,6 +93,7 @@ Usage:
   p2pfs-cli [options] s3 kms export [--passphrase] [--force] [--] FILE
   p2pfs-cli [options] s3 kms import [--] FILE
   p2pfs-cli [options] s3 kms rm [--] NAME [KEY_VERSION]
+  p2pfs-cli [options] s3 kms rebind [--] SCOPE
   p2pfs-cli [options] s3 quota [--] BUCKET [SIZE]
   p2pfs-cli [options] s3 parity [--] BUCKET [SETTING]
   p2pfs-cli [options] s3 export [--metadata-only] [--keep=N] [--verify] [--] BACKUP
@@ -195,7 +196,7 @@ Verbs for the cluster (work that they start continues on the node if you do not 
             with no more rights than they had. The last use in `ls` is recorded once an hour
   s3 kms    manage the master keys of server-side encryption. rotate makes a new version and rewraps the
             objects' keys; export saves all keys to FILE, as no other backup has them; rm removes an
-            unused key, or one earlier version
+            unused key, or one earlier version; rebind recovers objects that status names as lacking a MAC
   s3 quota  show a bucket's quota; SIZE sets it and `none` removes it
   s3 parity  show how a bucket stores new objects; SETTING is an erasure code such as 4+2, `off` for
             replicas, or `default` to follow the cluster

@@ -43,9 +43,14 @@ def new_header(binding: str) -> bytes:
     return segments.new_header(fixed + os.urandom(segments.SALT_BYTES + segments.PREFIX_BYTES - len(fixed)))
 
 
+def binding_in(header: bytes) -> str:
+    """Return the binding that a stream demands, if any."""
+    return header[1 + len(MARKER) :][:BINDING_BYTES].hex() if header.startswith(MARKER, 1) else ""
+
+
 def check_header(header: bytes, binding: str) -> None:
     """Raise Corrupt if a stream demands a binding other than the one that was verified."""
-    if header.startswith(MARKER, 1) and header[1 + len(MARKER) :][:BINDING_BYTES].hex() != binding:
+    if binding_in(header) not in ("", binding):
         raise errors.Corrupt("the row of an encrypted multipart object lacks the MAC of its parts")
 
 
@@ -58,6 +63,21 @@ def mac(derived_key: bytes, cid: str, runs: Iterable[tuple[int, int]]) -> str:
     """Return the MAC of content under its `mac_key`. `runs` are as in `EncryptedContent`."""
     text = " ".join([cid, *(f"{size}*{count}" for size, count in runs)])
     return hmac.digest(derived_key, text.encode(), "sha256").hex()
+
+
+def stored_mac_key(metadata: Mapping[str, Any]) -> bytes:
+    """Return the `mac_key` in the encryption metadata of an upload with SSE-C. Raises Corrupt."""
+    if not re.fullmatch("[0-9a-f]{64}", text := str(metadata.get("mac_key"))):
+        raise errors.Corrupt("the row has no key for the MAC of its parts")
+    return bytes.fromhex(text)
+
+
+def with_mac(
+    metadata: Mapping[str, Any], binding: str, derived_key: bytes, cid: str, runs: Iterable[tuple[int, int]]
+) -> dict[str, Any]:
+    """Return the encryption metadata of a complete object."""
+    kept = {name: value for name, value in metadata.items() if name != "mac_key"}
+    return kept | {"binding": binding, "mac": mac(derived_key, cid, runs)}
 
 
 def verify(metadata: Mapping[str, Any], key: bytes, cid: str, runs: Iterable[tuple[int, int]]) -> str:

@@ -49,6 +49,7 @@ from p2pfs.node.meta.membership_saver import MembershipSaver
 from p2pfs.node.meta.pending_records import PendingRecords
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.mirror.worker import MirrorWorker
+from p2pfs.node.recovery.lost_bindings import BindingWatcher
 from p2pfs.node.recovery.recovery_kit import kit_remark
 from p2pfs.node.repair.parity_check import ParityCheck
 from p2pfs.node.repair.replica_audit import Audit
@@ -314,7 +315,7 @@ class Node:
             AlertWorker(services), HealthMonitor(services), self._certificates, *self._gateways,
             ListenerWatcher(self._server, local, lambda: self.config),
             self._server.close, local.store.stop_recount, self._connections.close,
-            MirrorWorker(services), ConversionWorker(services), CapacityRecorder(services),
+            MirrorWorker(services), ConversionWorker(services), BindingWatcher(services), CapacityRecorder(services),
             services.audit, services.scrub, services.traffic,
             DiskMonitor(local, cluster.membership, lambda: self.config, self._fail, self._disks),
             MasterKeyWorker(services.master_keys, clock.confirmed_ms),

@@ -1,10 +1,13 @@
-"""Parts are bound only once all members can do that, and version 0.4 still reads such objects."""
+"""Parts are bound only once all members can do that. Older versions read such objects, but lose their MAC."""
 
 from __future__ import annotations
 
+import contextlib
 import json
+import re
 import subprocess
 import sys
+from http.client import HTTPException
 from pathlib import Path
 
 import pytest
@@ -12,7 +15,9 @@ import pytest
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.s3 import make_key
 from p2pfs import Client
+from p2pfs.core.buckets.rows import OBJECT
 from p2pfs.core.features import Feature, lacking
+from p2pfs.core.meta.ledger import RowKey
 from tests.cluster import buckets
 from tests.cluster.test_s3_encryption import MARK, MIB, SSE_C, SSE_S3, begin, complete, marked
 from tests.released.checkout import checkout, is_in_history
@@ -20,6 +25,8 @@ from tests.released.mixed import WAIT_S, MixedCluster, s3, use
 
 RELEASE = "5897b279"
 FIRST = marked(5 * MIB)
+
+WITHOUT_MACS = "23ca276d"
 
 pytestmark = pytest.mark.slow
 
@@ -64,3 +71,66 @@ def test_uploads_across_an_upgrade_and_a_downgrade(tmp_path: Path) -> None:
         for node, folder in ((new, release), (other, Path(__file__).parents[2])):
             cat = [sys.executable, str(folder / "bin/p2pfs-cli"), f"--node={node.control}", "cat", "s3://bucket/new"]
             assert subprocess.run(cat, capture_output=True, timeout=WAIT_S, check=True).stdout == FIRST + MARK
+
+
+def test_objects_that_lost_their_mac_in_a_downgrade_are_named_and_recovered(tmp_path: Path) -> None:
+    if not is_in_history(WITHOUT_MACS):
+        pytest.skip(f"git has no commit {WITHOUT_MACS}")
+    release = checkout(WITHOUT_MACS, tmp_path / "release")
+    cluster = MixedCluster(tmp_path, 1, release)
+    (node,) = cluster
+    node.options |= {"cluster.replicas": "1", "cluster.write_quorum": "1"}
+    use(node, None)
+    client, uploads = s3(node), {}
+    keys = {"original": {}, "copy": {}, "completed": {}, "completed-c": SSE_C, "old": {}}
+
+    def restart(version: Path | None) -> None:
+        node.stop()
+        use(node, version)
+        node.start()
+        wait_until(lambda: client("PUT", "/bucket/probe").status == 200, WAIT_S, "a write")
+
+    def put_part(name: str, number: int) -> None:
+        path = f"/bucket/{name}"
+        uploads[name] = uploads.get(name) or begin(client, path, keys[name] or SSE_S3)
+        query = {**uploads[name], "partNumber": str(number)}
+        assert client("PUT", path, (FIRST, MARK)[number - 1], query, keys[name]).status == 200
+        assert number == 1 or complete(client, path, uploads[name], 2).status == 200
+
+    def readable() -> set[str]:
+        found = set()
+        for name, key in keys.items():
+            with contextlib.suppress(OSError, HTTPException):
+                found |= {name} if client("GET", f"/bucket/{name}", headers=key).body == FIRST + MARK else set()
+        return found
+
+    def named() -> set[str]:
+        return set(re.findall(r"s3://bucket/([\w-]+)", str(node.status()["reasons"])))
+
+    with cluster:
+        make_key(node.control)
+        assert client("PUT", "/bucket").status == 200
+        for name, number in (("original", 1), ("original", 2), ("completed", 1), ("completed-c", 1)):
+            put_part(name, number)
+        restart(release)
+        for name, number in (("completed", 2), ("completed-c", 2), ("old", 1), ("old", 2)):
+            put_part(name, number)
+        for name in ("copy", "forged"):
+            copied = client("PUT", f"/bucket/{name}", headers={**SSE_S3, "x-amz-copy-source": "bucket/original"})
+            assert copied.status == 200
+        restart(None)
+        (forged,) = (it for it in buckets.rows(node, OBJECT, "bucket") if it.row_key.key == "forged")
+        buckets.change(node, (RowKey(OBJECT, "bucket", "forged"), json.loads(forged.value) | {"etag": "0" * 32 + "-2"}))
+
+        assert readable() == {"original", "old"}
+        wait_until(lambda: named() == {"copy", "completed", "completed-c", "forged"}, 30, "status names them")
+        assert node.status()["verdict"] == "degraded"
+        assert node.json("s3", "kms", "rebind", "s3://bucket/copy")[0]["bound"] == 1
+        assert readable() == {"original", "old", "copy"}
+        done = node.cli("s3", "kms", "rebind", "s3://bucket", check=False)
+        assert done.returncode == 1 and re.search("s3://bucket/forged.*ETag", done.stderr), done.stderr
+        assert readable() == keys.keys()
+        assert not any("mac_key" in it.value for it in buckets.rows(node, OBJECT, "bucket"))
+        wait_until(lambda: named() == {"forged"}, 30, "status names only the one that was refused")
+        assert client("DELETE", "/bucket/forged").status == 204
+        wait_until(lambda: node.status()["verdict"] == "healthy", 30, "status is healthy")

@@ -16,7 +16,10 @@ EXPORT_ADVICE = "no backup of buckets has it, so save it now: p2pfs-cli s3 kms e
 
 def kms(call: Invocation) -> int:
     """Run an `s3 kms` subcommand."""
-    actions = {"new": _create, "rotate": _rotate, "export": _export, "import": _import, "rm": _remove, "ls": _list}
+    actions = {
+        "new": _create, "rotate": _rotate, "export": _export, "import": _import, "rm": _remove, "ls": _list,
+        "rebind": _rebind,
+    }
     return next(action for name, action in actions.items() if call.options[name])(call)
 
 
@@ -89,6 +92,15 @@ def _remove(call: Invocation) -> int:
     advice = "keep your export of it" if all(it.is_exported for it in removed) else "export it before it is erased"
     call.output.finding(f"warning: earlier backups of buckets may need it; {advice}")
     return 0
+
+
+def _rebind(call: Invocation) -> int:
+    """Recover objects without a MAC. Exits with 1 if one is refused."""
+    result = call.client.rebind_objects(call.options["SCOPE"])
+    call.output.result(jsonable(result), f"{plural(result.bound, 'version')} recovered, {result.refused} refused")
+    for reason in result.reasons:
+        call.output.finding(reason)
+    return int(bool(result.refused))
 
 
 def _file(call: Invocation) -> str:

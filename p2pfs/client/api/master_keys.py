@@ -72,6 +72,15 @@ class ImportedKeys(NamedTuple):
     """Whether the file is damaged, so that it may have had more keys."""
 
 
+class Rebound(NamedTuple):
+    """The versions of objects that got a new MAC of their parts, and those that could not."""
+
+    bound: int
+    refused: int
+    reasons: list[str]
+    """For the first that were refused, the name and the reason."""
+
+
 class _Export(NamedTuple):
     keys: str
     missing: list[str]
@@ -199,6 +208,13 @@ class MasterKeysApi(ClientBase):
         response = self._ask_kms(self._deadline(), do="import", keys=key_text.encode(keys).decode())
         added = decode(MasterKeys, response).versions
         return ImportedKeys(added, len({key.fingerprint for key in keys}) - len(added), not is_intact)
+
+    def rebind_objects(self, scope: str) -> Rebound:
+        """Recover the encrypted multipart objects under `s3://BUCKET/PREFIX` whose rows lack the MAC of their parts.
+
+        The node reads each, and compares it with its ETag. Raises NotFound, UsageError.
+        """
+        return decode(Rebound, self._ask_kms(self._deadline(), do="rebind", name=scope))
 
     def _one_version(self, deadline: Deadline, **request: Any) -> MasterKey:
         versions = decode(MasterKeys, self._ask_kms(deadline, **request)).versions

@@ -240,10 +240,9 @@ def bind(obj: Object, upload: Object, key: Key | None) -> Object:
     """Return content from an upload's parts with the MAC that readers demand. Only SSE-C needs no `key`."""
     if not (binding := part_binding.binding_of(upload.encryption)):
         return obj
-    mac_key = bytes.fromhex(upload.encryption["mac_key"]) if key is None else part_binding.mac_key(key.key, binding)
-    mac = part_binding.mac(mac_key, obj.cid, runs_of(obj.parts or [obj.length]))
-    kept = {name: value for name, value in obj.encryption.items() if name != "mac_key"}
-    return obj.replace(encryption=kept | {"binding": binding, "mac": mac})
+    mac_key = part_binding.stored_mac_key(upload.encryption) if key is None else part_binding.mac_key(key.key, binding)
+    runs = runs_of(obj.parts or [obj.length])
+    return obj.replace(encryption=part_binding.with_mac(obj.encryption, binding, mac_key, obj.cid, runs))
 
 
 def with_binding_of(source: Object, copy: Object) -> Object:

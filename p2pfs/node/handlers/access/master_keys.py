@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.ledger_merge import Scope
 from p2pfs.core.master_keys import key_text, wrapping
 from p2pfs.core.master_keys.registry import Registry, Version
 from p2pfs.core.meta.ledger import Txn
@@ -17,12 +18,14 @@ from p2pfs.net.handler_session import Session
 from p2pfs.node.keys.keyring import KeyringState, Keys
 from p2pfs.node.keys.master_key_status import exportable_keys, holders, mark_exported, warnings
 from p2pfs.node.keys.master_key_worker import erase_time_s, find_uses
+from p2pfs.node.recovery.lost_bindings import rebind
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.progress import Work, report_progress
 
 log = logging.getLogger(__name__)
 
 Fields = dict[str, Any]
+_SLOW = "import", "remove", "rebind"
 
 
 class _Request(NamedTuple):
@@ -45,7 +48,7 @@ def kms(services: Services, session: Session, line: Line) -> None:
     request = wire.decode_body(_Request, session.body())
     if (do := request.do) not in _ACTIONS:
         raise errors.ProtocolError(f"the KMS action must be one of {', '.join(_ACTIONS)}")
-    with report_progress(session, dict, Work().fail) if do in ("import", "remove") else contextlib.nullcontext():
+    with report_progress(session, dict, Work().fail) if do in _SLOW else contextlib.nullcontext():
         response = _ACTIONS[do](services, request)
     session.reply(wire.dump_json(response))
 
@@ -120,6 +123,12 @@ def _remove(services: Services, request: _Request) -> Fields:
     return _listing(services, removed)
 
 
+def _rebind(services: Services, request: _Request) -> Fields:
+    if not (scope := Scope.parse(request.name)).bucket:
+        raise errors.UsageError("name the objects as s3://BUCKET/KEY, or with a prefix of their keys")
+    return rebind(services, scope)
+
+
 def _listing(services: Services, versions: list[Version]) -> Fields:
     registry, states = services.master_keys.registry(), {}
     if registry.versions:
@@ -144,5 +153,5 @@ def _describe(services: Services, registry: Registry, version: Version, states: 
 
 _ACTIONS: dict[str, Callable[[Services, _Request], Fields]] = {
     "current": _current, "material": _material, "new": _new, "list": _list, "rotate": _rotate, "export": _export,
-    "exported": _mark_exported, "import": _import, "remove": _remove,
+    "exported": _mark_exported, "import": _import, "remove": _remove, "rebind": _rebind,
 }

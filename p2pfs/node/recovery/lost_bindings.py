@@ -1,0 +1,200 @@
+"""Finds and recovers encrypted multipart objects whose rows lack the MAC of their parts (docs/internals/CIPHERS.md).
+
+A version before 0.5 writes such a row when it copies a bound object or completes a bound upload. Tampering looks the
+same, so readers refuse the object, and only an administrator gives it a new MAC.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import hashlib
+import itertools
+import logging
+import time
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.advice import Advice
+from p2pfs.core.buckets.encryption import is_managed
+from p2pfs.core.buckets.names import SCHEME
+from p2pfs.core.buckets.rows import VERSION_KINDS, Object, bucket_row_key, dump_value, object_of
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ledger_merge import Scope
+from p2pfs.core.meta.ledger import MIN_VERSION, MIRRORED, Row, RowKey, Txn, value_of
+from p2pfs.core.problems import Problem
+from p2pfs.crypt import part_binding
+from p2pfs.crypt.encrypted_content import Chunk, EncryptedContent, Stream
+from p2pfs.crypt.segments import HEADER_BYTES, ciphertext_size
+from p2pfs.node.meta.ledger_bulk import scan_rows, submit
+from p2pfs.node.services import Services
+from p2pfs.node.worker import Worker
+from p2pfs.store.meta.ledger_reader import LedgerReader
+
+log = logging.getLogger(__name__)
+
+STEP_S, PAGE_PAUSE_S, RETRY_S = 2.0, 0.02, 60.0
+PAGE_ROWS = 500
+MAX_NAMED, MAX_REFUSED = 5, 100
+
+
+class BindingWatcher(Worker):
+    """On the leader, looks at each row once after a start, and then at those that are written."""
+
+    def __init__(self, services: Services) -> None:
+        super().__init__("bindings")
+        self._services = services
+        self._generation: object = None
+        self._seq = 0
+        self._lost: dict[RowKey, Row] = {}
+        self._unread: dict[RowKey, Row] = {}
+        """The rows whose content could not be read yet."""
+        self._retry_at = 0.0
+        self._add_loop("scan", self._scan, delay_s=STEP_S)
+
+    def problems(self) -> list[Problem]:
+        """Name the objects."""
+        if not (count := len(self._lost)):
+            return []
+        names = ", ".join(dict.fromkeys(_name(it)[:120] for it in itertools.islice(self._lost, MAX_NAMED)))
+        return [Problem("degraded", (
+            f"the MAC of their parts is missing from {count} of the encrypted objects and versions, which cannot be "
+            "read. If a version before 0.5 copied or completed them, run `p2pfs-cli s3 kms rebind s3://BUCKET/KEY`; "
+            f"otherwise someone has changed their rows: {names}{' and more' * (count > MAX_NAMED)}"
+        ), (Advice("inspect"),))]
+
+    def _scan(self) -> float:
+        raft_node = self._services.raft_node
+        if not raft_node.raft.is_leader and not self._lost:
+            return STEP_S
+        if self._generation != raft_node.generation:
+            self._generation, self._seq, self._lost, self._unread = raft_node.generation, 0, {}, {}
+        up_to = raft_node.applied.seq
+        with contextlib.suppress(errors.Unready):  # the ledger is being replaced
+            seq, rows = self._seq, []
+            if seq < up_to:
+                seq, rows = raft_node.read(functools.partial(_next_page, self._seq, up_to))
+                self._lost, self._unread = self._unchanged(self._lost), self._unchanged(self._unread)
+            if time.monotonic() >= self._retry_at:
+                self._retry_at, rows = time.monotonic() + RETRY_S, [*self._unread.values(), *rows]
+            for row in rows:
+                self._examine(row)
+            self._seq = seq
+            return PAGE_PAUSE_S if seq < up_to else STEP_S
+        return STEP_S
+
+    def _unchanged(self, rows: dict[RowKey, Row]) -> dict[RowKey, Row]:
+        now = self._services.raft_node.read(lambda it: it.rows_at(rows)) if rows else {}
+        return {row_key: row for row_key, row in rows.items() if now.get(row_key) == row}
+
+    def _examine(self, row: Row) -> None:
+        """Each header costs a block, so read only two. A copy has the binding in all of them."""
+        try:
+            obj = object_of(row)
+            streams = list(_content(obj).streams())
+            if "binding" in obj.encryption or _bindings(self._services, obj, {streams[0], streams[-1]}):
+                self._lost[row.row_key] = row
+            self._unread.pop(row.row_key, None)
+        except errors.P2pfsError as error:  # the audit reports missing blocks
+            log.debug("the parts of %r are examined later: %s", _name(row.row_key), error)
+            self._unread[row.row_key] = row
+
+
+def _next_page(after: int, up_to: int, reader: LedgerReader) -> tuple[int, list[Row]]:
+    rows = reader.written(after, up_to, PAGE_ROWS)
+    return rows[-1].seq if len(rows) >= PAGE_ROWS else up_to, list(filter(_may_lack_mac, rows))
+
+
+def _may_lack_mac(row: Row) -> bool:
+    if row.row_key.kind not in VERSION_KINDS or '"seal"' not in (row.value or ""):
+        return False
+    obj = object_of(row)
+    may_be_bound = "binding" in obj.encryption or (is_managed(obj.encryption) and bool(obj.parts))
+    return may_be_bound and "mac" not in obj.encryption
+
+
+def rebind(services: Services, scope: Scope) -> dict[str, Any]:
+    """Give the versions in a scope the MAC that they lack, if their content matches their ETag. Raises NotFound."""
+    services.proposer.refresh()
+    if not services.raft_node.read(lambda it: it.row(bucket_row_key(scope.bucket))):
+        raise errors.NotFound(f"there is no bucket {SCHEME}{scope.bucket}")
+    bound, refused, reasons = 0, 0, []
+    for row in filter(_may_lack_mac, _rows(services, scope)):
+        try:
+            bound += _rebind(services, row)
+        except errors.P2pfsError as error:
+            refused += 1
+            reasons += [f"{_name(row.row_key)}: {error}"[:1200]] * (refused <= MAX_REFUSED)
+    services.proposer.sync()
+    return {"bound": bound, "refused": refused, "reasons": reasons}
+
+
+def _rows(services: Services, scope: Scope) -> Iterator[Row]:
+    for kind in VERSION_KINDS:
+        rows = scan_rows(services.raft_node, PAGE_ROWS, RowKey(kind, scope.bucket, scope.prefix, MIN_VERSION))
+        yield from itertools.takewhile(lambda it: scope.includes(it.row_key), rows)
+
+
+def _rebind(services: Services, row: Row) -> bool:
+    obj = object_of(row)
+    bindings = _bindings(services, obj, _content(obj).streams()) | {part_binding.binding_of(obj.encryption)} - {""}
+    if not bindings:
+        return False
+    if len(bindings) > 1:
+        raise errors.Corrupt("its parts are from different uploads")
+    (binding,) = bindings
+    if is_managed(obj.encryption):
+        content = _content(obj, services.master_keys.unwrap(obj.encryption))
+        mac_key = part_binding.mac_key(content.key, binding)
+    else:  # with SSE-C, the old version has left the upload's key for the MAC in the row
+        content, mac_key = _content(obj), part_binding.stored_mac_key(obj.encryption)
+    if (content.size, content.stored_size) != (obj.length, obj.size) or _etag(services, content) != obj.etag:
+        raise errors.Corrupt("its parts do not match its ETag or size, so it is not what was uploaded")
+    encryption = part_binding.with_mac(obj.encryption, binding, mac_key, obj.cid, content.runs)
+    change = Txn(((row.row_key, dump_value(value_of(row) | {"seal": encryption})),), ((row.row_key, row.seq),))
+    (outcome,) = submit(services.proposer, [change])
+    if isinstance(outcome, RowKey):
+        is_mirrored = outcome.kind == MIRRORED
+        raise errors.Refused("it belongs to a mirror; recover it at the source" if is_mirrored else "it was changed "
+                             "meanwhile; run the command again")
+    log.warning("an administrator has given %r a new MAC of its parts", _name(row.row_key))
+    return True
+
+
+def _etag(services: Services, content: EncryptedContent) -> str:
+    """Read all parts and return their ETag, which without a key is that of the ciphertext, as for SSE-C."""
+    digests = []
+    for stream in content.streams():
+        md5 = hashlib.md5(usedforsecurity=False)
+        with contextlib.ExitStack() as reads:
+            read = functools.partial(_read, services, reads, content.cid)
+            stop = stream.start + stream.size
+            for chunk in (
+                content.decrypt(read, stream.start, stop, services.local.run) if content.key else
+                read(stream.offset, ciphertext_size(stream.size))
+            ):
+                services.local.run(md5.update, chunk)
+        digests.append(md5.digest())
+    return f"{hashlib.md5(b''.join(digests), usedforsecurity=False).hexdigest()}-{len(digests)}"
+
+
+def _bindings(services: Services, obj: Object, streams: Iterable[Stream]) -> set[str]:
+    found = set()
+    for stream in streams:
+        with contextlib.ExitStack() as reads:
+            header = b"".join(map(bytes, _read(services, reads, CID.parse(obj.cid), stream.offset, HEADER_BYTES)))
+        found.add(part_binding.binding_in(header))
+    return found - {""}
+
+
+def _read(services: Services, reads: contextlib.ExitStack, cid: CID, offset: int, length: int) -> Iterator[Chunk]:
+    return reads.enter_context(contextlib.closing(services.reader.stream(cid, offset, offset + length)))
+
+
+def _content(obj: Object, key: bytes = b"") -> EncryptedContent:
+    return EncryptedContent.of(CID.parse(obj.cid), obj.parts or [obj.length], key)
+
+
+def _name(row_key: RowKey) -> str:
+    return f"{SCHEME}{row_key.bucket}/{row_key.key}"
