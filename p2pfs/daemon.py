@@ -25,6 +25,7 @@ import docopt
 from p2pfs import errors, green, ini, logs, terminal
 from p2pfs.config import Config, absent_disks, load, merge_reloadable, new_secret, override_warnings, to_ini
 from p2pfs.config.loading import PROVISION_VARIABLES
+from p2pfs.core import abbreviations
 from p2pfs.core.auth.invitation import MAX_TEXT
 from p2pfs.systemd import Notifier
 from p2pfs.version import VERSION
@@ -131,12 +132,14 @@ def main(argv: list[str] | None = None) -> int:
     os.umask(0o077)
     _open_standard_fds()
     ini.trim_variable_names(os.environ)
-    captured = io.StringIO()
+    captured, words = io.StringIO(), sys.argv[1:] if argv is None else argv
     try:
         try:
             with contextlib.redirect_stdout(captured):
-                arguments = docopt.docopt(USAGE, argv, version=f"p2pfs-node {VERSION}")
+                arguments = docopt.docopt(USAGE, words, version=f"p2pfs-node {VERSION}")
         except docopt.DocoptExit as error:
+            if (expanded := abbreviations.expand(words, abbreviations.NODE)) != words:
+                return main(expanded)
             # Print only the usage: the rest of docopt's message quotes arguments, which may contain a secret.
             raise errors.UsageError(f"invalid arguments\n{error.usage.strip()}\nTry p2pfs-node --help.") from None
         except SystemExit:  # --help or --version

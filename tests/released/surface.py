@@ -9,18 +9,26 @@ not a breaking change: edit its line by hand.
 
 from __future__ import annotations
 
+import ast
+import contextlib
+import functools
+import importlib
 import inspect
 import re
 import sys
-from collections.abc import Callable, Iterable, Iterator
+import typing
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
+from typing import Any
 
 import p2pfs
 from p2pfs import client, daemon, errors, metrics
 from p2pfs.cli import usage
+from p2pfs.cli.commands import top_state
 from p2pfs.client import answers, reports
 from p2pfs.client.rpc.calls import Answers
 from p2pfs.config import ALL_OPTIONS
+from p2pfs.core import abbreviations
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
 from p2pfs.gateway import router
@@ -32,7 +40,7 @@ RECORDED = Path(__file__).with_name("surface.txt")
 
 def surface() -> list[str]:
     """Return all lines for this tree."""
-    return [line.strip() for line in (*python(), *commands(), *tables(), *routes())]
+    return [line.strip() for line in (*python(), *results(), *commands(), *tables(), *routes())]
 
 
 def tables() -> Iterator[str]:
@@ -86,6 +94,56 @@ def python() -> Iterator[str]:
             yield f"error {name} = {' '.join([str(error.exit_code), error.token, *parents])}"
 
 
+def results() -> Iterator[str]:
+    """Yield the fields of all results, however deeply nested, under each name by which a pickle may refer to them.
+
+    These are also the fields of `--json`. A pickle has the values by position, so a field with a default has its index.
+    """
+    shapes: dict[str, Any] = {}
+
+    def visit(kind: Any) -> None:
+        for argument in kind if isinstance(kind, list) else typing.get_args(kind):
+            visit(argument)
+        if hasattr(kind, "_fields") and (name := f"{kind.__module__}.{kind.__name__}") not in shapes:
+            shapes[name] = kind
+            visit(list(typing.get_type_hints(kind).values()))
+
+    visit(top_state.Snapshot)
+    for name, method in inspect.getmembers(client.Client, inspect.isfunction):
+        if not name.startswith("_"):
+            visit(list(typing.get_type_hints(method, annotation_scope(method.__module__)).values()))
+    for name in re.findall(r"^result (\S+) =", RECORDED.read_text(), re.MULTILINE):
+        with contextlib.suppress(ImportError, AttributeError):  # moved classes are listed in p2pfs/__init__.py
+            module, _, attribute = name.rpartition(".")
+            shapes.setdefault(name, getattr(importlib.import_module(module), attribute))
+    for name, shape in sorted(shapes.items()):
+        optional = [f"{index}:{it}" for index, it in enumerate(shape._fields) if it in shape._field_defaults]
+        yield f"result {name} = {' '.join(it for it in shape._fields if it not in shape._field_defaults)}"
+        if later := [*optional, *(it for it in typing.get_type_hints(shape) if it not in shape._fields)]:
+            yield f"result {name} : {' '.join(later)}"
+
+
+@functools.cache
+def annotation_scope(name: str) -> dict[str, Any]:
+    """Return the globals of a module, with what it imports only for type checking."""
+    scope = dict(vars(module := sys.modules[name]))
+    for it in ast.parse(inspect.getsource(module)).body:
+        if isinstance(it, ast.If) and ast.unparse(it.test) == "TYPE_CHECKING":
+            exec(compile(ast.Module(it.body, []), name, "exec"), scope)
+    return scope
+
+
+def abbreviated(program: str, text: str, kept: Mapping[str, str]) -> Iterator[str]:
+    """Yield the abbreviations of each flag. `kept` has those that are no longer unique."""
+    usages = text.partition("\nUsage:\n")[2].partition("\n\n")[0]
+    described = " ".join(re.findall(r"^  (-\S.*?)(?:  |$)", text, flags=re.MULTILINE))
+    flags = sorted(set(re.findall(r"--[a-z][a-z0-9-]*", f"{usages} {described}")))
+    for flag in flags:
+        prefixes = (flag[:end] for end in range(3, len(flag)) if flag[:end] not in flags)
+        if words := [it for it in prefixes if kept.get(it) == flag or sum(x.startswith(it) for x in flags) == 1]:
+            yield f"{program} {flag} (see core/abbreviations.py) : {' '.join(words)}"
+
+
 def arguments(name: str, function: Callable[..., object]) -> Iterator[str]:
     """Yield a line for the required and positional parameters, and one for the optional keyword-only parameters."""
     positional: list[str] = []
@@ -113,6 +171,7 @@ def commands() -> Iterator[str]:
             yield f"{program} {first} : {' '.join(words)}"
         options = re.findall(r"^  (-\S.*?)(?:  |$)", text, flags=re.MULTILINE)
         yield f"{program} options : {' '.join(option.replace(' ', '/') for option in options)}"
+        yield from abbreviated(program, text, abbreviations.CLI if text is usage.USAGE else abbreviations.NODE)
         yield f"{program} environment : {' '.join(sorted(set(re.findall('P2PFS_[A-Z0-9_]+', text))))}"
 
 

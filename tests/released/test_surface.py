@@ -2,8 +2,15 @@
 
 from __future__ import annotations
 
+import sys
+
 import pytest
 
+from devtools.harness.cluster import NODE, run
+from p2pfs import errors
+from p2pfs.cli import usage
+from p2pfs.cli.commands import top_state
+from p2pfs.cli.run_command import parse
 from tests.released.surface import RECORDED, breaking_changes, surface
 
 
@@ -24,3 +31,24 @@ def test_public_surface_is_compatible() -> None:
 ])
 def test_breaking_changes_are_described(before: str, now: str, message: str | None) -> None:
     assert list(breaking_changes([before], [now])) == ([message] if message else [])
+
+
+def test_abbreviations_nested_fields_and_pickles_are_watched(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(usage, "USAGE", usage.USAGE.replace("audit [--wait]", "audit [--wait] [--walk]"))
+    monkeypatch.setattr(top_state.Rates, "_fields", top_state.Rates._fields[:-1])
+    monkeypatch.setitem(sys.modules, "p2pfs.core.health", None)
+    lost = "\n".join(breaking_changes(RECORDED.read_text().splitlines(), surface()))
+    assert "has no --wa any more" in lost and "top_state.Rates was" in lost and "health.Figures is gone" in lost
+
+
+def test_abbreviations_that_are_no_longer_unique_work(capsys: pytest.CaptureFixture[str]) -> None:
+    assert parse(["audit", "--w"])["--wait"] and parse(["s3", "export", "--m", "--", "--m"])["BACKUP"] == "--m"
+    assert parse(["token", "--role=read", "--ex=1h"])["--expires"] == "1h"
+    assert parse(["store", "--name", "--w", "a"])["--name"] == "--w"
+    with pytest.raises(errors.UsageError):
+        parse(["s3", "export", "--ver", "backup"])
+    with pytest.raises(SystemExit):
+        parse(["--ver"])
+    assert capsys.readouterr().out.startswith("p2pfs-cli 0.")
+    done = run(NODE, "--p")
+    assert not done.returncode and "[cluster]" in done.stdout

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
-from p2pfs.cli.commands.top_state import NodeHistory, Sample, parse_counters
+from p2pfs.cli.commands.top_state import NodeHistory, Sample, Snapshot, parse_counters
 from p2pfs.cli.invocation import Invocation, jsonable
 
 if TYPE_CHECKING:
@@ -68,10 +68,7 @@ def _load_view() -> type[TopView]:
 def _show_once(call: Invocation, history: NodeHistory) -> int:
     assert history.last is not None
     if call.output.is_json:
-        status, peers, rates = history.last.status, history.last.peers, history.rates[-1]
-        call.output.result(
-            {"status": jsonable(status), "peers": [jsonable(peer) for peer in peers], "rates": jsonable(rates)}, ""
-        )
+        call.output.result(jsonable(Snapshot(history.last.status, history.last.peers, history.rates[-1])), "")
     else:
         _load_view().print(history, call.client.address)
     return 0

@@ -5,13 +5,11 @@ from __future__ import annotations
 import collections
 import re
 import threading
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from p2pfs import errors
-
-if TYPE_CHECKING:
-    from p2pfs.client.answers import Peer
-    from p2pfs.client.reports import Status
+from p2pfs.client.answers import Peer
+from p2pfs.client.reports import Status
 
 MAX_SAMPLES = 150
 """Number of samples kept: five minutes."""
@@ -32,6 +30,7 @@ class NodeCounters(NamedTuple):
     seconds: float = 0.0
     """Total duration of these requests."""
     repaired_bytes: float = 0.0
+    scrubbed_bytes: float = 0.0
 
 
 class Rates(NamedTuple):
@@ -43,6 +42,15 @@ class Rates(NamedTuple):
     answer_s: float
     """Mean request duration, or 0 if there were no requests."""
     repaired: float
+    scrubbed: float
+
+
+class Snapshot(NamedTuple):
+    """The output of `--json top`."""
+
+    status: Status
+    peers: list[Peer]
+    rates: Rates
 
 
 class Sample(NamedTuple):
@@ -78,6 +86,7 @@ class NodeHistory:
             self.rates.append(Rates(
                 delta.received_bytes / seconds, delta.sent_bytes / seconds, delta.requests / seconds,
                 delta.seconds / delta.requests if delta.requests else 0.0, delta.repaired_bytes / seconds,
+                delta.scrubbed_bytes / seconds,
             ))
             self.scrubbed_shards_s = _scrub_rate(before, sample, seconds, self.scrubbed_shards_s)
         self.updated.set()
@@ -107,5 +116,5 @@ def parse_counters(text: str) -> NodeCounters:
         totals[name] += float(value) if value != "+Inf" else 0.0
     return NodeCounters(
         totals["p2pfs_received_bytes_total"], totals["p2pfs_sent_bytes_total"], totals["p2pfs_request_seconds_count"],
-        totals["p2pfs_request_seconds_sum"], totals["p2pfs_bytes_repaired_total"],
+        totals["p2pfs_request_seconds_sum"], totals["p2pfs_bytes_repaired_total"], totals["p2pfs_scrubbed_bytes_total"],
     )
