@@ -114,7 +114,7 @@ class SourceBucket:
                 raise Failed("it is encrypted with a key of the client (SSE-C); copy it with that client") from None
             raise Changed(str(error)) if error.status == 404 else error from None
         etag, sent = unquote_etag(response.headers.get("etag", "")), _content_range(response.headers)
-        failure = None
+        failure: Failed | None = None
         if version.size and etag != version.etag:  # some servers send no ETag for a folder
             failure = Changed("its ETag is not the one that the source has listed")
         elif offset != (int(sent[1]) if sent else 0):

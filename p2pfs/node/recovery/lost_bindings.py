@@ -72,7 +72,7 @@ class BindingWatcher(Worker):
             self._generation, self._seq, self._lost, self._unread = raft_node.generation, 0, {}, {}
         up_to = raft_node.applied.seq
         with contextlib.suppress(errors.Unready):  # the ledger is being replaced
-            seq, rows = self._seq, []
+            seq, rows = self._seq, list[Row]()
             if seq < up_to:
                 seq, rows = raft_node.read(functools.partial(_next_page, self._seq, up_to))
                 self._lost, self._unread = self._unchanged(self._lost), self._unchanged(self._unread)
@@ -92,8 +92,9 @@ class BindingWatcher(Worker):
         """Each header costs a block, so read only two. A copy has the binding in all of them."""
         try:
             obj = object_of(row)
-            streams = list(_content(obj).streams())
-            if "binding" in obj.encryption or _bindings(self._services, obj, {streams[0], streams[-1]}):
+            content = _content(obj)
+            ends = {next(content.streams(it)) for it in (0, content.size)}
+            if "binding" in obj.encryption or _bindings(self._services, obj, ends):
                 self._lost[row.row_key] = row
             self._unread.pop(row.row_key, None)
         except errors.P2pfsError as error:  # the audit reports missing blocks
