@@ -150,8 +150,8 @@ def _rebind(services: Services, row: Row) -> bool:
         mac_key = part_binding.mac_key(content.key, binding)
     else:  # with SSE-C, the old version has left the upload's key for the MAC in the row
         content, mac_key = _content(obj), part_binding.stored_mac_key(obj.encryption)
-    if (content.size, content.stored_size) != (obj.length, obj.size) or _etag(services, content) != obj.etag:
-        raise errors.Corrupt("its parts do not match its ETag or size, so it is not what was uploaded")
+    if _etag(services, content) != obj.etag:
+        raise errors.Corrupt("its parts do not match its ETag, so it is not what was uploaded")
     encryption = part_binding.with_mac(obj.encryption, binding, mac_key, obj.cid, content.runs)
     change = Txn(((row.row_key, dump_value(value_of(row) | {"seal": encryption})),), ((row.row_key, row.seq),))
     (outcome,) = submit(services.proposer, [change])
@@ -194,7 +194,10 @@ def _read(services: Services, reads: contextlib.ExitStack, cid: CID, offset: int
 
 
 def _content(obj: Object, key: bytes = b"") -> EncryptedContent:
-    return EncryptedContent.of(CID.parse(obj.cid), obj.parts or [obj.length], key)
+    content = EncryptedContent.of(CID.parse(obj.cid), obj.parts or [obj.length], key)
+    if (content.size, content.stored_size) != (obj.length, obj.size) or not all(count for _, count in content.runs):
+        raise errors.Corrupt("the sizes in its row disagree")
+    return content
 
 
 def _name(row_key: RowKey) -> str:
