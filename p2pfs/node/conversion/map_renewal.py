@@ -15,9 +15,12 @@ from operator import methodcaller
 from p2pfs import errors, green
 from p2pfs.core.buckets.rows import OBJECT, VERSION
 from p2pfs.core.conversion import Protection, why_not_now
+from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.ledger import MAX_SEQ
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.core.stripes import stripe_map
+from p2pfs.core.stripes.survival import survival_of
 from p2pfs.node.content.ingest_setup import new_ingest, open_ingest
 from p2pfs.node.content.replicate_and_pin import ensure_replicated, find_incomplete, renew_leases
 from p2pfs.node.meta.gc_roots import ORIGIN
@@ -56,9 +59,32 @@ def _records(services: Services, pins: list[Pin]) -> Iterator[Record]:
         green.sleep(0)
 
 
+def _is_lost(services: Services, root: CID) -> bool:
+    """Return whether a block of a map, or one of its stripes, is lost now.
+
+    The audit's finding may be from before a disk returned. This is asked after the content was found complete, so that
+    a return in between cannot make both seem true.
+    """
+    exchange = services.stripes.exchange
+    try:
+        for cid, content in stripe_map.walk(services.fetcher.branch, [root]):  # which may come from the cache
+            (holders,), failures = services.fetcher.holders([cid])
+            topology = exchange.topology()
+            located = exchange.locate(topology, content.stripes)
+            if failures or located.unresponsive:
+                return False
+            if not holders or any(survival_of(topology, it.policy, located.of(it)).disks < 0 for it in content.stripes):
+                return True
+    except (errors.NotFound, errors.Corrupt, errors.Malformed):
+        return True
+    return False
+
+
 def _renew(services: Services, record: Record) -> None:
     """Ask for a conversion to the same policy. If that would have to wait, let replicas replace the map."""
     old = record.protection
+    if old.map is None or not _is_lost(services, old.map):
+        return
     new = Protection(old.replicas, Coding(old.policy, old.map, is_pending=True))
     down = [it.name for it in services.cluster.dead_members()]
     # The parts of uploads and the conflicts are only converted once they have become objects.

@@ -6,6 +6,8 @@ from p2pfs.core.swim.member import Member
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.store.disks.disk_set import DiskSet
 
+PresentDisks = frozenset[tuple[str, int]]
+
 
 def current_members(cluster: Cluster, disks: DiskSet) -> list[Member]:
     """Return all members, sorted by name. This takes no I/O."""
@@ -16,3 +18,10 @@ def current_members(cluster: Cluster, disks: DiskSet) -> list[Member]:
         disks=working, full_disks=full, absent_disks=absent, used_bytes=fill.used, free_bytes=fill.free
     )
     return [me if it.id == me.id else it for it in cluster.members()]
+
+
+def present_disks(cluster: Cluster, disks: DiskSet) -> PresentDisks:
+    """Return a set that gains an element whenever a disk of any member arrives or returns. This takes no I/O."""
+    own = ((disk.id, disk.rebuilds) for disk in disks.readable())
+    peers = (it for it in cluster.members() if it.id != cluster.id and not it.fault)
+    return frozenset((*own, *((it.id, number) for it in peers for number in range(max(1, it.disks)))))

@@ -18,6 +18,7 @@ from p2pfs.core.repair.affected_shards import Conditions, duties
 from p2pfs.core.repair.block_decisions import CodedBlocks, LiveBlock, ShardView, is_counter
 from p2pfs.core.status.dashboard_stats import EMPTY, UNKNOWN
 from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.own_disks import PresentDisks
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.garbage_collection import GcResult
 from p2pfs.node.repair.replica_count import DropResult, count_replicas, drop_surplus, sole_replicas
@@ -64,7 +65,13 @@ class _Surplus:
 class DiskDiff:
     """The results of the latest comparison of each shard. Missing blocks go to the resync queue."""
 
-    def __init__(self, local: LocalStore, cluster: Cluster, queue: ResyncQueue, maps: MapLoader) -> None:
+    def __init__(
+        self, local: LocalStore, cluster: Cluster, queue: ResyncQueue, maps: MapLoader,
+        present_disks: Callable[[], PresentDisks] = frozenset,
+    ) -> None:
+        self._present_disks = present_disks
+        self._lost_with: dict[int, PresentDisks] = {}
+        """For each shard with lost blocks, the disks that were there when it was counted."""
         self._maps = maps
         self._local = local
         self._cluster = cluster
@@ -84,10 +91,20 @@ class DiskDiff:
         """Statistics of the blocks that this node is responsible for, and of those it still has to fetch."""
         missing, displaced = self._queue.missing, self._queue.displaced
         self._total = self._total or total(list(self._counts.values()))
+        doubtful = total([self._counts[shard] for shard in self.doubtful_losses()])
         return self._total._replace(
+            lost_blocks=self._total.lost_blocks - doubtful.lost_blocks,
+            lost_bytes=self._total.lost_bytes - doubtful.lost_bytes,
+            silent_blocks=self._total.silent_blocks + doubtful.lost_blocks,
+            silent_bytes=self._total.silent_bytes + doubtful.lost_bytes,
             missing_blocks=missing.blocks - displaced.blocks, missing_bytes=missing.bytes - displaced.bytes,
             displaced_blocks=displaced.blocks, displaced_bytes=displaced.bytes,
         )
+
+    def doubtful_losses(self) -> list[int]:
+        """Return the shards whose lost blocks may be on a disk that has arrived since they were counted."""
+        present = self._present_disks() if self._lost_with else frozenset()
+        return [shard for shard, disks in self._lost_with.items() if not present <= disks]
 
     @property
     def shards(self) -> str:
@@ -183,7 +200,7 @@ class DiskDiff:
         pending = collections.deque(self._queue.rotate(shards))
         batch: dict[int, Comparison] = {}
         bases: dict[int, _Basis] = {}
-        size = 0
+        size, present = 0, self._present_disks()
         while pending:
             results = self._local.run(
                 _compare_some, self._local, live_set, pending, self.placement_lookup(), self._conditions(), is_listing,
@@ -204,7 +221,7 @@ class DiskDiff:
                 size += sum(len(group.blocks) for group in comparison.counted) + len(comparison.surplus)
             if size >= BATCH_SIZE or not pending:
                 self._bases.update(bases)
-                self._query_members(batch, report)
+                self._query_members(batch, report, present)
                 batch, bases, size = {}, {}, 0
             progress(len(shards) - len(pending))
 
@@ -212,7 +229,7 @@ class DiskDiff:
         # Fetch nothing onto a failed disk. As with a dead node, others take over its shards after `out_after`.
         return [] if self._cluster.has_disk_fault else comparison.missing
 
-    def _query_members(self, batch: dict[int, Comparison], report: AuditReport) -> None:
+    def _query_members(self, batch: dict[int, Comparison], report: AuditReport, present: PresentDisks) -> None:
         """Count the replicas on other members, and drop the surplus blocks that they hold."""
         placement, conditions = self.placement_lookup(), self._conditions()
         counted = count_replicas(
@@ -225,11 +242,13 @@ class DiskDiff:
         for shard in batch:
             self._counts.pop(shard, None)
             self._lost.pop(shard, None)
+            self._lost_with.pop(shard, None)
             self._surplus.pop(shard, None)
             self._shards[shard] = counted.shards.get(shard, EMPTY if is_counter(placement(shard)) else UNKNOWN)
             if not _is_valid(self._bases[shard], placement(shard), conditions):
                 self._irregular.add(shard)  # compared and counted under different memberships
         self._counts.update(counted.counts)
+        self._lost_with.update((shard, present) for shard, it in counted.counts.items() if it.lost_blocks)
         self._total = None
         for live in counted.lost:
             if len(lost := self._lost.setdefault(shard_of(live.block), [])) < min(
@@ -264,7 +283,7 @@ class DiskDiff:
     def add(self, live_blocks: dict[Multihash, LiveBlock]) -> None:
         """Compare blocks that became live after the last comparison."""
         self._maps.add(CodedBlocks.among(live_blocks.values()))
-        placement, conditions = self.placement_lookup(), self._conditions()
+        placement, conditions, present = self.placement_lookup(), self._conditions(), self._present_disks()
         comparison, on_disk = self._local.run(compare_blocks, self._local.store, live_blocks, placement)
         self._queue.add(self._to_fetch(comparison))
         expected = on_disk.union(live.block for live in comparison.missing)
@@ -285,6 +304,8 @@ class DiskDiff:
         }
         for shard, counts in counted.counts.items():
             self._counts[shard] = total([self._counts.get(shard, AuditCounts()), counts])
+            if counts.lost_blocks:
+                self._lost_with.setdefault(shard, present)
         self._total = None
         for shard, state in counted.shards.items():
             self._shards[shard] = max(self._shards[shard], state)

@@ -28,6 +28,7 @@ from p2pfs.core.repair.audit_schedule import DEBOUNCE_S, RECHECK_S, RETRY_S, URG
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.repair.verification import Verification
 from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.own_disks import present_disks
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.audit_report import AuditQueue, AuditReport, AuditRequest
@@ -93,7 +94,9 @@ class Audit(Worker):
             data_dir / INDEX / "live.sqlite",
         )
         self._loss_watch = LossWatch(local, cluster, self._lost_here, self._lost_on_peer)
-        self._diff = DiskDiff(local, cluster, self.resync.queue, stripes.loader)
+        self._diff = DiskDiff(
+            local, cluster, self.resync.queue, stripes.loader, lambda: present_disks(cluster, stripes.here.disks)
+        )
         self._maps = stripes.loader
         self._maps.on_stale = self._compare_again
         self.live_set.while_adding = self._maps.updating
@@ -290,8 +293,9 @@ class Audit(Worker):
 
     @property
     def lost_pins(self) -> list[DamagedPin]:
-        """The pins that reference lost blocks for which this node is responsible."""
-        return self._lost_pin_finder.pins
+        """The pins that reference lost blocks for which this node is responsible, unless that is in doubt."""
+        pins = self._lost_pin_finder.pins
+        return [] if pins and (self._diff.doubtful_losses() or self.stripes.doubtful_losses()) else pins
 
     @property
     def is_drained(self) -> bool:

@@ -21,6 +21,7 @@ from p2pfs.core.stripes.decisions import Assessment, assess
 from p2pfs.core.stripes.placement import Host, Topology, place
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations, survival_of
+from p2pfs.node.members.own_disks import PresentDisks, present_disks
 from p2pfs.node.repair.replica_count import PlacementLookup
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
 from p2pfs.node.repair.stripe_plan import plan_repair
@@ -48,6 +49,8 @@ class _ShardResult:
     waits_for_stores: bool = False
     is_missing_here: bool = False
     is_settled: bool = True
+    lost_with: PresentDisks | None = None
+    """If stripes are lost, the disks that were there when they were counted."""
 
 
 class StripeAudit(Worker):
@@ -125,7 +128,15 @@ class StripeAudit(Worker):
     @property
     def counts(self) -> StripeCounts:
         """The state of the stripes that this node coordinates."""
-        return total_counts(it for result in self._results.values() for it in result.counts)
+        counts = total_counts(it for result in self._results.values() for it in result.counts)
+        doubtful = self.doubtful_losses() if counts.lost else 0
+        return counts._replace(lost=counts.lost - doubtful, unreachable=counts.unreachable + doubtful)
+
+    def doubtful_losses(self) -> int:
+        """Return the number of lost stripes that a disk may complete which has arrived since they were counted."""
+        present = present_disks(self._cluster, self._here.disks)
+        results = (it for it in self._results.values() if it.lost_with is not None and not present <= it.lost_with)
+        return sum(counts.lost for it in results for counts in it.counts)
 
     @property
     def counts_by_shard(self) -> dict[int, StripeCounts]:
@@ -226,9 +237,11 @@ class StripeAudit(Worker):
         pending, unchecked = sorted(shards, key=lambda it: (it - self._last_shard) % SHARDS), set(shards)
         try:
             while pending and self._checked_basis == self._basis():  # after a change, all shards are checked anyway
-                topology = self._exchange.topology()
+                topology, present = self._exchange.topology(), present_disks(self._cluster, self._here.disks)
                 batch, views = self._here.local.run(self._local_views, topology, pending)
                 results = self._check_batch(topology, views)
+                for result in results.values():
+                    result.lost_with = present if result.lost else None
                 replaced = [self._results.pop(shard) for shard in batch if shard in self._results]
                 self._results.update(results)
                 unchecked.difference_update(batch)

@@ -132,9 +132,9 @@ def test_batch_holds_only_blocks_to_query(
         site.world.local.put(multihash(SHA2_256, data), memoryview(data))
     gathered: list[Comparison] = []
 
-    def spy(self: DiskDiff, comparison: dict[int, Comparison], report: AuditReport) -> None:
+    def spy(self: DiskDiff, comparison: dict[int, Comparison], *rest: object) -> None:
         gathered.extend(comparison.values())
-        query_members(self, comparison, report)
+        query_members(self, comparison, *rest)
 
     query_members = DiskDiff._query_members
     monkeypatch.setattr(DiskDiff, "_query_members", spy)
