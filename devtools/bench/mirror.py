@@ -71,7 +71,7 @@ def _served(source: Site, metric: str) -> float:
 
 
 def mirror_idle(bench: Bench) -> None:
-    """The cost of a round without changes, with few and with many objects. All of them name one block."""
+    """The cost of a round without changes with few and many objects, which name one block, and of a promotion."""
     with bench.run_dir() as run_dir, Site(run_dir / "source") as source, Site(run_dir / "mirror") as copy:
         def cpu_s() -> float:
             return source.node.cpu_s() + copy.node.cpu_s()
@@ -90,6 +90,9 @@ def mirror_idle(bench: Bench) -> None:
             requests = (_served(source, "p2pfs_requests_total") - requests) / ROUNDS / bench.runs
             bench.add(BenchRow(f"{count:,} objects: requests of an idle round", "", [requests]))
             bench.add(BenchRow(f"{count:,} objects: CPU time of both", "ms", [1000 * it / ROUNDS for it in spent]))
+        start = time.monotonic()
+        copy.client.promote_mirror(NAME, force=True)
+        bench.add(BenchRow(f"{count:,} objects: rows promoted", "1/s", [count / (time.monotonic() - start)]))
 
 
 def _increase(measure: Callable[[], float], work: Callable[[], object]) -> float:

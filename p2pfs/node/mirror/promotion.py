@@ -11,7 +11,7 @@ from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_
 from p2pfs.core.disk_report import printable_text
 from p2pfs.core.ledger_merge import KEY_KINDS, NOT_APPLIED, UNCHANGED
 from p2pfs.core.master_keys.registry import bucket_key_name, with_wrapped_keys
-from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
+from p2pfs.core.master_keys.wrapping import DEFAULT_KEY, FINGERPRINT
 from p2pfs.core.meta.ledger import MAX_SEQ, Row, value_of
 from p2pfs.core.mirror import history
 from p2pfs.core.mirror.records import FAILED, PIN, PIN_GROUPS, RETAINED
@@ -23,6 +23,7 @@ from p2pfs.node.mirror.restore import Entries, import_rows, publish
 from p2pfs.node.recovery.restore_rows import Restorer
 
 MAX_MASTER_KEYS = 1000
+MAX_LACKING_KEYS = 100
 States = Iterator[tuple[list[Row], list[Row]]]
 
 
@@ -101,11 +102,20 @@ def _source_value(row: Row) -> str:
 def _retain_versions(copy: Copy, bucket: str) -> Iterator[None]:
     """Keep the history whole, whatever lifecycle rules, policies and access keys then do to the bucket."""
     now_ms = copy.services.clock.confirmed_ms()
-    rows = (row for kind in VERSION_KINDS for row in copy.scan(kind, bucket))
-    return copy.retain(
-        history.without_lock(row) if history.is_bound(copy.mirror, row, now_ms) else row  # its bucket keeps the lock
-        for row in rows if value_of(row).get("arrived") != copy.progress.epoch  # what was brought back is retained
-    )
+    for rows in batched((row for kind in VERSION_KINDS for row in copy.scan(kind, bucket)), BATCH_ROWS):
+        _note_lacking_keys(copy, rows)
+        yield from copy.retain(
+            history.without_lock(row) if history.is_bound(copy.mirror, row, now_ms) else row  # its bucket has the lock
+            for row in rows if value_of(row).get("arrived") != copy.progress.epoch  # what was brought back is retained
+        )
+        yield
+
+
+def _note_lacking_keys(copy: Copy, rows: list[Row]) -> None:
+    """No registry has these keys, so `status` would not miss them."""
+    used = {value["seal"]["master"] for _, value in with_wrapped_keys(rows)}
+    lacking = set(filter(FINGERPRINT.fullmatch, used)) - copy.services.master_keys.keyring.keys.keys()
+    copy.note(lacking_keys=tuple(sorted(lacking.union(copy.progress.lacking_keys))[:MAX_LACKING_KEYS]))
 
 
 def _confined(key: Row, until_ms: int) -> Row:

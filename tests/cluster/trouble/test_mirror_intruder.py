@@ -344,3 +344,20 @@ def test_a_promoted_mirror_whose_history_is_all_in_its_buckets_is_removed_withou
     mirror.client.promote_mirror(NAME)
     mirror.client.remove_mirror(NAME)
     assert mirror.versions("docs") == source.versions("docs")
+
+
+def test_a_promotion_without_a_master_key_is_not_healthy(source: Site, mirror: Site, tmp_path) -> None:
+    def reasons() -> str:
+        return " ".join(mirror.node.status()["reasons"])
+
+    source.do("PUT", "/docs")
+    source.do("PUT", "/docs/key", b"secret", x_amz_server_side_encryption="AES256")
+    mirror.follow(source, only=["s3://docs"])
+    mirror.sync()
+    assert "master key" not in reasons()  # a mirror at a friend's has none
+    mirror.client.promote_mirror(NAME, force=True)
+    wait_until(lambda: "promoted without the master key" in reasons(), 10, "the problem")
+    source.client.export_master_keys(tmp_path / "keys")
+    mirror.client.import_master_keys(tmp_path / "keys")
+    wait_until(lambda: "master key" not in reasons(), 10, "its end")
+    assert mirror.do("GET", "/docs/key") == b"secret"
