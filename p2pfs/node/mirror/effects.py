@@ -8,6 +8,7 @@ from __future__ import annotations
 import collections
 import dataclasses
 import functools
+import re
 from collections.abc import Callable, Iterable, Iterator
 from operator import methodcaller
 from typing import Any
@@ -34,6 +35,8 @@ from p2pfs.units import exact_duration, format_size, format_time
 
 _WITHOUT_EFFECT = frozenset(("at", "tags", "notification_spellings"))
 _TITLES = {"lock": "object-lock", "block": "public-access-block", "notifications": "event-rules"}
+_MAY_MATTER = re.compile('"(lock|acl|seal)"')
+"""Spares most versions from being parsed."""
 Aspect = Callable[[dict[str, Any]], object]
 
 
@@ -131,7 +134,11 @@ class Effects:
         rules, due, soon = active_rules(bucket.value.get("lifecycle", ())), _Tally(), _Tally()
         tallies: dict[tuple[str, bool], _Tally] = collections.defaultdict(_Tally)
         locked_until: dict[bool, int] = collections.defaultdict(int)
-        for spans in self._lives(VERSION_KINDS, [name]):
+        for current, retained in self._copy.histories(VERSION_KINDS, [name]):
+            yield None
+            if not rules and not any(_MAY_MATTER.search(it.value or "") for it in (*current, *retained)):
+                continue
+            spans = history.spans(current, retained)
             self._note_master_keys(spans)
             for version in _grouped(spans, lambda it: it["id"]):
                 for aspect, it in self._restrictions(version):
@@ -144,7 +151,6 @@ class Effects:
                 for tally, at_ms in ((due, self._now_ms), (soon, self._now_ms + self._retain_ms)):
                     for obj in due_versions(rules, versions, at_ms):
                         tally.add(obj.size)
-            yield None
         retention = exact_duration(self._copy.mirror.retain_s)
         for setting in sorted({it for span in life for it in source_fields(span.value)} - _WITHOUT_EFFECT):
             value, changes = bucket.value.get(setting), self._changes(life, methodcaller("get", setting))

@@ -31,9 +31,10 @@ def missing_keys(copy: Copy, epoch: int, source_keys: list[bytes], registers: bo
     """Yield the master keys and the secrets of access keys that a state needs and this cluster lacks."""
     keys, needed = copy.services.master_keys, set[str]()
     for bucket in sorted(copy.buckets):
-        for _, then in copy.states(epoch, VERSION_KINDS, [bucket]):
+        for found in copy.histories(VERSION_KINDS, [bucket]):
             if len(needed) < MAX_MASTER_KEYS:
-                needed.update(value["seal"]["master"] for _, value in with_wrapped_keys(then))
+                then = history.as_of(epoch, *([row for row, _ in with_wrapped_keys(rows)] for rows in found))
+                needed.update(value_of(row)["seal"]["master"] for row in then)
             yield None
     for fingerprint in sorted(needed):
         with contextlib.suppress(errors.ProtocolError):
