@@ -59,6 +59,7 @@ from p2pfs.node.status.drain import DRAINING, await_drained
 from p2pfs.node.status.health_monitor import HealthMonitor
 from p2pfs.node.status.usage import CapacityRecorder
 from p2pfs.node.stripes.components import StripeStore
+from p2pfs.node.transfer.block_leases import lease_s
 from p2pfs.node.transfer.blocks_in_flight import scale_pools
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
@@ -245,6 +246,7 @@ class Node:
         )
         fetcher = Fetcher(local, cluster, own, self._replicas)
         replicator = Replicator(local, cluster, self._data_dir / TEMP)
+        ledger.proposer.on_undecided = lambda: replicator.keep_relying(lease_s(self.config.storage.gc_grace))
         stripes = StripeStore(local, self._disks, cluster, fetcher, self._data_dir)
         stripes.here.on_upgrade = ledger.raft_node.format_upgraded
         stripes.loader.reads.find_pins = lambda root: replicated_catalog.run(catalog.find_cid, root)

@@ -222,10 +222,6 @@ class AuditSchedule:
         """Return whether completed passes have seen the pins that had arrived by this time."""
         return self.is_current or self._pins_checked_at >= at
 
-    def pins_lag_s(self, now: float) -> float:
-        """Return for how long pins may have been arriving that no completed pass has seen."""
-        return 0.0 if self.is_current else now - self._pins_checked_at
-
     @property
     def covers_removals(self) -> bool:
         """Whether a completed walk has seen every removal."""

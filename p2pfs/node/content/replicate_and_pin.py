@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 
 from p2pfs import errors
@@ -51,6 +51,15 @@ def ensure_all_replicated(services: Services, ingest: Ingest, roots: list[CID]) 
             _include(services, ingest, node, holders)
         ingest.join()
     return incomplete
+
+
+def ensure_quorum(services: Services, ingest: Ingest, cids: Iterable[CID]) -> None:
+    """Renew these blocks, and replicate those that lack a write quorum. Raises NotFound, TooFewNodes, NoSpace."""
+    stored = (it for it in cids if not it.is_identity)
+    while batch := list(islice(stored, BATCH_SIZE)):
+        for cid, holders in zip(batch, services.fetcher.holders(batch, "renew")[0], strict=True):
+            _ensure_quorum(services, ingest, cid, holders)
+        ingest.join()
 
 
 def find_incomplete(services: Services, roots: list[CID], check: Callable[[], None] = lambda: None) -> dict[CID, str]:

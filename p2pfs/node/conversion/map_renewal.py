@@ -43,7 +43,8 @@ def renew_maps(services: Services) -> float:
             incomplete = find_incomplete(services, list(dict.fromkeys(pin.cid for pin in coded)))
             for record in _records(services, [pin for pin in coded if pin.cid not in incomplete]):
                 try:
-                    _renew(services, record)
+                    with services.replicator.uncommitted.holding():
+                        _renew(services, record)
                 except errors.P2pfsError as error:
                     log.info("%s cannot get a new stripe map yet: %s", record.title, error)
     return max(STEP_S, PAUSE_FACTOR * (time.monotonic() - begin))

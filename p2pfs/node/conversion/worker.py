@@ -81,7 +81,8 @@ class ConversionWorker(Worker):
             if services.stripes.exchange.topology().coordinator(record.pin.cid.shard) != services.cluster.id:
                 continue
             try:
-                self._convert(record)
+                with services.replicator.uncommitted.holding():
+                    self._convert(record)
             except errors.P2pfsError as error:
                 if not first_reason:
                     first_reason = f"{record.title}: {error}"

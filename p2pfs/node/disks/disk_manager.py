@@ -17,7 +17,6 @@ from p2pfs.core.repair.rate_limit import RateLimit
 from p2pfs.node.disks.disk_remote_copies import count_remote_copies
 from p2pfs.node.disks.reports import DiskReports
 from p2pfs.node.members.cluster_view import Cluster
-from p2pfs.node.repair.oldest_upload import COMMIT_S
 from p2pfs.node.repair.replica_audit import Audit
 from p2pfs.node.repair.stripe_surplus import disk_copies
 from p2pfs.node.stripes.components import StripeStore
@@ -244,11 +243,13 @@ class DiskManager(Worker):
 
     def _knows_pin(self, written_at: float) -> bool:
         """Return whether the audit has seen the pin of a block from this time. Until then it is not counted."""
-        if self._audit.horizon.runs_store_begun_by(written_at):
+        horizon = self._audit.horizon
+        if horizon.runs_store_begun_by(written_at):
             return False
         if self._stores_ended_at < written_at:
             self._stores_ended_at = time.monotonic()
-        return self._audit.covers_pins_up_to(self._stores_ended_at + COMMIT_S)
+        horizon.is_wanted |= horizon.cutoff_at < self._stores_ended_at
+        return horizon.cutoff_at >= self._stores_ended_at
 
     def _when_idle(self, rebalancer: Rebalancer) -> float:
         if (begin := time.monotonic()) >= self._retry_at:
@@ -270,7 +271,7 @@ class DiskManager(Worker):
 
     def _balance(self, rebalancer: Rebalancer, shards: list[int]) -> None:
         # A replica may be in a stripe that is not indexed yet, and could move to the disk of another of its blocks.
-        cutoff_ns = self._audit.horizon.known_stripes_ns()
+        cutoff_ns = self._audit.horizon.cutoff_ns()
         was_alone, moves = self._is_alone(), self._plan(rebalancer, shards)
         if not (was_alone and self._is_alone()):
             moves = self._keeping_enough(moves)
@@ -279,6 +280,7 @@ class DiskManager(Worker):
             free = min((it.fill.free for it in self.disks.disks if it.is_writable and not it.fill.is_full), default=0)
             count = min(CONCURRENT_MOVES, len(moves), 1 + free // (8 * MAX_BLOCK))
             green.wait([self._group.spawn("move", self._move, rebalancer, moves, cutoff_ns) for _ in range(count)])
+            self._audit.horizon.is_wanted |= rebalancer.has_waited
             self._plan(rebalancer, shards)
 
     def _plan(self, rebalancer: Rebalancer, shards: list[int]) -> list[Move]:

@@ -55,6 +55,8 @@ class Proposer:
         known.
         """
         self.leader_is_silent = green.Event()
+        self.on_undecided: Callable[[], None] = lambda: None
+        """Called when a change fails in such a way that it may still be applied. It must not block."""
         self.max_backlog = MAX_BACKLOG
         """The limit on each webhook's undelivered events while this node leads."""
         self._raft_node = raft_node
@@ -92,7 +94,12 @@ class Proposer:
 
     def submit(self, changes: list[Txn]) -> list[Outcome]:
         """Like `commit_all`, for repairs: it also works while buckets are closed after a loss of metadata."""
-        return self._forward_batcher.submit(changes, LEADER_TIMEOUT_S + COMMIT_S)
+        try:
+            return self._forward_batcher.submit(changes, LEADER_TIMEOUT_S + COMMIT_S)
+        except (errors.Unreachable, errors.DeadlinePassed) as error:
+            if not isinstance(error, errors.Unready):
+                self.on_undecided()
+            raise
 
     def refresh(self) -> None:
         """Wait until the local replica has every change that was acknowledged before the call. Raises Unready."""

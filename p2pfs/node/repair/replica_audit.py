@@ -43,6 +43,7 @@ from p2pfs.node.repair.resync_queue import Amount
 from p2pfs.node.repair.stripe_audit import StripeAudit
 from p2pfs.node.repair.sweep import Sweep
 from p2pfs.node.stripes.components import StripeStore
+from p2pfs.node.transfer.block_leases import interval_s
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
@@ -102,8 +103,7 @@ class Audit(Worker):
         self.live_set.while_adding = self._maps.updating
         self._schedule = AuditSchedule(time.monotonic())
         self.horizon = StoreHorizon(
-            cluster, anti_entropy, gc_roots.catch_up, self._schedule, replicator.oldest_store_s,
-            lambda: config().storage.gc_grace,
+            cluster, anti_entropy, gc_roots.catch_up, self._schedule, replicator, lambda: config().storage.gc_grace
         )
         self.stripes = StripeAudit(
             stripes, self.horizon.cutoff_ns, self._diff.placement_lookup, self.resync.throttle, self._find_lost_pins
@@ -124,6 +124,8 @@ class Audit(Worker):
         """Shards that it includes if their local blocks are not the expected ones."""
         self._urgent_at = math.inf
         """When a long pass must pause for a comparison, because replicas may have been lost."""
+        self._surplus_since = math.inf
+        """Since when surplus copies have waited for the horizon to advance."""
         self._checked_at = time.monotonic()
         self._verification = Verification(0, time.time())
         self._sweep = Sweep(self._gc, self._schedule, self._apply_update, lambda: self._progress_or_repair(self.done))
@@ -247,10 +249,6 @@ class Audit(Worker):
         """Whether the counts reflect every change that this node knows of."""
         return self._schedule.is_current and self.stripes.is_current and self._lost_pin_finder.is_current
 
-    def covers_pins_up_to(self, at: float) -> bool:
-        """Return whether this time has come, and the live set has the pins that had arrived by then."""
-        return at <= time.monotonic() and self._schedule.covers_pins_up_to(at)
-
     @property
     def covers_removals(self) -> bool:
         """Whether `report.waiting` includes every removal that this node knows of."""
@@ -328,14 +326,17 @@ class Audit(Worker):
         return 0.0
 
     def _free_space(self) -> float:
-        """While space is short, do not let surplus copies of the blocks of stripes wait longer than they must."""
-        if not self.stripes.is_short_of_space:
-            return FREE_SPACE_S
-        self._schedule.space_is_short(time.monotonic())
-        self._wake.set()
-        if self.stripes.waits_for_stores:
+        """Advance the horizon for surplus copies: at once while space is short, and otherwise for many together."""
+        now, patience_s = time.monotonic(), interval_s(self._config().storage.gc_grace)
+        if self.stripes.is_short_of_space:
+            patience_s = 0.0
+            self._schedule.space_is_short(now)
+            self._wake.set()
+        self._surplus_since = min(self._surplus_since, now) if self.stripes.waits_for_stores else math.inf
+        if self.horizon.is_wanted or now >= self._surplus_since + patience_s:
             if not self.horizon.advance():
                 return RETRY_S
+            self._surplus_since = math.inf
             self.stripes.recheck_soon()
         return FREE_SPACE_S
 

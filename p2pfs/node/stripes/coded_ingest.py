@@ -423,6 +423,11 @@ class CodedIngest(Ingest):
         except errors.P2pfsError as error:  # the next round tries again, and the end of the store checks every stripe
             log.warning("cannot renew the leases of a store's stripes: %s", error)
 
+    def confirm_map(self, root: CID) -> None:
+        """Check the stripes of an earlier store as at its end, instead of adding leaves. Raises NotFound."""
+        self._map.link(root)
+        self._replicate_weak_stripes()
+
     def _replicate_weak_stripes(self) -> None:
         """Check all stripes again, because members may have failed since. Raises NotFound if one cannot be read."""
         for topology, stripe, locations in self._renewed_stripes():

@@ -6,6 +6,7 @@ A block's lease lasts `gc_grace` from its last write or renewal. Until there is 
 from __future__ import annotations
 
 import collections
+import math
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -40,6 +41,11 @@ def interval_s(grace_s: float) -> float:
     return min(MAX_INTERVAL_S, max(MIN_INTERVAL_S, grace_s / 4))
 
 
+def lease_s(grace_s: float) -> float:
+    """Return for how long a copy stays after its renewal, if the member whose store may rely on it does not answer."""
+    return 2 * interval_s(grace_s)
+
+
 class LeaseRenewal:
     """Tracks the blocks that one store has written, and renews them in batches every `get_interval_s()` seconds."""
 
@@ -62,6 +68,7 @@ class LeaseRenewal:
         self._unresponsive: set[str] = set()
         """Members that did not respond in this round. They are skipped until the next round."""
         self.started = self._renewed = time.monotonic()
+        self._round_at = -math.inf
         self._order = cluster.order(0)
         """A sample of the placement, to detect membership changes. A member that left took its replicas with it."""
         self._group = green.Group("renewal")
@@ -85,9 +92,15 @@ class LeaseRenewal:
         try:
             self.renew()
             self.on_round()
+            self._round_at = self._renewed
         except errors.P2pfsError as error:
             self._fail("renew", error)
         return 0.0
+
+    @property
+    def relied_since(self) -> float:
+        """The monotonic time after which all copies that the store counts on were written or renewed."""
+        return max(self.started, self._round_at)
 
     @property
     def is_long(self) -> bool:

@@ -303,6 +303,11 @@ class Ingest(Work):
         if held is not None:
             self._count_replicas(held)
 
+    @property
+    def relied_since(self) -> float:
+        """See `LeaseRenewal.relied_since`."""
+        return self._renewal.relied_since
+
     def commit(self) -> None:
         """Disable rollback, because a pin may reference the blocks from now on."""
         self._is_committed = True

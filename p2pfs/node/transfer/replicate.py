@@ -8,7 +8,7 @@ import itertools
 import logging
 import time
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -26,6 +26,7 @@ from p2pfs.node.transfer.block_leases import LeaseRenewal
 from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.node.transfer.have_queries import query_have
 from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.node.transfer.uncommitted import Uncommitted
 from p2pfs.store.blocks.io_jobs import IngestedLeaf
 from p2pfs.store.blocks.store_interface import PutResult
 
@@ -206,6 +207,7 @@ class Replicator:
         self._group = green.Group("replicate")
         self._temp_dir = temp_dir
         self._renewals: weakref.WeakSet[LeaseRenewal] = weakref.WeakSet()
+        self.uncommitted = Uncommitted()
         self.bucket_predictor = DedupPredictor()
         """Shared by all writes to buckets, because each upload part is a separate store, too short to learn from."""
 
@@ -378,9 +380,21 @@ class Replicator:
         return renewal
 
     def oldest_store_s(self) -> float:
-        """Return for how long this node's oldest store has been running, or 0."""
+        """Return for how long this node's oldest store has been running, up to its commit, or 0."""
+        return self._age_s(it.started for it in self._renewals if not it.is_closed)
+
+    def relied_s(self) -> float:
+        """Like `oldest_store_s`, but a store counts only from the last time that it renewed all its copies."""
+        return self._age_s(it.relied_since for it in self._renewals if not it.is_closed)
+
+    def keep_relying(self, seconds: float) -> None:
+        """Let the running stores count for this much longer, because one's row may be committed after its end."""
+        if age_s := self.relied_s():
+            self.uncommitted.keep_counting(time.monotonic() - age_s, seconds)
+
+    def _age_s(self, starts: Iterable[float]) -> float:
         now = time.monotonic()
-        return now - min((it.started for it in self._renewals if not it.is_closed), default=now)
+        return now - min(now, self.uncommitted.oldest_start(), *starts)
 
     def held(self, cids: Sequence[CID], replicas: int) -> set[Multihash]:
         """Return the blocks that at least one of their owners has. This is for dry runs, so no lease is renewed."""

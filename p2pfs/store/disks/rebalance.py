@@ -55,6 +55,9 @@ class Rebalancer:
     A copy is removed only after the others were read back or written, and only if its lease was not renewed meanwhile.
     """
 
+    has_waited = False
+    """Whether `move` has left a copy in place because of its cutoff."""
+
     def __init__(self, disks: DiskSet, store: MultiDiskStore) -> None:
         self._disks = disks
         self._store = store
@@ -148,8 +151,10 @@ class Rebalancer:
         candidates = self._candidates(move, tokens)
         targets = [disk for disk, token in tokens.items() if token > cutoff_ns and disk.is_writable]
         can_wait = len(tokens) >= wanted and all(disk.is_writable for disk in tokens)
-        if can_wait and not set(targets).issubset(candidates[:wanted]):
-            return 0
+        if not set(targets).issubset(candidates[:wanted]):
+            self.has_waited = True
+            if can_wait:
+                return 0
         data = self._read(block, holders, buffer)
         if data is None:
             return 0

@@ -10,7 +10,6 @@ import pytest
 from p2pfs.config import Config
 from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.node.disks.disk_manager import DiskManager
-from p2pfs.node.repair.oldest_upload import COMMIT_S
 from p2pfs.store.disks.disk_set import Copies
 from p2pfs.store.disks.rebalance import Rebalancer
 from tests.green.world import ScriptedCluster
@@ -21,16 +20,16 @@ from tests.unit.store.disks.machine import Machine
 def site(tmp_path):
     machine = Machine(tmp_path, 2)
     with contextlib.closing(machine.store):
-        site = SimpleNamespace(machine=machine, stripes_ns=0, store_began_at=math.inf, pins_seen_at=math.inf)
-        horizon = SimpleNamespace(
-            known_stripes_ns=lambda: site.stripes_ns, runs_store_begun_by=lambda at: site.store_began_at <= at
+        site = SimpleNamespace(machine=machine, stripes_ns=0, store_began_at=math.inf)
+        site.horizon = SimpleNamespace(
+            cutoff_ns=lambda: site.stripes_ns, runs_store_begun_by=lambda at: site.store_began_at <= at,
+            cutoff_at=math.inf, is_wanted=False,
         )
         site.here = SimpleNamespace(has_parity=True)
         site.manager = DiskManager(
             SimpleNamespace(run=lambda call, *args: call(*args), store=machine.store), machine.disks,
             SimpleNamespace(is_draining=False, quorum=lambda replicas: 1), Config,
-            SimpleNamespace(horizon=horizon, covers_pins_up_to=lambda at: at <= site.pins_seen_at),
-            SimpleNamespace(here=site.here),
+            SimpleNamespace(horizon=site.horizon), SimpleNamespace(here=site.here),
         )
         yield site
 
@@ -51,6 +50,7 @@ def test_a_replica_stays_while_it_may_be_in_an_unknown_stripe(site, monkeypatch,
     site.here.has_parity, site.stripes_ns = has_parity, machine.store.stat_block(block).token * is_indexed
     site.manager._balance(Rebalancer(machine.disks, machine.store), [shard_of(block)])
     assert [it != file for it in machine.files(block)] == [moves]
+    assert site.horizon.is_wanted != moves
 
 
 def test_a_move_that_had_to_wait_is_tried_again(site, monkeypatch):
@@ -86,11 +86,11 @@ def test_a_write_with_too_few_copies_is_unchecked_until_the_pin_of_its_long_stor
     site.manager._checked = site.manager._redundancy()
     assert not is_unchecked()
     now = time.monotonic()
-    site.store_began_at, site.machine.store.short_write_at, site.pins_seen_at = now - 60, now - 50, now
+    site.store_began_at, site.machine.store.short_write_at, site.horizon.cutoff_at = now - 60, now - 50, now
     assert is_unchecked()
     site.store_began_at = math.inf
-    assert is_unchecked()
-    site.pins_seen_at = time.monotonic() + COMMIT_S
+    assert is_unchecked() and site.horizon.is_wanted
+    site.horizon.cutoff_at = time.monotonic()
     assert not is_unchecked()
 
 

@@ -19,14 +19,13 @@ DAY_S = 86400.0
 
 @pytest.fixture
 def site(monkeypatch):
-    monkeypatch.setattr(oldest_upload, "COMMIT_S", 0.0)
     monkeypatch.setattr(oldest_upload, "POLL_S", 0.001)
     with closing(ScriptedCluster(2)) as world:
-        site = SimpleNamespace(world=world, health={"oldest_store_s": 0}, failures={}, schedule=AuditSchedule(0.0))
+        site = SimpleNamespace(world=world, health={"relied_s": 0}, failures={}, schedule=AuditSchedule(0.0))
         monkeypatch.setattr(world.peers["n0"], "call", lambda *_: json.dumps(site.health).encode())
         site.horizon = StoreHorizon(
             world.cluster, SimpleNamespace(sync_all=lambda: site.failures), lambda: None, site.schedule,
-            world.replicator.oldest_store_s, lambda: DAY_S,
+            world.replicator, lambda: DAY_S,
         )
         run_pass(site.schedule, AuditWork.WALK)
         yield site
@@ -42,53 +41,50 @@ def minutes_back(site):
 
 
 def test_it_ends_at_the_start_of_the_oldest_store_of_any_member(site):
-    assert minutes_back(site) == 20
-    site.health = {"oldest_store_s": 600}
+    site.health = {"relied_s": 600}
     renewal = site.world.replicator.renewal(2, lambda: DAY_S, print)
     renewal.started -= 300
     assert site.horizon.advance() and minutes_back(site) == 10
-    site.health = {"oldest_store_s": 0}
+    site.health = {"relied_s": 0}
     assert site.horizon.advance() and minutes_back(site) == 5
     renewal.close()
     assert site.horizon.advance() and minutes_back(site) == 0
 
 
-@pytest.mark.parametrize(("health", "failures"), [({}, {}), ({"oldest_store_s": 0}, {"n0": "it is full"})])
-def test_it_stays_if_a_member_is_too_old_or_its_pins_are_unknown(site, health, failures):
-    site.health, site.failures = health, failures
-    assert not site.horizon.advance() and minutes_back(site) == 20
+def test_it_stays_if_the_pins_of_a_member_are_unknown(site):
+    site.failures = {"n0": "it is full"}
+    assert not site.horizon.advance() and site.horizon.cutoff_ns() == 0
+
+
+def test_an_older_member_may_rely_on_a_copy_for_a_whole_lease(site):
+    site.health = {"oldest_store_s": 0}
+    assert site.horizon.advance() and minutes_back(site) == 20
+
+
+def test_so_may_one_that_counts_as_dead(site, monkeypatch):
+    monkeypatch.setattr(site.world.cluster, "live_peers", list)
+    assert site.horizon.advance() and minutes_back(site) == 20
 
 
 def test_it_waits_until_the_audit_has_seen_the_new_pins(site):
     site.schedule.pins_added(time.monotonic(), True)
     with closing(green.Group("test")) as group:
         group.spawn("advance", site.horizon.advance)
-        assert not group.join(0.1) and minutes_back(site) == 20
+        assert not group.join(0.1) and site.horizon.cutoff_ns() == 0
         run_pass(site.schedule, AuditWork.RECENT)
         assert group.join(30) and minutes_back(site) == 0
 
 
-def test_stripes_are_known_up_to_the_last_pass_that_saw_the_pins(site, monkeypatch):
-    def seconds_back():
-        return round((age_clock.now_ns() - site.horizon.known_stripes_ns()) / 1e9, -2)
-
-    monkeypatch.setattr(oldest_upload, "COMMIT_S", 100.0)
-    site.schedule.begin(AuditWork.WALK, time.monotonic() - 600)
-    site.schedule.end(AuditWork.WALK, time.monotonic(), False, DAY_S)
-    assert seconds_back() == 100
-    site.schedule.pins_added(time.monotonic(), True)
-    assert seconds_back() == 700
-    run_pass(site.schedule, AuditWork.RECENT)
-    assert seconds_back() == 100
+def test_time_alone_moves_nothing(site):
+    assert site.horizon.cutoff_ns() == 0
 
 
-def test_it_does_not_pass_the_pins_that_the_audit_has_not_seen(site):
-    site.schedule.begin(AuditWork.WALK, time.monotonic() - 3600)
-    site.schedule.end(AuditWork.WALK, time.monotonic(), False, DAY_S)
-    site.schedule.pins_added(time.monotonic(), True)
-    assert minutes_back(site) == 60
-    run_pass(site.schedule, AuditWork.RECENT)
-    assert minutes_back(site) == 20
+def test_a_long_store_relies_only_on_what_it_has_renewed_since(site):
+    with closing(site.world.replicator.renewal(2, lambda: 600.0, print)) as renewal:
+        renewal.started = renewal._renewed = time.monotonic() - 3600
+        assert site.world.replicator.relied_s() >= 3600
+        renewal._step()
+        assert site.horizon.advance() and minutes_back(site) == 0
 
 
 def test_only_a_store_that_is_older_than_a_write_can_have_made_it(site):

@@ -74,7 +74,7 @@ def health(services: Services, session: Session, line: Line) -> None:
     lacks_records = services.replicated_catalog.run(services.replicated_catalog.catalog.lacks_records)
     extra = {
         "lacks_records": lacks_records, "missing_shards": services.audit.missing_shards,
-        "oldest_store_s": services.replicator.oldest_store_s(),
+        "oldest_store_s": services.replicator.oldest_store_s(), "relied_s": services.replicator.relied_s(),
     }
     session.reply(wire.dump_json(encode(node_health(services)) | extra))
 

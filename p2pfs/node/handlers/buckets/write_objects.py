@@ -26,6 +26,7 @@ from p2pfs.crypt.segments import KEY_BYTES
 from p2pfs.net.handler_session import Session
 from p2pfs.node.buckets.encryption import encrypt_small, new_metadata
 from p2pfs.node.content.bucket_parity import bucket_policies, bucket_policy
+from p2pfs.node.content.commit_uploads import await_row, commit_uploads
 from p2pfs.node.content.ingest_setup import new_ingest, run_ingest
 from p2pfs.node.content.replicate_and_pin import ensure_replicated, renew_leases
 from p2pfs.node.handlers.requests import find_plain
@@ -43,7 +44,24 @@ def write(services: Services, session: Session, line: Line) -> None:
 
     An object without a transaction names its bucket instead. Errors are reported separately for each object.
     """
-    with read_objects(services, session, line.length) as (changes, contents):
+    with services.replicator.uncommitted.holding() as since:
+        results, pending = _store_batch(services, session, line.length, since)
+    changes = [change for _, change in pending]
+    outcomes = commit_uploads(services, changes, lambda: services.proposer.commit_all(changes)) if changes else []
+    for (result, _), outcome in zip(pending, outcomes, strict=True):
+        try:
+            check_outcome(outcome)
+            result["outcome"] = outcome
+        except (errors.NoSpace, errors.ReadOnly) as error:
+            result["error"] = [error.token, str(error)]
+    session.reply(wire.dump_json(results))
+
+
+def _store_batch(
+    services: Services, session: Session, length: int, since: float
+) -> tuple[list[dict[str, Any]], list[tuple[dict[str, Any], Txn]]]:
+    """Return the result of each object, and those of the objects with a transaction together with that."""
+    with read_objects(services, session, length) as (changes, contents):
         services.replicated_catalog.check_space()
         services.raft_cluster.ensure_ledger()
         buckets = list(map(_bucket_of, changes))
@@ -59,19 +77,13 @@ def write(services: Services, session: Session, line: Line) -> None:
             result = {"cid": str(cid), "replicas": len(stored.holders)}
             if policy.is_coded:
                 result |= redundancy_fields(policy, Coding(policy))
+            await_row(services, result, since, policy.replicas)
             if not isinstance(change, str | None):
                 pending.append((result, _with_content(Txn.from_wire(change), result)))
         except errors.P2pfsError as error:
             result = {"error": [error.token, str(error)]}
         results.append(result)
-    outcomes = services.proposer.commit_all([change for _, change in pending]) if pending else []
-    for (result, _), outcome in zip(pending, outcomes, strict=True):
-        try:
-            check_outcome(outcome)
-            result["outcome"] = outcome
-        except (errors.NoSpace, errors.ReadOnly) as error:
-            result["error"] = [error.token, str(error)]
-    session.reply(wire.dump_json(results))
+    return results, pending
 
 
 @contextlib.contextmanager
@@ -188,6 +200,12 @@ def _new_object(key: str, cid: CID, size: int, blocks: int, etag: str) -> Object
 
 def put_objects(services: Services, session: Session, line: Line) -> None:
     """PUTOBJECTS: store small contents as objects, sharing fsyncs and Raft rounds. After an error, some may exist."""
+    with services.replicator.uncommitted.holding():
+        services.objects.put(line.args[0], _store_objects(services, session, line))
+    session.reply()
+
+
+def _store_objects(services: Services, session: Session, line: Line) -> list[Object]:
     backend, bucket = services.objects, line.args[0]
     with read_objects(services, session, line.length) as (keys, contents):
         if not all(isinstance(key, str) and key for key in keys) or not 0 < len(keys) == len(set(keys)):
@@ -212,8 +230,7 @@ def put_objects(services: Services, session: Session, line: Line) -> None:
             new = _new_object(key, cid, len(block), 1, hashlib.md5(data, usedforsecurity=False).hexdigest())
             metadata = new_metadata(services.master_keys, settings, object_keys[key], len(data)) if object_keys else {}
             objects.append(new.replace(encryption=metadata, **redundancy))
-    backend.put(bucket, objects)
-    session.reply()
+    return objects
 
 
 def check_key(services: Services, session: Session, cid: CID, stored_size: int, key: bytes) -> int:

@@ -17,6 +17,7 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.net.handler_session import Session
 from p2pfs.node.content.bucket_parity import bucket_policy
+from p2pfs.node.content.commit_uploads import await_row
 from p2pfs.node.content.ingest_setup import new_ingest, run_ingest
 from p2pfs.node.services import Services
 from p2pfs.node.stripes.joined_map import JoinedMap
@@ -56,9 +57,10 @@ def compose(services: Services, session: Session, line: Line) -> None:
             joined.add(root, coding)
         coding = joined.finish()
         ingest.join()
-    session.reply(wire.dump_json({
-        "cid": str(link.cid), "size": link.size, "blocks": leaves + ingest.blocks, **redundancy_fields(policy, coding),
-    }))
+        receipt = {"cid": str(link.cid), "size": link.size, "blocks": leaves + ingest.blocks}
+        receipt |= redundancy_fields(policy, coding)
+        await_row(services, receipt, ingest.relied_since, policy.replicas)
+    session.reply(wire.dump_json(receipt))
 
 
 def _leaves(services: Services, parts: list[tuple[CID, int]]) -> Iterator[DagLink]:

@@ -11,6 +11,7 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.net.server import Session
 from p2pfs.node.content.bucket_parity import bucket_policy
+from p2pfs.node.content.commit_uploads import await_row
 from p2pfs.node.content.ingest_setup import (
     coding_fields,
     new_ingest,
@@ -19,6 +20,7 @@ from p2pfs.node.content.ingest_setup import (
     run_ingest,
     written_replicas,
 )
+from p2pfs.node.content.redundancy_policy import requested_policy
 from p2pfs.node.content.replicate_and_pin import publish_pins, renew_leases
 from p2pfs.node.content.store_records import RecordParser
 from p2pfs.node.handlers.requests import check_pin_name, effective_rights, read_options
@@ -34,7 +36,8 @@ def store(services: Services, session: Session, line: Line) -> None:
     check_pin_name(services, session.title)
     services.replicated_catalog.check_space()
     intake = new_intake(services, session)
-    ingest = intake.ingest = new_ingest(services, options, _policy_of_bucket(services, options))
+    policy = _policy_of_bucket(services, options) or requested_policy(services, options)
+    ingest = intake.ingest = new_ingest(services, options, policy)
     with run_ingest(session, ingest):
         _preload_previous_version(services, options.get("name", ""))
         parser = RecordParser(session, ingest, intake, options.get("sha256", True))
@@ -52,6 +55,8 @@ def store(services: Services, session: Session, line: Line) -> None:
             receipt["checksums"] = parser.checksums
         if not options.get("pinned", True):
             ingest.commit()
+            if not options.get("dry_run"):
+                await_row(services, receipt, ingest.relied_since, policy.replicas)
         elif not options.get("dry_run"):
             pin = new_pin(services, link, ingest.blocks, options, sha256)
             publish_pins(services, ingest, [pin], effective_rights(session, options))

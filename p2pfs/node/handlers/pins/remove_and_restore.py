@@ -127,9 +127,10 @@ def _write_tombstones(services: Services, request: RemoveRequest, pins: Iterable
 
 def restore(services: Services, session: Session, line: Line) -> None:
     """RESTORE: pin again the newest removed version of a name, or every removed pin of a CID."""
-    records = _with_stripes(services, session, find_to_restore(services, line.args[0]))
+    with services.replicator.uncommitted.holding() as since:
+        records = _with_stripes(services, session, find_to_restore(services, line.args[0]))
     ingest = new_ingest(services, {"replicas": max(pin.replicas for pin in records)})
-    with run_ingest(session, ingest):
+    with services.replicator.uncommitted.holding(since), run_ingest(session, ingest):
         for root in {pin.cid for pin in records if pin.coding is None}:
             ensure_replicated(services, ingest, root)
         renew_leases(services, ingest)

@@ -1,0 +1,91 @@
+"""Protects the content of a gateway's upload from the end of its store until its row is committed."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.meta.ledger import Txn
+from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.core.stripes import stripe_map
+from p2pfs.node.content.ingest_setup import new_ingest, open_ingest
+from p2pfs.node.content.replicate_and_pin import ensure_quorum
+from p2pfs.node.meta.proposer import Outcome
+from p2pfs.node.services import Services
+from p2pfs.node.stripes.coded_ingest import CodedIngest
+from p2pfs.node.transfer.block_leases import interval_s
+from p2pfs.node.transfer.uncommitted import Content, Upload
+
+
+def await_row(services: Services, fields: Mapping[str, Any], since: float, replicas: int) -> Upload:
+    """Note content that was stored without a pin, by the fields of its receipt. Call this before its store ends."""
+    content = Content(fields["cid"], fields.get("coding", ""))
+    return services.replicator.uncommitted.add(content, since, replicas, services.cluster.order(0))
+
+
+def commit_uploads(services: Services, changes: Sequence[Txn], commit: Callable[[], list[Outcome]]) -> list[Outcome]:
+    """Call `commit` for these changes. Raises TooFewNodes if an upload that they name has lost its copies meanwhile."""
+    uncommitted = services.replicator.uncommitted
+    contents = [list(_contents(it)) if uncommitted else [] for it in changes]
+    uploads: dict[Content, Upload] = {}
+    with contextlib.ExitStack() as stack:
+        lapsed = set()
+        for content in itertools.chain(*contents):
+            upload, has_counted = uncommitted.find(content)
+            if upload is not None:
+                uploads[content] = upload
+                stack.enter_context(uncommitted.holding(upload.since) if has_counted else uncommitted.holding())
+                lapsed.update([] if has_counted else [content])
+        for content, upload in uploads.items():
+            if content in lapsed or _is_outdated(services, upload, 1):
+                uploads[content] = _confirm(services, content, upload)
+        outcomes = commit()
+        for named, outcome in zip(contents, outcomes, strict=True):
+            for content in named if isinstance(outcome, int) else ():
+                # While this node was frozen or cut off, the others waited only for as long as a lease lasts.
+                if content in uploads and _is_outdated(services, uploads[content], 2):
+                    _confirm(services, content, uploads[content])
+                uncommitted.remove(content)
+    return outcomes
+
+
+def _contents(change: Txn) -> Iterator[Content]:
+    for _, value in change.rows:
+        if value and '"cid"' in value:
+            with contextlib.suppress(ValueError, KeyError):
+                fields = json.loads(value)
+                yield Content(str(fields["cid"]), str(fields.get("coding", "")))
+
+
+def _is_outdated(services: Services, upload: Upload, intervals: int) -> bool:
+    """Return whether its leases are due, or a member may have left with its copies."""
+    is_due = time.monotonic() - upload.ended_at > intervals * interval_s(services.config.storage.gc_grace)
+    return is_due or upload.placement != services.cluster.order(0)
+
+
+def _confirm(services: Services, content: Content, upload: Upload) -> Upload:
+    """Renew all blocks, and make them as durable as a store does. Return the upload as if it had just ended."""
+    coding, replicas = Coding.parse(content.coding) if content.coding else None, upload.replicas
+    ingest = new_ingest(services, {}, coding.policy if coding and coding.map else Redundancy.of_replicas(replicas))
+    striped: set[Multihash] = set()
+    try:
+        with open_ingest(ingest):
+            if coding and coding.map and isinstance(ingest, CodedIngest):
+                services.stripes.preload(coding.map)
+                ingest.confirm_map(coding.map)
+                for cid, block in stripe_map.walk(services.fetcher.branch, [coding.map]):
+                    striped.update(leaf for it in block.stripes for leaf in it.leaves)
+                    ensure_quorum(services, ingest, [cid])
+            blocks = services.reader.block_cids(CID.parse(content.cid))
+            ensure_quorum(services, ingest, (it for it in blocks if it.multihash not in striped))
+            return await_row(services, content._asdict(), ingest.relied_since, replicas)
+    except (errors.NotFound, errors.Corrupt) as error:
+        services.replicator.uncommitted.refuse(content, upload)
+        raise errors.TooFewNodes("some blocks of this upload were lost before its commit; store it again") from error

@@ -1,0 +1,113 @@
+"""Tracks the writes whose blocks are stored, and whose rows or pins are not committed yet.
+
+They rely on their copies as a running store does, so `node/repair/oldest_upload.py` counts them as running. Content
+that waits too long for its gateway stops counting, and is confirmed again if a row for it comes after all.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import math
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import NamedTuple
+
+IDLE_S = 5.0
+"""Content stops counting when no commit was tried for this long. A shorter time would only cost more confirmations."""
+MAX_LAPSED = 20_000
+"""Nearly all of them are uploads that were refused or abandoned. The oldest are forgotten."""
+
+
+class Content(NamedTuple):
+    """The `cid` and `coding` of a row. The coding is empty for replicas."""
+
+    cid: str
+    coding: str
+
+
+@dataclass(slots=True, eq=False)
+class Upload:
+    """Content that was stored for a row. Times are monotonic."""
+
+    since: float
+    """The copies that it counts on were written or renewed after this."""
+    replicas: int
+    placement: object
+    """A sample of the placement at the end of its store."""
+    ended_at: float
+    active_at: float
+    writers: int
+    """How many uploads of this content it stands for."""
+
+
+class Uncommitted:
+    """No method blocks, so a lapse and the start of a commit cannot overlap."""
+
+    def __init__(self) -> None:
+        self._holds: dict[object, float] = {}
+        self._waiting: collections.OrderedDict[Content, Upload] = collections.OrderedDict()
+        """By `active_at`."""
+        self._lapsed: collections.OrderedDict[Content, Upload] = collections.OrderedDict()
+        self._undecided: collections.deque[tuple[float, float]] = collections.deque()
+        """Until when each commit with an unknown outcome counts, and from when."""
+
+    def __bool__(self) -> bool:
+        return bool(self._waiting or self._lapsed)
+
+    @contextlib.contextmanager
+    def holding(self, since: float = math.inf) -> Iterator[float]:
+        """Count as a store that runs during the `with` block, and began now or at `since`. Yields that time."""
+        self._holds[key := object()] = since = min(since, time.monotonic())
+        try:
+            yield since
+        finally:
+            del self._holds[key]
+
+    def add(self, content: Content, since: float, replicas: int, placement: object) -> Upload:
+        """Note content whose store is about to end. It replaces an earlier upload, whose copies it has confirmed."""
+        self._lapse(now := time.monotonic())
+        earlier = self._waiting.pop(content, None) or self._lapsed.pop(content, None)
+        self._waiting[content] = Upload(since, replicas, placement, now, now, 1 + (earlier.writers if earlier else 0))
+        return self._waiting[content]
+
+    def refuse(self, content: Content, upload: Upload) -> None:
+        """Count a refused commit. It may have been about an object with the same content, which must stay deletable."""
+        upload.writers -= 1
+        if upload.writers <= 0:
+            self.remove(content)
+
+    def remove(self, content: Content) -> None:
+        """Forget content that a committed row protects."""
+        self._waiting.pop(content, None)
+        self._lapsed.pop(content, None)
+
+    def find(self, content: Content) -> tuple[Upload | None, bool]:
+        """Return any upload of this content, and whether it has counted all along. If so, it counts for longer."""
+        self._lapse(now := time.monotonic())
+        if (upload := self._waiting.get(content)) is None:
+            return self._lapsed.get(content), False
+        upload.active_at = now
+        self._waiting.move_to_end(content)
+        return upload, True
+
+    def keep_counting(self, since: float, seconds: float) -> None:
+        """Count a commit whose outcome is unknown. It was not acknowledged, but its row may still appear."""
+        self._lapse(now := time.monotonic())
+        self._undecided.append((now + seconds, max(since, now - seconds)))  # or each would prolong the one before
+
+    def oldest_start(self) -> float:
+        """Return the earliest time from which a write relies on its copies, or infinity."""
+        self._lapse(time.monotonic())
+        starts = *self._holds.values(), *(it.since for it in self._waiting.values())
+        return min((*starts, *(since for _, since in self._undecided)), default=math.inf)
+
+    def _lapse(self, now: float) -> None:
+        while self._waiting and next(iter(self._waiting.values())).active_at < now - IDLE_S:
+            content, upload = self._waiting.popitem(last=False)
+            self._lapsed[content] = upload
+        while len(self._lapsed) > MAX_LAPSED:
+            self._lapsed.popitem(last=False)
+        while self._undecided and self._undecided[0][0] < now:
+            self._undecided.popleft()
