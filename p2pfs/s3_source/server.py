@@ -20,7 +20,14 @@ from xml.etree.ElementTree import Element
 from p2pfs import errors
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.xml_documents import MAX_BYTES, read, value_at
-from p2pfs.s3_source.back_off import TRANSIENT_BASE_S, SharedBackOff, back_off_s, retry_after_s
+from p2pfs.s3_source.back_off import (
+    MAX_BACK_OFF_S,
+    THROTTLED_BASE_S,
+    TRANSIENT_BASE_S,
+    SharedBackOff,
+    back_off_s,
+    retry_after_s,
+)
 
 CONNECT_S, STALL_S = 10.0, 60.0
 MAX_FAILURES, MAX_THROTTLED = 5, 10
@@ -145,12 +152,16 @@ class Server:
                     return response
                 with contextlib.closing(response):
                     failure, asked_s = _refusal(response), retry_after_s(response.headers)
-            if failure.is_throttled:
+            # This code may mean overload, or that one object is lost, which must not hold up the others.
+            waits_alone = failure.code == "ServiceUnavailable" and asked_s <= MAX_BACK_OFF_S
+            if failure.is_throttled and not waits_alone:
                 throttled += 1
                 self._back_off.throttle(time.monotonic(), pauses, asked_s, random.random())
             elif not failure.status or failure.status in TRANSIENT or failure.code in TRANSIENT_CODES:
                 failures += 1
-                time.sleep(back_off_s(TRANSIENT_BASE_S, failures, random.random()))
+                least_s, base_s = (asked_s, THROTTLED_BASE_S) if waits_alone else (0.0, TRANSIENT_BASE_S)
+                if failures < MAX_FAILURES:
+                    time.sleep(least_s + back_off_s(base_s, failures, random.random()))
             else:
                 self._back_off.succeed(time.monotonic(), pauses)
                 raise failure

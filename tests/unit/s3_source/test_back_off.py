@@ -74,7 +74,9 @@ def server(monkeypatch):
     return server
 
 
-@pytest.mark.parametrize(("status", "code"), [(503, "SlowDown"), (503, ""), (429, ""), (400, "Throttling")])
+@pytest.mark.parametrize(("status", "code"), [
+    (503, "SlowDown"), (503, ""), (429, ""), (400, "Throttling"), (503, "ServiceUnavailable"),
+])
 def test_throttled_requests_wait_as_long_as_they_are_asked_to(server, status: int, code: str) -> None:
     server.respond = lambda _: (status, code, {"retry-after": "30"}) if len(server.sent) < 6 else (200, "", {})
     server.get("docs")
@@ -105,3 +107,14 @@ def test_a_throttled_acl_is_a_failure_and_no_omission(server) -> None:
     with pytest.raises(Failed, match="SlowDown"):
         SourceBucket(server, BucketInfo("docs", 0, 1), omissions).inspect(Version("a", "null", 1, "", 0, False))
     assert not omissions.lines()
+
+
+def test_an_unavailable_object_waits_alone(server) -> None:
+    """p2pfs answers so for lost content."""
+    server.respond = lambda it: (503, "ServiceUnavailable", {"retry-after": "1"}) if "lost" in it else (200, "", {})
+    with pytest.raises(Failed, match="ServiceUnavailable"):
+        server.get("docs/lost")
+    assert len(server.sent) == 6 and 4 <= server.sent[-1] < 20
+    for _ in range(10):
+        server.get("docs/intact")
+    assert server.sent[-1] == server.sent[4]
