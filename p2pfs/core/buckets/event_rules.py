@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
+from urllib.parse import quote_plus, unquote_plus
 
 from p2pfs import errors
 
@@ -14,6 +15,7 @@ MAX_TARGETS = 8
 MAX_ID_CHARS = 255
 KINDS = ("Queue", "Topic", "CloudFunction")
 """The kinds of rules in S3's XML. They all lead to a webhook."""
+FILTER_NAMES = ("prefix", "suffix")
 NAMES = (
     *(f"ObjectCreated:{how}" for how in ("Put", "Post", "Copy", "CompleteMultipartUpload")),
     *(f"{why}:{how}" for why in ("ObjectRemoved", "LifecycleExpiration") for how in ("Delete", "DeleteMarkerCreated")),
@@ -79,6 +81,38 @@ def is_arn(text: str) -> bool:
     return bool(_ARN.fullmatch(text))
 
 
+def decoded(rule: Rule) -> Rule:
+    """Return a rule with literal filters. Amazon's are URL-encoded, and MinIO's are not."""
+    return rule if rule.is_minio else rule._replace(prefix=_decode(rule.prefix), suffix=_decode(rule.suffix))
+
+
+def _decode(text: str) -> str:
+    try:
+        return unquote_plus(text, errors="strict")
+    except UnicodeDecodeError:  # as in `50%cafe`, which can only be literal
+        return text
+
+
+def spellings(rules: list[Rule]) -> dict[str, str]:
+    """Return the value of `BucketInfo.notification_spellings`."""
+    return {
+        f"{name} {rule.id}": getattr(rule, name) for rule in rules for name in FILTER_NAMES
+        if getattr(rule, name) != getattr(decoded(rule), name)
+    }
+
+
+def as_written(rule: Rule, known: object) -> Rule:
+    """Undo `decoded`, given the `spellings`. Even without them, the result means the same if it is put again."""
+    def spell(name: str, literal: str) -> str:
+        candidates = (known.get(f"{name} {rule.id}") if isinstance(known, dict) else None, literal)
+        fitting = (it for it in candidates if isinstance(it, str) and _decode(it) == literal)
+        return next(fitting, quote_plus(literal, safe="/", errors="replace"))
+
+    if rule.is_minio:
+        return rule
+    return rule._replace(prefix=spell("prefix", rule.prefix), suffix=spell("suffix", rule.suffix))
+
+
 def rules_of(settings: dict[str, Any]) -> list[Rule]:
     """Return the rules in a bucket's settings. Raises Malformed, as those from a backup may be anything."""
     try:
@@ -88,6 +122,13 @@ def rules_of(settings: dict[str, Any]) -> list[Rule]:
     if len(rules) > MAX_RULES or not all(map(_is_valid, rules)) or len({it.target for it in rules}) > MAX_TARGETS:
         raise errors.Malformed("the bucket's notification rules are invalid")
     return rules
+
+
+def effective_rules(settings: dict[str, Any]) -> list[Rule]:
+    """Return `rules_of`, and then those again that were written differently: `c++/` may be meant literally."""
+    rules = rules_of(settings)
+    written = (as_written(it, settings.get("notification_spellings")) for it in rules)
+    return [*rules, *(it for it in written if it not in rules)]
 
 
 def _is_valid(rule: Rule) -> bool:

@@ -108,7 +108,7 @@ def move_before(reader: LedgerReader, target: str, slots: Sequence[int], end: in
 def bucket_rules(value: str | None) -> Sequence[Rule]:
     """Return the rules in the value of a bucket's row. Invalid ones emit nothing, and must not stop writes."""
     with contextlib.suppress(errors.Malformed):
-        return event_rules.rules_of(json.loads(value or "{}"))
+        return event_rules.effective_rules(json.loads(value or "{}"))
     return ()
 
 

@@ -6,10 +6,20 @@ import itertools
 import secrets
 from collections.abc import Collection
 from typing import Any
-from urllib.parse import quote_plus, unquote_plus
 from xml.etree.ElementTree import Element
 
-from p2pfs.core.buckets.event_rules import KINDS, MAX_ID_CHARS, MAX_RULES, MAX_TARGETS, Rule, is_arn
+from p2pfs.core.buckets.event_rules import (
+    FILTER_NAMES,
+    KINDS,
+    MAX_ID_CHARS,
+    MAX_RULES,
+    MAX_TARGETS,
+    Rule,
+    as_written,
+    decoded,
+    is_arn,
+    spellings,
+)
 from p2pfs.core.features import Feature
 from p2pfs.core.meta.ledger import MAX_KEY_BYTES
 from p2pfs.gateway.buckets.error_codes import S3Error
@@ -20,7 +30,6 @@ from p2pfs.gateway.s3.xml_documents import read, value_at
 SKIP_VALIDATION = "x-amz-skip-destination-validation"
 MC_DEFAULT = {"s3:ObjectCreated:*", "s3:ObjectRemoved:*", "s3:ObjectAccessed:*"}
 """What `mc event add` sends without `--event`. Only this set may name reads, which are never reported."""
-_FILTER_NAMES = ("prefix", "suffix")
 _FILTER = "Filter/S3Key/FilterRule"
 _ELEMENTS = " ".join(
     f"{kind}Configuration{path}" for kind in KINDS for path in (
@@ -34,10 +43,7 @@ def configuration(request: S3Request) -> S3Response:
     """Handle GetBucketNotificationConfiguration and PutBucketNotificationConfiguration."""
     bucket = request.backend.bucket(request.bucket)
     if request.method == "GET":
-        firsts: dict[str, Rule] = {}
-        for it in bucket.notifications:
-            firsts.setdefault(it["id"], Rule(**it))
-        rules = [as_written(it, bucket.notification_spellings) for it in firsts.values()]
+        rules = [as_written(Rule(**it), bucket.notification_spellings) for it in bucket.notifications]
         return xml_response("NotificationConfiguration", list(map(_element, rules)))
     if request.headers.get(SKIP_VALIDATION, "false").lower() not in ("true", "false"):
         raise _invalid(f"{SKIP_VALIDATION} must be true or false", SKIP_VALIDATION, request.headers[SKIP_VALIDATION])
@@ -50,48 +56,8 @@ def configuration(request: S3Request) -> S3Response:
 
 
 def bucket_fields(rules: list[Rule]) -> dict[str, Any]:
-    """Return the fields of `BucketInfo` for rules as they were written. Raises S3Error.
-
-    A filter such as `c++/` may be meant literally, so a rule that decoding changes is stored a second time, as it was
-    written. Every version matches both alike, and only a webhook's first matching rule sends an event.
-    """
-    stored = [*map(decoded, rules), *(it for it in rules if it != decoded(it))]
-    if len(stored) > MAX_RULES:
-        raise S3Error("InvalidArgument", f"A bucket may have up to {MAX_RULES} notification configurations, and one "
-                                         "with + or % in a filter counts twice")
-    return {"notifications": [it._asdict() for it in stored], "notification_spellings": spellings(rules)}
-
-
-def decoded(rule: Rule) -> Rule:
-    """Return a rule with literal filters. Amazon's are URL-encoded, and MinIO's are not."""
-    return rule if rule.is_minio else rule._replace(prefix=_decode(rule.prefix), suffix=_decode(rule.suffix))
-
-
-def _decode(text: str) -> str:
-    try:
-        return unquote_plus(text, errors="strict")
-    except UnicodeDecodeError:  # as in `50%cafe`, which can only be literal
-        return text
-
-
-def spellings(rules: list[Rule]) -> dict[str, str]:
-    """Return the value of `BucketInfo.notification_spellings`."""
-    return {
-        f"{name} {rule.id}": getattr(rule, name) for rule in rules for name in _FILTER_NAMES
-        if getattr(rule, name) != getattr(decoded(rule), name)
-    }
-
-
-def as_written(rule: Rule, known: object) -> Rule:
-    """Undo `decoded`, given the `spellings`. Even without them, the result means the same if it is put again."""
-    def spell(name: str, literal: str) -> str:
-        candidates = (known.get(f"{name} {rule.id}") if isinstance(known, dict) else None, literal)
-        fitting = (it for it in candidates if isinstance(it, str) and _decode(it) == literal)
-        return next(fitting, quote_plus(literal, safe="/"))
-
-    if rule.is_minio:
-        return rule
-    return rule._replace(prefix=spell("prefix", rule.prefix), suffix=spell("suffix", rule.suffix))
+    """Return the fields of `BucketInfo` for rules as they were written."""
+    return {"notifications": [decoded(it)._asdict() for it in rules], "notification_spellings": spellings(rules)}
 
 
 def _check_targets(rules: list[Rule], known: Collection[str]) -> None:
@@ -144,7 +110,7 @@ def _read_filter(item: Element) -> dict[str, str]:
     filters: dict[str, str] = {}
     for it in item.iterfind(_FILTER):
         name, value = value_at(it, "Name").lower(), it.findtext("Value", "")
-        if name not in _FILTER_NAMES:
+        if name not in FILTER_NAMES:
             raise _invalid("filter rule name must be either prefix or suffix", "Name", name)
         if name in filters:
             raise _invalid(f"Cannot specify more than one {name} rule in a filter", "Name", name)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from p2pfs.core.buckets.event_rules import Rule
+from p2pfs.core.buckets.event_rules import Rule, as_written, decoded, spellings
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.handlers.notifications import as_written, decoded, read_rules, spellings
+from p2pfs.gateway.s3.handlers.notifications import read_rules
 
 
 def rule(events: str = "ObjectCreated:*", *filters: str, target: str = "p2pfs:sqs::a", more: str = "") -> str:
