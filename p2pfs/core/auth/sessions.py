@@ -53,7 +53,10 @@ class Session(NamedTuple):
     def name(self) -> str:
         """Its `Principal.session_name`."""
         claims = self.claims
-        return claims.nonce.partition(" ")[2] or claims.user or (self.access_key if claims.audience == "s3" else "")
+        provider, slash, _ = claims.user.partition("/")
+        if slash:  # before 0.9 there is no subject, and a person's name could be chosen to be another's subject
+            return claims.nonce.partition(" ")[2] or f"{provider}/{self.access_key}"
+        return claims.user or (self.access_key if claims.audience == "s3" else "")
 
     def principal(self, parent: Principal) -> Principal:
         """Return its holder, given the access key."""
