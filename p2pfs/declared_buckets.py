@@ -89,8 +89,9 @@ class DeclaredBucket:
             return {"policy": ""}
         if text.lower() == "public":
             text = public_policy(self.bucket.name)
-        parse_json(text, "public, none")
-        policies.validate(text, self.bucket.name, self._role_of)
+        if text != self.bucket.policy:  # an earlier version may have accepted what is refused now
+            parse_json(text, "public, none")
+            policies.validate(text, self.bucket.name, self._role_of)
         public_access.check_policy(self.bucket, text)
         return {"policy": text}
 

@@ -222,6 +222,7 @@ def upload(name: str, value: str, **more: str) -> tuple[Any, ...]:
     *(upload(f"x-amz-grant-{it}", "id=p2pfs") for it in ("full-control", "read", "read-acp", "write", "write-acp")),
     upload("x-amz-server-side-encryption", "AES256"), upload("x-amz-server-side-encryption-aws-kms-key-id", "a"),
     upload("x-amz-server-side-encryption-customer-algorithm", "AES256"),
+    upload("x-amz-meta-a", "b"), upload("x-amz-tagging", "a=b"), upload("x-amz-object-lock-legal-hold", "ON"),
     ("CreateBucket", "StringEquals", "s3:x-amz-object-ownership", "ObjectWriter", "PUT", "", {},
      {"x-amz-object-ownership": "ObjectWriter"}),
     # IAM gives these keys no value for these actions.
@@ -243,17 +244,18 @@ def test_the_keys_of_s3(
     assert site.signers["key"]("PUT", f"/{bucket}/plain").status == 200 or action == "*" or "Not" in operator
 
 
-def test_a_presigned_url_has_an_unsigned_payload(site: Site) -> None:
+@pytest.mark.parametrize(("operator", "value", "others"), [
+    ("StringEquals", "UNSIGNED-PAYLOAD", set()), ("Null", "true", {"anonymous", "key login", "single sign-on"}),
+])
+def test_a_deny_of_presigned_urls(site: Site, operator: str, value: str, others: set[str]) -> None:
     bucket = site.bucket("k")
-    site.deny(bucket, "GetObject", {"StringEquals": {"s3:x-amz-content-sha256": "UNSIGNED-PAYLOAD"}})
+    site.deny(bucket, "GetObject", {operator: {"s3:x-amz-content-sha256": value}})
     port, target = site.signers["key"].signed_url("GET", f"/{bucket}/k")
-    assert (send(port, "GET", target).status, site.denied(bucket, "k")) == (403, set())
+    assert (send(port, "GET", target).status, site.denied(bucket, "k")) == (403, others)
 
 
 @pytest.mark.parametrize(("effect", "action", "operator", "key"), [
-    *(("Deny", "PutObject", "StringEquals", f"s3:x-amz-{it}") for it in (
-        "meta-a", "tagging", "tagging-directive", "object-lock-mode", "object-lock-legal-hold",
-    )),
+    ("Deny", "PutObject", "StringEquals", "s3:x-amz-misspelled"),
     ("Deny", "GetObject DeleteObject", "StringEquals", "s3:ExistingObjectTag/a"),
     ("Allow", "PutObject", "StringNotEquals", "s3:ExistingObjectTag/a"),
     ("Deny", "ListBucketMultipartUploads", "StringEquals", "s3:prefix"),

@@ -35,11 +35,11 @@ _KEYS = re.compile(
     "|object-lock-(mode|legal-hold|retain-until-date|remaining-retention-days)|x-amz-.+)"
 )
 _HEADER_KEYS = re.compile(
-    "s3:x-amz-(acl|content-sha256|copy-source|grant-(full-control|read|read-acp|write|write-acp)"
-    "|metadata-directive|object-ownership|storage-class"
+    "s3:x-amz-(acl|content-sha256|copy-source|grant-(full-control|read|read-acp|write|write-acp)|meta-.+|tagging"
+    "|(metadata|tagging)-directive|object-lock-(mode|legal-hold|retain-until-date)|object-ownership|storage-class"
     "|server-side-encryption(-aws-kms-key-id|-customer-algorithm)?|website-redirect-location)"
 )
-"""The `s3:x-amz-` keys of new policies, which are those that IAM defines. A stored policy may name any header."""
+"""The `s3:x-amz-` keys of new policies, so that a misspelled one is refused. A stored policy may name any header."""
 _IDENTITY_KEYS = frozenset(("aws:username", "aws:userid", "aws:principalarn"))
 _VARIABLE = re.compile(r"\$\{([^}]*)\}")
 _DEFAULT = re.compile(r"\s*(.*?)\s*,\s*'(.*)'\s*")

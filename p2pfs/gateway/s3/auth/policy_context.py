@@ -115,9 +115,9 @@ class AccessCheck(NamedTuple):
             if detail == "max-keys" and detail not in query and self.action in ("ListBucket", "ListBucketVersions"):
                 return one_of(DEFAULT_MAX_KEYS, None)  # omitting it must not evade a limit
             return query.get(detail) if self.action in LISTINGS else None
-        if detail == "x-amz-content-sha256":  # a presigned URL has no such header
+        if detail == "x-amz-content-sha256":  # a presigned URL lacks the header, and a stored Deny may count on that
             is_signed = request.principal.access_key and request.claim and not request.form
-            return request.headers.get(detail, UNSIGNED_PAYLOAD if is_signed else None)
+            return request.headers.get(detail, one_of(UNSIGNED_PAYLOAD, None) if is_signed else None)
         if detail == "x-amz-server-side-encryption-customer-algorithm":
             return request.headers.get(detail)
         if not self.action.startswith(("Put", "Create", "Bypass")) or self._is_deletion():
