@@ -19,7 +19,9 @@ KnownKeys = Mapping[str, Collection[str]]
 """The valid keys of each section. `cluster NAME` matches [cluster work], [cluster home] and so on."""
 
 _SETTING = re.compile(r"([^=:]*)[=:](.*)")
-_HEADER = re.compile(r"\[([^]]+)\][\s,]*(.*)")
+_HEADER = re.compile(r"\[([^]]+)\](.*)")
+_AFTER_HEADER = re.compile(r"[^\w#;/]*(?:[#;]|//|$)")
+"""Punctuation or a comment, which cannot be meant as a setting."""
 _JSON_LINE = re.compile(r'[]{}"]|\[\s*(?:[{"]|$)')
 QUOTES = ('""', "''", "“”", "„“", "\u2018\u2019", "«»")
 PADDING = " \t\r\n\xa0\ufeff"
@@ -94,7 +96,7 @@ def parse_sections(text: str, path: str, known: KnownKeys) -> dict[str, dict[str
                 raise errors.ConfigError(f"{location}: {OWN_LINE_HINT}")
             values[name].append(content)
         elif match := _HEADER.match(content):
-            if match[2][:1] not in ("", "#", ";"):
+            if not _AFTER_HEADER.match(match[2]):
                 raise errors.ConfigError(f"{location}: text follows the header; {OWN_LINE_HINT}")
             section, name = _section(match[1], sections, location, known), ""
             sections[section] = {}

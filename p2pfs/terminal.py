@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 import re
+import unicodedata
+
+
+def is_text(text: str) -> bool:
+    """Like `str.isprintable`, but accept every kind of space, such as the ideographic one."""
+    return all(char.isprintable() or unicodedata.category(char) == "Zs" for char in text)
 
 
 def printable(text: str) -> str:
     """Replace unprintable characters, except newlines, with `?`."""
-    return "".join(char if char.isprintable() or char == "\n" else "?" for char in text)
+    return "".join(char if char.isprintable() or char == "\n" or is_text(char) else "?" for char in text)
 
 
 def message(text: str) -> str:

@@ -18,7 +18,6 @@ _KNOWN = {
     "bucket NAME": [*SETTINGS["bucket"], *(it + FROM_FILE for it in DOCUMENTS)],
     "key NAME": [it + FROM_FILE if it == "secret" else it for it in SETTINGS["key"]],
 }
-_SECOND_SETTING = re.compile(rf"\s(?:{'|'.join(it for keys in _KNOWN.values() for it in keys)})\s*=", re.IGNORECASE)
 
 
 def read_declarations(path: str) -> list[Declaration]:
@@ -39,14 +38,14 @@ def parse_declarations(text: str, title: str, read: Callable[[str, str], str]) -
     declarations, size = [], 0
     for section, settings in sections.items():
         kind, _, name = section.partition(" ")
-        values = _values(settings, read)
+        values = _values(settings, _KNOWN[f"{kind} NAME"], read)
         declarations.append(Declaration("key" if kind == "key" else "bucket", ini.unquote(name), values))
         if (size := size + len(wire.dump_json(encode(declarations[-1])))) > MAX_BYTES:
             raise errors.ConfigError(f"the settings of {title} have more than {MAX_BYTES} bytes; split the file")
     return declarations
 
 
-def _values(settings: dict[str, ini.Setting], read: Callable[[str, str], str]) -> dict[str, str]:
+def _values(settings: dict[str, ini.Setting], known: list[str], read: Callable[[str, str], str]) -> dict[str, str]:
     values: dict[str, str] = {}
     for key, (text, location) in settings.items():
         name, text = key.removesuffix(FROM_FILE), ini.unquote(text.strip(ini.PADDING))
@@ -54,7 +53,7 @@ def _values(settings: dict[str, ini.Setting], read: Callable[[str, str], str]) -
             raise errors.ConfigError(f"{location}: give {name} or {name}{FROM_FILE}, not both")
         if key not in DOCUMENTS and ini.has_comment(text):
             raise errors.ConfigError(f"{location}: {ini.INLINE_COMMENT_HINT}")
-        if key not in DOCUMENTS and _SECOND_SETTING.search(text):
+        if key not in DOCUMENTS and re.search(rf"(?i)\s(?:{'|'.join(known)})\s*=", text):
             raise errors.ConfigError(f"{location}: {ini.OWN_LINE_HINT}")
         if text and name != key:  # messages do not quote the path, which may be the secret itself
             text = read(text, f"{key} of {location}").strip(ini.PADDING)

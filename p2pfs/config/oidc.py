@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 from p2pfs import errors, ini
 from p2pfs.config import list_syntax, value_types
 from p2pfs.config.value_types import Kind, is_url
+from p2pfs.terminal import is_text
 
 MAX_CHARS = 16_384
 FILES = ("secret_file", "ca_file", "jwks_file")
@@ -96,7 +97,7 @@ def _parse_entry(shape: type[Entry], name: str, *words: str) -> Entry:
     for field, _, value in (word.partition("=") for word in words):
         if field not in shape._fields[1:]:
             raise errors.UsageError(f"{name} has an unknown field; there are: {', '.join(shape._fields[1:])}")
-        if field in fields or not value or not re.sub(r"[^\S\x00-\x1f\x85]", " ", value).isprintable():
+        if field in fields or not value or not is_text(value):
             raise errors.UsageError(f"{name}: {field} needs one printable value")
         if ini.unquote(value) != value:  # it would silently match nobody
             raise errors.UsageError(f'{name}: {field} can only be quoted as {field}="a b"')

@@ -6,11 +6,14 @@ import json
 
 import pytest
 
+from devtools.harness.sessions import policy, statement
 from p2pfs import errors
 from p2pfs.client.apply_file import parse_declarations
 from p2pfs.config import loading
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.declared_buckets import DeclaredBucket
+from p2pfs.node.keys.key_rows import checked_fields
+from p2pfs.terminal import printable
 
 TAGS = {"TagSet": [{"Key": "a", "Value": "b"}]}
 
@@ -39,7 +42,7 @@ def test_a_node_refuses_a_misplaced_setting(text: str) -> None:
     assert "hidden" not in str(raised.value)
 
 
-@pytest.mark.parametrize("rest", [" # see [key two]", "; a comment", ",,", "\xa0"])
+@pytest.mark.parametrize("rest", [" # see [key two]", "; a comment", ",,", "\xa0", ":", " ----", " // ours"])
 def test_a_comment_may_follow_a_header(rest: str) -> None:
     assert declared(f"[key one]{rest}\nrole = read") == {"one": {"role": "read"}}
 
@@ -61,3 +64,23 @@ def test_a_tag_takes_what_s3_takes(value: str) -> None:
     assert bucket.bucket.tags == {value: value}
     with pytest.raises(errors.UsageError):
         bucket.set("tags", json.dumps({"TagSet": [{"Key": "a", "Value": "\0"}]}))
+
+
+def test_a_value_may_contain_the_name_of_another_kind_of_setting() -> None:
+    assert declared("[key one]\nname = team=web quota=small") == {"one": {"name": "team=web quota=small"}}
+
+
+@pytest.mark.parametrize("field", ["name", "prefix"])
+def test_a_key_takes_any_space_but_no_control_character(field: str) -> None:
+    assert checked_fields({"bucket": "abc", field: "営業\u3000部/"})[field] == printable("営業\u3000部/")
+    for char in "\n\t\x1b\x1c\x85\u2028\u202e":
+        with pytest.raises(errors.UsageError):
+            checked_fields({"bucket": "abc", field: f"a{char}b/"})
+
+
+def test_apply_keeps_a_stored_policy_that_would_be_refused_today() -> None:
+    condition = {"StringEquals": {"s3:ExistingObjectTag/keep": "yes"}}
+    text = policy(statement("Deny", "DeleteObject", "b/*", Principal="*", Condition=condition))
+    assert not DeclaredBucket(BucketInfo("b", 0, 1).replace(policy=text), lambda _: None, ()).set("policy", text)
+    with pytest.raises(errors.UsageError, match="does not apply"):
+        DeclaredBucket(BucketInfo("b", 0, 1), lambda _: None, ()).set("policy", text)

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, cast
 
 from p2pfs import errors
+from p2pfs.terminal import is_text
 
 if TYPE_CHECKING:
     from p2pfs.client import Client
@@ -48,16 +49,11 @@ def _collect(lookup: Callable[[], Iterable[str]], prefix: str) -> list[str]:
     """Return the distinct matching names that arrived before any error or timeout."""
     matches: dict[str, None] = {}
     with contextlib.suppress(errors.P2pfsError, OSError):
-        for name in itertools.islice(
-            (name for name in lookup() if name.startswith(prefix) and _is_printable(name)), MAX_CANDIDATES
+        for name in itertools.islice(  # shells print candidates unescaped
+            (name for name in lookup() if name and name.startswith(prefix) and is_text(name)), MAX_CANDIDATES
         ):
             matches[name] = None
     return list(matches)
-
-
-def _is_printable(name: str) -> bool:
-    """Reject names with control characters, because shells print candidates unescaped."""
-    return bool(name) and name.replace("\u3000", " ").replace("\u00a0", " ").isprintable()
 
 
 def _refs(client: NamesApi, prefix: str) -> Iterator[str]:

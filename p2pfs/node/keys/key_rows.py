@@ -13,6 +13,7 @@ from p2pfs.core.buckets.names import SCHEME, is_bucket_name
 from p2pfs.core.features import Feature, Versioned, require
 from p2pfs.core.ledger_merge import KEY, LIMITED_KEY, RESTRICTED_KEY, is_restricted
 from p2pfs.core.meta.ledger import MAX_KEY_BYTES, Row, RowKey
+from p2pfs.terminal import is_text
 
 _MAX_BUCKETS = 50
 _MAX_NAME_CHARS = 100
@@ -31,7 +32,7 @@ def checked_fields(given: Mapping[str, Any]) -> dict[str, Any]:
     buckets = _parse_buckets(given.get("bucket") or "")
     fields = {"bucket": ",".join(buckets)}
     if label := given.get("name"):
-        if not isinstance(label, str) or len(label) > _MAX_NAME_CHARS or not label.isprintable():
+        if not isinstance(label, str) or len(label) > _MAX_NAME_CHARS or not is_text(label):
             raise errors.UsageError(f"the name of a key can have up to {_MAX_NAME_CHARS} printable characters")
         fields["name"] = label
     if (prefix := given.get("prefix")) is not None:
@@ -71,7 +72,7 @@ def _parse_prefix(text: object, buckets: list[str]) -> str:
     if not buckets:
         raise errors.UsageError("a key with a prefix needs one or more buckets")
     prefix = text.removesuffix("/") + "/"
-    if prefix.startswith(("/", SCHEME)) or "*" in prefix or text != text.strip() or not prefix.isprintable():
+    if prefix.startswith(("/", SCHEME)) or "*" in prefix or text != text.strip() or not is_text(prefix):
         raise errors.UsageError(
             f"{text[:70]!r} is not a prefix; give a folder such as logs/loki/, without the bucket, a leading slash or *"
         )
