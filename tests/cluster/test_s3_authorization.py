@@ -310,13 +310,15 @@ def test_an_anonymous_reader_may_ask_for_a_download_of_the_same_type(server: Ser
     path = f"{server.bucket()}/a.png"
     server.admin("PUT", path, b"<script>", headers=PUBLIC)
     for value in ("attachment", "Attachment;", 'attachment; filename="my cat.PNG"', "attachment;filename=b.png",
-                  "attachment; filename=\"u.png\"; filename*=UTF-8''%C3%BC.png"):
+                  "attachment; filename=\"u.png\"; filename*=UTF-8''%C3%BC.png",
+                  "attachment; filename*=UTF-8''a%E3%80%80b.png"):
         query = {"response-content-disposition": value}
         assert server.anonymous("GET", path, query=query).headers["Content-Disposition"] == value
         assert server.anonymous("GET", path, query=query | {"response-content-type": "text/html"}).status == 400
     for value in ("inline", "attachment, inline", "attachment; filename=a.html", 'attachment; filename="a.exe"; x=.png',
                   "attachment; filename=a.png; filename*=UTF-8''a.exe", "attachment; filename*=UTF-8''a.exe%00.png",
-                  "attachment; filename=a.exe%00.png", "attachment; filename=a", "attachment; filename=a.exe .png"):
+                  "attachment; filename=a.exe%00.png", "attachment; filename=a", "attachment; filename=a.exe .png",
+                  ";attachment", 'attach; filename="a.png"ment', '; filename="a.png"attachment'):
         assert server.anonymous("GET", path, query={"response-content-disposition": value}).status == 400, value
 
 

@@ -25,9 +25,11 @@ from p2pfs.gateway.s3.object_responses import checksum_headers, require_content,
 from p2pfs.gateway.s3.ranges import select_range
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
+from p2pfs.terminal import is_text
 
 _OVERRIDES = {f"response-{lower}": name for lower, name in STORED_HEADERS.items()}
 _FILE_NAME = re.compile(r"""; *(?:filename=(?:"([^"]*)"|([^\s";,]+))|filename\*=utf-8''([^\s";,]+))""", re.IGNORECASE)
+_ATTACHMENT = re.compile(f" *attachment(?: *{_FILE_NAME.pattern})*[; ]*", re.IGNORECASE)
 
 
 def get(request: S3Request) -> S3Response:
@@ -87,8 +89,8 @@ def _overrides(request: S3Request) -> dict[str, str]:
 def _is_download(disposition: str, key: str) -> bool:
     """Return whether this only saves the object. With another extension, an image could be saved as a program."""
     names = [unquote("".join(it)) for it in _FILE_NAME.findall(disposition)]
-    return _FILE_NAME.sub("", disposition).strip("; ").lower() == "attachment" and all(
-        it.isprintable() and not re.search(r"[/\\;]|\s\.", it) and splitext(it)[1].lower() == splitext(key)[1].lower()
+    return _ATTACHMENT.fullmatch(disposition) is not None and all(
+        is_text(it) and not re.search(r"[/\\;]|\s\.", it) and splitext(it)[1].lower() == splitext(key)[1].lower()
         for it in names
     )
 
