@@ -16,6 +16,8 @@ VERDICTS = ("healthy", "degraded", "at-risk", "lost")
 MAX_PROBLEMS = 32
 """Limit on the problems that one node reports."""
 MAX_PROBLEM_CHARS = 1000
+OBJECTS_FOLLOW = ". The objects are "
+"""Precedes the names of objects at the end of a problem's text, which anonymous callers do not get."""
 _AMOUNTS_RE = re.compile(r"[\d,]+ blocks? \(.*?\) \w+|(?<![\w.-])[-+]?\d[\d.,]*(?: (?:[KMGTP]?i?B|ms|[smhd])\b)? ?")
 
 

@@ -19,6 +19,7 @@ from p2pfs.core.buckets.names import SCHEME, split_name, split_version
 from p2pfs.core.buckets.rows import OBJECT, BucketInfo, to_object
 from p2pfs.core.ipld.cid import begins_with_cid
 from p2pfs.core.meta.ledger import RowKey
+from p2pfs.core.problems import OBJECTS_FOLLOW
 from p2pfs.gateway.common.caller_node import CallerNode, Checks
 from p2pfs.gateway.common.node_client import NodeClient, Resolved
 from p2pfs.gateway.s3.auth import policies
@@ -143,13 +144,16 @@ class GuardedNode(CallerNode):
         return transfers
 
     def status(self) -> Status:
-        """Return the status without the names and CIDs of damaged objects in restricted buckets."""
+        """Return the status without the names and CIDs of damaged objects that may be in restricted buckets."""
         status = super().status()
-        if not status.lost_pins:
-            return status
-        return status._replace(lost_pins=[
-            it for it in status.lost_pins if not _is_restricted(self._checks.bucket(it.name.partition("/")[0]))
-        ])
+        return status._replace(
+            reasons=list(map(_without_objects, status.reasons)),
+            problems=status.problems and [it._replace(text=_without_objects(it.text)) for it in status.problems],
+            advice=status.advice and [it._replace(reason=_without_objects(it.reason)) for it in status.advice],
+            lost_pins=status.lost_pins and [
+                it for it in status.lost_pins if not _is_restricted(self._checks.bucket(it.name.partition("/")[0]))
+            ],
+        )
 
     def _may_be_object(self, ref: str) -> bool:
         if begins_with_cid(ref):
@@ -166,6 +170,10 @@ class GuardedNode(CallerNode):
         if not self._checks.allows(action, bucket, key):
             raise errors.Forbidden(f"the public access block or the policy of the bucket {bucket} denies anonymous "
                                    f"s3:{action}; send a token")
+
+
+def _without_objects(text: str) -> str:
+    return text.partition(OBJECTS_FOLLOW)[0]
 
 
 def _is_restricted(bucket: BucketInfo | None) -> bool:

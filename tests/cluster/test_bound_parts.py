@@ -11,13 +11,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from werkzeug.wrappers import Request
 
-from devtools.harness.cluster import ROOT
+from devtools.harness.cluster import ROOT, wait_until
 from devtools.harness.mirror import Site
 from p2pfs import errors
 from p2pfs.core.buckets.rows import OBJECT, PART
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.crypt.part_binding import FIELDS
+from p2pfs.gateway.anonymous_access import GuardedNode
 from p2pfs.gateway.common.node_client import NodeClient
 from tests.cluster import buckets
 from tests.cluster.test_http_access import http_request
@@ -110,6 +112,15 @@ def test_no_reader_accepts_rearranged_parts(site: Site, kind: str, order: str, s
     assert fails(http_request, site.client.share(f"s3:/{path}").url)
     site.do("PUT", "/plain/rewrapped", x_amz_copy_source=path, **SSE_KMS)
     assert fails(site.s3, "GET", "/plain/rewrapped")
+
+
+def test_rearranged_parts_get_no_new_mac_and_only_a_token_sees_their_names(site: Site) -> None:
+    rebound = site.client.rebind_objects("s3://vault")
+    assert (rebound.bound, rebound.refused) == (0, 2 * len(ORDERS)) and all("ETag" in it for it in rebound.reasons)
+    wait_until(lambda: "s3://vault/" in str(site.client.status()), 30, "status names them")
+    with NodeClient(str(site.node.control)) as node:
+        shown = str(GuardedNode(node, Request({})).status())
+    assert "kms rebind" in shown and "vault" not in shown
 
 
 def test_copies_and_rotations_keep_the_mac(site: Site) -> None:

@@ -23,7 +23,7 @@ from p2pfs.core.buckets.rows import VERSION_KINDS, Object, bucket_row_key, dump_
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ledger_merge import Scope
 from p2pfs.core.meta.ledger import MIN_VERSION, MIRRORED, Row, RowKey, Txn, value_of
-from p2pfs.core.problems import Problem
+from p2pfs.core.problems import OBJECTS_FOLLOW, Problem
 from p2pfs.crypt import part_binding
 from p2pfs.crypt.encrypted_content import Chunk, EncryptedContent, Stream
 from p2pfs.crypt.segments import HEADER_BYTES, ciphertext_size
@@ -61,7 +61,7 @@ class BindingWatcher(Worker):
         return [Problem("degraded", (
             f"the MAC of their parts is missing from {count} of the encrypted objects and versions, which cannot be "
             "read. If a version before 0.5 copied or completed them, run `p2pfs-cli s3 kms rebind s3://BUCKET/KEY`; "
-            f"otherwise someone has changed their rows: {names}{' and more' * (count > MAX_NAMED)}"
+            f"otherwise someone has changed their rows{OBJECTS_FOLLOW}{names}{' and more' * (count > MAX_NAMED)}"
         ), (Advice("inspect"),))]
 
     def _scan(self) -> float:

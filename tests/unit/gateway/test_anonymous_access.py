@@ -21,6 +21,9 @@ BUCKET = ["bucket", "", "closed", 0, 1, '{"at": 1, "block": {"IgnorePublicAcls":
 
 class FakeStatus(NamedTuple):
     lost_pins: list[LostPin]
+    reasons: tuple[str, ...] = ()
+    problems: None = None
+    advice: None = None
 
 
 def rows(self: NodeClient, allow_stale: bool = False, places: Any = (), after: Any = None, **_: Any) -> Any:
