@@ -67,9 +67,8 @@ class Statement(NamedTuple):
         applies = self._matches(resource, context)
         if applies != self.is_allow or not isinstance(parent := context(identities.PARENT), str):
             return applies
-        for_parent = self._matches(resource, _as_user(parent, context))
-        is_singled_out = for_parent != applies == self._matches(resource, _as_user(_NOBODY, context))
-        return for_parent if is_singled_out else applies
+        for_parent, for_others = (self._matches(resource, _as_user(it, context)) for it in (parent, _NOBODY))
+        return applies if for_parent == for_others else for_parent
 
     def _matches(self, resource: str, context: Context) -> bool:
         return self.has_resource(resource, context) and all(self._resolve(it.holds(context)) for it in self.conditions)
