@@ -57,6 +57,7 @@ class Feature(enum.Enum):
     SESSIONS = "temporary credentials and single sign-on", (0, 6), ""
     MOUNTS = "mounts", (0, 7), "FOLDER"
     ADMINISTRATION = "alerts, apply or the role restic", (0, 8), "ALERTS APPLY"
+    PROMOTED_HISTORY = "keeping a mirror's history after its promotion", (0, 9), ""
     DEFERRED_HEADS = "sending headers with the content", (0, 9), "POURHEAD"
 
     def __init__(self, title: str, since: tuple[int, int], adds: str) -> None:

@@ -53,7 +53,7 @@ def spans(current: Iterable[Row], retained: Iterable[Row]) -> list[Span]:
 
 
 def as_of(epoch: int, current: Iterable[Row], retained: Iterable[Row]) -> list[Row]:
-    """Return those rows of one key that belong to a checkpoint. A promotion retains rows that are still current."""
+    """Return those rows of one key that belong to a checkpoint."""
     return list({it.row.row_key: it.row for it in spans(current, retained) if it.includes(epoch)}.values())
 
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from p2pfs.core.buckets.lifecycle import Rule, due_versions
-from p2pfs.core.buckets.rows import OBJECT, object_of
+from p2pfs.core.buckets.rows import OBJECT, Object, object_of
 from p2pfs.core.meta.ledger import Row, value_of
 
 WINDOW_MS = 24 * 3600 * 1000
@@ -25,12 +25,27 @@ class LossWindow(NamedTuple):
     bytes: int = 0
     lost_rows: int = 0
     lost_bytes: int = 0
+    due_rows: int = 0
+    """With `due_bytes`, what new lifecycle rules are about to delete. It counts as lost once they have."""
+    due_bytes: int = 0
 
     @property
     def is_massive(self) -> bool:
         """Whether the loss calls for an alert."""
         is_much = self.lost_rows >= SHARE * self.rows or 0 < SHARE * self.bytes <= self.lost_bytes
         return is_much and (self.lost_rows >= MIN_ROWS or self.lost_bytes >= MIN_BYTES)
+
+    @property
+    def will_be_massive(self) -> bool:
+        """Whether it does so once the lifecycle rules have been applied."""
+        then = self._replace(lost_rows=self.lost_rows + self.due_rows, lost_bytes=self.lost_bytes + self.due_bytes)
+        return then.is_massive or 0 < then.rows <= then.lost_rows
+
+    def after_due(self, old: Mapping[str, Any]) -> LossWindow:
+        """Count a row that a new rule will delete."""
+        if content_epoch(old) > self.epoch:
+            return self
+        return self._replace(due_rows=self.due_rows + 1, due_bytes=self.due_bytes + old.get("size", 0))
 
     def after_loss(self, old: Mapping[str, Any]) -> LossWindow:
         """Count a row whose content is gone."""
@@ -40,9 +55,7 @@ class LossWindow(NamedTuple):
 
     def after_alert(self) -> LossWindow:
         """Start counting toward another alert."""
-        return self._replace(
-            rows=self.rows - self.lost_rows, bytes=self.bytes - self.lost_bytes, lost_rows=0, lost_bytes=0
-        )
+        return LossWindow(self.start_ms, self.epoch, self.rows - self.lost_rows, self.bytes - self.lost_bytes)
 
 
 def keeps_content(old: Mapping[str, Any], new: Mapping[str, Any]) -> bool:
@@ -68,19 +81,11 @@ def expires_early(old: Row, new: Row, rules: Sequence[Rule], now_ms: int) -> boo
     return is_due(new) and not is_due(old)
 
 
-def is_mass_expiry(
-    windows: Sequence[LossWindow], keys: Iterable[list[Row]], old: Sequence[Rule], new: Sequence[Rule], now_ms: int
-) -> bool:
-    """Return whether a change of rules causes a mass deletion within a day. Each key has its versions, newest first."""
-    for rows in keys:
-        versions = list(map(object_of, rows))
-        anyway = {it.id for it in due_versions(old, versions, now_ms + WINDOW_MS)}
-        for obj in due_versions(new, versions, now_ms + WINDOW_MS):
-            if obj.id not in anyway:
-                windows = [it.after_loss(obj.json_fields()) for it in windows]
-        if any(it.is_massive or 0 < it.rows <= it.lost_rows for it in windows):
-            return True
-    return False
+def newly_due(rows: list[Row], old: Sequence[Rule], new: Sequence[Rule], now_ms: int) -> list[Object]:
+    """Return those of a key's versions, given newest first, that only the new rules delete within a day."""
+    versions = list(map(object_of, rows))
+    anyway = {it.id for it in due_versions(old, versions, now_ms + WINDOW_MS)}
+    return [it for it in due_versions(new, versions, now_ms + WINDOW_MS) if it.id not in anyway]
 
 
 def windows_after_round(

@@ -28,6 +28,8 @@ PROGRESS, REQUESTS, CHECKPOINT, FAILED = "progress", "requests", "checkpoint", "
 RETAINED = "retained-"
 """Followed by a kind: the rows that the source has replaced or deleted."""
 FOLLOWER = f"{MIRROR}-follower"
+PROMOTED = f"{MIRROR}-promoted"
+"""Marks a promoted bucket. The versions that are no later than this row are still as the mirror left them."""
 EVERYWHERE = "*"
 MAX_GAPS = 100
 
@@ -47,8 +49,6 @@ class Mirror(NamedTuple):
     only: tuple[str, ...] = ()
     state: Literal["adopting", "following", "promoting", "promoted", "removing"] = "following"
     promoted_epoch: int = 0
-    retains_promoted: bool = False
-    """Whether its promotion retains every version, so that no state depends on a writable bucket. 0.8 did not."""
 
     @property
     def row_key(self) -> RowKey:
@@ -67,6 +67,10 @@ class Mirror(NamedTuple):
     def local_key(self, row_key: RowKey) -> RowKey:
         """Return where a row of the source is kept."""
         return row_key if row_key.kind in VERSION_KINDS else row_key._replace(kind=self.kind(row_key.kind))
+
+    def promoted_key(self, bucket: str) -> RowKey:
+        """Return the key of the row that marks a bucket as promoted by this mirror."""
+        return RowKey(PROMOTED, "", bucket, distinct(self.name))
 
     def failure_key(self, row_key: RowKey) -> RowKey:
         """Return where it is recorded that a row of the source could not be copied."""
@@ -101,6 +105,8 @@ class Progress(NamedTuple):
     losses: tuple[LossWindow, ...] = ()
     alerts: int = 0
     """The number of mass deletions so far."""
+    intact_epoch: int = 0
+    """The last checkpoint before the losses of the open alert."""
     served: int = 0
     """The last request after which a round has ended."""
     error: str = ""
@@ -133,6 +139,8 @@ class Checkpoint(NamedTuple):
     """When all of it had arrived."""
     gaps: tuple[str, ...] = ()
     """The groups in which rows could not be copied, or EVERYWHERE."""
+    until_ms: int = 0
+    """The time of the next state, if that one is no longer retained."""
 
 
 class Failure(NamedTuple):

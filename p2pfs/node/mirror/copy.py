@@ -13,15 +13,9 @@ from p2pfs.core.buckets.lifecycle import Rule, active_rules
 from p2pfs.core.buckets.read_only import MIRROR_ORIGIN, claim_key
 from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION_KINDS, bucket_row_key, dump_value
 from p2pfs.core.disk_report import printable_text
-from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_VALUE_BYTES, Row, RowKey, Txn, value_of, weight
+from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn, value_of, weight
 from p2pfs.core.mirror import history
-from p2pfs.core.mirror.mass_deletion import (
-    content_epoch,
-    expires_early,
-    is_mass_expiry,
-    keeps_content,
-    windows_after_round,
-)
+from p2pfs.core.mirror.mass_deletion import content_epoch, expires_early, keeps_content, newly_due, windows_after_round
 from p2pfs.core.mirror.records import EVERYWHERE, MAX_GAPS, Checkpoint, Failure, dump_record
 from p2pfs.core.mirror.source_rows import source_fields, standby_settings
 from p2pfs.core.repair.rate_limit import RateLimit
@@ -127,11 +121,6 @@ class Copy(MirrorView):
             seen.append((self.checkpoint_key(mirror.promoted_epoch), EXISTS))
         if isinstance(self.services.proposer.commit(Txn(((mirror.row_key, dump_record(mirror)),), (*seen,))), RowKey):
             raise Superseded(f"the mirror {mirror.name} was changed meanwhile; try again")
-
-    def retain(self, rows: Iterable[Row]) -> Iterator[None]:
-        """Retain current rows as if they were replaced now, yielding now and then."""
-        retained = (history.retain(self.mirror, row, self.progress.epoch) for row in rows)
-        return self.rewrite(it for it in retained if len(it[1]) <= MAX_VALUE_BYTES)  # only an adopted row is longer
 
     def erase(self, local_keys: Iterable[RowKey]) -> Iterator[None]:
         """Delete rows for good, yielding now and then."""
@@ -245,13 +234,17 @@ class Copy(MirrorView):
         """Raise the alert for what the rules will delete: the source may be gone before it has applied them."""
         old, self._lifecycle[bucket] = self._rules(bucket), rules
         if self.mirror.state == "following" and any(it not in old for it in rules):
-            keys = (history.arranged(rows) for rows, _ in self.histories(VERSION_KINDS, [bucket]))
-            if is_mass_expiry(self.progress.losses, keys, old, rules, self.services.clock.now_ms()):
+            now_ms = self.services.clock.now_ms()
+            for rows, _ in self.histories(VERSION_KINDS, [bucket]):
+                for obj in newly_due(history.arranged(rows), old, rules, now_ms):
+                    self.note(losses=tuple(it.after_due(obj.json_fields()) for it in self.progress.losses))
+            if any(it.due_rows and it.will_be_massive for it in self.progress.losses):
                 self._raise_alert()
 
     def _raise_alert(self) -> None:
         if self.mirror.state == "following" and not self.has_alert:
             log.warning("the source of the mirror %s is deleting or overwriting much of its data", self.mirror.name)
+            self.note(intact_epoch=min(it.epoch for it in self.progress.losses if it.lost_rows or it.due_rows))
         self.note(alerts=self.progress.alerts + 1, losses=tuple(it.after_alert() for it in self.progress.losses))
 
     def _set_failure(self, row_key: RowKey, before: Mapping[RowKey, str | None], reason: str) -> None:

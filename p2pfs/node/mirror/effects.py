@@ -35,6 +35,7 @@ from p2pfs.units import exact_duration, format_size, format_time
 
 _WITHOUT_EFFECT = frozenset(("at", "tags", "notification_spellings"))
 _TITLES = {"lock": "object-lock", "block": "public-access-block", "notifications": "event-rules"}
+_VERSION_TEXTS = {"acl": "with an ACL", "lifted-lock": "whose lock was lifted or shortened"}
 _MAY_MATTER = re.compile('"(lock|acl|seal)"')
 """Spares most versions from being parsed."""
 Aspect = Callable[[dict[str, Any]], object]
@@ -74,6 +75,12 @@ class Effects:
 
     def entries(self) -> Entries:
         """Yield the settings of buckets, the locks and ACLs of their versions, keys, and pins that expire."""
+        if self._copy.has_alert:
+            # Its state may have expired, or the alert may be from a version that did not record it.
+            intact = max(self._copy.progress.intact_epoch, min(it.epoch for it in self._copy.checkpoints()))
+            if intact < self._epoch:
+                text = "much of the data was deleted, overwritten or set to expire"
+                yield self._entry("mass-deletion", self._copy.mirror.name, text, [intact + 1])
         for life in self._lives([BUCKET]):
             if (bucket := self._then(life)) and bucket.row.row_key.key in self._copy.buckets:
                 yield from self._bucket(bucket, life)
@@ -86,7 +93,7 @@ class Effects:
                 text = _key_text(key.value) if key else "removed"
                 yield self._entry(KEY, printable_text(life[0].row.row_key.key), text, changes)
         for versions in self._lives([PIN], PIN_GROUPS):
-            for life in _grouped(versions, lambda it: it["cid"]):
+            for life in _grouped(versions, lambda it: it["cid"]).values():
                 yield from self._pin(life)
             yield None
 
@@ -103,6 +110,8 @@ class Effects:
         """Return the state from which changes count. An alert may be older than the retention, and so is its cause."""
         epoch = self._epoch
         for it in self._copy.checkpoints():
+            if it.at_ms <= self._copy.mirror.created_ms:  # the adopted buckets, which the source never had like that
+                break
             epoch = it.epoch
             if it.closed_ms <= self._now_ms - self._retain_ms and not self._copy.has_alert:
                 break
@@ -119,6 +128,11 @@ class Effects:
 
     def _changes(self, life: list[Span], aspect: Aspect) -> list[int]:
         return self._recent(history.changes(life, aspect))
+
+    def _edits(self, life: list[Span], field: str) -> list[int]:
+        """Like `_changes` for a field, without the creation: what is new and expires takes nothing away."""
+        created = min(it.start for it in life)
+        return [it for it in self._changes(life, methodcaller("get", field)) if it != created]
 
     def _entry(self, kind: str, name: str, text: str, changes: Iterable[int]) -> MirrorEntry:
         epochs = sorted(changes)
@@ -140,9 +154,10 @@ class Effects:
                 continue
             spans = history.spans(current, retained)
             self._note_master_keys(spans)
-            for version in _grouped(spans, lambda it: it["id"]):
+            by_id = _grouped(spans, lambda it: it["id"])
+            for version in by_id.values():
                 for aspect, it in self._restrictions(version):
-                    changes = self._changes(version, methodcaller("get", aspect))
+                    changes = self._changes(version, methodcaller("get", aspect.removeprefix("lifted-")))
                     tallies[aspect, bool(changes)].add(it.value.get("size", 0), changes)
                     if aspect == "lock":
                         locked_until[bool(changes)] = max(locked_until[bool(changes)], _lock_end_ms(it.value["lock"]))
@@ -150,7 +165,7 @@ class Effects:
                 versions = list(map(object_of, history.arranged(it.row for it in spans if it.includes(self._epoch))))
                 for tally, at_ms in ((due, self._now_ms), (soon, self._now_ms + self._retain_ms)):
                     for obj in due_versions(rules, versions, at_ms):
-                        tally.add(obj.size)
+                        tally.add(obj.size, self._edits(by_id[obj.id], "tags"))
         retention = exact_duration(self._copy.mirror.retain_s)
         for setting in sorted({it for span in life for it in source_fields(span.value)} - _WITHOUT_EFFECT):
             value, changes = bucket.value.get(setting), self._changes(life, methodcaller("get", setting))
@@ -158,15 +173,19 @@ class Effects:
                 text = _setting_text(setting, value) if value else "removed"
                 if setting == "lifecycle" and rules:
                     text += f"; expires {due} at once, and {soon} within {retention}"
+                    changes += soon.changes
                 yield self._entry(_TITLES.get(setting) or printable_text(setting), SCHEME + name, text, changes)
         for (aspect, is_changed), tally in sorted(tallies.items()):
-            text = f"locked, some {_until_text(locked_until[is_changed])}" if aspect == "lock" else "with an ACL"
+            text = _VERSION_TEXTS.get(aspect) or f"locked, some {_until_text(locked_until[is_changed])}"
             yield self._entry(f"version-{aspect}s", SCHEME + name, f"{tally} {text}", tally.changes)
 
     def _restrictions(self, version: list[Span]) -> Iterator[tuple[str, Span]]:
         if it := self._then(version):
             if object_lock.is_locked(it.value.get("lock", {}), self._now_ms):
                 yield "lock", it
+            before = next((span.value for span in version if span.includes(self._baseline)), it.value).get("lock", {})
+            if _lock_end_ms(before) > max(self._now_ms, _lock_end_ms(it.value.get("lock", {}))):
+                yield "lifted-lock", it
             if it.value.get("acl"):
                 yield "acl", it
 
@@ -185,10 +204,8 @@ class Effects:
             return
         pin, catalog = pin_of(span.row).as_of(self._now_ms), self._copy.services.replicated_catalog
         if pin.expires is not None:
-            created = min(it.start for it in life)  # a new pin that expires takes nothing away
-            changes = (it for it in self._changes(life, methodcaller("get", "expires")) if it != created)
             text = f"expires at {format_time(pin.expires / 1000)}"
-            yield self._entry(PIN, pin.name, text, changes)._replace(cid=str(pin.cid))
+            yield self._entry(PIN, pin.name, text, self._edits(life, "expires"))._replace(cid=str(pin.cid))
         if pin.removed:
             yield entry("set-aside", span.row, "it has expired")
         elif pin.name and catalog.run(_is_new_version, catalog.catalog, pin):
@@ -199,15 +216,15 @@ def _is_new_version(catalog: Catalog, pin: Pin) -> bool:
     return catalog.find_name(pin.name) is not None and catalog.record(pin.key) is None
 
 
-def _grouped(spans: list[Span], by: Aspect) -> Iterable[list[Span]]:
+def _grouped(spans: list[Span], by: Aspect) -> dict[object, list[Span]]:
     groups: dict[object, list[Span]] = collections.defaultdict(list)
     for it in spans:
         groups[by(it.value)].append(it)
-    return groups.values()
+    return groups
 
 
 def _lock_end_ms(lock: object_lock.Lock) -> int:
-    return MAX_DATE_MS + 1 if object_lock.is_locked(lock, MAX_DATE_MS) else lock["until"]
+    return MAX_DATE_MS + 1 if object_lock.is_locked(lock, MAX_DATE_MS) else int(lock.get("until", 0))
 
 
 def _until_text(end_ms: int) -> str:

@@ -11,8 +11,7 @@ from p2pfs.core.buckets.rows import VERSION_KINDS, bucket_row_key, parity_row_ke
 from p2pfs.core.meta.ledger import MAX_SEQ, Row
 from p2pfs.core.mirror import history
 from p2pfs.core.mirror.history import Span
-from p2pfs.core.mirror.records import RETAINED, Checkpoint
-from p2pfs.core.mirror.source_rows import is_same
+from p2pfs.core.mirror.records import EVERYWHERE, RETAINED, Checkpoint, dump_record
 from p2pfs.node.mirror.copy import BATCH_ROWS, Copy, batched
 from p2pfs.node.mirror.view import as_of_text
 from p2pfs.units import format_size
@@ -30,8 +29,10 @@ def expire(copy: Copy) -> Iterator[None]:
     if now_ms is None or copy.has_alert:
         return
     cutoff_ms = now_ms - 1000 * copy.mirror.retain_s
-    if copy.mirror.state == "promoted" and next(copy.checkpoints()).closed_ms > cutoff_ms:
-        return
+    if copy.mirror.state == "promoted":
+        if next(copy.checkpoints()).closed_ms > cutoff_ms:
+            return
+        yield from _stop_retaining(copy)
     overdue = itertools.dropwhile(lambda it: it.closed_ms > cutoff_ms, copy.checkpoints())
     if kept := [it.epoch for it in history.still_needed(overdue)]:
         yield from _keep_only(
@@ -41,8 +42,17 @@ def expire(copy: Copy) -> Iterator[None]:
 
 
 def prune(copy: Copy, last: Checkpoint) -> Iterator[None]:
-    """Delete the states of a promoted mirror that follow `last`, and all that only they have."""
-    return _keep_only(copy, lambda it: it.epoch <= last.epoch or it.at_ms == MAX_SEQ, lambda it: it.start <= last.epoch)
+    """Delete what a promoted mirror retains from after `last`, and those states.
+
+    The promoted state stays as an incomplete one, because it still has all that is in the buckets.
+    """
+    promoted = copy.checkpoint_before(copy.mirror.promoted_epoch + 1) or last
+    if promoted.epoch > last.epoch:
+        copy.commit({copy.checkpoint_key(promoted.epoch): dump_record(promoted._replace(gaps=(EVERYWHERE,)))})
+    yield from _keep_only(
+        copy, lambda it: it.epoch <= last.epoch or it.epoch == promoted.epoch or it.at_ms == MAX_SEQ,
+        lambda it: it.start <= last.epoch,
+    )
 
 
 def refuse_to_prune(copy: Copy, last: Checkpoint) -> Iterator[None]:
@@ -61,6 +71,11 @@ def refuse_to_prune(copy: Copy, last: Checkpoint) -> Iterator[None]:
 
 def _keep_only(copy: Copy, has_state: Callable[[Checkpoint], bool], has_row: Callable[[Span], bool]) -> Iterator[None]:
     now_ms = copy.services.clock.confirmed_ms()
+    yield from copy.rewrite(
+        (copy.checkpoint_key(it.epoch), dump_record(it._replace(until_ms=later.at_ms)))
+        for later, it in itertools.pairwise(copy.checkpoints())
+        if has_state(it) and not has_state(later) and not it.until_ms
+    )
     # The states go first, so that none lacks a row.
     yield from copy.erase(copy.checkpoint_key(it.epoch) for it in copy.checkpoints() if not has_state(it))
     for rows in batched(copy.own_rows(RETAINED), SCAN_ROWS):
@@ -71,25 +86,8 @@ def _keep_only(copy: Copy, has_state: Callable[[Checkpoint], bool], has_row: Cal
         yield
 
 
-def check_no_loss(copy: Copy) -> Iterator[None]:
-    """Raise Refused if removing the mirror would delete anything that no bucket of this cluster has."""
-    totals = copy.totals()
-    refusal = errors.Refused(
-        f"this would delete the mirror's objects ({totals.objects}), pins ({totals.pins}) and history "
-        f"({totals.retained}); --force does so. Its buckets: {', '.join(sorted(copy.buckets)[:10]) or 'none'}"
-    )
-    if totals.objects or totals.pins:
-        raise refusal
-    for rows in batched(copy.own_rows(RETAINED), BATCH_ROWS):
-        spans = history.spans((), rows)
-        live = copy.lookup(it.row.row_key for it in spans if it.row.row_key.kind in VERSION_KINDS)
-        if not all(is_same(_unlocked(it.row), _unlocked(live.get(it.row.row_key))) for it in spans):
-            raise refusal
-        yield
-
-
-def _unlocked(row: Row | None) -> Row | None:
-    return row and history.without_lock(row)
+def _stop_retaining(copy: Copy) -> Iterator[None]:
+    return copy.erase(map(copy.mirror.promoted_key, copy.promoted))
 
 
 def check_unlocked(copy: Copy) -> Iterator[None]:
@@ -106,6 +104,7 @@ def check_unlocked(copy: Copy) -> Iterator[None]:
 
 def remove(copy: Copy) -> Iterator[None]:
     """Delete a mirror in the state `removing`, with all of its copy that is not promoted."""
+    yield from _stop_retaining(copy)
     yield from copy.erase(row.row_key for row in _versions(copy))
     for bucket in sorted(copy.buckets):
         copy.commit(dict.fromkeys((bucket_row_key(bucket), parity_row_key(bucket), claim_key(bucket))))

@@ -100,25 +100,6 @@ def _source_value(row: Row) -> str:
     return dump_value(dict(sorted(source_fields(value_of(row)).items())))
 
 
-def _retain_versions(copy: Copy, bucket: str) -> Iterator[None]:
-    """Keep the history whole, whatever lifecycle rules, policies and access keys then do to the bucket."""
-    now_ms = copy.services.clock.confirmed_ms()
-    for rows in batched((row for kind in VERSION_KINDS for row in copy.scan(kind, bucket)), BATCH_ROWS):
-        _note_lacking_keys(copy, rows)
-        yield from copy.retain(
-            history.without_lock(row) if history.is_bound(copy.mirror, row, now_ms) else row  # its bucket has the lock
-            for row in rows if value_of(row).get("arrived") != copy.progress.epoch  # what was brought back is retained
-        )
-        yield
-
-
-def _note_lacking_keys(copy: Copy, rows: list[Row]) -> None:
-    """No registry has these keys, so `status` would not miss them."""
-    used = {value["seal"]["master"] for _, value in with_wrapped_keys(rows)}
-    lacking = set(filter(FINGERPRINT.fullmatch, used)) - copy.services.master_keys.keyring.keys.keys()
-    copy.note(lacking_keys=tuple(sorted(lacking.union(copy.progress.lacking_keys))[:MAX_LACKING_KEYS]))
-
-
 def _confined(key: Row, until_ms: int) -> Row:
     """An admin key could otherwise invite a machine or forget a disk in the console, and so destroy the history."""
     return key._replace(value=dump_value(value_of(key) | {"confined_until": until_ms}))
@@ -132,7 +113,8 @@ def _release_buckets(copy: Copy, restorer: Restorer) -> Entries:
     now_ms = copy.services.clock.confirmed_ms()
     locked = {it.row_key.bucket for it in bound()}
     for row_key in map(bucket_row_key, sorted(copy.buckets)):
-        yield from _retain_versions(copy, row_key.key)
+        marker = dump_value({"mirror": copy.mirror.name, "epoch": copy.progress.epoch})
+        copy.commit({copy.mirror.promoted_key(row_key.key): marker})  # see store/meta/promoted_buckets.py
         row = copy.lookup([row_key]).get(row_key)
         settings = source_fields(value_of(row)) if row else {}
         if row_key.key in locked:
@@ -147,9 +129,14 @@ def _release_buckets(copy: Copy, restorer: Restorer) -> Entries:
         yield from copy.rewrite((row.row_key, history.without_lock(row).value) for row in returned)
 
 
-def promote(copy: Copy, restorer: Restorer, source_keys: list[bytes]) -> Entries:
-    """Complete a mirror's state `promoting`. Every step can be repeated after an interruption."""
+def promote(copy: Copy, restorer: Restorer, source_keys: list[bytes], missing: Iterable[str]) -> Entries:
+    """Complete a mirror's state `promoting`. Every step can be repeated after an interruption.
+
+    `missing` has the names from `missing_keys`. No registry has those master keys, so `status` would not miss them.
+    """
     services, epoch = copy.services, copy.mirror.promoted_epoch
+    lacking = {*copy.progress.lacking_keys, *filter(FINGERPRINT.fullmatch, missing)}
+    copy.note(lacking_keys=tuple(sorted(lacking)[:MAX_LACKING_KEYS]))
     if not copy.progress.is_final:  # this keeps what arrived last apart from what the rollback writes
         copy.note(is_final=True, has_changes=copy.progress.has_changes or epoch == copy.progress.epoch)
         copy.end_round(services.clock.now_ms(), None, is_whole=False)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -18,6 +19,7 @@ from p2pfs.core.mirror.records import (
     FAILED,
     PIN,
     PROGRESS,
+    PROMOTED,
     REQUESTS,
     RETAINED,
     Checkpoint,
@@ -65,6 +67,11 @@ class MirrorView:
         self.requests = load_record(Requests, self.row(self.requests_key))
         self.buckets = {it.row_key.key for it in self.stored(MIRRORED) if value_of(it)["mirror"] == name}
         """The buckets that it has claimed, including those that the source has deleted."""
+
+    @functools.cached_property
+    def promoted(self) -> dict[str, int]:
+        """The buckets whose versions are retained when they change, each with the `seq` of its marker."""
+        return {it.row_key.key: it.seq for it in self.stored(PROMOTED) if value_of(it)["mirror"] == self.mirror.name}
 
     @property
     def has_alert(self) -> bool:
@@ -164,6 +171,8 @@ class MirrorView:
                 f"the history of {self.mirror.name} has expired" if self.mirror.state == "promoted" else
                 f"{self.mirror.name} has no complete state; --incomplete takes what has arrived"
             )
+        if 0 < chosen.until_ms <= (as_of_ms or 0):
+            raise errors.NotFound(f"that state is no longer retained; an earlier one is of {as_of_text(chosen.at_ms)}")
         if has_gaps(chosen) and not is_incomplete:
             whole = next(itertools.filterfalse(has_gaps, earlier), None)
             raise errors.Refused(
@@ -193,10 +202,14 @@ class MirrorView:
                 yield now, history.as_of(epoch, now, retained)
 
     def _copied(self, versions: list[Row]) -> list[Row]:
-        """After a promotion, clients write to the buckets. What they add has no `arrived`."""
+        """Leave out what clients have written since the promotion."""
         if self.mirror.state != "promoted":
             return versions
-        return [] if self.mirror.retains_promoted else [it for it in versions if "arrived" in value_of(it)]
+        # Up to 0.8, a promotion left no marker.
+        return [
+            it for it in versions
+            if (it.seq <= seq if (seq := self.promoted.get(it.row_key.bucket)) else "arrived" in value_of(it))
+        ]
 
 
 def as_of_text(at_ms: int) -> str:

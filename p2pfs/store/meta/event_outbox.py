@@ -139,12 +139,12 @@ class Outbox:
             for rule, name in event_rules.matching(rules[event.bucket], event.name, event.key)
         ] if rules else []
 
-    def reserve(self, change: Txn, events: Addressed) -> bool:
-        """Take room in the Raft entry for a change and its events, or return False if there is too little."""
-        if not (events or self._weight):  # without events a batch always fits, and weighing takes time
+    def reserve(self, change: Txn, events: Addressed, other_bytes: int = 0) -> bool:
+        """Take room in the Raft entry for a change and the rows that it adds, or return False if there is none."""
+        if not (events or other_bytes or self._weight):  # a plain batch always fits, and weighing takes time
             self._unweighed.append(change)
             return True
-        needed = sum(weight(*row) for it in (*self._unweighed, change) for row in it.rows)
+        needed = other_bytes + sum(weight(*row) for it in (*self._unweighed, change) for row in it.rows)
         needed += sum(weight(RowKey(EVENT, target), it.value()) + _SEQUENCER_BYTES for target, it in events)
         needed += _COUNTER_BYTES * len({target for target, _ in events} - self._backlogs.keys())
         if self._weight + needed > MAX_BODY_BYTES:

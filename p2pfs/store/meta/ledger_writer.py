@@ -9,7 +9,7 @@ import json
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from itertools import chain
+from itertools import chain, starmap
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -18,7 +18,7 @@ from p2pfs.core.buckets.events import EVENT
 from p2pfs.core.buckets.read_only import violated_claim
 from p2pfs.core.content_coding import coding_of
 from p2pfs.core.meta.claims import Claims
-from p2pfs.core.meta.ledger import MIN_VERSION, Overlay, Row, RowKey, Txn
+from p2pfs.core.meta.ledger import MIN_VERSION, Overlay, Row, RowKey, Txn, weight
 from p2pfs.core.meta.ledger_dump import DIGEST_MASK, row_checksum
 from p2pfs.core.raft.log import AppliedState
 from p2pfs.core.redundancy import Coding
@@ -28,6 +28,7 @@ from p2pfs.store.meta.bucket_quotas import Quotas
 from p2pfs.store.meta.event_outbox import MAX_BACKLOG, Outbox
 from p2pfs.store.meta.ledger_reader import PURGED_KEY, STATEMENT_ROWS, DroppedContent, LedgerReader, WriteResult, values
 from p2pfs.store.meta.ledger_schema import KEY_COLUMNS, with_checksum
+from p2pfs.store.meta.promoted_buckets import PromotedBuckets
 from p2pfs.store.sqlite_transaction import transaction
 
 DAY_MARKS_KEY = "marks"
@@ -80,8 +81,8 @@ class Ledger(LedgerReader):
     ) -> tuple[list[Row], list[RowKey | None]]:
         """Evaluate changes in order as entry `seq`. Return the resulting rows, and why each was rejected, or None.
 
-        The rows include events. If these fill the entry, the remaining changes get no result. A change that is too
-        large even alone is rejected like one that conflicts, so that its writer splits it.
+        The rows include events, and what a promoted mirror retains. If these fill the entry, the remaining changes get
+        no result. A change that is too large even alone is rejected like one that conflicts, so that it is split.
         """
         row_keys = {row_key for change in changes for row_key, _ in change.seen}
         existing = self.rows_at(row_keys)
@@ -96,6 +97,7 @@ class Ledger(LedgerReader):
         quotas = Quotas(stored, lambda *group: self.usage(*group).bytes)
         current = functools.partial(overlay.current_value, stored=stored)
         outbox = Outbox(self, current, max_backlog, time.time_ns())
+        promoted, retained = PromotedBuckets(self), dict[RowKey, str]()
         now_s = time.monotonic()
 
         def apply(change: Txn) -> RowKey | None:
@@ -107,13 +109,16 @@ class Ledger(LedgerReader):
 
         rejections: list[RowKey | None] = []
         for change in changes:
-            events = outbox.events(change)
-            if not outbox.reserve(change, events):
-                return overlay.rows + outbox.rows(seq), rejections or [RowKey(EVENT)]
+            events, replaced = outbox.events(change), promoted.retained(change)
+            if not outbox.reserve(change, events, sum(starmap(weight, replaced.items()))):
+                rejections = rejections or [RowKey(EVENT)]
+                break
             rejections.append(quotas.decide(change, evaluate))
             if rejections[-1] is None:
                 outbox.add(events)
-        return overlay.rows + outbox.rows(seq), rejections
+                retained |= replaced
+        kept = [Row(row_key, seq, value) for row_key, value in retained.items()]
+        return overlay.rows + kept + outbox.rows(seq), rejections
 
     def _is_preceded(self, row_key: RowKey) -> bool:
         return any(row.row_key < row_key for row in self.after(row_key._replace(version=MIN_VERSION), 1))

@@ -291,11 +291,12 @@ def test_an_object_that_always_fails_stops_no_expiry(source: Site, mirror: Site)
     with NodeClient(str(source.node.control)) as client:
         value = json.loads(client.rows_at([RowKey("object", "docs", "0")])[0][5])
         client.change(Txn(((RowKey("object", "docs", "bad"), json.dumps(value | {"at": 2**62})),)))
-    for number in range(4):
-        last_overdue = overwrite(b"%d" % number)
+    *_, expired, last_overdue = (overwrite(b"%d" % number) for number in range(4))
     let_days_pass(mirror, 31)
     overwrite(b"recent")
     assert state(mirror).retained == 2
+    with pytest.raises(errors.NotFound, match="no longer retained"):
+        mirror.client.restore_from_mirror(NAME, "s3://docs", "s3://wrong", as_of=expired)
     mirror.client.restore_from_mirror(NAME, "s3://docs", "s3://complete", as_of=good)
     mirror.client.restore_from_mirror(NAME, "s3://docs", "s3://later", as_of=last_overdue, incomplete=True)
     assert (mirror.versions("complete"), mirror.do("GET", "/later/0")) == (complete, b"3")
@@ -337,13 +338,101 @@ def test_pruning_frees_a_promoted_mirror_that_is_full_of_junk(source: Site, tmp_
         assert mirror.versions("saved") == before
 
 
-def test_a_promoted_mirror_whose_history_is_all_in_its_buckets_is_removed_without_force(source, mirror) -> None:
+def test_a_promotion_retains_only_what_is_changed_afterwards(source: Site, mirror: Site) -> None:
+    """Also with more metadata than fits into one Raft entry."""
+    source.do("PUT", "/docs")
+    source.do("PUT", "/docs/0", b"x", x_amz_meta_a="a" * 2000)
+    with NodeClient(str(source.node.control)) as client:
+        value = client.rows_at([RowKey("object", "docs", "0")])[0][5]
+        for first in range(0, 900, 100):
+            client.change(Txn(tuple((RowKey("object", "docs", str(first + it)), value) for it in range(100))))
+    mirror.follow(source, only=["s3://docs"])
+    mirror.sync()
+    assert mirror.client.promote_mirror(NAME).mirror.retained == 0
+    for body in (b"first", b"second"):
+        mirror.do("PUT", "/docs/0", body)
+    mirror.do("PUT", "/docs/1", TAGS, "tagging")
+    assert state(mirror).retained == 2
+    assert Intruder(mirror, mirror.s3, [], random.Random()).wipe("/docs")
+    mirror.do("DELETE", "/docs")
+    assert mirror.client.restore_from_mirror(NAME, "s3://docs", "s3://saved").restored == state(mirror).retained == 900
+    assert (mirror.do("GET", "/saved/0"), b"<Tag>" in mirror.do("GET", "/saved/1", query="tagging")) == (b"x", False)
+
+
+def test_pruning_before_the_promoted_state_leaves_the_rest_of_it_protected(source: Site, mirror: Site) -> None:
     fill(source)
     mirror.follow(source, only=["s3://docs"])
     mirror.sync()
+    good = time.time()
+    for key in ("junk", "precious"):
+        source.do("PUT", f"/docs/{key}", key.encode())
+        mirror.sync()
     mirror.client.promote_mirror(NAME)
-    mirror.client.remove_mirror(NAME)
-    assert mirror.versions("docs") == source.versions("docs")
+    mirror.do("DELETE", "/docs/junk")
+    assert mirror.client.prune_mirror(NAME, as_of=good, force=True).mirror.retained == 0
+    mirror.do("DELETE", "/docs/precious")
+    with pytest.raises(errors.Refused, match="--incomplete"):
+        mirror.client.restore_from_mirror(NAME, "s3://docs", "s3://saved")
+    assert mirror.client.restore_from_mirror(NAME, "s3://docs", "s3://saved", incomplete=True).restored == 13
+    mirror.client.remove_mirror(NAME, force=True)
+    mirror.do("DELETE", KEYS[0])
+    with NodeClient(str(mirror.node.control)) as client:
+        assert not any(client.rows_after(RowKey(*it), 1) for it in (
+            ("mirror-promoted",), (f"mirror:{NAME}:retained-object", "docs"),
+        ))
+
+
+def advised(site: Site) -> list[str]:
+    output = site.node.cli("mirror", "promote", "--dry-run", NAME, check=False).stdout
+    return output.partition("p2pfs-cli ")[2].partition("\n")[0].split()
+
+
+def test_rules_in_several_buckets_add_up_and_the_advice_precedes_all_losses(source: Site, mirror: Site) -> None:
+    buckets = [f"docs{number}" for number in range(5)]
+    for bucket in buckets:
+        source.do("PUT", f"/{bucket}")
+        for number in range(6):
+            source.do("PUT", f"/{bucket}/{number}")
+    mirror.follow(source, only=[f"s3://{it}" for it in buckets])
+    mirror.sync()
+    source.do("DELETE", "/docs0/0")
+    for bucket in buckets[1:3]:
+        mirror.sync()
+        assert not state(mirror).has_alert
+        source.do("PUT", f"/{bucket}", lifecycle(), "lifecycle")
+    mirror.sync()
+    assert state(mirror).has_alert
+    mirror.node.cli(*advised(mirror))
+    assert len(mirror.versions("docs0")) == 6
+
+
+def test_lifted_locks_and_tags_under_an_old_rule_are_changes(source: Site, mirror: Site) -> None:
+    fill(source, x_amz_bucket_object_lock_enabled="true")
+    source.do("PUT", "/docs", SETTINGS["BucketLifecycle"][1][1], "lifecycle")
+    source.do("PUT", KEYS[0], b"<LegalHold><Status>ON</Status></LegalHold>", "legal-hold")
+    mirror.follow(source, only=["s3://docs"])
+    mirror.sync()
+    source.do("PUT", KEYS[0], b"<LegalHold><Status>OFF</Status></LegalHold>", "legal-hold")
+    source.do("PUT", KEYS[1], TAGS, "tagging")
+    mirror.sync()
+    entries = []
+    mirror.client.promote_mirror(NAME, dry_run=True, report=entries.append)
+    assert {it.kind for it in entries if it.outcome == "changed"} == {"lifecycle", "version-lifted-locks"}
+
+
+def test_a_failback_marks_nothing_and_protects_the_adopted_objects(source: Site, mirror: Site) -> None:
+    fill(source)
+    mirror.follow(source)
+    mirror.sync()
+    mirror.client.promote_mirror(NAME, secret_file=secret_file(source))
+    mirror.do("PUT", "/docs/outage", b"new")
+    source.follow(mirror, adopt=True)
+    source.sync()
+    assert not advised(source)
+    source.client.promote_mirror(NAME, secret_file=secret_file(mirror))
+    Intruder(source, source.s3, [], random.Random()).wipe("/docs")
+    source.client.restore_from_mirror(NAME, "s3://docs", "s3://saved")
+    assert source.versions("saved") == mirror.versions("docs")
 
 
 def test_a_promotion_without_a_master_key_is_not_healthy(source: Site, mirror: Site, tmp_path) -> None:

@@ -41,7 +41,7 @@ def test_every_later_verb_and_bucket_setting_has_one_row():
 def test_the_version_rises_with_each_feature():
     assert all(it.is_in(VERSION) for it in Feature)
     later = [it.since for it in Feature if it.since > (0, 3)]
-    assert len(later) == len(set(later)) + 1, "only MIRRORS and BOUND_PARTS were released together"
+    assert len(later) == len(set(later)) + 2, "only 0.5 and 0.9 brought two features at once"
     assert len(Feature) - len(later) == 23, "a released version cannot get another feature"
 
 

@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from p2pfs import errors, green
 from p2pfs.core.buckets.names import SCHEME, is_utf8
+from p2pfs.core.features import Feature, lacking
 from p2pfs.core.json_records import encode
 from p2pfs.core.ledger_merge import DISPLACED, NOT_APPLIED, MergePolicy, Scope
 from p2pfs.core.meta.pins import check_name
@@ -59,6 +60,7 @@ class _Call:
         self._restorer = Restorer(services, session, policy, DISPLACED + os.urandom(4).hex())
         self._source_keys = services.local.run(encryption_keys_of, command.secrets)
         self._outcomes = collections.Counter[str]()
+        self._missing_master_keys: list[str] = []
         self._as_of: float | None = None
         self._last_state: MirrorState | None = None
 
@@ -82,6 +84,8 @@ class _Call:
         due = time.monotonic() + FLUSH_INTERVAL_S
         for it in entries:
             self._outcomes.update([it.outcome] if it else [])
+            if it and (it.outcome, it.kind) == ("missing", "master-key"):
+                self._missing_master_keys.append(it.name)
             if it and it.outcome not in quiet:
                 self._session.part(wire.dump_json(it._asdict()))
             elif time.monotonic() >= due:
@@ -163,16 +167,16 @@ class _Call:
             scope, target = Scope.parse(command.source), Scope.parse(command.target)
             if target.prefix:
                 raise errors.UsageError("the target is a whole bucket; objects keep their keys")
-            if view.mirror.state == "promoted" and not (view.mirror.retains_promoted or command.incomplete):
+            epoch = self._choose(view, scope[:1])
+            if view.mirror.state == "promoted" and scope.bucket not in view.promoted and not command.incomplete:
                 raise errors.Refused("what was changed here since the promotion is not retained; add --incomplete")
-            entries = restore.restore_bucket(view, self._choose(view, scope[:1]), scope, target.bucket, self._restorer)
+            entries = restore.restore_bucket(view, epoch, scope, target.bucket, self._restorer)
             self._send(entries, quiet=("restored", "unchanged"))
 
     def _promote(self) -> None:
         command, copy = self._command, self._open()
         copy.require_state("following", "promoting")
-        is_new = copy.mirror.state == "following"
-        epoch = self._promoted_epoch(copy) if is_new else self._resumed_epoch(copy)
+        epoch = self._promoted_epoch(copy) if copy.mirror.state == "following" else self._resumed_epoch(copy)
         effects = Effects(copy, epoch)
         self._send(effects.entries())
         if command.as_of_ms is None and copy.has_alert:
@@ -182,15 +186,20 @@ class _Call:
                 f"--as-of, or if that was intended, run `p2pfs-cli mirror ack {command.name}`"
             )
         self._send(promotion.missing_keys(copy, epoch, self._source_keys, registers=not command.dry_run))
+        if not command.force and (older := lacking(Feature.PROMOTED_HISTORY, self._services.cluster.members())):
+            raise errors.Refused(
+                f"upgrade {', '.join(older)} first, or the source's rules and keys could destroy the history; "
+                "--force promotes anyway"
+            )
         if command.dry_run:
             self._send(promotion.roll_back(copy, epoch, is_dry=True))
             self._send(effects.advice())
             return
         if self._outcomes["missing"] and not command.force:
             raise errors.Refused("keys are missing; --force promotes without them")
-        copy.stop(state="promoting", promoted_epoch=epoch, retains_promoted=is_new or copy.mirror.retains_promoted)
+        copy.stop(state="promoting", promoted_epoch=epoch)
         log.warning("promoting the mirror %s", command.name)
-        self._send(promotion.promote(self._open(), self._restorer, self._source_keys))
+        self._send(promotion.promote(self._open(), self._restorer, self._source_keys, self._missing_master_keys))
 
     def _promoted_epoch(self, copy: Copy) -> int:
         command = self._command
@@ -221,8 +230,11 @@ class _Call:
     def _remove(self) -> None:
         copy = self._open()
         state = self._last_state = report.state_of(copy)
-        if not self._command.force:
-            self._send(expiry.check_no_loss(copy))
+        if (state.objects or state.pins or state.retained) and not self._command.force:
+            raise errors.Refused(
+                f"this would delete the mirror's objects ({state.objects}), pins ({state.pins}) and history "
+                f"({state.retained}); --force does so. Its buckets: {', '.join(sorted(copy.buckets)[:10]) or 'none'}"
+            )
         self._send(expiry.check_unlocked(copy))
         copy.stop(state="removing")
         log.warning("removing the mirror %s", state.name)
