@@ -304,6 +304,11 @@ class Ingest(Work):
             self._count_replicas(held)
 
     @property
+    def is_outdated(self) -> bool:
+        """Whether what `renew` has found may no longer hold."""
+        return self._renewal.is_outdated
+
+    @property
     def relied_since(self) -> float:
         """See `LeaseRenewal.relied_since`."""
         return self._renewal.relied_since
