@@ -20,20 +20,19 @@ from p2pfs.node.content.replicate_and_pin import ensure_quorum
 from p2pfs.node.meta.proposer import Outcome
 from p2pfs.node.services import Services
 from p2pfs.node.stripes.coded_ingest import CodedIngest
-from p2pfs.node.transfer.block_leases import interval_s
+from p2pfs.node.transfer.block_leases import interval_s, lease_s
 from p2pfs.node.transfer.uncommitted import Content, Upload
 
 
-def await_row(services: Services, fields: Mapping[str, Any], since: float, replicas: int) -> Upload:
+def await_row(services: Services, fields: Mapping[str, Any], since: float, replicas: int, writers: int = 1) -> Upload:
     """Note content that was stored without a pin, by the fields of its receipt. Call this before its store ends."""
-    content = Content(fields["cid"], fields.get("coding", ""))
-    return services.replicator.uncommitted.add(content, since, replicas, services.cluster.order(0))
+    return services.replicator.uncommitted.add(Content.of(fields), since, replicas, services.cluster.order(0), writers)
 
 
 def commit_uploads(services: Services, changes: Sequence[Txn], commit: Callable[[], list[Outcome]]) -> list[Outcome]:
     """Call `commit` for these changes. Raises TooFewNodes if an upload that they name has lost its copies meanwhile."""
-    uncommitted = services.replicator.uncommitted
-    contents = [list(_contents(it)) if uncommitted else [] for it in changes]
+    uncommitted, grace_s = services.replicator.uncommitted, services.config.storage.gc_grace
+    contents = [set(_contents(it)) if uncommitted else set() for it in changes]
     uploads: dict[Content, Upload] = {}
     with contextlib.ExitStack() as stack:
         lapsed = set()
@@ -44,15 +43,15 @@ def commit_uploads(services: Services, changes: Sequence[Txn], commit: Callable[
                 stack.enter_context(uncommitted.holding(upload.since) if has_counted else uncommitted.holding())
                 lapsed.update([] if has_counted else [content])
         for content, upload in uploads.items():
-            if content in lapsed or _is_outdated(services, upload, 1):
+            if content in lapsed or _is_outdated(services, upload, upload.ended_at + interval_s(grace_s)):
                 uploads[content] = _confirm(services, content, upload)
         outcomes = commit()
         for named, outcome in zip(contents, outcomes, strict=True):
-            for content in named if isinstance(outcome, int) else ():
-                # While this node was frozen or cut off, the others waited only for as long as a lease lasts.
-                if content in uploads and _is_outdated(services, uploads[content], 2):
-                    _confirm(services, content, uploads[content])
-                uncommitted.remove(content)
+            for content in [it for it in named if it in uploads and isinstance(outcome, int)]:
+                # While this node was frozen or cut off, the others kept each copy only for a lease from its renewal.
+                if _is_outdated(services, upload := uploads[content], upload.since + lease_s(grace_s)):
+                    uploads[content] = _confirm(services, content, upload)
+                uncommitted.release(content)
     return outcomes
 
 
@@ -60,14 +59,12 @@ def _contents(change: Txn) -> Iterator[Content]:
     for _, value in change.rows:
         if value and '"cid"' in value:
             with contextlib.suppress(ValueError, KeyError):
-                fields = json.loads(value)
-                yield Content(str(fields["cid"]), str(fields.get("coding", "")))
+                yield Content.of(json.loads(value))
 
 
-def _is_outdated(services: Services, upload: Upload, intervals: int) -> bool:
+def _is_outdated(services: Services, upload: Upload, due_at: float) -> bool:
     """Return whether its leases are due, or a member may have left with its copies."""
-    is_due = time.monotonic() - upload.ended_at > intervals * interval_s(services.config.storage.gc_grace)
-    return is_due or upload.placement != services.cluster.order(0)
+    return time.monotonic() > due_at or upload.placement != services.cluster.order(0)
 
 
 def _confirm(services: Services, content: Content, upload: Upload) -> Upload:
@@ -85,7 +82,8 @@ def _confirm(services: Services, content: Content, upload: Upload) -> Upload:
                     ensure_quorum(services, ingest, [cid])
             blocks = services.reader.block_cids(CID.parse(content.cid))
             ensure_quorum(services, ingest, (it for it in blocks if it.multihash not in striped))
-            return await_row(services, content._asdict(), ingest.relied_since, replicas)
+            return await_row(services, content._asdict(), ingest.relied_since, replicas, writers=0)
     except (errors.NotFound, errors.Corrupt) as error:
-        services.replicator.uncommitted.refuse(content, upload)
+        # The change may have been about a damaged object with the same content, which must stay deletable.
+        services.replicator.uncommitted.release(content)
         raise errors.TooFewNodes("some blocks of this upload were lost before its commit; store it again") from error

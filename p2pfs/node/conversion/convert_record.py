@@ -24,15 +24,21 @@ from p2pfs.node.stripes.converting_ingest import ConvertingIngest
 from p2pfs.node.transfer.buffers import SMALL
 
 
-def convert_content(services: Services, pin: Pin, budget: ConversionBudget) -> Protection:
+def convert_content(
+    services: Services, pin: Pin, budget: ConversionBudget, until_commit: contextlib.ExitStack
+) -> Protection:
     """Return the fields with which the record may drop its old layout. Raises P2pfsError with the reason to wait.
 
     If the budget was too small, they are still pending, and let go of the old layout only where there is a new one.
+    The confirmed copies stay until the caller closes `until_commit`.
     """
     old, policy = Protection.of(pin), Protection.of(pin).policy
-    new = _write_stripes(services, pin, policy, budget) if policy.is_coded else Protection(policy.replicas)
+    new = Protection(policy.replicas)
+    if policy.is_coded:
+        new = _write_stripes(services, pin, policy, budget, until_commit)
     if new.is_pending:
         return new
+    until_commit.enter_context(services.replicator.uncommitted.holding())
     unstriped = _striped_leaves(services, pin.cid, old.map)
     for stripes in _stripes(services, new.map):
         unstriped.difference_update(leaf for it in stripes for leaf in it.leaves)
@@ -44,7 +50,9 @@ def convert_content(services: Services, pin: Pin, budget: ConversionBudget) -> P
     return new
 
 
-def _write_stripes(services: Services, pin: Pin, policy: Redundancy, budget: ConversionBudget) -> Protection:
+def _write_stripes(
+    services: Services, pin: Pin, policy: Redundancy, budget: ConversionBudget, until_commit: contextlib.ExitStack
+) -> Protection:
     down, old_map = [it.name for it in services.cluster.dead_members()], Protection.of(pin).map
     if reason := why_not_now(services.stripes.exchange.topology(), policy, down):
         if not down:
@@ -69,6 +77,7 @@ def _write_stripes(services: Services, pin: Pin, policy: Redundancy, budget: Con
                 ingest.resume()
             ensure_replicated(services, ingest, pin.cid)
             renew_leases(services, ingest)
+            until_commit.enter_context(services.replicator.uncommitted.holding(ingest.relied_since))
     finally:
         budget.give_back(demand, ingest.budget_bytes)
     assert ingest.coding is not None

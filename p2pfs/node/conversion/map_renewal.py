@@ -43,8 +43,8 @@ def renew_maps(services: Services) -> float:
             incomplete = find_incomplete(services, list(dict.fromkeys(pin.cid for pin in coded)))
             for record in _records(services, [pin for pin in coded if pin.cid not in incomplete]):
                 try:
-                    with services.replicator.uncommitted.holding():
-                        _renew(services, record)
+                    with contextlib.ExitStack() as until_commit:
+                        _renew(services, record, until_commit)
                 except errors.P2pfsError as error:
                     log.info("%s cannot get a new stripe map yet: %s", record.title, error)
     return max(STEP_S, PAUSE_FACTOR * (time.monotonic() - begin))
@@ -81,7 +81,7 @@ def _is_lost(services: Services, root: CID) -> bool:
     return False
 
 
-def _renew(services: Services, record: Record) -> None:
+def _renew(services: Services, record: Record, until_commit: contextlib.ExitStack) -> None:
     """Ask for a conversion to the same policy. If that would have to wait, let replicas replace the map."""
     old = record.protection
     if old.map is None or not _is_lost(services, old.map):
@@ -99,6 +99,7 @@ def _renew(services: Services, record: Record) -> None:
         with open_ingest(ingest):
             ensure_replicated(services, ingest, record.pin.cid)
             renew_leases(services, ingest)
+            until_commit.enter_context(services.replicator.uncommitted.holding(ingest.relied_since))
         new = Protection(old.policy.replicas).towards(old.policy)
     if new != old and (current := _unchanged(services, record)):
         services.conversions.change([(current, new)])

@@ -81,8 +81,8 @@ class ConversionWorker(Worker):
             if services.stripes.exchange.topology().coordinator(record.pin.cid.shard) != services.cluster.id:
                 continue
             try:
-                with services.replicator.uncommitted.holding():
-                    self._convert(record)
+                with contextlib.ExitStack() as until_commit:
+                    self._convert(record, until_commit)
             except errors.P2pfsError as error:
                 if not first_reason:
                     first_reason = f"{record.title}: {error}"
@@ -95,11 +95,11 @@ class ConversionWorker(Worker):
             log.info("a conversion has to wait: %s", reason)
         self._records.backlog = backlog._replace(waits_for=printable_text(reason))
 
-    def _convert(self, listed: Record) -> None:
+    def _convert(self, listed: Record, until_commit: contextlib.ExitStack) -> None:
         record = self._records.current(listed)
         if record is None or not record.protection.is_pending:
             return
-        converted = convert_content(self._services, record.pin, self._budget)
+        converted = convert_content(self._services, record.pin, self._budget, until_commit)
         if record.row is None:
             self._services.anti_entropy.catch_up()
         current = self._records.current(record)

@@ -10,7 +10,7 @@ import collections
 import contextlib
 import math
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -25,6 +25,11 @@ class Content(NamedTuple):
 
     cid: str
     coding: str
+
+    @classmethod
+    def of(cls, fields: Mapping[str, object]) -> Content:
+        """Return the content of a row's or a receipt's fields. Raises KeyError."""
+        return cls(str(fields["cid"]), str(fields.get("coding", "")))
 
 
 @dataclass(slots=True, eq=False)
@@ -65,23 +70,21 @@ class Uncommitted:
         finally:
             del self._holds[key]
 
-    def add(self, content: Content, since: float, replicas: int, placement: object) -> Upload:
+    def add(self, content: Content, since: float, replicas: int, placement: object, writers: int) -> Upload:
         """Note content whose store is about to end. It replaces an earlier upload, whose copies it has confirmed."""
         self._lapse(now := time.monotonic())
         earlier = self._waiting.pop(content, None) or self._lapsed.pop(content, None)
-        self._waiting[content] = Upload(since, replicas, placement, now, now, 1 + (earlier.writers if earlier else 0))
+        writers += earlier.writers if earlier else 0
+        self._waiting[content] = Upload(since, replicas, placement, now, now, writers)
         return self._waiting[content]
 
-    def refuse(self, content: Content, upload: Upload) -> None:
-        """Count a refused commit. It may have been about an object with the same content, which must stay deletable."""
-        upload.writers -= 1
-        if upload.writers <= 0:
-            self.remove(content)
-
-    def remove(self, content: Content) -> None:
-        """Forget content that a committed row protects."""
-        self._waiting.pop(content, None)
-        self._lapsed.pop(content, None)
+    def release(self, content: Content) -> None:
+        """End one upload of this content. Others still count, since its row may be deleted before theirs arrive."""
+        for uploads in (self._waiting, self._lapsed):
+            if upload := uploads.get(content):
+                upload.writers -= 1
+                if upload.writers <= 0:
+                    del uploads[content]
 
     def find(self, content: Content) -> tuple[Upload | None, bool]:
         """Return any upload of this content, and whether it has counted all along. If so, it counts for longer."""

@@ -22,7 +22,9 @@ from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.protocol import object_batch
 from p2pfs.core.redundancy import Coding
 from p2pfs.core.stripes import stripe_map
+from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.gateway.common.node_client import NodeClient, ObjectContent
+from p2pfs.node.conversion import convert_record
 from p2pfs.node.node import Node
 from p2pfs.store import age_clock
 from tests.green.greenlet_workers import until
@@ -127,6 +129,68 @@ def test_it_stays_before_a_conversion_whose_record_waits(site: SimpleNamespace) 
     proceed.set()
 
 
+def test_a_long_conversion_holds_it_only_since_its_last_renewal(
+    site: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reached, proceed, rounds = green.Event(), green.Event(), []
+
+    def wait(services, ingest):
+        rounds.append(age_clock.now_ns())
+        green.sleep(0.01)
+        ingest._renewal._renewed -= 3600
+        ingest._renewal._step()
+        reached.set()
+        assert proceed.wait(60)
+
+    monkeypatch.setattr(convert_record, "renew_leases", wait)
+    convert(site)
+    assert reached.wait(60)
+    assert may_drop(site, rounds[0]), "or no member would drop a surplus copy for days"
+    proceed.set()
+
+
+def discard_blocks(site: SimpleNamespace, content: ObjectContent, count: int) -> Stripe:
+    services, root = site.services, Coding.parse(content.coding).map
+    (stripe,) = stripe_map.decode(root, services.fetcher.branch(root)).stripes
+    for block in stripe.blocks[:count]:
+        services.local.discard([(block, services.local.run(services.local.store.stat_block, block).token)])
+    return stripe
+
+
+def test_a_lease_runs_from_the_start_of_the_store_not_from_its_end(site: SimpleNamespace) -> None:
+    content, gate = upload(site.client), freeze_commits(site)
+
+    def commit() -> None:
+        with pytest.raises(errors.TooFewNodes, match="store it again"):
+            site.client.change(row_of(content))
+
+    committing = site.group.spawn("commit", commit)
+    assert gate.reached.wait(60)
+    (waiting,) = site.services.replicator.uncommitted._waiting.values()
+    waiting.ended_at -= 15 * 60  # the node was frozen for that long, after a store of 9 minutes
+    waiting.since -= 24 * 60
+    discard_blocks(site, content, 4)
+    gate.open.set()
+    committing.join()
+    assert not site.group.error_count
+
+
+def test_each_upload_of_the_same_content_counts_until_its_own_commit(site: SimpleNamespace) -> None:
+    first, second = upload(site.client), upload(site.client)
+    assert first == second
+    site.client.change(row_of(first))
+    site.client.change(Txn(((KEY, None),)))
+    lapse(site)
+    discard_blocks(site, second, 4)
+    with pytest.raises(errors.TooFewNodes, match="store it again"):
+        site.client.change(row_of(second))
+
+
+def test_an_object_from_the_command_line_is_not_checked_again_at_its_next_change(site: SimpleNamespace) -> None:
+    site.client.store(io.BytesIO(DATA), name="s3://bkt/late")
+    assert site.client.rows_at([KEY]) != [None] and not site.services.replicator.uncommitted
+
+
 def lapse(site: SimpleNamespace) -> None:
     """Let the uploads so far look as if their gateway had been frozen for a minute."""
     for it in site.services.replicator.uncommitted._waiting.values():
@@ -138,11 +202,7 @@ def test_a_gateway_that_comes_back_late_has_its_content_confirmed(site: SimpleNa
     content, written_ns = upload(site.client), age_clock.now_ns()
     lapse(site)
     assert may_drop(site, written_ns), "an upload that was abandoned holds nothing up"
-    services = site.services
-    root = Coding.parse(content.coding).map
-    (stripe,) = stripe_map.decode(root, services.fetcher.branch(root)).stripes
-    for block in stripe.blocks[:lost]:
-        services.local.discard([(block, services.local.run(services.local.store.stat_block, block).token)])
+    services, stripe = site.services, discard_blocks(site, content, lost)
     if lost == 4:
         with pytest.raises(errors.TooFewNodes, match="store it again"):
             site.client.change(row_of(content))

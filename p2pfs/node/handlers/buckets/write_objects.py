@@ -34,6 +34,7 @@ from p2pfs.node.handlers.responses import plaintext
 from p2pfs.node.meta.proposer import check_outcome
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.replicate import Replicas
+from p2pfs.node.transfer.uncommitted import Content
 from p2pfs.store.blocks import direct_io
 
 _Stored = tuple[CID, Replicas | errors.P2pfsError]
@@ -187,7 +188,8 @@ def _put(services: Services, session: Session, name: str, find: Callable[[], CID
         new = _new_object(key, cid, entry["size"], blocks, f"{cid.multihash[-16:].hex()}-1")
         if object_key is not None:
             new = new.replace(encryption=new_metadata(services.master_keys, backend.bucket(bucket), object_key, size))
-        backend.put(bucket, [new.replace(**redundancy_fields(policy, ingest.coding))])
+        backend.put(bucket, [new.replace(**(fields := redundancy_fields(policy, ingest.coding)))])
+    services.replicator.uncommitted.release(Content.of({"cid": cid, **fields}))  # usually it was just stored for this
     session.reply(wire.dump_json({"cid": str(cid), "name": f"{SCHEME}{bucket}/{key}", "size": size}))
 
 
