@@ -376,6 +376,8 @@ class CodedIngest(Ingest):
         """Complete the stripes and the map, and then see `Ingest.renew`."""
         if not self._is_finished:
             self._finish()
+        elif self.is_outdated:
+            self._replicate_weak_stripes()
         super().renew(repair)
 
     def _finish(self) -> None:

@@ -69,7 +69,7 @@ class LeaseRenewal:
         """Members that did not respond in this round. They are skipped until the next round."""
         self.started = self._renewed = time.monotonic()
         self._round_at = -math.inf
-        self._finished_at: float | None = None
+        self._is_finished = False
         self._order = cluster.order(0)
         """A sample of the placement, to detect membership changes. A member that left took its replicas with it."""
         self._group = green.Group("renewal")
@@ -111,8 +111,8 @@ class LeaseRenewal:
     @property
     def is_outdated(self) -> bool:
         """Whether a member may have left with its copies since `finish`, or the others have stopped waiting."""
-        return self._finished_at is not None and (
-            self._cluster.order(0) != self._order or time.monotonic() - self._finished_at > 2 * self._interval_s()
+        return self._is_finished and (
+            self._cluster.order(0) != self._order or time.monotonic() - self.relied_since > 2 * self._interval_s()
         )
 
     def finish(self, quorum: int, repair: Callable[[CID], None], is_due: bool = False) -> int | None:
@@ -123,7 +123,7 @@ class LeaseRenewal:
         replica.
         """
         is_due |= self.is_long or self._cluster.order(0) != self._order
-        self._order, self._finished_at = self._cluster.order(0), time.monotonic()
+        self._order, self._is_finished = self._cluster.order(0), True
         self._group.close()
         if not is_due or not self._size:
             return None

@@ -38,6 +38,8 @@ FORGET_STEPS = [("strike", number) for number in range(5)]
 
 Step = tuple[Any, ...]
 
+INGEST = cast(Any, SimpleNamespace(commit=lambda: None, coding=None, quorum=2, is_outdated=False))
+
 
 class HistoryGenerator:
     """Generates histories. Each uses a random subset of steps and values, since with all of them any one would be too
@@ -192,7 +194,7 @@ def test_full_catalog_still_reports_tombstones(history: History) -> None:
     node = history.nodes["n0"]
     pins = [Pin(ROOTS[number], "a", 1, None, 1, 1, 1, 1, "n0") for number in range(2)]
     publish_pins(
-        history.services["n0"], cast(Any, SimpleNamespace(commit=lambda: None, coding=None, quorum=2)), pins,
+        history.services["n0"], INGEST, pins,
         rights.MEMBER_RIGHTS
     )
     assert node.catalog.counts() == (2, 0)
@@ -214,7 +216,7 @@ def test_each_of_many_pins_outranks_its_tombstone(history: History, monkeypatch:
     history.ahead_ms["n1"] = 0
     pins = [Pin(ROOTS[0], name, 1, None, 1, 1, 1, 1, "n0") for name in names]
     publish_pins(
-        history.services["n0"], cast(Any, SimpleNamespace(commit=lambda: None, coding=None, quorum=2)), pins,
+        history.services["n0"], INGEST, pins,
         rights.MEMBER_RIGHTS
     )
     history.heal()

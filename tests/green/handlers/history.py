@@ -380,7 +380,7 @@ class History:
             op.keys = {pin.key for pin in made}
             op.expires = {pin.key: pin.expires for pin in made}
             op.quorum = SimCluster(self, id).quorum(self.write_quorum)
-            ingest = SimpleNamespace(commit=lambda: None, coding=None, quorum=op.quorum)
+            ingest = SimpleNamespace(commit=lambda: None, coding=None, quorum=op.quorum, is_outdated=False)
             publish_pins(self.services[id], cast(Any, ingest), made, rights.MEMBER_RIGHTS)
 
         self.stores.append(op)

@@ -175,6 +175,22 @@ def test_a_lease_runs_from_the_start_of_the_store_not_from_its_end(site: SimpleN
     assert not site.group.error_count
 
 
+def test_the_stripes_of_a_late_pin_are_checked_again(site: SimpleNamespace) -> None:
+    services, stripes = site.services, []
+    publish = services.replicated_catalog.publish
+
+    def publish_late(pins, quorum):
+        (renewal,) = (it for it in services.replicator._renewals if not it.is_closed)
+        renewal.started -= 24 * 60  # however much of that the store itself took
+        services.audit.stop()
+        stripes.append(discard_blocks(site, SimpleNamespace(coding=str(pins[0].coding)), 2))
+        return publish(pins, quorum)
+
+    services.replicated_catalog.publish = publish_late
+    site.client.store(io.BytesIO(DATA), name="film")
+    assert all(len(it) >= 2 for it in services.stripes.here.locate(stripes[0].leaves, renew=False))
+
+
 def test_each_upload_of_the_same_content_counts_until_its_own_commit(site: SimpleNamespace) -> None:
     first, second = upload(site.client), upload(site.client)
     assert first == second
