@@ -232,7 +232,6 @@ def test_a_gateway_that_comes_back_late_has_its_content_confirmed(site: SimpleNa
     assert [len(it) >= 2 for it in copies] == [lost == 2] * 2
 
 
-@pytest.mark.trouble
 def test_with_a_frozen_leader(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, 2, cluster__parity="2+1", cluster__replicas="2")
     for it in cluster:
