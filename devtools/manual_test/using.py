@@ -109,6 +109,8 @@ def buckets(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None
     a.alice(page("p2pfs-cli mirror add --credentials=minio.env").replace("https://minio:9000", "http://old:4881"))
     a.alice(page("p2pfs-cli mirror sync --wait old") + page("p2pfs-cli mirror rm --force old"))
     d.alice(f"kill {server_pid}; tail --pid={server_pid} -f /dev/null")
+    a.alice("mkdir -p drive/{a/b/c,d/e}; touch drive/{a,a/b/c,d/e}/xl.meta")
+    a.alice(f"cd drive; test \"$({page('find . -name xl.meta')})\" = ./a")
     server_pid = d.root(f"{page('p2pfs-node s3 --data=/data')} &> said & echo $!")
     d.until("grep AWS_SECRET said")
     d.root(f"kill {server_pid}; tail --pid={server_pid} -f /dev/null")
@@ -121,6 +123,8 @@ def buckets(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None
         a.alice(page(f"aws s3api {prefix}"))
     a.alice(page("aws s3 cp diary.txt s3://photos/ --sse AES256"))
     a.alice(page("openssl rand"))
+    a.alice(page("aws sts get-caller-identity") + " | grep UserId")
+    a.root(page("p2pfs-cli s3 kms rebind", **{"BUCKET/KEY": "photos/diary.txt"}))
     a.alice("aws s3 cp diary.txt s3://photos/")  # a bucket with an encrypted object has no snapshot
     a.configure("s3", "website_listen", "127.0.0.1:4882")
     a.root(page("systemctl reload p2pfs-node"))
