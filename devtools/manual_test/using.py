@@ -123,7 +123,7 @@ def buckets(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None
         a.alice(page(f"aws s3api {prefix}"))
     a.alice(page("aws s3 cp diary.txt s3://photos/ --sse AES256"))
     a.alice(page("openssl rand"))
-    a.alice(page("aws sts get-caller-identity") + " | grep UserId")
+    a.alice(f"AWS_DEFAULT_REGION=us-east-1 {page('aws sts get-caller-identity')} | grep UserId")
     a.root(page("p2pfs-cli s3 kms rebind", **{"BUCKET/KEY": "photos/diary.txt"}))
     a.alice("aws s3 cp diary.txt s3://photos/")  # a bucket with an encrypted object has no snapshot
     a.configure("s3", "website_listen", "127.0.0.1:4882")

@@ -76,6 +76,7 @@ def test_content_is_readable_throughout_the_upgrade(release: str, tmp_path: Path
         for number, node in enumerate(cluster):
             assert node.stop() == 0
             use(node, None)
+            node.options = {"gateway.listen": "", "s3.listen": ""} | node.options  # only one could bind the default
             node.start()
             cluster.wait_alive()
             write(node)
