@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import itertools
 import logging
 import time
@@ -16,7 +17,7 @@ from p2pfs.core.disk_report import printable_text
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn, value_of, weight
 from p2pfs.core.mirror import history
 from p2pfs.core.mirror.mass_deletion import content_epoch, expires_early, keeps_content, newly_due, windows_after_round
-from p2pfs.core.mirror.records import EVERYWHERE, MAX_GAPS, Checkpoint, Failure, dump_record
+from p2pfs.core.mirror.records import EVERYWHERE, MAX_GAPS, PROMOTED, Checkpoint, Failure, dump_record
 from p2pfs.core.mirror.source_rows import source_fields, standby_settings
 from p2pfs.core.repair.rate_limit import RateLimit
 from p2pfs.node.mirror.view import MirrorView
@@ -54,6 +55,8 @@ class Copy(MirrorView):
         self._rows: dict[RowKey, str | None] = {}
         self._expected: dict[RowKey, int] = {}
         self._weight = 0
+        self._promotions = collections.Counter(it.row_key.key for it in self.stored(PROMOTED))
+        """By bucket, how many promoted mirrors may retain a version that is replaced."""
         self._held_bytes: int | None = None
         self._lifecycle: dict[str, list[Rule]] = {}
         self._error: errors.P2pfsError | None = None
@@ -129,8 +132,9 @@ class Copy(MirrorView):
     def rewrite(self, local_rows: Iterable[tuple[RowKey, str | None]]) -> Iterator[None]:
         """Write rows without retaining what they replace, yielding now and then."""
         for batch in batched(local_rows, BATCH_ROWS):
+            current = self.lookup(it for it, _ in batch if it.kind in VERSION_KINDS and it.bucket in self._promotions)
             for row_key, value in batch:
-                self._put(row_key, value)
+                self._put(row_key, value, current.get(row_key))
                 self._flush(BATCH_BYTES)
             self._flush()
             yield
@@ -157,9 +161,11 @@ class Copy(MirrorView):
         row_keys = set(map(bucket_row_key, used & self.buckets))
         return row_keys - self.lookup(row_keys).keys()
 
-    def _put(self, local_key: RowKey, value: str | None) -> None:
+    def _put(self, local_key: RowKey, value: str | None, replaced: Row | None = None) -> None:
         self._rows[local_key] = value
         self._weight += weight(local_key, value)
+        if replaced:  # the leader's copies of it must fit into the same entry
+            self._weight += self._promotions[local_key.bucket] * weight(local_key, replaced.value)
 
     def _flush(self, above: int = 0) -> None:
         if self._weight > above:
@@ -187,7 +193,7 @@ class Copy(MirrorView):
                     self._count_loss(old)
             self.note(has_changes=True)
             new["arrived"] = self.progress.epoch
-        self._put(self.mirror.local_key(row_key), row.value and dump_value(new))
+        self._put(self.mirror.local_key(row_key), row.value and dump_value(new), current)
         self._expected[self.mirror.local_key(row_key)] = current.seq if current else ABSENT
         return ""
 

@@ -1,0 +1,124 @@
+"""What a promoted mirror retains, on a real ledger without a node."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import random
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from p2pfs.core.buckets.read_only import claim_key
+from p2pfs.core.buckets.rows import OBJECT, VERSION_KINDS, bucket_row_key, dump_value
+from p2pfs.core.meta.ledger import Row, RowKey, Txn, value_of
+from p2pfs.core.mirror.records import PROGRESS, Mirror, Progress, dump_record
+from p2pfs.node.meta.proposer import check_outcome
+from p2pfs.node.mirror import expiry, promotion
+from p2pfs.node.mirror.copy import Copy
+from p2pfs.store.datadir import prepare_data_dir
+from p2pfs.store.meta.ledger_reserve import RESERVE_BYTES
+from tests.unit.store.meta.test_event_outbox import Table, delete, put
+
+BUCKET = Row(bucket_row_key("b"), 0, '{"at":1}')
+
+
+class Site:
+    """Stands in for the services of a cluster with one node."""
+
+    def __init__(self, table: Table) -> None:
+        self.table, self._now_ms = table, itertools.count(1000, 1000).__next__
+        self.clock = SimpleNamespace(now_ms=self._now_ms, stamp_ms=self._now_ms, confirmed_ms=self._now_ms)
+        self.proposer = SimpleNamespace(commit=self._commit, refresh=bool, sync=bool)
+        self.raft_node = SimpleNamespace(read=lambda query: query(table))
+
+    def _commit(self, change: Txn) -> int | RowKey:
+        check_outcome(outcome := self.table.commit(change)[0] or self.table.applied.seq)
+        return outcome
+
+    def open(self, name: str) -> Copy:
+        services: Any = self
+        return Copy(services, name)
+
+    def add(self, name: str) -> None:
+        """Add a mirror that adopts the bucket."""
+        mirror = Mirror(name, "source", "", self._now_ms(), 86400, 10)
+        self._commit(Txn((
+            (mirror.row_key, dump_record(mirror)),
+            (RowKey(mirror.kind(PROGRESS)), dump_record(Progress(mirror.created_ms))),
+            (claim_key("b"), dump_value({"mirror": name})), (mirror.local_key(BUCKET.row_key), BUCKET.value),
+        )))
+
+    def copy(self, name: str, changes: Iterable[Txn]) -> int:
+        """Run a round, and return its epoch."""
+        epoch = (copy := self.open(name)).progress.epoch
+        copy.write(Row(row_key, 0, value) for it in changes for row_key, value in it.rows)
+        copy.end_round(self._now_ms(), self._now_ms())
+        return epoch
+
+    def promote(self, name: str, epoch: int) -> None:
+        self.open(name).stop(state="promoting", promoted_epoch=epoch)
+        unused: Any = None
+        list(promotion.promote(self.open(name), unused, [], []))
+
+    def state(self, name: str, epoch: int) -> dict[str, str]:
+        states = self.open(name).states(epoch, VERSION_KINDS, ["b"])
+        return {row.row_key.key: value_of(row)["cid"] for _, then in states for row in then}
+
+    def prune(self, name: str, epoch: int) -> None:
+        last = (copy := self.open(name)).checkpoint_before(epoch + 1)
+        assert last
+        list(expiry.prune(copy, last))
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    prepare_data_dir(tmp_path)
+    with contextlib.closing(Table(tmp_path / "ledger.sqlite")) as table:
+        (site := Site(table)).add("home")
+        yield site
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_every_state_outlasts_batches_that_change_rows_repeatedly(site: Site, seed: int) -> None:
+    def change(key: str) -> Txn:
+        return delete(key) if rng.random() < 0.3 else put(key, cid=str(rng.random()))
+
+    rng, keys, states = random.Random(seed), "abcdefgh", {}
+    for _ in range(3):
+        epoch = site.copy("home", map(change, rng.sample(keys, 5)))
+        states[epoch] = site.state("home", epoch)
+    site.promote("home", list(states)[seed])
+    for _ in range(4):
+        site.table.commit(*(
+            change(key)._replace(seen=((BUCKET.row_key, 10**6),) * (rng.random() < 0.3))
+            for key in rng.choices(keys, k=8)
+        ))
+        assert {epoch: site.state("home", epoch) for epoch in states} == states
+
+
+def promote_and_adopt(site: Site, times: int, padding: int) -> list[str]:
+    """Leave the mirror `next` following, with objects that `times` promoted mirrors would retain."""
+    keys = list(map(str, range(200)))
+    site.promote("home", site.copy("home", (put(key, meta={"a": "a" * padding}) for key in keys)))
+    for name in map(str, range(1, times)):
+        site.add(name)
+        site.promote(name, site.copy(name, ()))
+    site.add("next")
+    return keys
+
+
+def test_a_mirror_that_adopted_a_promoted_bucket_can_be_removed(site: Site) -> None:
+    keys = promote_and_adopt(site, 1, 3000)
+    site.open("next").stop(state="removing")
+    list(expiry.remove(site.open("next")))
+    assert not site.table.usage(OBJECT, "b").rows
+    assert site.state("home", site.open("home").mirror.promoted_epoch).keys() == set(keys)
+
+
+def test_a_mirror_copies_deletions_after_several_takeovers(site: Site) -> None:
+    site.copy("next", map(delete, promote_and_adopt(site, 3, 500)))
+    assert not site.table.usage(OBJECT, "b").rows
