@@ -125,6 +125,14 @@ class Copy(MirrorView):
         if isinstance(self.services.proposer.commit(Txn(((mirror.row_key, dump_record(mirror)),), (*seen,))), RowKey):
             raise Superseded(f"the mirror {mirror.name} was changed meanwhile; try again")
 
+    def amend(self, checkpoint: Checkpoint) -> None:
+        """Replace a checkpoint's row. It goes without the progress, because a full disk takes only one such row."""
+        row_key = self.checkpoint_key(checkpoint.epoch)
+        change = Txn(((row_key, dump_record(checkpoint)),), (*self.seen.items(), (row_key, EXISTS)))
+        if isinstance(self.services.proposer.commit(change), RowKey):
+            raise Superseded(f"the mirror {self.mirror.name} was changed meanwhile; try again")
+        self.services.proposer.sync()
+
     def erase(self, local_keys: Iterable[RowKey]) -> Iterator[None]:
         """Delete rows for good, yielding now and then."""
         return self.rewrite(zip(local_keys, itertools.repeat(None)))

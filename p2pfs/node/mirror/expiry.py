@@ -11,7 +11,7 @@ from p2pfs.core.buckets.rows import VERSION_KINDS, bucket_row_key, parity_row_ke
 from p2pfs.core.meta.ledger import MAX_SEQ, Row
 from p2pfs.core.mirror import history
 from p2pfs.core.mirror.history import Span
-from p2pfs.core.mirror.records import EVERYWHERE, RETAINED, Checkpoint, dump_record
+from p2pfs.core.mirror.records import EVERYWHERE, RETAINED, Checkpoint
 from p2pfs.node.mirror.copy import BATCH_ROWS, Copy, batched
 from p2pfs.node.mirror.view import as_of_text
 from p2pfs.units import format_size
@@ -48,7 +48,7 @@ def prune(copy: Copy, last: Checkpoint) -> Iterator[None]:
     """
     promoted = copy.checkpoint_before(copy.mirror.promoted_epoch + 1) or last
     if promoted.epoch > last.epoch:
-        copy.commit({copy.checkpoint_key(promoted.epoch): dump_record(promoted._replace(gaps=(EVERYWHERE,)))})
+        copy.amend(promoted._replace(gaps=(EVERYWHERE,)))
     yield from _keep_only(
         copy, lambda it: it.epoch <= last.epoch or it.epoch == promoted.epoch or it.at_ms == MAX_SEQ,
         lambda it: it.start <= last.epoch,
@@ -71,11 +71,10 @@ def refuse_to_prune(copy: Copy, last: Checkpoint) -> Iterator[None]:
 
 def _keep_only(copy: Copy, has_state: Callable[[Checkpoint], bool], has_row: Callable[[Span], bool]) -> Iterator[None]:
     now_ms = copy.services.clock.confirmed_ms()
-    yield from copy.rewrite(
-        (copy.checkpoint_key(it.epoch), dump_record(it._replace(until_ms=later.at_ms)))
-        for later, it in itertools.pairwise(copy.checkpoints())
-        if has_state(it) and not has_state(later) and not it.until_ms
-    )
+    for later, state in itertools.pairwise(copy.checkpoints()):
+        if has_state(state) and not has_state(later) and not state.until_ms:
+            copy.amend(state._replace(until_ms=later.at_ms))
+            yield
     # The states go first, so that none lacks a row.
     yield from copy.erase(copy.checkpoint_key(it.epoch) for it in copy.checkpoints() if not has_state(it))
     for rows in batched(copy.own_rows(RETAINED), SCAN_ROWS):

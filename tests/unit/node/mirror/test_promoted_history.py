@@ -122,3 +122,13 @@ def test_a_mirror_that_adopted_a_promoted_bucket_can_be_removed(site: Site) -> N
 def test_a_mirror_copies_deletions_after_several_takeovers(site: Site) -> None:
     site.copy("next", map(delete, promote_and_adopt(site, 3, 500)))
     assert not site.table.usage(OBJECT, "b").rows
+
+
+@pytest.mark.parametrize("promoted", [0, 1])
+def test_pruning_works_on_a_full_disk(site: Site, monkeypatch: pytest.MonkeyPatch, promoted: int) -> None:
+    epochs = [site.copy("home", [put("a", cid=cid)]) for cid in ("good", "junk", "more junk")]
+    site.promote("home", epochs[promoted])
+    site.table.commit(delete("a"))
+    monkeypatch.setattr(site.table.reserve, "writable_bytes", lambda: RESERVE_BYTES - 1)
+    site.prune("home", epochs[0])
+    assert (site.open("home").totals().retained, site.state("home", epochs[0])) == (1, {"a": "good"})
