@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 
 from p2pfs import errors
 from p2pfs.core.buckets.read_only import claim_key
-from p2pfs.core.buckets.rows import VERSION_KINDS, bucket_row_key, parity_row_key
-from p2pfs.core.meta.ledger import MAX_SEQ, Row
+from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION, VERSION_KINDS, bucket_row_key, parity_row_key
+from p2pfs.core.meta.ledger import MAX_SEQ, Row, RowKey, value_of
 from p2pfs.core.mirror import history
 from p2pfs.core.mirror.history import Span
 from p2pfs.core.mirror.records import EVERYWHERE, RETAINED, Checkpoint
@@ -51,7 +51,7 @@ def prune(copy: Copy, last: Checkpoint) -> Iterator[None]:
         copy.amend(promoted._replace(gaps=(EVERYWHERE,)))
     yield from _keep_only(
         copy, lambda it: it.epoch <= last.epoch or it.epoch == promoted.epoch or it.at_ms == MAX_SEQ,
-        lambda it: it.start <= last.epoch,
+        lambda it: _survives_pruning(copy, last, it),
     )
 
 
@@ -59,7 +59,7 @@ def refuse_to_prune(copy: Copy, last: Checkpoint) -> Iterator[None]:
     """Raise Refused, which says how much `prune` would delete, unless that is nothing."""
     count = size = 0
     for rows in batched(copy.own_rows(RETAINED), SCAN_ROWS):
-        sizes = [it.value.get("size", 0) for it in history.spans((), rows) if it.start > last.epoch]
+        sizes = [it.value.get("size", 0) for it in history.spans((), rows) if not _survives_pruning(copy, last, it)]
         count, size = count + len(sizes), size + sum(sizes)
         yield
     if count:
@@ -67,6 +67,17 @@ def refuse_to_prune(copy: Copy, last: Checkpoint) -> Iterator[None]:
             f"this would delete the history after {as_of_text(last.at_ms)}: {count} of the retained things, with "
             f"{format_size(size)}; --force does so"
         )
+
+
+def _survives_pruning(copy: Copy, last: Checkpoint, span: Span) -> bool:
+    """A promoted version that is in its bucket stays: once that row is rewritten, nothing retains it again."""
+    kind, bucket, key, _ = span.row.row_key
+    if span.start <= last.epoch or not span.includes(copy.mirror.promoted_epoch):
+        return span.start <= last.epoch
+    if kind not in VERSION_KINDS:
+        return kind == BUCKET
+    rows = copy.lookup([RowKey(OBJECT, bucket, key), RowKey(VERSION, bucket, key, -span.value["id"])]).values()
+    return any(all(value_of(it).get(name) == span.value.get(name) for name in ("id", "cid")) for it in rows)
 
 
 def _keep_only(copy: Copy, has_state: Callable[[Checkpoint], bool], has_row: Callable[[Span], bool]) -> Iterator[None]:

@@ -132,3 +132,17 @@ def test_pruning_works_on_a_full_disk(site: Site, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(site.table.reserve, "writable_bytes", lambda: RESERVE_BYTES - 1)
     site.prune("home", epochs[0])
     assert (site.open("home").totals().retained, site.state("home", epochs[0])) == (1, {"a": "good"})
+
+
+@pytest.mark.parametrize("is_brought_back", [False, True])
+def test_pruning_keeps_the_promoted_versions_that_are_in_their_bucket(site: Site, is_brought_back: bool) -> None:
+    good = site.copy("home", [put("old")])
+    promoted = site.copy("home", [put("precious"), put("junk")])
+    site.copy("home", [delete("precious", "junk")] * is_brought_back)
+    site.promote("home", promoted)
+    site.table.commit(delete("junk"))
+    if not is_brought_back:
+        site.table.commit(put("precious", tags={"a": "b"}))
+    site.prune("home", good)
+    site.table.commit(delete("precious"))
+    assert site.state("home", promoted).keys() == {"old", "precious"}
