@@ -9,19 +9,21 @@ from __future__ import annotations
 import enum
 import math
 
+from p2pfs.core.repair.rate_limit import pause_after
+
 DEBOUNCE_S = 0.5
 """The debounce delay after a change."""
 UNPIN_DELAY_S = 10.0
 """Delay before the walk that follows a pin removal, so that its blocks stop being reported as missing."""
 UNPIN_PAUSE_FACTOR = 10
 """S3 clients overwrite constantly, so that walk also waits this multiple of the previous walk's duration."""
+MAX_WALK_PAUSE_S = 24 * 3600.0
 SHORT_WALK_S = 5.0
 """After a longer walk, the next one for garbage waits UNPIN_PAUSE_FACTOR times its duration too."""
 URGENT_S = 3.0
 """The longest pause before the comparison that follows the loss of a member or disk."""
 PAUSE_FACTOR = 3
 """After any work, the same kind of work pauses for this multiple of its duration."""
-MAX_PAUSE_S = 600.0
 RECHECK_S = 2.0
 """The minimum interval between checks while blocks are missing or waiting to be dropped."""
 RETRY_S = 10.0
@@ -94,13 +96,17 @@ class AuditSchedule:
 
     def walk_when_affordable(self, at: float) -> None:
         """Schedule a walk for `at`, or as much later as it takes to keep long walks to a small share of the time."""
-        pause_s = UNPIN_PAUSE_FACTOR * self._walk_s if self._walk_s > SHORT_WALK_S else 0.0
+        pause_s = self._walk_pause_s if self._walk_s > SHORT_WALK_S else 0.0
         self.schedule(AuditWork.WALK, max(at, self._walked_at + pause_s))
+
+    @property
+    def _walk_pause_s(self) -> float:
+        return pause_after(self._walk_s, UNPIN_PAUSE_FACTOR, MAX_WALK_PAUSE_S)
 
     def resume(self, now: float, walk_s: float) -> None:
         """Replace the first walk with a comparison, because the live set of a walk that took `walk_s` was restored."""
         self._due[AuditWork.WALK], self._walk_s = math.inf, walk_s
-        self._walked_at = now - UNPIN_PAUSE_FACTOR * walk_s
+        self._walked_at = now - self._walk_pause_s
         self.schedule(AuditWork.COMPARE, now + DEBOUNCE_S)
 
     def pins_added(self, now: float, are_tracked: bool) -> None:
@@ -115,7 +121,7 @@ class AuditSchedule:
     def pins_removed(self, now: float) -> None:
         """Schedule a walk after pins were removed."""
         self._removed_at = min(self._removed_at, now)
-        self.schedule(AuditWork.WALK, max(now + UNPIN_DELAY_S, self._walked_at + UNPIN_PAUSE_FACTOR * self._walk_s))
+        self.schedule(AuditWork.WALK, max(now + UNPIN_DELAY_S, self._walked_at + self._walk_pause_s))
 
     def hurry_removals(self, now: float, within_s: float) -> bool:
         """Drop the delay of the walk after a removal, if it may end `within_s`. Returns whether it may."""
@@ -187,12 +193,12 @@ class AuditSchedule:
         between walks.
         """
         elapsed_s = now - self._started_at
-        self._pause_ends[work] = now + min(PAUSE_FACTOR * elapsed_s, MAX_PAUSE_S)
+        self._pause_ends[work] = now + pause_after(elapsed_s, PAUSE_FACTOR)
         if work is AuditWork.RECENT and not self._needs_walk:
             self._pins_checked_at = self._started_at
             self._covered = self._changes_at_start if self._was_compared else self._covered
         if work in (AuditWork.WALK, AuditWork.COMPARE):
-            self._full_pause_end = now + elapsed_s
+            self._full_pause_end = now + pause_after(elapsed_s, 1)
             # A comparison does not cover earlier pins that still await their first check.
             covers_all = work is AuditWork.WALK or (math.isinf(self._due[AuditWork.RECENT]) and not self._needs_walk)
             self._covered = self._changes_at_start if covers_all else self._covered
@@ -201,7 +207,7 @@ class AuditSchedule:
         if work is AuditWork.WALK:
             self._walked_at, self._walk_s, self._is_walk_open = now, elapsed_s, False
             if elapsed_s > SHORT_WALK_S and not self._needs_walk:  # pins were removed during it, say
-                self._due[AuditWork.WALK] = max(self._due[AuditWork.WALK], now + UNPIN_PAUSE_FACTOR * elapsed_s)
+                self._due[AuditWork.WALK] = max(self._due[AuditWork.WALK], now + self._walk_pause_s)
             self.schedule(AuditWork.WALK, now + interval_s)
         if is_unsettled:
             self.schedule(AuditWork.SETTLE, now + RECHECK_S)

@@ -4,6 +4,16 @@ from __future__ import annotations
 
 import math
 
+MAX_PAUSE_S = 600.0
+
+
+def pause_after(work_s: float, factor: float, most_s: float = MAX_PAUSE_S) -> float:
+    """Return the pause that keeps repeated work to a share of the time.
+
+    It has a limit because the duration includes the time for which a disk hung, or the process was frozen.
+    """
+    return min(factor * work_s, most_s)
+
 
 class RateLimit:
     """A leaky bucket. Every reservation succeeds, and the caller waits for the returned delay before using it.

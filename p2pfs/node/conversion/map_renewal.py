@@ -19,6 +19,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.ledger import MAX_SEQ
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.survival import survival_of
 from p2pfs.node.content.ingest_setup import new_ingest, open_ingest
@@ -47,7 +48,7 @@ def renew_maps(services: Services) -> float:
                         _renew(services, record, until_commit)
                 except errors.P2pfsError as error:
                     log.info("%s cannot get a new stripe map yet: %s", record.title, error)
-    return max(STEP_S, PAUSE_FACTOR * (time.monotonic() - begin))
+    return max(STEP_S, pause_after(time.monotonic() - begin, PAUSE_FACTOR))
 
 
 def _records(services: Services, pins: list[Pin]) -> Iterator[Record]:

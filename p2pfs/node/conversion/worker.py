@@ -14,6 +14,7 @@ import time
 from p2pfs import errors, green
 from p2pfs.core.conversion import Backlog
 from p2pfs.core.disk_report import printable_text
+from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.node.conversion.budget import ConversionBudget
 from p2pfs.node.conversion.convert_record import convert_content
 from p2pfs.node.conversion.map_renewal import renew_maps
@@ -54,7 +55,7 @@ class ConversionWorker(Worker):
             with contextlib.suppress(errors.Unready):  # the ledger is being replaced
                 counted = Backlog.of(it.pin for it in self._records)
                 self._records.backlog = counted.explained_by([self._records.backlog])
-        return max(STEP_S, PAUSE_FACTOR * (time.monotonic() - begin))
+        return max(STEP_S, pause_after(time.monotonic() - begin, PAUSE_FACTOR))
 
     def _step(self) -> float:
         if not self._records.backlog.records:

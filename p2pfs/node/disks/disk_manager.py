@@ -13,7 +13,7 @@ from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.placement import SHARDS, copies_on_member
 from p2pfs.core.problems import Problem
 from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.core.repair.rate_limit import RateLimit
+from p2pfs.core.repair.rate_limit import RateLimit, pause_after
 from p2pfs.node.disks.disk_remote_copies import count_remote_copies
 from p2pfs.node.disks.reports import DiskReports
 from p2pfs.node.members.cluster_view import Cluster
@@ -256,7 +256,7 @@ class DiskManager(Worker):
             moved_bytes = self.moved_bytes
             self._balance_until_change(rebalancer, sorted(self._unsettled))
             wasted_s = time.monotonic() - begin if self.moved_bytes == moved_bytes else 0.0
-            self._retry_at = time.monotonic() + max(RETRY_S, min(MAX_RETRY_S, RETRY_PAUSE_FACTOR * wasted_s))
+            self._retry_at = time.monotonic() + max(RETRY_S, pause_after(wasted_s, RETRY_PAUSE_FACTOR, MAX_RETRY_S))
         try:
             self._local.run(rebalancer.mark_drained)
         except errors.P2pfsError as error:

@@ -12,8 +12,9 @@ from typing import NamedTuple
 from p2pfs import green
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.meta.pins import Pin
-from p2pfs.core.repair.audit_schedule import MAX_PAUSE_S, PAUSE_FACTOR
+from p2pfs.core.repair.audit_schedule import PAUSE_FACTOR
 from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.mark import Marker
 from p2pfs.node.transfer.buffers import BufferPool
@@ -75,7 +76,7 @@ class LostPinFinder(Worker):
             pins = self.search(view, lost)
         if self._lost:  # unless all blocks were recovered in the meantime
             self._searched, self.pins = lost, pins
-        return min(PAUSE_FACTOR * (time.monotonic() - begin), MAX_PAUSE_S)
+        return pause_after(time.monotonic() - begin, PAUSE_FACTOR)
 
     def search(self, view: memoryview, lost: Mapping[Multihash, LiveBlock]) -> list[DamagedPin]:
         """Return the pins that reference any of these blocks. `view` is a 2 MiB buffer for reading branches."""

@@ -17,6 +17,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash, digest_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.transfer.local_store import LocalStore
@@ -127,7 +128,7 @@ class Marker:
             if len(pending) > dag.MAX_PENDING:
                 log.warning("%s has too many pending branches to be walked", root)
                 return False
-            green.sleep(SLEEP_RATIO * (time.monotonic() - begin))
+            green.sleep(pause_after(time.monotonic() - begin, SLEEP_RATIO, most_s=1.0))
         return is_readable
 
     def _mark_branch(self, cid: CID, need: _Need) -> Sequence[CID]:

@@ -14,8 +14,9 @@ from dataclasses import dataclass, field
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
-from p2pfs.core.repair.audit_schedule import MAX_PAUSE_S, PAUSE_FACTOR, RECHECK_S
+from p2pfs.core.repair.audit_schedule import PAUSE_FACTOR, RECHECK_S
 from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.core.stripes.counts import StripeCounts, count_stripe, total_counts
 from p2pfs.core.stripes.decisions import Assessment, assess
 from p2pfs.core.stripes.placement import Host, Topology, place
@@ -230,7 +231,7 @@ class StripeAudit(Worker):
             self._stripes.loader.retry()
             self._check({shard for shard, it in self._results.items() if not it.is_settled})
             self._rechecked_at = time.monotonic()
-            self._pause_s = min(MAX_PAUSE_S, PAUSE_FACTOR * (self._rechecked_at - begin))
+            self._pause_s = pause_after(self._rechecked_at - begin, PAUSE_FACTOR)
 
     def _check(self, shards: Collection[int]) -> None:
         # Go on where the last check was interrupted: disks that keep filling up would otherwise starve some shards.

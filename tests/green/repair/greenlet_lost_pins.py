@@ -46,7 +46,7 @@ class GatedCatalog:
 
 class FinderHarness:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(lost_pins, "MAX_PAUSE_S", 0.01)
+        monkeypatch.setattr(lost_pins, "PAUSE_FACTOR", 0)
         self.catalog = GatedCatalog()
         self.finder = LostPinFinder(
             LocalStore(MemoryStore(), 1), cast(Any, None), gc_roots_of(self.catalog), BufferPool("test", 2 * MAX_BLOCK)

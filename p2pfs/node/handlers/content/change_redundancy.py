@@ -15,6 +15,7 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.net.server import Session
 from p2pfs.node.content.redundancy_policy import may_code_now, require_capacity
 from p2pfs.node.conversion.marking import mark, require_space, select, selected, still_pending
@@ -71,7 +72,7 @@ def convert(services: Services, session: Session, line: Line) -> None:
         begin = time.monotonic()
         left = still_pending(services, selection)
         while should_wait and left.records:
-            green.sleep(max(POLL_S, PAUSE_FACTOR * (time.monotonic() - begin)))
+            green.sleep(max(POLL_S, pause_after(time.monotonic() - begin, PAUSE_FACTOR)))
             client.check()
             begin = time.monotonic()
             left = still_pending(services, selection)
