@@ -11,17 +11,21 @@ from pathlib import Path
 from typing import Annotated, Any, NamedTuple, ParamSpec, TypeVar
 
 from p2pfs import errors, green, metrics
+from p2pfs.core.advice import Advice
 from p2pfs.core.conversion import Protection
 from p2pfs.core.json_records import at_most, between
 from p2pfs.core.meta import hlc, pins
 from p2pfs.core.meta.pins import MAX_COUNT, Pin
+from p2pfs.core.problems import Problem
 from p2pfs.core.protocol import wire
+from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.core.swim.member import MemberId
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.cluster_clock import ClusterClock
 from p2pfs.node.worker import Worker
 from p2pfs.store.meta.catalog import Catalog
+from p2pfs.units import format_duration
 
 log = logging.getLogger(__name__)
 
@@ -159,6 +163,17 @@ class ReplicatedCatalog(Worker):
         """Return the start time of a pin's lifetime: now, or a member's later stamp if this node's time is behind."""
         now_ms = self.clock.stamp_ms()
         return max(now_ms, min(hlc.ms_of(self._clock.last), now_ms + hlc.MAX_FOLLOW_MS))
+
+    def problems(self) -> list[Problem]:
+        """Report stamps that a clock has issued while it was wrong. `ClusterClock` reports one that still is."""
+        left_ms = hlc.ms_of(self._clock.last) - self.now_ms() - hlc.MAX_AHEAD_MS
+        if left_ms <= 0 or self.clock.problems():
+            return []
+        name, left = self._cluster.membership.me.name, format_duration(3600 * math.ceil(left_ms / 3_600_000))
+        return [Problem("degraded", (
+            f"{name} has pins with a date in the future, from a clock that was wrong; for up to {left} it cannot store "
+            "or remove pins, and no garbage is collected. Buckets are not affected"
+        ), (Advice("wait"),))]
 
     def expire(self) -> float:
         """Remove expired pins. Every node does this on its own, so the removal needs no replication."""
@@ -362,7 +377,7 @@ class ReplicatedCatalog(Worker):
     def _run_steps(self, steps: Iterator[int]) -> None:
         begin = time.monotonic()
         while self.run(lambda: next(steps, 0)):
-            green.sleep(time.monotonic() - begin)  # leave time for new pins and other work
+            green.sleep(pause_after(time.monotonic() - begin, 1, most_s=1.0))  # leave time for new pins and other work
             begin = time.monotonic()
 
     def _compact_journal(self) -> float:
