@@ -44,6 +44,9 @@ class MemoryStore:
     def verify(self, block, into):
         return self.read(block, into)
 
+    def occupied_shards(self, is_listing=False):
+        return set(map(shard_of, self._blocks))
+
     def in_disk_order(self, shard):
         return list(self.iterate(shard))
 

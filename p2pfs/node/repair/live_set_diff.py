@@ -36,8 +36,6 @@ JOB_BLOCKS = 4096
 MAX_LOST = 200
 """Lost blocks remembered per shard, to find the affected pins. All lost blocks are counted."""
 MAX_LOST_TOTAL = 50_000
-_NOTHING = Comparison([], [], [], [], [])
-_NOTHING_CODED = CodedBlocks({}, {})
 
 
 @dataclass(slots=True)
@@ -77,6 +75,8 @@ class DiskDiff:
         self._cluster = cluster
         self._queue = queue
         self._bases: dict[int, _Basis] = {}
+        """A shard that has no live and no local block has none, and costs nothing."""
+        self._uncompared = set(range(SHARDS))
         self._counts: dict[int, AuditCounts] = {}
         self._total: AuditCounts | None = None
         self._repairable: set[int] = set()
@@ -84,7 +84,7 @@ class DiskDiff:
         """Shards that the next full pass compares, whatever has changed."""
         self._surplus: dict[int, _Surplus] = {}
         self._lost: dict[int, list[LiveBlock]] = {}
-        self._shards = [UNKNOWN] * SHARDS
+        self._states: dict[int, str] = {}
 
     @property
     def counts(self) -> AuditCounts:
@@ -108,9 +108,8 @@ class DiskDiff:
 
     @property
     def shards(self) -> str:
-        """The replication state of each shard (`core/status/dashboard_stats.py`), or unknown if it is not ours.
-        """
-        return "".join(self._shards)
+        """The replication state of each shard (`core/status/dashboard_stats.py`). Unknown if another node counts it."""
+        return "".join(self._states.get(it, UNKNOWN if it in self._uncompared else EMPTY) for it in range(SHARDS))
 
     @property
     def surplus(self) -> Amount:
@@ -159,7 +158,7 @@ class DiskDiff:
     def counted_among(self, shards: Iterable[int]) -> set[int]:
         """Return those of the shards whose replicas this node counts."""
         placement = self.placement_lookup()
-        return {shard for shard in shards if is_counter(placement(shard))}
+        return {shard for shard in self._bases.keys() & shards if is_counter(placement(shard))}
 
     def outdated(self) -> set[int]:
         """Return the shards that were never compared, or whose result a change of the membership has invalidated.
@@ -168,9 +167,9 @@ class DiskDiff:
         """
         bases, placement, conditions = dict(self._bases), self.placement_lookup(), self._conditions()
         changed = self._local.run(
-            lambda: {it for it in range(SHARDS) if not _is_valid(bases.get(it), placement(it), conditions)}
+            lambda: {it for it, basis in bases.items() if not _is_valid(basis, placement(it), conditions)}
         )
-        return changed | self._irregular | self._surplus.keys() | self._queue.incomplete_shards
+        return changed | self._uncompared | self._irregular | self._surplus.keys() | self._queue.incomplete_shards
 
     def _conditions(self) -> Conditions:
         return Conditions(frozenset(it.id for it in self._cluster.members() if it.fault), self._cluster.is_draining)
@@ -197,7 +196,7 @@ class DiskDiff:
         that are in `if_changed` are skipped if they have exactly the expected blocks.
         """
         expected = {shard: self._bases[shard].checksum for shard in if_changed if shard in self._bases}
-        pending = collections.deque(self._queue.rotate(shards))
+        pending = collections.deque(self._queue.rotate(self._without_empty(live_set, set(shards), is_listing)))
         batch: dict[int, Comparison] = {}
         bases: dict[int, _Basis] = {}
         size, present = 0, self._present_disks()
@@ -209,9 +208,7 @@ class DiskDiff:
             self._maps.sync({shard: coded for shard, _, _, coded in results})
             for shard, basis, comparison, _ in results:
                 bases[shard], batch[shard] = basis, comparison
-                self._queue.replace(shard, comparison.missing and self._to_fetch(comparison))
-                if comparison is _NOTHING:
-                    continue
+                self._queue.replace(shard, self._to_fetch(comparison))
                 retained = _amount(it.size for it in comparison.retained)
                 report.waiting = report.waiting.plus(retained.blocks, retained.bytes)
                 gc_result.add(comparison.garbage)
@@ -221,9 +218,32 @@ class DiskDiff:
                 size += sum(len(group.blocks) for group in comparison.counted) + len(comparison.surplus)
             if size >= BATCH_SIZE or not pending:
                 self._bases.update(bases)
+                self._uncompared.difference_update(bases)
                 self._query_members(batch, report, present)
                 batch, bases, size = {}, {}, 0
             progress(len(shards) - len(pending))
+
+    def _without_empty(self, live_set: LiveBlocks, shards: set[int], is_listing: bool) -> set[int]:
+        """Finish the shards that have no live and no local block, and return the others."""
+        if not shards:
+            return shards
+        is_listing |= self._cluster.is_draining
+        empty = self._local.run(lambda: shards - live_set.shards() - self._local.store.occupied_shards(is_listing))
+        self._maps.sync_empty(empty, emptied := empty & self._bases.keys())
+        self._uncompared -= empty
+        for shard in emptied:
+            del self._bases[shard]
+            self._queue.replace(shard, [])
+        self._forget_counts(emptied)
+        return shards - empty
+
+    def _forget_counts(self, shards: Collection[int]) -> None:
+        self._repairable.difference_update(shards)
+        self._irregular.difference_update(shards)
+        self._total = None
+        for by_shard in (self._counts, self._lost, self._lost_with, self._surplus, self._states):
+            for shard in shards:
+                by_shard.pop(shard, None)
 
     def _to_fetch(self, comparison: Comparison) -> list[LiveBlock]:
         # Fetch nothing onto a failed disk. As with a dead node, others take over its shards after `out_after`.
@@ -237,19 +257,15 @@ class DiskDiff:
         )
         surplus = [row for it in batch.values() for row in it.surplus]
         dropped = drop_surplus(self._local, self._cluster, placement, surplus)
-        self._repairable = self._repairable - batch.keys() | counted.repairable
-        self._irregular = self._irregular - batch.keys() | counted.irregular
+        self._forget_counts(batch)
+        self._repairable |= counted.repairable
+        self._irregular |= counted.irregular
         for shard in batch:
-            self._counts.pop(shard, None)
-            self._lost.pop(shard, None)
-            self._lost_with.pop(shard, None)
-            self._surplus.pop(shard, None)
-            self._shards[shard] = counted.shards.get(shard, EMPTY if is_counter(placement(shard)) else UNKNOWN)
+            self._states[shard] = counted.shards.get(shard, EMPTY if is_counter(placement(shard)) else UNKNOWN)
             if not _is_valid(self._bases[shard], placement(shard), conditions):
                 self._irregular.add(shard)  # compared and counted under different memberships
         self._counts.update(counted.counts)
         self._lost_with.update((shard, present) for shard, it in counted.counts.items() if it.lost_blocks)
-        self._total = None
         for live in counted.lost:
             if len(lost := self._lost.setdefault(shard_of(live.block), [])) < min(
                 MAX_LOST, max(1, MAX_LOST_TOTAL // len(self._lost))
@@ -275,7 +291,7 @@ class DiskDiff:
 
     def sole_replicas(self, live_set: LiveBlocks, progress: Callable[[int], None]) -> Iterator[list[LiveBlock]]:
         """Yield batches of local live blocks that no other member reports having. This lists the disks."""
-        pending = collections.deque(range(SHARDS))
+        pending = collections.deque(sorted(self._local.run(live_set.shards)))
         while pending:
             yield sole_replicas(self._cluster, self._local.run(_local_live_blocks, self._local, live_set, pending))
             progress(SHARDS - len(pending))
@@ -288,7 +304,10 @@ class DiskDiff:
         self._queue.add(self._to_fetch(comparison))
         expected = on_disk.union(live.block for live in comparison.missing)
         for block, live in live_blocks.items():
-            if basis := self._bases.get(shard := shard_of(block)):
+            if (shard := shard_of(block)) not in self._bases and shard not in self._uncompared:
+                self._bases[shard] = _Basis(placement(shard), conditions, 0, 0, ZERO_AMOUNT, ZERO_AMOUNT)
+                self._states[shard] = EMPTY if is_counter(placement(shard)) else UNKNOWN
+            if basis := self._bases.get(shard):
                 basis.replicas = max(basis.replicas, live.replicas)
                 basis.checksum += checksum([block] if block in expected else [])
                 if basis.waiting.blocks:  # this may be one of them
@@ -308,7 +327,7 @@ class DiskDiff:
                 self._lost_with.setdefault(shard, present)
         self._total = None
         for shard, state in counted.shards.items():
-            self._shards[shard] = max(self._shards[shard], state)
+            self._states[shard] = max(self._states.get(shard, UNKNOWN), state)
 
 
 def _is_valid(basis: _Basis | None, view: ShardView, conditions: Conditions) -> bool:
@@ -333,10 +352,6 @@ def _compare_some(
         if shard in expected and expected[shard] == checksum(on_disk):
             continue
         live = live_set.shard(shard)
-        if not live and not on_disk:  # most shards of a small store
-            basis = _Basis(placement(shard), conditions, 0, 0, ZERO_AMOUNT, ZERO_AMOUNT)
-            results.append((shard, basis, _NOTHING, _NOTHING_CODED))
-            continue
         size += len(live)
         comparison = compare(local.store, live, on_disk, placement, is_listing)
         waiting = [*(it.size for it in comparison.retained), *(info.size for _, info in comparison.garbage)]

@@ -25,7 +25,6 @@ from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.worker import Worker
 from p2pfs.store.blocks import scrub_state
-from p2pfs.store.blocks.store_interface import BlockStore
 from p2pfs.store.layout import SHARD_FOLDERS
 
 log = logging.getLogger(__name__)
@@ -35,8 +34,6 @@ MAX_SLEEP_S = 60.0
 """The longest sleep, and so the longest delay until a reloaded configuration takes effect."""
 BATCH_S = 1.0
 """The shards that are due within this time are verified together, so that a short period costs little planning."""
-JOB_SHARDS = 64
-"""The most empty shards that one native job lists."""
 HEAL_TIMEOUT_S = 30.0
 HEAL_POLL_S = 0.5
 MAX_TRACKED_CORRUPT = 65536
@@ -168,9 +165,10 @@ class Scrub(Worker):
             return 0.0
         usage = self._local.usage()
         rate = self._schedule.rate(scrub_schedule.cost(usage.blocks, usage.bytes), now - due, config.repair.rate)
-        shards = collections.deque(it.shard for it in upcoming)
-        while shards and self._run is None and _now() < now + BATCH_S:
-            self._verify_next(shards, rate, None)
+        shards = self._skip_empty([it.shard for it in upcoming])
+        end = _now() + BATCH_S
+        while shards and self._run is None and _now() < end:
+            self._verify(shards.popleft(), rate, None)
         self._save_if_due()
         if not shards:
             self._wake.wait(max(0.0, upcoming[-1].at - _now()))
@@ -184,11 +182,11 @@ class Scrub(Worker):
                     check()
                 except errors.P2pfsError as error:
                     run.error = error
-            shards = collections.deque(range(SHARDS))
-            while shards:
-                self._verify_next(shards, self._config().repair.rate, run)
-                run.done = SHARDS - len(shards)
+            for shard in self._skip_empty(range(SHARDS)):
+                self._verify(shard, self._config().repair.rate, run)
+                run.done = shard + 1
                 self._save_if_due()
+            run.done = SHARDS
             self._save()
             run.healed_blocks = self._await_healing(run.corrupt)
             run.end()
@@ -199,24 +197,29 @@ class Scrub(Worker):
             if run.finished.is_set():
                 self._run = None
 
-    def _verify_next(self, shards: collections.deque[int], rate: int, run: ScrubRun | None) -> None:
-        """Take shards up to the first that has blocks, and read those.
+    def _skip_empty(self, shards: Sequence[int]) -> collections.deque[int]:
+        """Record the shards without blocks as verified, and return the others."""
+        started = _now()
+        try:
+            occupied = self._local.run(self._local.store.occupied_shards, True)
+        except errors.P2pfsError:  # each shard reports it
+            return collections.deque(shards)
+        for shard in shards:
+            if shard not in occupied:
+                self._schedule.begin(shard, started)
+                self._schedule.verified(shard, started)
+                self._is_unsaved = True
+        return collections.deque(filter(occupied.__contains__, shards))
 
-        It counts as verified if the only errors were blocks that got quarantined.
-        """
+    def _verify(self, shard: int, rate: int, run: ScrubRun | None) -> None:
+        """Read a shard's blocks. It counts as verified if the only errors were blocks that got quarantined."""
         started, failure = _now(), None
         self._rate_limit.set_rate(rate)
-        self._schedule.begin(shards[0], started)
-        listed: list[int] = []
+        self._schedule.begin(shard, started)
         try:
-            blocks = self._local.run(_list_until_blocks, self._local.store, shards, listed)
+            blocks = self._local.run(self._local.store.in_disk_order, shard)
         except errors.P2pfsError as error:
             blocks, failure = [], error
-        *empty, shard = listed or [shards.popleft()]
-        for number in empty:
-            self._schedule.verified(number, started)
-            self._is_unsaved = True
-        self._schedule.begin(shard, started)
         with self._buffers.buffer() as view:
             for block in blocks:
                 try:
@@ -297,15 +300,6 @@ class Scrub(Worker):
             if not self._save_failed:
                 log.warning("cannot save the scrub progress for now: %s", error)
             self._save_failed = True
-
-
-def _list_until_blocks(store: BlockStore, shards: collections.deque[int], listed: list[int]) -> list[Multihash]:
-    """Move shards to `listed` until one has blocks, and return those. Runs in a native thread."""
-    blocks: list[Multihash] = []
-    while shards and not blocks and len(listed) < JOB_SHARDS:
-        listed.append(shards.popleft())
-        blocks = store.in_disk_order(listed[-1])
-    return blocks
 
 
 def _now() -> float:

@@ -138,6 +138,13 @@ class MapLoader:
                 self.on_replicas_changed(run(index.take_released))  # the disk rebalancer has skipped their blocks
                 self.on_stripes_changed(run(index.shards_with_blocks_in, list(shards)))
 
+    def sync_empty(self, shards: set[int], emptied: Iterable[int]) -> None:
+        """Like `sync`, for shards without live blocks. `emptied` are those of them that had some."""
+        known = shards & {*self._occupied, *map(shard_of, self.unreadable), *emptied}
+        self.sync(dict.fromkeys(known, CodedBlocks({}, {})))
+        for unsynced in (self._unsynced, self._outdated, self._walked):
+            unsynced -= shards - known
+
     def _replace_shard(self, shard: int, coded: CodedBlocks) -> tuple[list[Multihash], set[int]]:
         result = self._here.index.sync_maps(shard, coded.maps)
         self._here.index.set_replicas(coded.replicas, shard)

@@ -54,8 +54,9 @@ class BlockIndex(SqliteCache):
         super().__init__(path)
         self._pending: dict[Multihash, tuple[int, int] | None] = {}
         """Unwritten changes: size and time of renewal, or None for a removal."""
-        self._empty_shards: set[int] = set()
-        """Shards that a query has found empty. In a small store, most of an audit's queries would be for those."""
+        self._occupied = set(range(SHARDS))
+        """All shards but those that a query has found empty. In a small store, most queries would be for those."""
+        self._has_scanned = False
         self.changed_shards: set[int] = set()
         self.lost_shards: set[int] = set()
         """Shards in which a file has vanished. `DiskStore.take_changed_shards` empties both sets."""
@@ -93,11 +94,11 @@ class BlockIndex(SqliteCache):
                 self._connect(_PRAGMAS).executescript(
                     f"BEGIN; {_SCHEMA} PRAGMA user_version = {VERSION}; COMMIT; PRAGMA synchronous = NORMAL;"
                 )
+                self._occupied, self._has_scanned = set(), True
 
     def _drop(self) -> None:
         self.is_complete = False
         self._pending.clear()
-        self._empty_shards.clear()
         self._all_renewed = max(self._all_renewed, stamp_ns())
         self._remove()
 
@@ -123,7 +124,7 @@ class BlockIndex(SqliteCache):
     def _queue(self, block: Multihash, entry: tuple[int, int] | None) -> None:
         self._pending[block] = entry
         self.changed_shards.add(shard := shard_of(block))
-        self._empty_shards.discard(shard)
+        self._occupied.add(shard)
         if len(self._pending) >= MAX_PENDING:
             self.flush()
 
@@ -165,7 +166,7 @@ class BlockIndex(SqliteCache):
     # --- queries -------------------------------------------------------------------------------------
 
     def __contains__(self, block: Multihash) -> bool:
-        if shard_of(block) in self._empty_shards:
+        if shard_of(block) not in self._occupied:
             return False
         with self._guarded():
             if block in self._pending:
@@ -184,7 +185,7 @@ class BlockIndex(SqliteCache):
 
     def blocks(self, shard: int) -> set[Multihash] | None:
         """Return the entries of a shard, or None if the index cannot be read."""
-        if shard in self._empty_shards and self._db is not None:
+        if shard not in self._occupied and self._db is not None:
             return set()
         with self._guarded():
             if self._db is not None:
@@ -198,18 +199,23 @@ class BlockIndex(SqliteCache):
                     if shard_of(block) == shard:
                         (blocks.add if entry else blocks.discard)(block)
                 if not blocks:
-                    self._empty_shards.add(shard)
+                    self._occupied.discard(shard)
                 return blocks
         return None
 
     def shards(self) -> set[int]:
-        """Return the shards that have entries."""
-        shards: set[int] = set()
-        shard = -1
-        self.flush()
-        while (block := self.first_from(_start(shard + 1))) is not None and shard_of(block) > shard:
-            shards.add(shard := shard_of(block))
-        return shards
+        """Return the shards that may have entries. Only the first call queries the index."""
+        first = 0
+        while not self._has_scanned:
+            with self._lock:
+                self.flush()
+                block = self.first_from(_start(first))
+                found = SHARDS if block is None or shard_of(block) < first else shard_of(block)
+                self._occupied -= set(range(first, found)).difference(map(shard_of, self._pending))
+                self._has_scanned |= found == SHARDS
+            first = found + 1
+        with self._lock:
+            return set(self._occupied)
 
     def first_from(self, digest: bytes) -> Multihash | None:
         """Return the first flushed entry whose digest is not below `digest`."""

@@ -73,6 +73,15 @@ class BlockLocks:
                 with lock:
                     pass
 
+    def versions(self) -> list[object]:
+        """Return the `version` of every shard."""
+        return self._versions.copy()
+
     def is_unchanged_since(self, version: object, shard: int) -> bool:
         """Return whether no change in the shard is in progress or has happened since `version` was taken."""
-        return self._versions[shard] is version and all(shard_of(block) != shard for block in list(self._locks))
+        return self.are_unchanged_since([version], range(shard, shard + 1))
+
+    def are_unchanged_since(self, versions: list[object], shards: range) -> bool:
+        """Like `is_unchanged_since`, for consecutive shards."""
+        is_same = self._versions[shards.start : shards.stop] == versions
+        return is_same and all(shard_of(block) not in shards for block in list(self._locks))

@@ -21,6 +21,9 @@ class LiveBlocks(Protocol):
     def shard(self, shard: int) -> dict[Multihash, LiveBlock]:
         """Return the live blocks of a shard."""
 
+    def shards(self) -> set[int]:
+        """Return the shards that may have live blocks."""
+
     def find(self, number: int, blocks: Collection[Multihash]) -> dict[Multihash, LiveBlock]:
         """Return those of the blocks that are live. All have the first digest byte `number`."""
 

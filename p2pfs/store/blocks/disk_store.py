@@ -167,6 +167,11 @@ class DiskStore:
         blocks = self.index.blocks(shard) if self.index.is_complete else None
         return set(self._listing.blocks(shard)) if blocks is None else blocks
 
+    def occupied_shards(self, is_listing: bool = False) -> set[int]:
+        """See `BlockStore.occupied_shards`."""
+        shards = self.index.shards()
+        return self._listing.shards() if is_listing or not self.index.is_complete else shards
+
     def reflink_into(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
         """See `BlockStore.reflink_into`."""
         return self._reader.reflink_into(block, fd, offset, scratch)

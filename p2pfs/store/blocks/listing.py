@@ -23,6 +23,7 @@ SAMPLES = 8
 MAX_WARNINGS = 100
 DAMAGE_ERRNOS = (errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO))
 """The errors from an inode that is on a bad sector, fails its checksum, or is inconsistent."""
+_SHARDS = {name: shard for shard, name in enumerate(layout.SHARD_FOLDERS)}
 
 
 class Listing:
@@ -102,8 +103,8 @@ class Listing:
         """Return the shards that have a directory, or entries in the index."""
         with disk_errors(f"cannot list {self._folder}"):
             names = set(os.listdir(self._folder))
-        names.update(layout.SHARD_FOLDERS[shard_of(block)] for block in self._redirected)
-        return {shard for shard, name in enumerate(layout.SHARD_FOLDERS) if name in names} | self._index.shards()
+        listed = {_SHARDS[name] for name in names if name in _SHARDS}
+        return listed.union(map(shard_of, self._redirected), self._index.shards())
 
     def note(self, block: Multihash, is_present: bool) -> None:
         """Correct the index if it contradicts what the caller has just seen on the disk."""

@@ -7,6 +7,7 @@ the shard verifies. After any error the index removes itself, and the next walk 
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import os
 import sqlite3
@@ -131,6 +132,11 @@ class LiveIndex(SqliteCache):
             return {}
         with self._opened() as db:
             return by_block(_unpack(self._keys(db, shard)))
+
+    def shards(self) -> set[int]:
+        """Like `LiveTable.shards`."""
+        with self._opened():
+            return set(itertools.compress(range(SHARDS), self._checksums))
 
     def find(self, number: int, blocks: Collection[Multihash]) -> dict[Multihash, LiveBlock]:
         """Like `LiveTable.find`. The result is not verified."""

@@ -169,10 +169,22 @@ class LiveTable:
         records = itertools.chain.from_iterable(fmt.iter_unpack(it) for fmt, it in packed)
         return by_block(list(map(LiveBlock._make, dict.fromkeys(records))))
 
+    def shards(self) -> set[int]:
+        """Return the shards that may have blocks. It reads no file, and names every shard of a large bucket."""
+        shards: set[int] = set()
+        with self._lock:
+            for index, (written, buffered) in enumerate(zip(self._written, self._buffers, strict=True)):
+                if written or buffered:
+                    size, first = _FORMATS[index // PARTITIONS].size, index % PARTITIONS * SHARDS_PER_PARTITION
+                    is_large = written or len(buffered) > _MAX_SEARCHED * size
+                    offsets = range(SHARDS_PER_PARTITION) if is_large else (it >> 4 for it in buffered[3::size])
+                    shards.update(first + it for it in offsets)
+        return shards
+
     def differing_shards(self, other: LiveTable) -> set[int]:
         """Return the shards in which the tables have other blocks, or other demands for one. Raises OSError."""
         return {
-            shard_of(live.block) for number in range(PARTITIONS)
+            shard_of(live.block) for number in {it // SHARDS_PER_PARTITION for it in self.shards() | other.shards()}
             for live in set(self.partition(number).values()) ^ set(other.partition(number).values())
         }
 

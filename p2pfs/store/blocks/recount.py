@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import functools
+import itertools
 import threading
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Iterable
 
 from p2pfs import errors
 from p2pfs.core.placement import SHARDS
@@ -16,7 +18,7 @@ class Recount:
 
     def __init__(
         self, space: Space, locks: BlockLocks, sizes: Callable[[int], Iterable[int]],
-        existing_shards: Callable[[], Container[int]] = lambda: range(SHARDS),
+        existing_shards: Callable[[], Iterable[int]] = lambda: range(SHARDS),
     ) -> None:
         """`sizes` lists a shard's directory and yields its block sizes in bytes.
 
@@ -48,16 +50,20 @@ class Recount:
         self._space.begin_count()
         # One listing finds the existing shard directories: a small store has few, and probing each missing one is
         # costly. Take the marks first, so that a shard that gets its first block in between is still scanned.
-        versions = [self._locks.version(shard) for shard in range(SHARDS)]
-        existing_shards = self._existing_shards()
-        for shard, version in enumerate(versions):
-            if self._is_stopped:
-                raise errors.Interrupted("usage recount cancelled: the node is stopping")
-            if shard not in existing_shards and self._commit_shard(shard, 0, 0, version):
-                continue
+        versions = self._locks.versions()
+        for before, shard in itertools.pairwise([-1, *sorted(self._existing_shards()), SHARDS]):
+            empty = range(before + 1, shard)
+            is_unchanged = functools.partial(self._locks.are_unchanged_since, versions[empty.start : shard], empty)
+            is_counted = not empty or self._space.count_shard(empty[-1], 0, 0, is_unchanged)
+            self._count_each(range(shard if is_counted else empty.start, min(shard + 1, SHARDS)))
+        self._space.end_count()
+
+    def _count_each(self, shards: range) -> None:
+        if self._is_stopped:
+            raise errors.Interrupted("usage recount cancelled: the node is stopping")
+        for shard in shards:
             while not self._count_shard(shard):
                 self._locks.wait_for_shard(shard)
-        self._space.end_count()
 
     def _count_shard(self, shard: int) -> bool:
         """Count one shard. Return False if it changed during the count."""
@@ -66,9 +72,6 @@ class Recount:
         for block_size in self._sizes(shard):
             blocks += 1
             size += block_size
-        return self._commit_shard(shard, blocks, size, version)
-
-    def _commit_shard(self, shard: int, blocks: int, size: int, version: object) -> bool:
         return self._space.count_shard(
             shard, blocks, size, is_unchanged=lambda: self._locks.is_unchanged_since(version, shard)
         )

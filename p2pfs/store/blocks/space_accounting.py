@@ -138,9 +138,9 @@ class Space:
             self._counted_shards = self._counted_blocks = self._counted_bytes = 0
 
     def count_shard(self, shard: int, blocks: int, size: int, is_unchanged: Callable[[], bool]) -> bool:
-        """Add the totals of the next shard. Return False, adding nothing, if the shard changed during its scan.
+        """Add the totals of the shards up to this one. Return False, adding nothing, if they changed during the scan.
 
-        Later changes in this shard are tracked. `is_unchanged` is called under the lock, so no change is lost.
+        Later changes in these shards are tracked. `is_unchanged` is called under the lock, so no change is lost.
         """
         with self._lock:
             if not is_unchanged():

@@ -142,6 +142,9 @@ class BlockStore(Protocol):
         The disk is listed only while the index is incomplete.
         """
 
+    def occupied_shards(self, is_listing: bool = False) -> set[int]:
+        """Return the shards in which `indexed` may find blocks, or with `is_listing`, `iterate`."""
+
     def take_changed_shards(self, only_losses: bool = False) -> set[int]:
         """Return the shards whose index entries changed since the last such call, without blocking.
 

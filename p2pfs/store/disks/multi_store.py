@@ -17,6 +17,7 @@ from typing import TypeVar
 from p2pfs import errors, metrics
 from p2pfs.core.disk_report import NO_WRITABLE_DISK
 from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.placement import SHARDS
 from p2pfs.store import layout
 from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.blocks import direct_io
@@ -248,6 +249,23 @@ class MultiDiskStore:
             return disk.submit(lambda it: it.indexed(shard), is_long=True).result()
         except (DiskStalled, errors.NoSpace, errors.Refused):
             return set()
+
+    def occupied_shards(self, is_listing: bool = False) -> set[int]:
+        """See `BlockStore.occupied_shards`."""
+        return set().union(*(self.occupied_on(disk, is_listing) for disk in self._disks.readable()))
+
+    @staticmethod
+    def occupied_on(disk: Disk, is_listing: bool = False) -> set[int]:
+        """Like `occupied_shards`, for one disk. One that cannot be listed may have blocks anywhere."""
+        if (store := disk.store) is None:
+            return set()
+        shards = store.index.shards()
+        if store.index.is_complete and not is_listing:
+            return shards
+        try:
+            return disk.submit(lambda it: it.occupied_shards(is_listing), is_long=True).result()
+        except (DiskStalled, errors.NoSpace, errors.Refused):
+            return set(range(SHARDS))
 
     def reflink_into(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
         """See `BlockStore.reflink_into`. Never, because a stalled job must not write to the caller's file later."""

@@ -11,7 +11,6 @@ from typing import NamedTuple
 
 from p2pfs import errors, metrics
 from p2pfs.core.ipld.multihash import Multihash, shard_of
-from p2pfs.core.placement import SHARDS
 from p2pfs.store.blocks import direct_io
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import DiskSet
@@ -67,12 +66,7 @@ class Rebalancer:
 
     def occupied_shards(self) -> set[int]:
         """Return the shards that may have blocks."""
-        shards: set[int] = set()
-        for store in [store for disk in self._disks.disks if (store := disk.store)]:
-            shards |= store.index.shards()
-            if not store.index.is_complete:
-                return set(range(SHARDS))
-        return shards
+        return set().union(*map(self._store.occupied_on, self._disks.disks))
 
     def plan(self, shard: int) -> ShardPlan:
         """Compare a shard's blocks with where they belong. Only those that a pin needs get more copies."""

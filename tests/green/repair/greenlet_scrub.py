@@ -203,7 +203,8 @@ def test_in_the_background_everything_is_verified_within_the_period(world: Scrub
 
 def test_a_run_takes_over_from_the_background_at_once(world: ScrubHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     """The run interrupts a shard, which stays unverified, and does not wait for the next background block."""
-    monkeypatch.setattr(world.local.store, "in_disk_order", lambda shard: NAMES if shard == 0 else [])
+    monkeypatch.setattr(world.local.store, "in_disk_order", lambda shard: NAMES)
+    monkeypatch.setattr(world.local.store, "occupied_shards", lambda is_listing: {0})
     world.make_old()
     world.set_rate(64 * 1024)  # one block per second, after the first 30
     world.config = dataclasses.replace(world.config, storage=StorageSection(scrub_period=DAY_S))
