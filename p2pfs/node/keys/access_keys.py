@@ -76,16 +76,12 @@ class AccessKeys:
 
     def rows_after(self, name: str) -> list[Row]:
         """Return the rows of the next PAGE_ROWS access keys, sorted by key."""
-        rows = self._raft_node.read(lambda reader: {
-            it.row_key.key: it for row_key in reversed(row_keys(name)) for it in reader.after(row_key, PAGE_ROWS)
-        })
-        return [rows[name] for name in sorted(rows)[:PAGE_ROWS]]
+        return self._raft_node.read(lambda reader: _rows_after(reader, name))
 
     def _all_rows(self) -> Iterator[Row]:
-        name = ""
-        while page := self.rows_after(name):
-            yield from page
-            name = page[-1].row_key.key
+        yield from (page := self._raft_node.read_if_changed(_rows_after))
+        while len(page) == PAGE_ROWS:
+            yield from (page := self.rows_after(page[-1].row_key.key))
 
     def encrypt(self, name: str, secret: str) -> str:
         """Encrypt a secret key. With an operator's own CA the members share no secret, so it stays in plain text."""
@@ -157,3 +153,8 @@ class AccessKeys:
             value = json.dumps({"at": self._stamp_ms(), "created": value_of(key)["at"]})
             seen = (key.row_key, key.seq), (row_key, ABSENT if current is None else current.seq)
             self._proposer.commit(Txn(((row_key, value),), seen))
+
+
+def _rows_after(reader: LedgerReader, name: str = "") -> list[Row]:
+    rows = {it.row_key.key: it for row_key in reversed(row_keys(name)) for it in reader.after(row_key, PAGE_ROWS)}
+    return [rows[name] for name in sorted(rows)[:PAGE_ROWS]]

@@ -221,7 +221,7 @@ class MasterKeys:
         """Return the rows about master keys in the local ledger. Raises Unready."""
         if not self.ledger.raft_node.raft.voters:
             return Registry()
-        return self.ledger.raft_node.read(_read_registry)
+        return self.ledger.raft_node.read_if_changed(_read_registry)
 
     def fresh_registry(self) -> Registry:
         """Like `registry`, with every change that was acknowledged before the call."""

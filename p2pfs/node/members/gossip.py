@@ -32,7 +32,6 @@ PLACEMENT_INTERVAL_S = 1.0
 MESSAGE_TIMEOUT_S = 5.0
 MAX_CONFIRMATIONS = 8
 """Maximum number of unconfirmed members that are probed concurrently."""
-CONFIRM_INTERVAL_S = 0.1
 MERGE_BATCH = 64
 """Number of rows merged before yielding to other greenlets; about a millisecond of work."""
 SKEW_LOG_INTERVAL_S = 60.0
@@ -70,7 +69,6 @@ class Gossip(Worker):
         """Start probing members, and contacting seeds while members are missing."""
         self._group.loop("tick", self._tick)
         self._group.loop("probe", self._probe_next)
-        self._group.loop("confirm", self._confirm_next)
         self._group.loop("seeds", self._seed_discovery.discover)
         self._group.loop("out-after", self._refresh_placement, delay_s=PLACEMENT_INTERVAL_S)
 
@@ -218,6 +216,7 @@ class Gossip(Worker):
         partner = membership.next_sync(now)
         if partner is not None:
             self._group.spawn(f"exchange-{partner.name}", self._push_pull, partner)
+        self._confirm_next()
         self._due = time.monotonic() + TICK_S
         return TICK_S
 
@@ -227,13 +226,12 @@ class Gossip(Worker):
             self._group.spawn(f"probe-{target.name}", self._probe, target)
         return self.cluster.membership.probe_interval_s()
 
-    def _confirm_next(self) -> float:
+    def _confirm_next(self) -> None:
         while len(self._confirmations) < MAX_CONFIRMATIONS:
             target = self.cluster.membership.next_unconfirmed(time.monotonic())
             if target is None:
                 break
             self._confirmations.spawn(target.name, self._confirm, target)
-        return CONFIRM_INTERVAL_S
 
     def _confirm(self, target: Member) -> None:
         self._probe(target)

@@ -17,7 +17,7 @@ import random
 import time
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
-from typing import NamedTuple, ParamSpec, TypeVar
+from typing import NamedTuple, ParamSpec, TypeVar, cast
 
 from p2pfs import errors, green
 from p2pfs.core.meta import ledger_gaps
@@ -111,6 +111,7 @@ class RaftNode:
         self._reads = 0
         self._is_stopping = False
         self._cached_rows: dict[RowKey, Row | None] = {}
+        self._polled: dict[object, tuple[object, object]] = {}
         self._cached_generation = 0
         self._flushes_ms = collections.deque([1] * 3, maxlen=3)
         self._pending: RaftStep | None = None
@@ -241,6 +242,14 @@ class RaftNode:
         if self.applied is applied:  # otherwise a change to them may have been applied after the query
             cache.update(rows)
         return rows
+
+    def read_if_changed(self, query: Callable[[LedgerReader], T]) -> T:
+        """Like `read`, for a query that is polled. The result is shared until the next change, so leave it as it is."""
+        state = self.generation, self.applied
+        self.check_complete(self.generation)
+        if (known := self._polled.get(query)) is None or known[0] != state:
+            known = self._polled[query] = state, self.read(query)
+        return cast(T, known[1])
 
     def check_complete(self, generation: int) -> None:
         """Raise Unready unless the table is complete and still in the generation `generation`."""

@@ -84,6 +84,8 @@ class DiskQueue:
     @property
     def stalled_s(self) -> float:
         """How long the oldest job has been running, if it has been the oldest for the timeout; otherwise 0."""
+        if not self._started:
+            return 0.0
         with self._changed:
             oldest = next(iter(self._started.values()), None)
         if oldest is None:
