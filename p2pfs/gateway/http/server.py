@@ -392,7 +392,7 @@ class ResponseWriter:
         return f"{self._head.method} {path} {self._status} {self.sent} bytes"
 
     def fail(self, error: BaseException) -> None:
-        """Respond with 500, or reset the connection if the response has started, so that it cannot look complete."""
+        """Respond with an error, or reset the connection if the response has begun, so that it cannot look complete."""
         self.must_close = True
         if self._has_started:
             self.is_cut_off = True
@@ -402,9 +402,10 @@ class ResponseWriter:
         else:
             if isinstance(error, green.GreenletExit):
                 log.info("%s: ended by the shutdown", self)
+                self.start("503 Service Unavailable", [("Content-Length", "0")])
             else:
                 log.error("%s failed", self, exc_info=error)
-            self.start("500 Internal Server Error", [("Content-Length", "0")])
+                self.start("500 Internal Server Error", [("Content-Length", "0")])
             with contextlib.suppress(OSError):
                 self._send(b"")
 
