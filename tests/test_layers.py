@@ -85,8 +85,8 @@ LAYERS = {
 }
 
 ORDER = {
-    "core": "ipld placement problems audit_counts < redundancy < meta swim repair stripes "
-    "< buckets < raft auth master_keys < protocol < ledger_merge status < mirror",
+    "core": "ipld placement problems audit_counts < redundancy < meta swim stripes "
+    "< repair < buckets < raft auth master_keys < protocol < ledger_merge status < mirror",
     "store": "age_clock datadir layout < blocks meta < disks",
     "node": "worker gateway_child < members < transfer < stripes meta < keys repair < buckets disks gateway_process "
     "< certificate_watcher services < content < pins recovery < mirror < status < alerts conversion < handlers < node",

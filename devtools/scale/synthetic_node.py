@@ -23,7 +23,7 @@ def main() -> int:
     """Patch the block store and run the node."""
     import p2pfs.patched  # noqa: F401 - must come before the node's modules
     from p2pfs import daemon
-    from p2pfs.node.repair import live_set, replica_audit, scrub
+    from p2pfs.node.repair import audit, live_set, scrub
     from p2pfs.setup import command
     from p2pfs.store.blocks import disk_store, listing, live_index
 
@@ -48,7 +48,7 @@ def main() -> int:
         (listing.Listing, "has_lost_many", lambda _: False),
         (scrub.Scrub, "start", lambda _: None),
         (disk_store, "MAX_LISTED_BLOCKS", 0),
-        (replica_audit, "MAX_LISTED_AT_START", 0),
+        (audit, "MAX_LISTED_AT_START", 0),
     ]
     for patch in patches:
         setattr(*patch)

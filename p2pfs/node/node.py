@@ -11,6 +11,7 @@ from collections.abc import Callable
 from p2pfs import errors, green, metrics
 from p2pfs.config import Config
 from p2pfs.core.advice import KIT_ADVICE
+from p2pfs.core.repair.audit_schedule import AuditWork
 from p2pfs.core.swim.member import Member, default_zone
 from p2pfs.core.swim.membership import MemberChange, Membership, SwimTiming
 from p2pfs.core.swim.revocation import Revocations
@@ -51,8 +52,8 @@ from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.mirror.worker import MirrorWorker
 from p2pfs.node.recovery.lost_bindings import BindingWatcher
 from p2pfs.node.recovery.recovery_kit import kit_remark
+from p2pfs.node.repair.audit import Audit
 from p2pfs.node.repair.parity_check import ParityCheck
-from p2pfs.node.repair.replica_audit import Audit
 from p2pfs.node.repair.scrub import Scrub
 from p2pfs.node.services import Services
 from p2pfs.node.status.drain import DRAINING, await_drained
@@ -250,7 +251,7 @@ class Node:
         stripes = StripeStore(local, self._disks, cluster, fetcher, self._data_dir)
         stripes.here.on_upgrade = ledger.raft_node.format_upgraded
         stripes.loader.reads.find_pins = lambda root: replicated_catalog.run(catalog.find_cid, root)
-        audit = Audit(local, cluster, fetcher, replicator, anti_entropy, gc_roots, lambda: self.config, stripes)
+        audit = Audit(stripes, replicator, anti_entropy, gc_roots, lambda: self.config)
         self._parity_check = ParityCheck(stripes, lambda: self.config.storage.scrub_period)
         scrub_checks = replicated_catalog.check, ledger.scrub, self._parity_check.check_sample
         disk_manager = DiskManager(local, self._disks, cluster, lambda: self.config, audit, stripes)
@@ -406,9 +407,9 @@ class Node:
             self.services.local.run(save_settings, config)
         warn_of_shared_devices(self._disks)
         self._scale_to_disks()
-        self.services.audit.space_freed()
+        self.services.audit.passes.space_freed()
         if config.cluster.replicas != replicas:
-            self.services.audit.replicas_changed()
+            self.services.audit.backlog.add(AuditWork.WALK)  # to find the pins with fewer replicas than the setting
         self._certificates.refresh()
         for gateway in self._gateways:
             gateway.reload(config)

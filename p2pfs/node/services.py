@@ -34,7 +34,7 @@ from p2pfs.node.meta.proposer import Proposer
 from p2pfs.node.meta.raft_membership import RaftCluster
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
-from p2pfs.node.repair.replica_audit import Audit
+from p2pfs.node.repair.audit import Audit
 from p2pfs.node.repair.scrub import Scrub
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.buffers import BufferPool

@@ -72,7 +72,7 @@ def test_reload_recounts_low_replica_pins(tmp_path: Path) -> None:
         return load(None, [f"node.data_dir={tmp_path}", "node.listen=127.0.0.1:0", f"cluster.replicas={replicas}"], {})
 
     def counts(pins: int) -> bool:
-        return audit.has_compared and audit.is_current and audit.low_replica_pins == pins
+        return audit.has_compared and audit.is_current and audit.live_set.low_replica_pins.count == pins
 
     node = Node(configured(2))
     node.start()

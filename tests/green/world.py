@@ -144,7 +144,9 @@ class ScriptedCluster:
         """Return the components for erasure coding, with `folder` as the data directory."""
         prepare_data_dir(folder)
         (folder / TEMP).mkdir(exist_ok=True)
-        disks: Any = SimpleNamespace(is_used=False, readable=list, topology=lambda: None, pressures=lambda: None)
+        disks: Any = SimpleNamespace(
+            is_used=False, readable=list, topology=lambda: None, pressures=lambda: None, active_count=lambda: 1
+        )
         return StripeStore(self.local, disks, self.cluster, self.fetcher, folder)
 
     def intake(self, ingest: Any = None) -> Intake:

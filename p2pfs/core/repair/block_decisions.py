@@ -1,18 +1,13 @@
 """Decides whether a node should fetch, drop, count or garbage-collect a block.
 
-The audit compares the live set with the local disk. The logic is pure, so a simulator can run it with arbitrary views
-and interleavings. Each node decides from its own, possibly stale, view of the membership. That is safe because nothing
-here deletes a block: `DROP` and `COLLECT` only mark candidates.
-
-A surplus replica is deleted once enough other nodes confirm that they hold the block, and they are asked after its age
-token was read. The query renews their replicas, so among nodes that rely on each other at least one keeps its own. For
-all to delete, each would have had to ask before the next one read its token, which is impossible in a cycle.
+The audit compares the live set with the local disk. Each node decides from its own, possibly stale, view of the
+membership. That is safe because nothing here removes a block: `DROP` and `COLLECT` only propose it to `removal.py`.
 """
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Sequence, Set
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from p2pfs.core.audit_counts import AuditCounts
@@ -42,6 +37,11 @@ class LiveBlock(NamedTuple):
         """False if only removed pins refer to the block."""
         return bool(self.replicas or self.parity)
 
+    @property
+    def is_coded(self) -> bool:
+        """Whether it is in a stripe, or belongs to a pin with parity."""
+        return bool(self.fallback or self.parity or self.is_in_stripe)
+
     def merged(self, other: LiveBlock) -> LiveBlock:
         """Return the record that satisfies both records of one block."""
         return LiveBlock._make(map(max, self, other))
@@ -63,10 +63,10 @@ class CodedBlocks(NamedTuple):
     @classmethod
     def among(cls, live_blocks: Iterable[LiveBlock]) -> CodedBlocks:
         """Select them from a part of the live set."""
-        coded = [it for it in live_blocks if it.fallback or it.parity or it.is_map or it.is_in_stripe]
+        coded = [it for it in live_blocks if it.is_coded or it.is_map]
         return cls(
             {it.block: it.is_live for it in coded if it.is_map},
-            {it.block: it.replicas for it in coded if it.replicas and (it.fallback or it.parity or it.is_in_stripe)},
+            {it.block: it.replicas for it in coded if it.replicas and it.is_coded},
         )
 
 
@@ -90,7 +90,7 @@ class AuditAction(enum.Flag):
     FETCH = enum.auto()
     """The block should be on this node and is missing."""
     DROP = enum.auto()
-    """The block is here but owned by others: drop it once they hold it (`may_drop`). A node that owns nothing keeps
+    """The block is here but owned by others: drop it once they hold it. A node that owns nothing keeps
     its branches, because it also walks DAGs, but all others must hold them before it leaves permanently.
     """
     COUNT = enum.auto()
@@ -112,16 +112,6 @@ def owners(view: ShardView, live: LiveBlock) -> tuple[str, ...]:
     if live.replicas <= 0:
         return ()
     return view.order if live.is_branch else view.order[: target_replicas(view, live)]
-
-
-def may_drop(view: ShardView, live: LiveBlock, holders: Set[str], full: Set[str]) -> bool:
-    """Return whether this node may drop its surplus replica. `holders` have confirmed theirs; `full` have no space.
-
-    As in a write, the next-ranked member substitutes for an owner that is full.
-    """
-    others = [id for id in view.order if id != view.me]
-    missing = {id for id in owners(view, live) if id not in holders}
-    return missing <= full and sum(id in holders for id in others) >= target_replicas(view, live) > 0
 
 
 def is_counter(view: ShardView) -> bool:

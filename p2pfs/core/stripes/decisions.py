@@ -1,8 +1,6 @@
-"""Decides what to repair in a stripe, and when a surplus copy of one of its blocks may be dropped.
+"""Decides where the blocks of a stripe belong, and which of them to copy or rebuild now.
 
 Like `core/repair/block_decisions.py`, this is pure, and each node decides from its own view. Repair only adds copies.
-A copy is dropped only after *all* blocks of the stripe were confirmed and renewed on their members: a member that has
-taken over one block may still hold another, and its loss would then cost both.
 """
 
 from __future__ import annotations
@@ -14,7 +12,7 @@ from typing import NamedTuple
 from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.stripes.placement import Host, Topology, next_member, place
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.core.stripes.survival import Location, Locations, Survival, planned_survival, survival_of, weakest
+from p2pfs.core.stripes.survival import Location, Locations, Survival, planned_survival, survival_of
 
 
 class Assessment(NamedTuple):
@@ -63,14 +61,14 @@ def _absent(members: Sequence[str], holders: Sequence[Set[str]]) -> list[int]:
     return [position for position, member in enumerate(members) if member not in holders[position]]
 
 
-def _best_survival(topology: Topology, stripe: Stripe) -> Survival:
+def best_survival(topology: Topology, stripe: Stripe) -> Survival:
     """Return what the stripe would survive in place if no disk were full or absent."""
     whole = topology.with_disks(lambda host: host.disks + host.absent_disks)
     return planned_survival(whole, stripe.policy, place(whole, stripe))
 
 
 def _is_weakened(topology: Topology, stripe: Stripe, members: Sequence[str]) -> bool:
-    return not planned_survival(topology, stripe.policy, members).covers(_best_survival(topology, stripe))
+    return not planned_survival(topology, stripe.policy, members).covers(best_survival(topology, stripe))
 
 
 def _keep_held_blocks(members: list[str], holders: Sequence[Set[str]]) -> None:
@@ -121,25 +119,3 @@ def _avoid_full_disks(topology: Topology, stripe: Stripe, locations: Locations, 
         is_shared = _disks_for(host, locations, members) < min(host.disks, members.count(host.id))
         if host.is_reachable and (is_shared or not (host.free_disks or is_on(host, position))):
             members[position] = substitute(position) or host.id
-
-
-def may_drop(topology: Topology, stripe: Stripe, assessment: Assessment, confirmed: Locations) -> bool:
-    """Return whether the copies that are not on `assessment.members` are unnecessary.
-
-    `confirmed` are the copies that those members renewed after the caller had read the age token of its own. They
-    must survive as much as the stripe does now, or as it would if no disk were full or absent. While a disk is
-    absent, only the latter is enough: what the stripe survives with that disk's blocks is unknown.
-    While a member is away, neither says what the stripe would survive with it, so they must also survive a node.
-    """
-    if not assessment.members:
-        return False
-    in_place = [
-        {it for it in copies if it.member == member}
-        for copies, member in zip(confirmed, assessment.members, strict=True)
-    ]
-    required = _best_survival(topology, stripe)
-    if not topology.lacks_disk:
-        required = weakest([required, assessment.survival])
-    if not all(it.is_reachable for it in topology.hosts.values()):
-        required = required._replace(nodes=max(1, required.nodes))
-    return all(in_place) and survival_of(topology, stripe.policy, in_place).covers(required)

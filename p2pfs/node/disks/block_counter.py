@@ -6,7 +6,7 @@ import logging
 
 from p2pfs import errors, green
 from p2pfs.node.members.cluster_view import Cluster
-from p2pfs.node.repair.replica_audit import Audit
+from p2pfs.node.repair.audit import Audit
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.worker import Worker
 

@@ -5,27 +5,27 @@ from __future__ import annotations
 import logging
 import math
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 
 from p2pfs import errors, green
 from p2pfs.config import Config
-from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.placement import SHARDS, copies_on_member
 from p2pfs.core.problems import Problem
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.core.repair.rate_limit import RateLimit, pause_after
-from p2pfs.node.disks.disk_remote_copies import count_remote_copies
+from p2pfs.core.repair.removal import Hold, Proposal
+from p2pfs.node.disks.disk_needs import DiskNeeds
 from p2pfs.node.disks.reports import DiskReports
 from p2pfs.node.members.cluster_view import Cluster
-from p2pfs.node.repair.replica_audit import Audit
-from p2pfs.node.repair.stripe_surplus import disk_copies
+from p2pfs.node.repair.audit import Audit
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.blocks_in_flight import extra_threads
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.live_index import LiveIndexLost
 from p2pfs.store.blocks.stripe_index import StripeIndexLost
-from p2pfs.store.disks.disk_set import Copies, DiskSet
+from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.rebalance import Move, Rebalancer, ShardPlan
 
@@ -40,6 +40,8 @@ RETRY_PAUSE_FACTOR = 20
 CONCURRENT_MOVES = 16
 """Concurrent moves share syncs."""
 SHARDS_PER_JOB = 16
+MOVES_PER_ROUND = 128
+"""The old copies are removed after this many moves, or fewer if space is short."""
 
 
 def use_disks(local: LocalStore, disks: DiskSet, config: Config) -> None:
@@ -70,7 +72,7 @@ class DiskManager(Worker):
         self._config = config
         self._audit = audit
         self._rate_limit = RateLimit(config().repair.rate, MAX_BLOCK)
-        self._members = 1
+        self._needs = DiskNeeds(cluster, config, audit.live_set, stripes)
         self._states: dict[tuple[str, str], str] = {}
         self._contents = disks.contents()
         self._topology: object = None
@@ -79,8 +81,8 @@ class DiskManager(Worker):
         """Shards to plan, including those being moved."""
         self._unsettled: dict[int, ShardPlan] = {}
         self._with_unpinned: set[int] = set()
-        self._repinned: set[int] = set()
-        """Shards in which the live set has changed, so that their unpinned blocks may need copies now."""
+        self._waiting: dict[int, float] = {}
+        """The shards whose moves wait until the horizon has passed this time."""
         self._retry_at = 0.0
         self._checked: tuple[set[tuple[str, int]], int] = (set(), 1)
         """`_redundancy` when all shards were last checked."""
@@ -92,11 +94,8 @@ class DiskManager(Worker):
 
     def start(self) -> None:
         """Start the workers."""
-        self._refresh_members()
-        self.disks.copies, self.disks.exceptions = self._copies, self._exceptions
-        self.disks.replicated = self._replicated
-        self._audit.live_set.on_changed = self._repinned.update
-        self._stripes.loader.on_replicas_changed = self._replan
+        self._needs.refresh()
+        self.disks.copies = self._needs.copies
         self._group.loop("check", self._check)
         self._group.loop("rebalance", self._rebalance)
 
@@ -111,7 +110,7 @@ class DiskManager(Worker):
     @property
     def pending_shards(self) -> int:
         """The number of shards that are still to be checked or moved after the last change of the disks."""
-        return len(self._pending)
+        return len(self._pending.union(self._waiting))
 
     @property
     def short_blocks(self) -> int:
@@ -133,52 +132,13 @@ class DiskManager(Worker):
         return copies > 1 and not (checked_disks <= disks and copies <= checked_copies)
 
     def _redundancy(self) -> tuple[set[tuple[str, int]], int]:
-        copies = copies_on_member(self._config().cluster.replicas, self._members, 0)
+        copies = copies_on_member(self._config().cluster.replicas, self._needs.members, 0)
         return {(it.id, it.rebuilds) for it in self.disks.readable()}, min(copies, self.disks.active_count())
-
-    def _copies(self, shard: int) -> Copies:
-        settings, members = self._config().cluster, self._members
-        if members >= settings.replicas:
-            return Copies()
-        order = self._cluster.order(shard)
-        rank = order.index(self._cluster.id) if self._cluster.id in order else members
-        quorum = settings.write_quorum if members == 1 else 1
-        return Copies(copies_on_member(settings.replicas, members, rank), quorum)
-
-    def _exceptions(self, shard: int) -> dict[Multihash, int]:
-        """See `DiskSet.exceptions`. Raises StripeIndexLost, rather than treat blocks of stripes as replicas."""
-        index, order = self._stripes.here.index, self._cluster.order(shard)
-        replicas, usual = index.replicas(shard), self._copies(shard)
-        least = min(usual) if self._members == 1 else usual.target  # a running store may rely on that many
-        copies = {block: max(least, disk_copies(order, self._cluster.id, count)) for block, count in replicas.items()}
-        copies |= dict.fromkeys(index.striped_blocks(shard), 0)
-        if not self._stripes.loader.is_loaded:
-            raise StripeIndexLost("the stripes are being indexed")
-        return copies
-
-    def _replicated(self, shard: int, blocks: Collection[Multihash]) -> list[Multihash]:
-        """See `DiskSet.replicated`. With parity, a block waits until `_exceptions` knows how many copies it needs."""
-        known = self._stripes.here.index.replicas(shard)
-        live = self._audit.live_set.find(shard, blocks)
-        return [it.block for it in live if it.replicas and (not it.fallback or it.block in known)]
-
-    def _replan(self, shards: Collection[int]) -> None:
-        if isinstance(store := self._local.store, MultiDiskStore):
-            store.misplaced_shards.update(shards)
-
-    def _refresh_members(self) -> None:
-        # Dead members count until they are forgotten, so that a node's failure does not fill the others' disks.
-        self._members = self._cluster.quorum(self._config().cluster.replicas)
-
-    def _is_alone(self) -> bool:
-        """`_members` lags behind the placement until the next check, and a plan depends on both."""
-        members = self._cluster.quorum(self._config().cluster.replicas)
-        return members == self._members == 1 and not self._cluster.is_draining
 
     # --- checks --------------------------------------------------------------------------------------
 
     def _check(self) -> float:
-        self._refresh_members()
+        self._needs.refresh()
         if self.disks.is_used:
             self.disks.check()
             self._log_changes()
@@ -190,7 +150,7 @@ class DiskManager(Worker):
             self._contents = contents
             self._audit.disks_changed()
         redundancy = self._redundancy()  # read first: a later change of the disks then shows in the topology
-        topology = self.disks.topology(), [self._copies(shard) for shard in range(0, SHARDS, SHARDS // 16)]
+        topology = self.disks.topology(), [self._needs.copies(shard) for shard in range(0, SHARDS, SHARDS // 16)]
         is_changed, pressures = topology != self._topology, self.disks.pressures()
         if not is_changed and not self._pending:
             self._checked = redundancy
@@ -222,14 +182,13 @@ class DiskManager(Worker):
         store = self._local.store
         if not isinstance(store, MultiDiskStore) or any(disk.is_starting for disk in self.disks.disks):
             return CHECK_INTERVAL_S
-        rebalancer, pending = Rebalancer(self.disks, store), self._pending
+        rebalancer, pending = Rebalancer(self.disks, store, self._needs), self._pending
         if self._are_empty_shards_pending:
             self._are_empty_shards_pending = False
             pending &= self._local.run(rebalancer.occupied_shards) | self._unsettled.keys()
         written_at = store.short_write_at
         knows_pin = self._knows_pin(written_at)
-        store.misplaced_shards.update(self._repinned & self._with_unpinned)
-        self._repinned.clear()
+        store.misplaced_shards.update(self._take_changes())
         misplaced, shards = (_take(it, SHARDS_PER_JOB) for it in (store.misplaced_shards, pending))
         is_last = knows_pin and not store.misplaced_shards
         pending.update(shards)
@@ -241,6 +200,16 @@ class DiskManager(Worker):
         is_busy = shards or (store.misplaced_shards and time.monotonic() < self._retry_at)
         return 0.0 if is_busy else self._when_idle(rebalancer)
 
+    def _take_changes(self) -> set[int]:
+        """Return the shards whose blocks need other copies than before, or no longer wait for the horizon."""
+        repinned, recounted = self._audit.backlog.repinned, self._stripes.loader.changed_replicas
+        shards = (repinned & self._with_unpinned) | recounted
+        repinned.clear()
+        recounted.clear()
+        if self._waiting:
+            self._audit.horizon.request()
+        return shards.union(shard for shard, at in self._waiting.items() if at <= self._audit.horizon.cutoff_at)
+
     def _knows_pin(self, written_at: float) -> bool:
         """Return whether the audit has seen the pin of a block from this time. Until then it is not counted."""
         horizon = self._audit.horizon
@@ -248,7 +217,8 @@ class DiskManager(Worker):
             return False
         if self._stores_ended_at < written_at:
             self._stores_ended_at = time.monotonic()
-        horizon.is_wanted |= horizon.cutoff_at < self._stores_ended_at
+        if horizon.cutoff_at < self._stores_ended_at:
+            horizon.request()
         return horizon.cutoff_at >= self._stores_ended_at
 
     def _when_idle(self, rebalancer: Rebalancer) -> float:
@@ -270,18 +240,17 @@ class DiskManager(Worker):
             self._balance(rebalancer, shards[first : first + SHARDS_PER_JOB])
 
     def _balance(self, rebalancer: Rebalancer, shards: list[int]) -> None:
-        # A replica may be in a stripe that is not indexed yet, and could move to the disk of another of its blocks.
-        cutoff_ns = self._audit.horizon.cutoff_ns()
-        was_alone, moves = self._is_alone(), self._plan(rebalancer, shards)
-        if not (was_alone and self._is_alone()):
-            moves = self._keeping_enough(moves)
-        if moves:
-            # Each move sees the free space without the others, and together they would overfill a small disk.
-            free = min((it.fill.free for it in self.disks.disks if it.is_writable and not it.fill.is_full), default=0)
-            count = min(CONCURRENT_MOVES, len(moves), 1 + free // (8 * MAX_BLOCK))
-            green.wait([self._group.spawn("move", self._move, rebalancer, moves, cutoff_ns) for _ in range(count)])
-            self._audit.horizon.is_wanted |= rebalancer.has_waited
+        waiting: set[int] = set()
+        if moves := self._plan(rebalancer, shards):
+            while moves:
+                # Each move sees the free space without the others, and together they would overfill a small disk.
+                fills = [it.fill for it in self.disks.disks if it.is_writable and not it.fill.is_full]
+                count = min(MOVES_PER_ROUND, 1 + min((it.free for it in fills), default=0) // (8 * MAX_BLOCK))
+                moves[-count:] = self._run_moves(rebalancer, moves[-count:], waiting)
             self._plan(rebalancer, shards)
+        for shard in shards:
+            self._waiting.pop(shard, None)
+        self._waiting |= dict.fromkeys(waiting, time.monotonic())
 
     def _plan(self, rebalancer: Rebalancer, shards: list[int]) -> list[Move]:
         # A plan for fewer copies erases what was known about the others, as between `disk forget` and a new disk.
@@ -295,30 +264,27 @@ class DiskManager(Worker):
             (self._with_unpinned.add if plan.has_unpinned else self._with_unpinned.discard)(shard)
         return moves
 
-    def _keeping_enough(self, moves: list[Move]) -> list[Move]:
-        """Change the moves that would remove copies, so that the blocks keep those that other members do not have.
+    def _run_moves(self, rebalancer: Rebalancer, moves: list[Move], waiting: set[int]) -> list[Move]:
+        """Copy the blocks, and have their surplus copies removed. Returns the moves to try instead of some of them."""
+        def copy() -> None:
+            while pending:
+                moved = self._local.run(rebalancer.move, move := pending.pop(), self._audit.horizon.cutoff_ns)
+                surplus.extend(moved.surplus)
+                waiting.update([shard_of(move.block)] * moved.has_waited)
+                self.moved_bytes += moved.written_bytes
+                self._rate_limit.set_rate(self._config().repair.rate)
+                green.sleep(self._rate_limit.reserve(time.monotonic(), moved.written_bytes))
 
-        When a member joins, fewer copies belong on this node at once, but the member does not have its replicas yet.
-        """
-        replicas = self._config().cluster.replicas
-        surplus = {it.block for it in moves if it.is_replica and it.copies < min(replicas, len(it.holders))}
-        remote = count_remote_copies(self._cluster, surplus, replicas)
-        kept = [it for it in moves if it.block not in surplus]
-        for move in moves:
-            if move.block in surplus:
-                needed = min(replicas - remote[move.block], len(move.holders), self.disks.active_count())
-                copies = max(move.copies, needed)
-                if copies < len(move.holders) or not all(disk.is_writable for disk in move.holders):
-                    kept.append(move._replace(copies=copies))
-        return kept
-
-    def _move(self, rebalancer: Rebalancer, moves: list[Move], cutoff_ns: int) -> None:
-        while moves:
-            has_parity = self._stripes.here.has_parity
-            written = self._local.run(rebalancer.move, moves.pop(), cutoff_ns if has_parity else math.inf)
-            self.moved_bytes += written
-            self._rate_limit.set_rate(self._config().repair.rate)
-            green.sleep(self._rate_limit.reserve(time.monotonic(), written))
+        pending, surplus = list(moves), list[Proposal]()
+        green.wait([self._group.spawn("move", copy) for _ in range(min(CONCURRENT_MOVES, len(moves)))])
+        holds = self._audit.remover.remove(surplus).holds
+        waiting.update(shard_of(it.block) for it, hold in holds.items() if hold is Hold.WRITES)
+        # When a member joins, fewer copies belong here at once, but it may never get all of its own. So keep one more.
+        lacking = {it.block for it, hold in holds.items() if hold is Hold.UNCONFIRMED}
+        return [
+            it._replace(copies=it.copies + 1) for it in moves
+            if it.block in lacking and it.copies + all(disk.is_writable for disk in it.holders) < len(it.holders)
+        ]
 
 
 def _take(shards: set[int], count: int) -> list[int]:

@@ -54,8 +54,8 @@ class AuditWaiter(Work):
         """Return the body of a progress PART."""
         audit = self._audit
         return {
-            "phase": audit.phase or "repair", "done": audit.done, "total": audit.total,
-            "fetched_bytes": audit.resync.fetched_bytes, "left_bytes": audit.counts.missing_bytes,
+            "phase": audit.passes.phase or "repair", "done": audit.passes.done, "total": audit.passes.total,
+            "fetched_bytes": audit.resync.fetched_bytes, "left_bytes": audit.diff.counts.missing_bytes,
         }
 
 

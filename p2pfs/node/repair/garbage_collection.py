@@ -1,4 +1,4 @@
-"""Garbage collection: deletes blocks that no pin references, after checking that it is safe.
+"""Garbage collection: finds the blocks that no pin references, and checks that this node knows of all pins.
 
 A block is deleted if it was not written or renewed for `gc_grace`, a walk of all pins did not reach it, and it is still
 not live after a catalog sync with every member. docs/internals/COPIES.md explains why this is safe.
@@ -6,22 +6,22 @@ not live after a catalog sync with every member. docs/internals/COPIES.md explai
 
 from __future__ import annotations
 
-import collections
 import logging
 from collections.abc import Callable
 
-from p2pfs import errors, metrics
-from p2pfs.core.ipld.multihash import Multihash, digest_of, shard_of
+from p2pfs import errors
+from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.protocol import wire
+from p2pfs.core.repair.removal import may_collect
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.anti_entropy import AntiEntropy
-from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
+from p2pfs.node.repair.remover import Garbage
+from p2pfs.node.repair.resync_queue import ZERO_AMOUNT
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store import age_clock
 from p2pfs.store.blocks.compare_shard import LiveBlocks
-from p2pfs.store.blocks.live_table import LiveTable
-from p2pfs.store.blocks.store_interface import BlockStat, BlockStore
+from p2pfs.store.blocks.store_interface import BlockStore
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY
 
 log = logging.getLogger(__name__)
@@ -31,8 +31,6 @@ MAX_BLOCKS_PER_PASS = 50_000
 CATALOG_RESET_REASON = "the catalog was reset or restored, and may lack pins; `p2pfs-cli status` says what to do"
 MAX_CLOCK_SKEW_S = 60.0
 """A member with a larger clock skew blocks garbage collection, because block ages cannot be trusted."""
-
-Garbage = list[tuple[Multihash, BlockStat]]
 
 
 class GcResult:
@@ -49,9 +47,9 @@ class GcResult:
         self.too_recent = ZERO_AMOUNT
 
     def add(self, garbage: Garbage) -> None:
-        """Sort more unreferenced blocks into `rows`, `deferred` and `too_recent`."""
+        """Sort more unreferenced blocks into `candidates`, `deferred` and `too_recent`."""
         for block, info in garbage:
-            if info.token > self.cutoff_ns:
+            if not may_collect(None, info.token, self.cutoff_ns):
                 self.too_recent = self.too_recent.plus(1, info.size)
             elif len(self.candidates) < MAX_BLOCKS_PER_PASS:
                 self.candidates.append((block, info))
@@ -61,7 +59,7 @@ class GcResult:
 
 
 class GarbageCollector:
-    """Runs the safety checks, and deletes the unreferenced blocks that a pass found."""
+    """Decides how old garbage must be, and runs the checks that come before its removal."""
 
     def __init__(
         self, local: LocalStore, cluster: Cluster, anti_entropy: AntiEntropy, refresh: Callable[[], None] = lambda: None
@@ -146,19 +144,6 @@ class GarbageCollector:
     def _is_catalog_incomplete(self) -> bool:
         return self._replicated_catalog.run(self._replicated_catalog.catalog.lacks_records)
 
-    def drop(self, garbage: Garbage, live_set: LiveTable, is_dry: bool) -> Amount:
-        """Delete the blocks that are still not in the live set and were not renewed. Returns the amount."""
-        parts: dict[int, Garbage] = collections.defaultdict(list)
-        for block, info in garbage:
-            parts[digest_of(block)[0]].append((block, info))
-        total = Amount()
-        for part, rows in parts.items():
-            deleted = self._local.run(_drop, self._local.store.discard, live_set, part, rows, is_dry)
-            total = total.plus(deleted.blocks, deleted.bytes)
-        if not is_dry:
-            metrics.BLOCKS_COLLECTED.inc(total.blocks)
-        return total
-
 
 def _has_complete_catalog(peer: PeerClient) -> bool:
     """Return whether the peer's catalog is complete, rather than restarted empty. If so, a sync completes ours."""
@@ -173,14 +158,3 @@ def _has_complete_catalog(peer: PeerClient) -> bool:
 def _garbage_in(store: BlockStore, live_set: LiveBlocks, shard: int) -> Garbage:
     unreferenced = store.indexed(shard) - live_set.shard(shard).keys()
     return [(block, info) for block in unreferenced if (info := store.stat_block(block))]
-
-
-def _drop(
-    discard: Callable[[Multihash, int], bool], live_set: LiveTable, part: int, rows: Garbage, is_dry: bool
-) -> Amount:
-    live = live_set.find(part, {block for block, _ in rows})
-    deleted = [
-        info.size for block, info in rows
-        if block not in live and (is_dry or discard(block, info.token))
-    ]
-    return Amount(len(deleted), sum(deleted))

@@ -6,14 +6,15 @@ also kept in a `LiveIndex`, which serves comparisons and survives a restart.
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import math
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from p2pfs import errors, green
-from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.ipld.multihash import Multihash, digest_of, shard_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import LiveBlock
@@ -93,10 +94,6 @@ class LiveSet:
         self._has_uncounted_pins = False
         self._mark_cache: MarkCache | None = None
         self._replicas = replicas
-        self.while_adding: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext
-        """Returns a context that lasts while only a part of some new pins' blocks has been added."""
-        self.on_changed: Callable[[Iterable[int]], None] = lambda shards: None
-        """Called on the hub with the shards whose blocks may have changed. Must not block."""
         self.low_replica_pins = self._next_low_replica_pins = LowReplicaPins(1)  # empty until the first walk
         self._saved: object = None
         self._fingerprint: tuple[str | None, float] = (None, 0.0)
@@ -117,12 +114,14 @@ class LiveSet:
         """Whether the catalog or the ledger was replaced since the walk, so that pins may have arrived unnoticed."""
         return (self._quarantined, self._basis) != (self._replicated_catalog.catalog.quarantined, self._gc_roots.basis)
 
-    def find(self, shard: int, blocks: Collection[Multihash]) -> list[LiveBlock]:
-        """Return the records of some blocks of a shard. Any native thread may call this. Raises OSError."""
+    def look_up(self, blocks: Iterable[Multihash]) -> dict[Multihash, LiveBlock]:
+        """Return the records of those blocks that have one. Any native thread may call this. Raises OSError."""
         if (live_blocks := self.blocks) is None:
             raise LiveIndexLost("the live set is being built")
-        live = live_blocks.shard(shard)
-        return [live[block] for block in blocks if block in live]
+        partitions: dict[int, set[Multihash]] = collections.defaultdict(set)
+        for block in blocks:
+            partitions[digest_of(block)[0]].add(block)
+        return {block: live for it in partitions.items() for block, live in live_blocks.find(*it).items()}
 
     def restore(self) -> dict[str, Any] | None:
         """Open the saved live set if it is that of the current pins, and return the state that was saved with it.
@@ -283,10 +282,9 @@ class LiveSet:
                 for page in queue.pages():
                     marker.mark(page)
             changed, self._changed = self._changed, None  # a failure may leave additions unreported
-            with self.while_adding():
-                for partitions in additions.batches(BATCH_BLOCKS):
-                    index = self._index if self.is_indexed else None
-                    on_update(self._local.run(_merge, self.table, index, additions, partitions))
+            for partitions in additions.batches(BATCH_BLOCKS):
+                index = self._index if self.is_indexed else None
+                on_update(self._local.run(_merge, self.table, index, additions, partitions))
             self._changed = changed
         finally:
             self._local.run(additions.close)

@@ -1,80 +1,66 @@
-"""Queries other members for the audit, to count replicas and to drop surplus blocks safely."""
+"""Asks other members for their replicas: to count them for the audit, and before a local one is removed."""
 
 from __future__ import annotations
 
 import collections
+import contextlib
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from typing import NamedTuple
 
-from p2pfs import metrics
+from p2pfs import errors
 from p2pfs.core.audit_counts import AuditCounts, total
+from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import Multihash, shard_of
-from p2pfs.core.repair.block_decisions import LiveBlock, ShardView, count_group, may_drop, owners, target_replicas
+from p2pfs.core.repair.block_decisions import LiveBlock, ShardView, count_group, owners, target_replicas
+from p2pfs.core.repair.removal import Proposal, View
 from p2pfs.core.status.dashboard_stats import UNKNOWN, shard_state
 from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.peer_client import HAVE_BATCH
 from p2pfs.node.transfer.have_queries import query_have
-from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.compare_shard import BlockGroup
-from p2pfs.store.blocks.store_interface import BlockStat
 
 PlacementLookup = Callable[[int], ShardView]
 
 
-class DropResult(NamedTuple):
-    """The result of trying to drop surplus blocks."""
+def count_elsewhere(
+    cluster: Cluster, view: View, proposals: Iterable[Proposal], mode: str
+) -> dict[Multihash, dict[str, int]]:
+    """Return the copies of the proposed blocks on each other member. With the `mode` "renew", they are renewed.
 
-    done: set[Multihash]
-    """The blocks that were dropped, and the branches that qualified. Branches are never dropped as surplus."""
-    missing_on: dict[Multihash, set[str]]
-    """For each remaining block, the ids of the owners that are not known to have it."""
-
-
-def drop_surplus(
-    local: LocalStore, cluster: Cluster, placement_for: PlacementLookup, surplus: list[tuple[LiveBlock, BlockStat]]
-) -> DropResult:
-    """Drop the surplus blocks that enough other members hold.
-
-    The query renews the remote replicas, and the local one is deleted only if it has not been renewed since it was
-    listed. So if two nodes rely on each other, at most one drops its replica.
+    The owners are asked first, and the next ranks only if the owners that lack a block are full.
     """
-    queries: dict[str, list[Multihash]] = collections.defaultdict(list)
-    for live, _ in surplus:
-        for id in owners(placement_for(shard_of(live.block)), live):
-            queries[id].append(live.block)
-    holders: dict[Multihash, set[str]] = collections.defaultdict(set)
-    _query_holders(cluster, queries, holders)
-    full: dict[Multihash, set[str]] = {}
-    missing_on: dict[Multihash, set[str]] = {}
-    next_ranks: dict[str, list[Multihash]] = collections.defaultdict(list)
-    for live, _ in surplus:
-        owner_ids = owners(placement_for(shard_of(live.block)), live)
-        missing_on[live.block] = set(owner_ids) - holders[live.block]
-        full[live.block] = {id for id in missing_on[live.block] if not cluster.member(id).has_space(live.size)}
-        if missing_on[live.block] and missing_on[live.block] == full[live.block]:
-            for id in cluster.ranks(shard_of(live.block)):
-                if id != cluster.id and id not in owner_ids:
-                    next_ranks[id].append(live.block)
-    _query_holders(cluster, next_ranks, holders)
-    droppable, branches = [], set()
-    for live, info in surplus:
-        if may_drop(placement_for(shard_of(live.block)), live, holders[live.block], full[live.block]):
-            if live.is_branch:
-                branches.add(live.block)
-            else:
-                droppable.append((live.block, info.token))
-    dropped = local.run(lambda: {block for block, token in droppable if local.store.discard(block, token)})
-    metrics.BLOCKS_RELEASED.inc(len(dropped))
-    done = dropped | branches
-    return DropResult(done, {block: ids for block, ids in missing_on.items() if block not in done})
+    copies: dict[Multihash, dict[str, int]] = {}
+    others = {id for id, it in view.topology.hosts.items() if it.is_reachable and id != view.me.id}
+
+    def ask(members: Mapping[Multihash, Set[str]]) -> None:
+        queries = {id: blocks for id in others if (blocks := [block for block, ids in members.items() if id in ids])}
+        for id, present in query_have(cluster, mode, queries).results.items():
+            for block in present:
+                copies.setdefault(block, {})[id] = 1
+
+    live = {it: view.live[it.block] for it in proposals if it.block in view.live}
+    first = {it.block: set(owners(view.shard(it.block), it)) - {view.me.id} for it in live.values()}
+    ask(first)
+    lacking = {it: ids for it in live.values() if (ids := first[it.block].difference(copies.get(it.block, ())))}
+    ask({
+        it.block: set(view.shard(it.block).order) - first[it.block]
+        for it, ids in lacking.items() if all(view.is_full(id, it.size) for id in ids)
+    })
+    # Only a cluster with fewer members than replicas keeps several of them on one member.
+    shared = {it.block for it, known in live.items() if it.disk and len(first[it.block]) + 1 < known.replicas}
+    for id in (it for it in others if view.topology.hosts[it].disks > 1):
+        for block, count in _count_copies(cluster, id, [it for it in shared if id in copies.get(it, ())]):
+            copies[block][id] = count
+    return copies
 
 
-def _query_holders(
-    cluster: Cluster, queries: dict[str, list[Multihash]], holders: dict[Multihash, set[str]]
-) -> None:
-    for id, blocks in query_have(cluster, "renew", queries).results.items():
-        for block in blocks:
-            holders[block].add(id)
+def _count_copies(cluster: Cluster, id: str, blocks: list[Multihash]) -> Iterator[tuple[Multihash, int]]:
+    """Yield nothing more once the member fails, as one does that is too old to count."""
+    with contextlib.suppress(errors.P2pfsError):
+        for start in range(0, len(blocks), HAVE_BATCH):
+            batch = blocks[start : start + HAVE_BATCH]
+            yield from zip(batch, cluster.peer(id).count_copies([CID(RAW, it) for it in batch]), strict=True)
 
 
 class ReplicaCounts(NamedTuple):

@@ -37,10 +37,12 @@ class Resync(Worker):
     def __init__(
         self, local: LocalStore, fetcher: Fetcher, replicator: Replicator, buffers: BufferPool, rate: Callable[[], int],
         target_replicas: Callable[[LiveBlock], int], is_staying: Callable[[str], bool] = lambda id: True,
+        on_healed: Callable[[Multihash, bool], None] = lambda block, is_replaced: None,
     ) -> None:
         """`target_replicas` returns a block's target replica count, given the current members.
 
         `is_staying` returns whether a member id is not draining. Replicas on draining members do not count.
+        `on_healed` learns whether a corrupt replica could be replaced, and must not block.
         """
         super().__init__("repair")
         self.queue = ResyncQueue()
@@ -53,15 +55,12 @@ class Resync(Worker):
         self._rate = rate
         self._target_replicas = target_replicas
         self._is_staying = is_staying
+        self._on_healed = on_healed
         self._rate_limit = RateLimit(rate(), int(rate() * BURST_S))
         self._retries: dict[Multihash, tuple[float, float]] = {}
         """For each failed block, the earliest time to retry and the current backoff."""
         self._work = green.Event()
         self._healing: dict[Multihash, None] = {}
-        self.on_unhealed: Callable[[], None] | None = None
-        """Called on the hub when a corrupt replica was not replaced, so a comparison must find it. Must not block."""
-        self.on_healed: Callable[[Multihash], None] = lambda block: None
-        """Called on the hub when a corrupt replica was replaced. Must not block."""
         for number in range(CONCURRENT_FETCHES):
             self._add_loop(f"worker-{number}", self._step)
 
@@ -79,11 +78,7 @@ class Resync(Worker):
             self._healing[block] = None
             self._work.set()
         else:
-            self._report_unhealed()
-
-    def _report_unhealed(self) -> None:
-        if self.on_unhealed is not None:
-            self.on_unhealed()
+            self._on_healed(block, False)
 
     @property
     def is_idle(self) -> bool:
@@ -184,10 +179,10 @@ class Resync(Worker):
                     self._local.run(self._local.store.read, block, view)
             self._record_fetch(length)
             log.info("the local replica of %s is repaired", cid)
-            self.on_healed(block)
+            self._on_healed(block, True)
         except errors.P2pfsError as error:
             log.warning("there is no good replica of %s here: %s", cid, error)
-            self._report_unhealed()
+            self._on_healed(block, False)
 
     def throttle(self, moved_bytes: int = 0) -> None:
         """Count bytes that another kind of repair has moved, and wait for the rate limit, which favours clients."""

@@ -7,11 +7,13 @@ counts it, and queues its repair. A node that misses a block says so in HEALTH, 
 from __future__ import annotations
 
 import contextlib
+import math
 import time
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 
 from p2pfs import errors
+from p2pfs.config import Config
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.audit_schedule import PAUSE_FACTOR, RECHECK_S
@@ -23,16 +25,20 @@ from p2pfs.core.stripes.placement import Host, Topology, place
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations, survival_of
 from p2pfs.node.members.own_disks import PresentDisks, present_disks
-from p2pfs.node.repair.replica_count import PlacementLookup
+from p2pfs.node.repair.backlog import Backlog
+from p2pfs.node.repair.horizon import Horizon
+from p2pfs.node.repair.remover import Remover
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
 from p2pfs.node.repair.stripe_plan import plan_repair
 from p2pfs.node.repair.stripe_repair import StripeRepair
-from p2pfs.node.repair.stripe_surplus import LocalView, StripeSurplus, disk_copies, group_on
+from p2pfs.node.repair.stripe_tidy import LocalView, StripeTidy, disk_copies, group_on
 from p2pfs.node.stripes.components import StripeStore
+from p2pfs.node.transfer.block_leases import interval_s
 from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.stripe_index import StripeIndexLost
 
 STEP_S = 0.5
+FREE_SPACE_S = 2.0
 BATCH_STRIPES = 256
 """The approximate number of stripes that the members are asked about at once."""
 MAX_RECHECK_S = 30.0
@@ -58,45 +64,33 @@ class StripeAudit(Worker):
     """The worker that checks stripes. It is idle in a cluster without erasure-coded content."""
 
     def __init__(
-        self, stripes: StripeStore, cutoff_ns: Callable[[], int], placement: Callable[[], PlacementLookup],
+        self, stripes: StripeStore, backlog: Backlog, remover: Remover, horizon: Horizon, config: Callable[[], Config],
         throttle: Callable[[int], None], on_lost_changed: Callable[[], None],
     ) -> None:
-        """`cutoff_ns` is that of `StoreHorizon`. `throttle` waits until some more bytes may be read for repairs."""
+        """`throttle` waits until some more bytes may be read for repairs."""
         super().__init__("stripe-audit")
         self._stripes = stripes
         self._here = stripes.here
         self._exchange = stripes.exchange
         self._cluster = stripes.exchange.cluster
+        self._backlog = backlog
+        self._horizon = horizon
+        self._config = config
         self._on_lost_changed = on_lost_changed
         self.repair = StripeRepair(self._exchange, throttle, self.recheck_soon)
         self.parts = (self.repair,)
-        self._surplus = StripeSurplus(self._exchange, placement, cutoff_ns, throttle, stripes.loader.knows_replicas)
+        self._tidy = StripeTidy(self._exchange, remover, horizon, throttle)
         self._results: dict[int, _ShardResult] = {}
-        self._dirty: set[int] = set()
-        self._changed_block_shards: set[int] = set()
         self._is_checking_changes = False
         self._checked_basis: object = None
         self._rechecked_at, self._recheck_s, self._pause_s = 0.0, RECHECK_S, 0.0
         self._has_checked = False
         self._last_shard = 0
-        stripes.loader.on_stripes_changed = self.stripes_changed
+        self._surplus_since = math.inf
+        """Since when surplus copies have waited for the horizon to advance."""
+        self._checked_cutoff_ns = 0
         self._add_loop("worker", self._step)
-
-    # --- triggers ------------------------------------------------------------------------------------
-
-    def stripes_changed(self, shards: Collection[int]) -> None:
-        """Check the stripes of these shards again."""
-        if self._here.index.is_used:
-            self._dirty.update(shards)
-
-    def blocks_changed(self, shards: Collection[int]) -> None:
-        """Check the stripes that have a block in one of these shards again."""
-        if self._here.index.is_used:
-            self._changed_block_shards.update(shards)
-
-    def block_rewritten(self, block: Multihash) -> None:
-        """Check the stripes of a block that was written like a replica, and so may be on the wrong disks."""
-        self.blocks_changed([shard_of(block)])
+        self._add_loop("free-space", self._free_space)
 
     def recheck_soon(self) -> None:
         """End the backoff of the shards that are not settled."""
@@ -112,7 +106,8 @@ class StripeAudit(Worker):
         """Whether the counts reflect every change that this node knows of."""
         if not self._stripes.loader.is_loaded:
             return False
-        is_busy = self._dirty or self._changed_block_shards or self._is_checking_changes
+        changed = self._backlog.stripes, self._backlog.stripe_blocks, self._stripes.loader.changed_stripes
+        is_busy = any(changed) or self._is_checking_changes
         return not self._here.index.is_used or (not is_busy and self._checked_basis == self._basis())
 
     @property
@@ -156,17 +151,6 @@ class StripeAudit(Worker):
         return sum(it.temporary_bytes for it in self._results.values())
 
     @property
-    def waits_for_stores(self) -> bool:
-        """Whether some copies could be dropped or moved, unless a running store relies on them."""
-        return any(it.waits_for_stores for it in self._results.values())
-
-    @property
-    def is_short_of_space(self) -> bool:
-        """Whether this node, or one of its disks, needs the space of those copies."""
-        disks = self._here.disks
-        return disks.is_short if disks.is_used else self._cluster.membership.me.fill.is_short
-
-    @property
     def missing_shards(self) -> set[int]:
         """The shards of the stripes of which this node misses a block."""
         return {shard for shard, it in self._results.items() if it.is_missing_here}
@@ -196,6 +180,8 @@ class StripeAudit(Worker):
     def _step(self) -> float:
         loader = self._stripes.loader
         loader.check()
+        if loader.stale:
+            self._backlog.compare_again(_take(loader.stale))
         self._stripes.reader.trim_cache()
         if loader.has_seen_parity:
             with contextlib.suppress(errors.NoSpace):  # it is tried again
@@ -207,18 +193,32 @@ class StripeAudit(Worker):
                 self._recheck()
         return STEP_S
 
+    def _free_space(self) -> float:
+        """Advance the horizon for surplus copies: at once while space is short, and otherwise for many together."""
+        now, patience_s = time.monotonic(), interval_s(self._config().storage.gc_grace)
+        disks = self._here.disks
+        is_short = disks.is_short if disks.is_used else self._cluster.membership.me.fill.is_short
+        if is_short and self._here.index.is_used:
+            patience_s = 0.0
+            self._backlog.schedule.space_is_short(now)
+            self._backlog.wake.set()
+        is_waiting = any(it.waits_for_stores for it in self._results.values())
+        self._surplus_since = min(self._surplus_since, now) if is_waiting else math.inf
+        if now >= self._surplus_since + patience_s:
+            self._surplus_since = math.inf
+            self._horizon.request()
+        return FREE_SPACE_S
+
     def _check_changes(self) -> None:
-        index, run = self._here.index, self._here.local.run
+        index, run, backlog = self._here.index, self._here.local.run, self._backlog
         self._is_checking_changes = True
         try:
             if (basis := self._basis()) != self._checked_basis:
-                self._dirty.update(run(index.occupied_shards), self._results)
+                backlog.stripes.update(run(index.occupied_shards), self._results)
                 self._checked_basis = basis
-            if block_shards := list(self._changed_block_shards):
-                self._changed_block_shards.clear()
-                self._dirty.update(run(index.shards_with_blocks_in, block_shards))
-            shards, self._dirty = self._dirty, set()
-            if shards:
+            if block_shards := _take(backlog.stripe_blocks):
+                backlog.stripes.update(run(index.shards_with_blocks_in, block_shards))
+            if shards := _take(backlog.stripes) | _take(self._stripes.loader.changed_stripes):
                 self._check(shards)
                 self.recheck_soon()
         finally:
@@ -226,6 +226,9 @@ class StripeAudit(Worker):
 
     def _recheck(self) -> None:
         begin = time.monotonic()
+        if self._checked_cutoff_ns != self._horizon.cutoff_ns:
+            self._checked_cutoff_ns = self._horizon.cutoff_ns
+            self.recheck_soon()
         if begin >= self._rechecked_at + max(self._recheck_s, self._pause_s):
             self._recheck_s = min(MAX_RECHECK_S, 2 * self._recheck_s)
             self._stripes.loader.retry()
@@ -250,7 +253,7 @@ class StripeAudit(Worker):
                 if any(it.lost for it in (*replaced, *results.values())):
                     self._on_lost_changed()
         finally:
-            self._dirty |= unchecked
+            self._backlog.stripes |= unchecked
 
     def _local_views(self, topology: Topology, pending: list[int]) -> tuple[list[int], list[LocalView]]:
         """Take some shards from `pending`, and return them with their stripes. Runs in a native thread."""
@@ -300,32 +303,41 @@ class StripeAudit(Worker):
             is_done = not assessment.absent and assessment.survival.covers(assessment.planned)
             result.is_settled &= is_done or (assessment.lacks_space and not located.unresponsive)
         for view in views:
-            self._tidy(topology, view, assessments.get(view.stripe), results[view.stripe.shard])
+            result, locations = results[view.stripe.shard], located.of(view.stripe)
+            self._tidy_up(topology, view, assessments.get(view.stripe), locations, result)
         return results
 
-    def _tidy(self, topology: Topology, view: LocalView, assessment: Assessment | None, result: _ShardResult) -> None:
+    def _tidy_up(
+        self, topology: Topology, view: LocalView, assessment: Assessment | None, locations: Locations,
+        result: _ShardResult,
+    ) -> None:
         members = assessment.members if assessment else view.members
         is_in_place = assessment is None or not assessment.absent
         if assessment is not None:
             is_missing = any(members[position] == self._cluster.id for position in assessment.absent)
-            left = self._surplus.drop(topology, view, assessment, is_allowed=not self._stripes.loader.unreadable)
-            result.surplus = result.surplus.plus(*left)
-            result.temporary_bytes += left.bytes * is_in_place
-            result.waits_for_stores |= bool(left.blocks) and is_in_place
+            waiting = self._tidy.hand_over(view, members, locations)
+            result.surplus = result.surplus.plus(len(waiting), sum(waiting))
+            result.temporary_bytes += sum(waiting) * is_in_place
+            result.waits_for_stores |= bool(waiting) and is_in_place
             result.is_missing_here |= is_missing
-            result.is_settled &= not left.blocks and (assessment.lacks_space or not is_missing)
+            result.is_settled &= not waiting and (assessment.lacks_space or not is_missing)
         if view.local and (not view.is_arranged or members != view.members):
-            arranged = self._surplus.arrange(topology, view, members, is_in_place)
-            sizes = dict(zip(view.stripe.blocks, view.stripe.sizes, strict=True))
-            result.temporary_bytes += sum(sizes[block] for block in arranged.surplus)
-            result.waits_for_stores |= not arranged.is_settled and is_in_place
-            result.is_settled &= arranged.is_settled
+            waiting, is_final = self._tidy.arrange(topology, view, members, locations, is_in_place)
+            result.temporary_bytes += sum(waiting)
+            result.waits_for_stores |= (bool(waiting) or not is_final) and is_in_place
+            result.is_settled &= is_final and not waiting
+
+
+def _take(shards: set[int]) -> set[int]:
+    taken = set(shards)
+    shards.clear()
+    return taken
 
 
 def _is_irregular(view: LocalView, me: Host) -> bool:
-    """Return whether this node's blocks are not the planned ones, or may share a disk because another is full."""
+    """Return whether this node's blocks are not the planned ones on the planned disks, or may share a disk."""
     planned = [position for position, id in enumerate(view.members) if id == me.id]
-    return view.local != planned or max(1, me.free_disks) < min(me.disks, len(planned))
+    return view.local != planned or not view.is_arranged or max(1, me.free_disks) < min(me.disks, len(planned))
 
 
 def _absent_leaves(stripe: Stripe, locations: Locations) -> list[LiveBlock]:

@@ -8,6 +8,7 @@ from p2pfs.core.repair.audit_schedule import AuditSchedule, AuditWork
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.garbage_collection import GarbageCollector, GcResult
 from p2pfs.node.repair.live_set import LiveSet, LiveSetUpdate
+from p2pfs.node.repair.remover import Remover
 from p2pfs.node.repair.resync_queue import Amount
 
 
@@ -15,11 +16,12 @@ class Sweep:
     """Runs after each walk. If the walk turns out to be incomplete, it deletes nothing and schedules another."""
 
     def __init__(
-        self, gc: GarbageCollector, schedule: AuditSchedule, on_update: Callable[[LiveSetUpdate], None],
-        between_rounds: Callable[[], None],
+        self, gc: GarbageCollector, remover: Remover, schedule: AuditSchedule,
+        on_update: Callable[[LiveSetUpdate], None], between_rounds: Callable[[], None],
     ) -> None:
         """`on_update` gets the blocks of pins that arrived during the walk. `between_rounds` may do urgent work."""
         self._gc = gc
+        self._remover = remover
         self._schedule = schedule
         self._on_update = on_update
         self._between_rounds = between_rounds
@@ -33,7 +35,7 @@ class Sweep:
         if report.gc_blocker:
             waiting.append(Amount(len(gc_result.candidates), sum(info.size for _, info in gc_result.candidates)))
         else:
-            report.collected = self._gc.drop(gc_result.candidates, live_set.table, is_dry)
+            report.collected = self._remover.collect(gc_result.candidates, live_set.table, gc_result.cutoff_ns, is_dry)
             if gc_result.deferred.blocks and not is_dry:
                 waiting[1] = self._collect_deferred(live_set, gc_result, report)
             report.has_more_garbage = waiting[1].blocks > 0 and not report.gc_blocker
@@ -50,7 +52,7 @@ class Sweep:
             report.gc_blocker = self._blocker(live_set, gc_result, report)
             if report.gc_blocker:
                 return left
-            collected = self._gc.drop(gc_result.candidates, table, is_dry=False)
+            collected = self._remover.collect(gc_result.candidates, table, gc_result.cutoff_ns, is_dry=False)
             report.collected = report.collected.plus(collected.blocks, collected.bytes)
             left = Amount(max(0, left.blocks - collected.blocks), max(0, left.bytes - collected.bytes))
             if not collected.blocks and gc_result.deferred_shards:

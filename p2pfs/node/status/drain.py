@@ -93,7 +93,7 @@ def _waits_for(services: Services) -> str:
         has_keys = bool(services.master_keys.keyring.keys)
         return "other members to receive all pins" + " and to save the master keys" * has_keys
     reasons = []
-    for id, blocks in sorted(audit.missing_by_owner.items(), key=lambda item: cluster.name_of(item[0])):
+    for id, blocks in sorted(audit.diff.missing_by_owner.items(), key=lambda item: cluster.name_of(item[0])):
         member = cluster.member(id)
         if not member.is_reachable:
             reason = "dead"

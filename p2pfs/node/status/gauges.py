@@ -30,7 +30,7 @@ def refresh_audit_gauges(counts: AuditCounts) -> None:
 
 def refresh_gauges(services: Services) -> None:
     """Update the gauges that are sampled rather than counted as events happen."""
-    refresh_audit_gauges(services.audit.counts)
+    refresh_audit_gauges(services.audit.diff.counts)
     oldest_s = services.scrub.oldest_s()
     metrics.SCRUB_OLDEST.set(math.inf if oldest_s is None else oldest_s)
     members, me = services.cluster.members(), services.cluster.membership.me

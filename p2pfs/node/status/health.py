@@ -73,7 +73,7 @@ def node_health(services: Services) -> NodeHealth:
     lost = [PinLoss.of(it) for it in audit.lost_pins[:MAX_LOST_PINS]]
     is_failing = any(worker.name.startswith("ledger") for worker in green.failing_workers())
     return NodeHealth(
-        audit.counts, audit.is_current, audit.has_compared and audit.stripes.has_checked,
+        audit.diff.counts, audit.is_current, audit.has_compared and audit.stripes.has_checked,
         services.scrub.state()["oldest_s"], lost,
         tuple(own_problems(services)), LedgerReport(services.ledger.status(), is_failing),
         tuple(services.disk_reports.own()), services.disk_manager.pending_shards, audit.stripes.counts,
@@ -172,7 +172,7 @@ def _add_work(health: Health, left_bytes: int, eta_s: float | None) -> Health:
 def local_faults(services: Services) -> list[str]:
     """Return the reasons for an unhealthy verdict that this node knows without querying its peers."""
     unreadable = [it.title for it in services.disk_reports.own() if it.is_unreadable]
-    problems = [*own_problems(services), *block_problems(services.audit.counts, (), unreadable)]
+    problems = [*own_problems(services), *block_problems(services.audit.diff.counts, (), unreadable)]
     problems += stripe_problems(services.audit.stripes.counts, (), unreadable)
     no_seed = ["no seed has answered yet; check [cluster] seeds"] if services.cluster.is_undiscovered else []
     shortage = policy_shortage(services, ())

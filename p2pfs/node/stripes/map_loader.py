@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID, DAG_JSON
@@ -36,11 +36,6 @@ class MapLoader:
         self._unsynced = set(range(SHARDS))
         self._occupied: set[int] = set()
         """The shards that have map blocks or replica counts in the index, or unreadable map blocks."""
-        self._outdated: set[int] = set()
-        """The shards in which the live set may ask for more replicas than the index has recorded."""
-        self._walked: set[int] = set()
-        """The shards that a walk has changed, from which maps may have gone."""
-        self._updates = 0
         self._resets = 0
         self._expected: set[Multihash] = set()
         """The map roots of new pins that the audit has not passed in yet."""
@@ -48,43 +43,24 @@ class MapLoader:
         """Map blocks that could not be loaded, and whether each is live."""
         self.has_seen_parity = here.has_parity
         self.reads = ReadMaps(lambda: not self.is_loaded or bool(self._expected))
-        self.on_stripes_changed: Callable[[Collection[int]], None] = lambda shards: None
-        self.on_replicas_changed: Callable[[Collection[int]], None] = lambda shards: None
-        self.on_stale: Callable[[Collection[int]], None] = lambda shards: None
-        """Called with the shards that must be passed to `sync` again. No callback may block."""
+        # Each of these sets of shards is emptied by the worker that acts on it.
+        self.changed_stripes: set[int] = set()
+        self.changed_replicas: set[int] = set()
+        """Their blocks may belong on other disks now."""
+        self.stale: set[int] = set()
+        """They must be passed to `sync` again."""
 
     @property
     def is_loaded(self) -> bool:
         """Whether the index has every readable map that the audit knows of."""
         return not self.has_seen_parity or (not self._unsynced and self._resets == self._here.index.resets)
 
-    @contextlib.contextmanager
-    def updating(self) -> Iterator[None]:
-        """Use this while the live set changes. Call `outdate` before any greenlet can see that it has ended."""
-        self._updates += 1
-        try:
-            yield
-        finally:
-            self._updates -= 1
-
-    def outdate(self, shards: Iterable[int], by_walk: bool = False) -> None:
-        """Distrust the replica counts of these shards until they are passed to `sync`.
-
-        After a walk, distrust all until then: a leaf's count leaves the index with its last stripe, and the two are in
-        different shards. In between, its replicas would look like surplus copies in a live stripe.
-        """
-        (self._walked if by_walk else self._outdated).update(shards)
-
-    def knows_replicas(self, block: Multihash) -> bool:
-        """Return whether the index has the block's replica count. A stripe may be loaded before that."""
-        return self.is_loaded and not self._updates and not self._walked and shard_of(block) not in self._outdated
-
     def check(self) -> None:
         """Notice a lost index. Call this every few seconds."""
         self.reads.trim()
         if self._resets != self._here.index.resets:
             self._resets, self._unsynced = self._here.index.resets, set(range(SHARDS))
-            self.on_stale(range(SHARDS))
+            self.stale.update(range(SHARDS))
 
     def expect(self, pins: Iterable[Pin]) -> None:
         """Note new records. This does not block."""
@@ -127,23 +103,20 @@ class MapLoader:
                     new, changed = run(self._replace_shard, shard, coded)
                     for block in {it for it in self.unreadable if shard_of(it) == shard}.difference(new):
                         del self.unreadable[block]
-                    self.on_replicas_changed([shard])  # also if it has no such block any more
-                    self.on_stripes_changed(changed)
+                    self.changed_replicas.add(shard)  # also if it has no such block any more
+                    self.changed_stripes.update(changed)
                     self._load(coded._replace(maps={block: coded.maps[block] for block in new}))
                     self._occupied.update([shard] if coded.maps else [])
                 self._unsynced.discard(shard)
-                self._outdated.discard(shard)
-                self._walked.discard(shard)
             if index.is_used:
-                self.on_replicas_changed(run(index.take_released))  # the disk rebalancer has skipped their blocks
-                self.on_stripes_changed(run(index.shards_with_blocks_in, list(shards)))
+                self.changed_replicas.update(run(index.take_released))  # the rebalancer has skipped their blocks
+                self.changed_stripes.update(run(index.shards_with_blocks_in, list(shards)))
 
     def sync_empty(self, shards: set[int], emptied: Iterable[int]) -> None:
         """Like `sync`, for shards without live blocks. `emptied` are those of them that had some."""
         known = shards & {*self._occupied, *map(shard_of, self.unreadable), *emptied}
         self.sync(dict.fromkeys(known, CodedBlocks({}, {})))
-        for unsynced in (self._unsynced, self._outdated, self._walked):
-            unsynced -= shards - known
+        self._unsynced -= shards - known
 
     def _replace_shard(self, shard: int, coded: CodedBlocks) -> tuple[list[Multihash], set[int]]:
         result = self._here.index.sync_maps(shard, coded.maps)
@@ -164,13 +137,13 @@ class MapLoader:
                 self._here.local.run(stripe_map.decode, cid, self._fetcher.branch(cid))
             except errors.P2pfsError:
                 continue
-            self.on_stale([cid.shard])
+            self.stale.add(cid.shard)
 
     def _load(self, coded: CodedBlocks) -> None:
         shards = set(map(shard_of, coded.replicas))
         self._occupied |= shards
         self.has_seen_parity |= bool(coded.maps or coded.replicas)
-        self.on_replicas_changed(shards)
+        self.changed_replicas.update(shards)
         for block, is_live in coded.maps.items():
             cid = CID(DAG_JSON, block)
             try:
@@ -180,7 +153,7 @@ class MapLoader:
                 self.unreadable[block] = is_live
             else:
                 self.unreadable.pop(block, None)
-                self.on_stripes_changed(changed)
+                self.changed_stripes.update(changed)
 
     def index_block(self, cid: CID, data: bytes, is_live: bool) -> set[int]:
         """Add one map block, and return the shards of its stripes. Raises Malformed, StripeIndexLost."""

@@ -1,6 +1,6 @@
 """Tracks the writes whose blocks are stored, and whose rows or pins are not committed yet.
 
-They rely on their copies as a running store does, so `node/repair/oldest_upload.py` counts them as running. Content
+They rely on their copies as a running store does, so `node/repair/horizon.py` counts them as running. Content
 that waits too long for its gateway stops counting, and is confirmed again if a row for it comes after all.
 """
 

@@ -40,7 +40,7 @@ class Comparison(NamedTuple):
 
     missing: list[LiveBlock]
     """Blocks that belong on this node but are absent."""
-    surplus: list[tuple[LiveBlock, BlockStat]]
+    surplus: list[LiveBlock]
     """Blocks that are stored here but belong on other nodes."""
     counted: list[BlockGroup]
     """Blocks whose replicas this node is responsible for counting."""
@@ -90,7 +90,7 @@ def _compare(
         if AuditAction.FETCH in task:
             result.missing.extend(live_blocks)
         if AuditAction.DROP in task:
-            result.surplus.extend(_surplus(store, live_blocks))
+            result.surplus.extend(live_blocks)
         if AuditAction.COUNT in task:
             result.counted.append(BlockGroup(live_blocks, is_local))
     for block in on_disk - live.keys():
@@ -98,14 +98,6 @@ def _compare(
         if AuditAction.COLLECT in task and (info := store.stat_block(block)):
             result.garbage.append((block, info))
     return result
-
-
-def _surplus(store: BlockStore, live_blocks: list[LiveBlock]) -> list[tuple[LiveBlock, BlockStat]]:
-    """Stat blocks of one shard. One on a stalled disk is still surplus, with a token that `discard` never accepts."""
-    stats = [(it, store.stat_block(it.block)) for it in live_blocks]
-    # A lookup that finds no file corrects the index, so an entry that remains means that the disk did not answer.
-    indexed = set() if all(info for _, info in stats) else store.indexed(shard_of(live_blocks[0].block))
-    return [(it, info or BlockStat(it.size, -1)) for it, info in stats if info or it.block in indexed]
 
 
 def _group(live_blocks: Iterable[LiveBlock], on_disk: set[Multihash]) -> Iterator[BlockGroup]:

@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.fill_level import Fill
-from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.store import layout
 from p2pfs.store.blocks.disk_store import DiskStore
@@ -57,10 +56,6 @@ class DiskSet:
         self.registry = Registry(data_dir, node_id)
         self.copies: Callable[[int], Copies] = lambda shard: Copies()
         """Returns the copies for a shard. Any thread may call it."""
-        self.exceptions: Callable[[int], Mapping[Multihash, int]] = lambda shard: {}
-        """Returns the blocks of a shard that need other numbers, and with 0 those that `stripe_disks.py` moves."""
-        self.replicated: Callable[[int, Collection[Multihash]], Collection[Multihash]] = lambda shard, blocks: blocks
-        """Returns those of some blocks of a shard of which a pin needs replicas."""
         self._context = DiskContext(data_dir, self.registry, is_direct, self._claim, self._limits_of)
         self.data_dir = DataDirDisk(store, self._context, 0.0)
         self.disks: tuple[Disk, ...] = (self.data_dir,)

@@ -96,10 +96,6 @@ class MultiDiskStore:
                 results[disk] = job.result()
         return results
 
-    def note_move(self, block: Multihash) -> None:
-        """Call this after writing a block's new copies, and before removing the old ones."""
-        self._move_versions[shard_of(block)] = object()
-
     def _attempts(self, shard: int) -> Iterator[None]:
         """Yield once, and again whenever a move in the shard may have hidden a block from the previous attempt."""
         for _ in range(MAX_ATTEMPTS):
@@ -358,18 +354,49 @@ class MultiDiskStore:
         youngest = max((it.token for it in copies.values()), default=0)
         if token != youngest + 1:
             copies = {disk: it for disk, it in copies.items() if it.token == token == youngest}
-        is_removed = all(self.discard_from(disk, block, it.token) for disk, it in copies.items())
+        is_removed = all(self._discard_on([disk], block, it.token) for disk, it in copies.items())
         if not is_removed:  # it was renewed, perhaps after some of its copies were removed
             self.misplaced_shards.add(shard_of(block))
         return bool(copies) and is_removed
 
-    def discard_from(self, disk: Disk, block: Multihash, token: int) -> bool:
-        """Remove the copy on one disk unless it was renewed. Return whether it was removed."""
-        return self._on_each([disk], lambda store: store.discard(block, token)).get(disk, False)
+    def _discard_on(self, disks: list[Disk], block: Multihash, token: int) -> bool:
+        return any(self._on_each(disks, lambda store: store.discard(block, token)).values())
 
     def delete(self, block: Multihash) -> bool:
         """See `BlockStore.delete`."""
         return any(self._on_each(self._disks.readable(), lambda store: store.delete(block)).values())
+
+    # --- the copy on one disk ------------------------------------------------------------------------
+
+    def _with_id(self, id: str) -> list[Disk]:
+        return [it for it in self._disks.readable() if it.id == id]
+
+    def stat_on(self, disk_id: str, block: Multihash) -> BlockStat | None:
+        """Like `stat_block`. The result is also None if the disk does not answer."""
+        return next(iter(self._on_each(self._with_id(disk_id), lambda store: store.stat_block(block)).values()), None)
+
+    def confirm_on(self, disk_id: str, block: Multihash, is_verified: bool) -> bool:
+        """Renew a copy, and return whether it is intact. It is read unless the caller has just verified it."""
+        for disk, is_there in self._on_each(self._with_id(disk_id), lambda store: store.has(block, True)).items():
+            return is_there and (is_verified or self.read_intact(disk, block) is not None)
+        return False
+
+    def read_intact(self, disk: Disk, block: Multihash) -> bytes | None:
+        """Return the content of a copy, or None if it is absent or corrupt."""
+        buffer = direct_io.new_buffer()
+        try:
+            return bytes(buffer[: self.read_from(disk, block, buffer)])
+        except errors.Corrupt as error:
+            metrics.BLOCKS_CORRUPT.inc()
+            log.warning("%s", error)
+        except (DiskStalled, errors.P2pfsError):
+            pass
+        return None
+
+    def discard_from(self, disk_id: str, block: Multihash, token: int) -> bool:
+        """Like `discard`, with a token from `stat_on`. A lookup that runs meanwhile still finds the other copies."""
+        self._move_versions[shard_of(block)] = object()
+        return self._discard_on(self._with_id(disk_id), block, token)
 
     # --- usage ---------------------------------------------------------------------------------------
 

@@ -1,17 +1,16 @@
-"""Moves and copies blocks between the disks of one node, until each is on the disks where it belongs."""
+"""Copies replicas to the disks of this node on which they belong, and proposes to remove them from the others."""
 
 from __future__ import annotations
 
 import collections
 import contextlib
 import logging
-import math
-from collections.abc import Collection, Iterator
-from typing import NamedTuple
+from collections.abc import Collection, Iterator, Mapping
+from typing import NamedTuple, Protocol
 
-from p2pfs import errors, metrics
 from p2pfs.core.ipld.multihash import Multihash, shard_of
-from p2pfs.store.blocks import direct_io
+from p2pfs.core.repair.removal import Proposal
+from p2pfs.store.disks.disk_copies import copy_block, surplus_of
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import Disk
@@ -20,7 +19,15 @@ from p2pfs.store.disks.registry import DRAINED, DRAINING
 
 log = logging.getLogger(__name__)
 
-_FAILURES = (DiskStalled, errors.P2pfsError)
+
+class Needs(Protocol):
+    """What the pins ask of the blocks of a shard. Any thread may call these."""
+
+    def exceptions(self, shard: int) -> Mapping[Multihash, int]:
+        """Return the blocks that need other numbers than `DiskSet.copies`; 0 for those that `stripe_disks.py` moves."""
+
+    def replicated(self, shard: int, blocks: Collection[Multihash]) -> Collection[Multihash]:
+        """Return those of the blocks of which a pin needs replicas."""
 
 
 class Move(NamedTuple):
@@ -48,18 +55,22 @@ class ShardPlan(NamedTuple):
     """Whether blocks were left alone because no pin needs them. They may be garbage, or belong to a running store."""
 
 
+class Moved(NamedTuple):
+    """The result of `Rebalancer.move`."""
+
+    written_bytes: int
+    surplus: list[Proposal]
+    has_waited: bool
+    """Whether a copy was left on the wrong disk because it is newer than the cutoff."""
+
+
 class Rebalancer:
-    """Plans and executes moves. Thread-safe; calls block.
+    """Plans moves, and makes their new copies. Thread-safe; calls block."""
 
-    A copy is removed only after the others were read back or written, and only if its lease was not renewed meanwhile.
-    """
-
-    has_waited = False
-    """Whether `move` has left a copy in place because of its cutoff."""
-
-    def __init__(self, disks: DiskSet, store: MultiDiskStore) -> None:
+    def __init__(self, disks: DiskSet, store: MultiDiskStore, needs: Needs) -> None:
         self._disks = disks
         self._store = store
+        self._needs = needs
 
     def _capped(self, copies: int) -> int:
         return max(1, min(copies, self._disks.active_count()))
@@ -84,7 +95,7 @@ class Rebalancer:
             is_regular = {*ranked[:wanted]} == removable and len(available) >= wanted
             if is_regular and not self._improves(move, removable):
                 continue
-            replicas = self._disks.replicated(shard, blocks)
+            replicas = self._needs.replicated(shard, blocks)
             if replicas:
                 moves += [move._replace(block=it) for it in replicas] if self._improves(move, removable) else []
                 short += len(replicas) * (len(available) < wanted)
@@ -108,7 +119,7 @@ class Rebalancer:
 
     def _groups(self, shard: int, ranked: list[Disk]) -> Iterator[tuple[tuple[Disk, ...], int, list[Multihash]]]:
         """Group a shard's blocks by the disks that have them and the copies they need, which are 0 in a stripe."""
-        wanted, exceptions = self._capped(self._disks.copies(shard).target), self._disks.exceptions(shard)
+        wanted, exceptions = self._capped(self._disks.copies(shard).target), self._needs.exceptions(shard)
         is_simple = ranked and not ranked[0].fill.pressure() and max(wanted, *exceptions.values(), 1) == 1
         for disks, blocks in self._by_holders(shard, ranked[0] if is_simple else None).items():
             if not exceptions:
@@ -135,98 +146,21 @@ class Rebalancer:
             }
         return {disks: group for disks, group in groups.items() if group}
 
-    def move(self, move: Move, cutoff_ns: float = math.inf) -> int:
-        """Copy a block to the disks where it belongs, and remove it from the others. Return the bytes written.
-
-        A copy on a disk in use stays where it is if it was renewed after `cutoff_ns`.
-        """
-        (block, holders, wanted, _), buffer = move, direct_io.new_buffer()
-        tokens = {disk: token for disk in holders if (token := _token(disk, block)) is not None}
+    def move(self, move: Move, cutoff_ns: int) -> Moved:
+        """Copy a block to the disks where it belongs. A copy that could not be removed yet keeps its place."""
+        tokens = {disk: info.token for disk in move.holders if (info := self._store.stat_on(disk.id, move.block))}
         candidates = self._candidates(move, tokens)
         targets = [disk for disk, token in tokens.items() if token > cutoff_ns and disk.is_writable]
-        can_wait = len(tokens) >= wanted and all(disk.is_writable for disk in tokens)
-        if not set(targets).issubset(candidates[:wanted]):
-            self.has_waited = True
-            if can_wait:
-                return 0
-        data = self._read(block, holders, buffer)
-        if data is None:
-            return 0
-        written = 0
-        for disk in [it for it in candidates if it not in targets]:
-            if len(targets) < wanted:
-                with contextlib.suppress(*_FAILURES):
-                    written += 0 if disk in tokens else self._ensure_copy(disk, block, data, buffer)
-                    targets.append(disk)
-        surplus = [disk for disk in tokens if disk not in targets and not disk.fault]
-        # Existing copies are renewed only before a removal. Otherwise the retries of a move that cannot complete would
-        # keep garbage from ever being collected.
-        if surplus and len(targets) >= wanted:
-            with contextlib.suppress(*_FAILURES):
-                for disk in targets:
-                    written += self._ensure_copy(disk, block, data, buffer) if disk in tokens else 0
-                self._store.note_move(block)
-                for disk in surplus:
-                    self._store.discard_from(disk, block, tokens[disk])
-        return written
-
-    def copy(self, block: Multihash, holders: Collection[Disk], targets: Collection[Disk]) -> int:
-        """Copy a block to those of these disks that take it, and return the bytes written."""
-        written, buffer = 0, direct_io.new_buffer()
-        if targets and (data := self._read(block, holders, buffer)) is not None:
-            for disk in targets:
-                with contextlib.suppress(*_FAILURES):
-                    written += self._ensure_copy(disk, block, data, buffer)
-        return written
-
-    @staticmethod
-    def is_removable(disk: Disk, block: Multihash, cutoff_ns: int) -> bool:
-        """Return whether `keep_only` would remove this copy."""
-        return not disk.is_writable or (_token(disk, block) or 0) <= cutoff_ns
-
-    def keep_only(self, block: Multihash, holders: Collection[Disk], targets: Collection[Disk], cutoff_ns: int) -> bool:
-        """Verify the copies on `targets`, and remove the others. Returns False if some are left.
-
-        A copy on a disk in use stays if it was renewed after `cutoff_ns`.
-        """
-        tokens = {disk: _token(disk, block) for disk in holders if disk not in targets and not disk.fault}
-        old = {disk: it for disk, it in tokens.items() if it is not None and (it <= cutoff_ns or not disk.is_writable)}
-        buffer = direct_io.new_buffer()
-        if not old or (data := self._read(block, holders, buffer)) is None:
-            return not tokens
-        try:
-            for disk in targets:
-                self._ensure_copy(disk, block, data, buffer)
-        except _FAILURES:
-            return False
-        self._store.note_move(block)
-        return sum(self._store.discard_from(disk, block, token) for disk, token in old.items()) == len(tokens)
-
-    def _read(self, block: Multihash, holders: Collection[Disk], buffer: memoryview) -> memoryview | None:
-        for disk in sorted(holders, key=lambda it: not it.is_readable):
-            try:
-                return memoryview(bytes(buffer[: self._store.read_from(disk, block, buffer)]))
-            except errors.Corrupt as error:
-                metrics.BLOCKS_CORRUPT.inc()
-                log.warning("%s", error)
-            except _FAILURES:
-                continue
-        return None
-
-    def _ensure_copy(self, disk: Disk, block: Multihash, data: memoryview, buffer: memoryview) -> int:
-        """Write the block, or renew and verify an existing copy. Return the bytes written."""
-        def put() -> bool:
-            return disk.submit(lambda store: store.put(block, data, is_verified=True)).result() is not None
-
-        if put():
-            return len(data)
-        try:
-            self._store.read_from(disk, block, buffer)
-        except errors.Corrupt as error:
-            if error.is_in_place or not put():
-                raise
-            return len(data)
-        return 0
+        has_waited = not set(targets).issubset(candidates[: move.copies])
+        if has_waited and len(tokens) >= move.copies and all(disk.is_writable for disk in tokens):
+            return Moved(0, [], True)
+        written: dict[Disk, int] = {}
+        for disk in candidates:
+            if disk not in targets and len(targets) < move.copies:
+                written |= {} if disk in tokens else copy_block(self._store, move.block, tokens, [disk])
+                targets += [disk] if disk in tokens or disk in written else []
+        surplus = surplus_of(move.block, tokens, targets, written) if len(targets) >= move.copies else []
+        return Moved(sum(written.values()), surplus, has_waited)
 
     def mark_drained(self) -> None:
         """Mark the draining disks that a listing shows to be empty. Raises NoSpace, Busy, Refused."""
@@ -239,11 +173,3 @@ class Rebalancer:
                     if not disk.submit(lambda it: it.recount(), is_long=True).result().blocks and disk.mode == DRAINING:
                         self._disks.registry.update(disk.id, mode=DRAINED)
                         log.info("the disk %s is drained, and can be removed", disk.path)
-
-
-def _token(disk: Disk, block: Multihash) -> int | None:
-    try:
-        info = disk.submit(lambda store: store.stat_block(block)).result()
-    except _FAILURES:
-        return None
-    return info and info.token

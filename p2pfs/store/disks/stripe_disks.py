@@ -10,20 +10,20 @@ from __future__ import annotations
 import collections
 import contextlib
 import functools
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, shard_of
-from p2pfs.core.stripes.survival import fewest_fatal
+from p2pfs.core.repair.removal import Proposal
 from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.store_interface import check_block
+from p2pfs.store.disks.disk_copies import copy_block, surplus_of
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import Disk
 from p2pfs.store.disks.multi_store import MultiDiskStore
-from p2pfs.store.disks.rebalance import Rebalancer
 
 LOOKUPS_PER_JOB = 64
 """File lookups per disk job: few enough that a hard disk finishes them within `disk_timeout`."""
@@ -42,9 +42,9 @@ class Arranged(NamedTuple):
     """The result of `StripeDisks.arrange`."""
 
     written_bytes: int
-    is_settled: bool
-    surplus: Sequence[Multihash] = ()
-    """A block for each copy that is not needed, and could not be removed yet."""
+    is_final: bool
+    """Whether every block is now on its final disks."""
+    surplus: list[Proposal]
 
 
 class StripeDisks:
@@ -52,7 +52,7 @@ class StripeDisks:
 
     def __init__(self, disks: DiskSet, store: MultiDiskStore) -> None:
         self._disks = disks
-        self._rebalancer = Rebalancer(disks, store)
+        self._store = store
 
     def holders(self, block: Multihash) -> list[Disk]:
         """Return the readable disks whose index lists the block. Only a disk with an incomplete index is accessed."""
@@ -138,36 +138,33 @@ class StripeDisks:
     def arrange(
         self, groups: Sequence[Sequence[Multihash]], copies: Mapping[Multihash, int], cutoff_ns: int
     ) -> Arranged:
-        """Put the blocks of the groups on their disks. Then remove the other copies of the blocks in `copies`.
+        """Copy the blocks of the groups to their disks, and propose to remove the other copies of those in `copies`.
 
         `groups` must include every group of those blocks, and `copies` says on how many disks each is needed as a
-        replica. A copy on a disk in use is removed only if it was not renewed since `cutoff_ns`, and no block of
-        the groups is missing. While space is short, no block moves for balance unless its old copy can go at once.
+        replica. While space is short, a block moves for balance only if its old copy is not newer than `cutoff_ns`,
+        and so can be removed at once.
         """
         holders = {block: self.holders(block) for block in {*copies, *(it for group in groups for it in group)}}
         if not all(holders[block] for group in groups for block in group):
             cutoff_ns = 0
         keep = final = self._needed(groups, copies, holders, is_balanced=True)
-        is_removable = functools.partial(self._rebalancer.is_removable, cutoff_ns=cutoff_ns)
-        if self._disks.is_short and not _may_move(final, holders, is_removable):
+        if self._disks.is_short and not self._may_move(final, holders, cutoff_ns):
             keep = self._needed(groups, copies, holders, is_balanced=False)
-        written = sum(
-            self._rebalancer.copy(block, holders[block], disks.difference(holders[block]))
+        written = {
+            block: copy_block(self._store, block, holders[block], disks.difference(holders[block]))
             for block, disks in keep.items()
-        )
+        }
         is_copied = all(disks and disks.issubset(self.holders(block)) for block, disks in keep.items())
-        is_drained = all(disk.is_writable for disks in holders.values() for disk in disks)
-        if any(_needs_all_copies(group, keep, holders) for group in groups):
-            if is_drained:
-                return Arranged(written, is_copied)
-            cutoff_ns = 0
-        removed = [
-            self._rebalancer.keep_only(block, holders[block], keep[block], cutoff_ns)
-            for block in copies if is_copied and block in keep
-        ]
-        surplus = [block for block in copies if block in keep for _ in self.holders(block)[len(keep[block]) :]]
-        is_final = keep == final and all(disk.is_writable for disks in keep.values() for disk in disks)
-        return Arranged(written, is_copied and all(removed) and is_final, surplus)
+        is_final = is_copied and keep == final and all(disk.is_writable for disks in keep.values() for disk in disks)
+        done = [block for block in copies if is_copied and block in keep]
+        surplus = [it for block in done for it in surplus_of(block, holders[block], keep[block], written[block])]
+        return Arranged(sum(size for it in written.values() for size in it.values()), is_final, surplus)
+
+    def _may_move(self, targets: Mapping[Multihash, set[Disk]], holders: Holders, cutoff_ns: int) -> bool:
+        moving = [block for block, disks in targets.items() if not disks.issubset(holders[block])]
+        old = [(disk, block) for block in moving for disk in holders[block] if disk not in targets[block]]
+        stats = (self._store.stat_on(disk.id, block) for disk, block in old if disk.is_writable)
+        return all(it is None or it.token <= cutoff_ns for it in stats)
 
     def _needed(
         self, groups: Sequence[Sequence[Multihash]], copies: Mapping[Multihash, int], holders: Holders,
@@ -183,22 +180,6 @@ class StripeDisks:
             more = [it for it in self._write_order(block, []) if it not in keep[block]]
             keep[block].update(more[: max(0, max(1, copies[block]) - len(keep[block]))])
         return keep
-
-
-def _needs_all_copies(group: Sequence[Multihash], targets: Mapping[Multihash, set[Disk]], holders: Holders) -> bool:
-    """Return whether blocks of a group have to share a disk, and their other copies make up for some of that."""
-    after = [targets[block] for block in group if targets.get(block)]
-    now = [targets[block].union(holders[block]) for block in group if targets.get(block)]
-    return len(set[Disk]().union(*after)) < len(after) and any(
-        fewest_fatal(after, lost) < fewest_fatal(now, lost) for lost in range(1, len(after) + 1)
-    )
-
-
-def _may_move(
-    targets: Mapping[Multihash, set[Disk]], holders: Holders, is_removable: Callable[[Disk, Multihash], bool]
-) -> bool:
-    moving = [block for block, disks in targets.items() if not disks.issubset(holders[block])]
-    return all(is_removable(disk, block) for block in moving for disk in holders[block] if disk not in targets[block])
 
 
 def _can_match(slots: Sequence[Disk], blocks: Sequence[Multihash], holders: Holders) -> bool:

@@ -36,7 +36,7 @@ class StatsHarness:
         replies: list[bytes] = []
         services = cast(Any, SimpleNamespace(
             cluster=self.world.cluster,
-            audit=SimpleNamespace(shards=LOCAL_MAP, stripes=SimpleNamespace(counts_by_shard={})),
+            audit=SimpleNamespace(diff=SimpleNamespace(shards=LOCAL_MAP), stripes=SimpleNamespace(counts_by_shard={})),
             config=SimpleNamespace(cluster=SimpleNamespace(replicas=2, parity="off")),
             traffic=SimpleNamespace(samples=lambda: [TrafficSample(1, 1, 1, 1, 1)]),
         ))

@@ -22,7 +22,7 @@ from p2pfs.core.repair.audit_schedule import AuditWork
 from p2pfs.core.repair.verification import Verification
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair import garbage_collection, live_set
-from p2pfs.node.repair.replica_audit import Audit
+from p2pfs.node.repair.audit import Audit
 from p2pfs.store import age_clock
 from p2pfs.store.blocks.live_index import LiveIndex
 from tests.green.world import EmptyLedger, ScriptedCluster, fake_clock
@@ -68,13 +68,11 @@ class Site:
         ledger: Any = EmptyLedger()
         ledger.applied, ledger.digest_at = SimpleNamespace(seq=0), lambda seq: 0
         world, roots = self.world, GcRoots(replicated, ledger, lambda: None, lambda: 1)
-        audit = Audit(
-            world.local, world.cluster, world.fetcher, world.replicator, anti_entropy, roots, lambda: self.config,
-            world.stripe_store(self.config.node.data_dir),
-        )
-        for worker in (audit.resync, audit._lost_pin_finder, audit._loss_watch, audit.stripes):
+        stripes = world.stripe_store(self.config.node.data_dir)
+        audit = Audit(stripes, world.replicator, anti_entropy, roots, lambda: self.config)
+        for worker in audit.parts:
             worker.start = lambda: None
-        audit._group.loop = lambda *_: None
+        audit._group.loop, audit.horizon.cutoff_ns = lambda *_: None, 2**63  # no write is running
         audit.start()
         return audit
 
@@ -92,7 +90,7 @@ class Site:
     def work(self) -> Counter[str]:
         """Run all scheduled passes and save. Return the calls since the last time."""
         while work := self.audit._schedule.next(time.monotonic() + 1e6):
-            self.audit._run_pass(work, is_dry=False)
+            self.audit.passes.run(work, is_dry=False)
             if work is AuditWork.SETTLE:
                 break
         assert self.audit._save(time.monotonic())
@@ -149,17 +147,17 @@ def test_only_garbage_of_age_or_verification_ends_idleness(site: Site, monkeypat
     assert site.hourly()["walks"] == 1
     assert site.has(kept, added, removed, *failed) == [True, True] + [False] * 6
     assert not site.hourly()["walks"]
-    site.audit._verification = Verification(4090, 0.0)
+    site.audit._verification = Verification(last := max(shard_of(kept), shard_of(added)), 0.0)
+    site.config.storage.scrub_period = 1.0
     site.shards.clear()
-    assert (site.hourly()["walks"], site.shards) == (1, set(range(4090, 4096)))
+    assert (site.hourly()["walks"], site.shards) == (1, {last})
 
 
 def test_walk_of_a_small_store_reports_only_changed_shards(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     def changed_by_walk() -> set[int]:
-        changed = set()
-        site.audit.live_set.on_changed = changed.update
-        site.audit._run_pass(AuditWork.WALK, is_dry=False)
-        return changed
+        site.audit.backlog.repinned.clear()
+        site.audit.passes.run(AuditWork.WALK, is_dry=False)
+        return site.audit.backlog.repinned
 
     monkeypatch.setattr(live_set, "MIN_INDEXED_BLOCKS", 1000)
     _, raised, removed = (site.put(name, 1) for name in ("kept", "raised", "removed"))
@@ -187,10 +185,10 @@ def test_restart_resumes_and_never_collects_on_the_saved_set(site: Site, monkeyp
     site.work()
     site.restart()
     assert not site.work()["walks"]
-    assert (site.audit.is_current, site.audit.counts.live_blocks, site.audit._verification) == (True, 1, verification)
+    assert site.audit.is_current and (site.audit.diff.counts.live_blocks, site.audit._verification) == (1, verification)
     age(monkeypatch)
     assert site.hourly()["walks"] == 1
-    assert (site.has(hidden), site.audit.counts.live_blocks) == ([True], 2)
+    assert (site.has(hidden), site.audit.diff.counts.live_blocks) == ([True], 2)
 
 
 def run_sql(path: Path, sql: str) -> None:
@@ -217,7 +215,7 @@ def test_damaged_index_is_rebuilt(site: Site, monkeypatch: pytest.MonkeyPatch, d
     age(monkeypatch)
     site.restart(lambda: DAMAGE[damage](site.path))
     assert site.work()["walks"] == 1
-    assert (site.has(*blocks), site.audit.counts.live_blocks) == ([True, True], 2)
+    assert (site.has(*blocks), site.audit.diff.counts.live_blocks) == ([True, True], 2)
     assert site.audit.live_set.is_indexed
 
 
@@ -230,7 +228,7 @@ def test_loss_is_compared_only_where_it_matters(site: Site) -> None:
     site.world.local.store.delete(mine[0])
     site.audit.disks_changed()
     assert not site.work()["walks"]
-    assert (site.shards, site.audit.counts.missing_blocks) == ({shard_of(mine[0])}, 1)
+    assert (site.shards, site.audit.diff.counts.missing_blocks) == ({shard_of(mine[0])}, 1)
     before = {shard: cluster.order(shard) for shard in range(4096)}
     gone = cluster.member("n0")
     cluster.membership.merge(time.monotonic(), [gone._replace(drains=True, incarnation=gone.incarnation + 1)], "n0")
@@ -238,4 +236,4 @@ def test_loss_is_compared_only_where_it_matters(site: Site) -> None:
     assert not site.work()["walks"]
     assert all({"me", "n0"} <= set(before[shard][:3]) for shard in site.shards - {shard_of(mine[0])})
     gained = [it for it in candidates if it not in mine and "me" in cluster.order(shard_of(it))[:2]]
-    assert site.audit.counts.missing_blocks == 1 + len(gained) > 1
+    assert site.audit.diff.counts.missing_blocks == 1 + len(gained) > 1

@@ -73,7 +73,7 @@ def freeze_commits(site: SimpleNamespace) -> SimpleNamespace:
 def may_drop(site: SimpleNamespace, written_ns: int) -> bool:
     horizon = site.services.audit.horizon
     assert horizon.advance()
-    return horizon.cutoff_ns() >= written_ns
+    return horizon.cutoff_ns >= written_ns
 
 
 def convert(site: SimpleNamespace) -> None:

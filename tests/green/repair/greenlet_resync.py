@@ -202,11 +202,12 @@ def test_failed_heal_requests_comparison(
     """Otherwise no statistic would show the missing replica until the next walk, an hour later."""
     calls = 0
 
-    def on_unhealed() -> None:
+    def on_healed(block: bytes, is_replaced: bool) -> None:
+        assert not is_replaced
         nonlocal calls
         calls += 1
 
-    site.resync.on_unhealed = on_unhealed
+    site.resync._on_healed = on_healed
     site.fetcher.has_block = False
     site.resync.heal(LIVE.block)
     site.wait(lambda: calls == 1)

@@ -12,7 +12,8 @@ from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes.decisions import assess
 from p2pfs.core.stripes.placement import place
 from p2pfs.core.stripes.survival import Location
-from p2pfs.node.repair.stripe_surplus import LocalView, StripeSurplus, group_on
+from p2pfs.node.repair.remover import Kept
+from p2pfs.node.repair.stripe_tidy import LocalView, StripeTidy, group_on
 from p2pfs.store.blocks.stripe_index import IndexedStripe
 from p2pfs.store.disks.stripe_disks import StripeDisks
 from tests.unit.core.stripes.layouts import hosts_with, stripe_of, topology_of
@@ -21,7 +22,7 @@ from tests.unit.store.disks.machine import Machine
 POLICY, ME = Redundancy(4, 2), "n0"
 
 
-def test_surplus_copies_go_although_another_stripe_of_a_leaf_has_a_substitute(tmp_path: Path) -> None:
+def test_surplus_copies_are_proposed_although_another_stripe_of_a_leaf_has_a_substitute(tmp_path: Path) -> None:
     me, *others = hosts_with([2] * 4)
     topology = topology_of([me._replace(full_disks=frozenset("1")), *others])
     for seed in itertools.count():
@@ -45,8 +46,10 @@ def test_surplus_copies_go_although_another_stripe_of_a_leaf_has_a_substitute(tm
         )
         cluster = SimpleNamespace(id=ME, order=lambda _: tuple(topology.hosts))
         exchange = SimpleNamespace(here=here, cluster=cluster, locate=lambda *_: located)
-        surplus = StripeSurplus(exchange, None, lambda: 2**63, lambda _: None, lambda _: True)
+        proposed = []
+        remover = SimpleNamespace(remove=lambda proposals, *_, **__: proposed.extend(proposals) or Kept({}, {}))
+        tidy = StripeTidy(exchange, remover, SimpleNamespace(cutoff_ns=2**63), lambda _: None)
         view = LocalView(first, True, place(topology, first), [0], False)
         assert len(machine.files(leaf)) == 2
-        assert surplus.arrange(topology, view, view.members, True).is_settled
-        assert len(machine.files(leaf)) == 1
+        assert tidy.arrange(topology, view, view.members, [], True) == ([], True)
+        assert [(it.block, len(it.kept)) for it in proposed] == [(leaf, 1)]

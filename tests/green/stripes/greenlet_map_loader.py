@@ -29,8 +29,7 @@ def site(tmp_path):
     with contextlib.closing(StripeIndex(tmp_path / "stripes.sqlite")) as index:
         here = SimpleNamespace(index=index, has_parity=True, local=SimpleNamespace(run=lambda call, *args: call(*args)))
         loader = MapLoader(here, SimpleNamespace(branch=branch))
-        site = SimpleNamespace(index=index, loader=loader, is_readable=False, while_fetching=lambda: None, stale=[])
-        loader.on_stale = site.stale.extend
+        site = SimpleNamespace(index=index, loader=loader, is_readable=False, while_fetching=lambda: None)
         yield site
 
 
@@ -52,10 +51,10 @@ def test_a_map_that_goes_during_a_retry_does_not_come_back(site, is_readable):
 def test_a_map_that_can_be_read_again_is_loaded(site):
     site.loader.sync({MAP.cid.shard: LIVE})
     site.loader.retry()
-    assert site.stale == []
+    assert not site.loader.stale
     site.is_readable = True
     site.loader.retry()
-    site.loader.sync(dict.fromkeys(site.stale, LIVE))
+    site.loader.sync(dict.fromkeys(site.loader.stale, LIVE))
     assert site.loader.unreadable == {} and site.index.containing(STRIPE.blocks[0]) == [(STRIPE, True)]
 
 

@@ -17,7 +17,6 @@ from p2pfs.core.repair.audit_schedule import AuditWork
 from p2pfs.core.repair.block_decisions import CodedBlocks
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.node.repair.oldest_upload import StoreHorizon
 from p2pfs.store import age_clock
 from tests.green.repair.greenlet_incremental_audit import Site
 
@@ -25,8 +24,7 @@ POLICY = Redundancy(2, 1)
 
 
 @pytest.fixture
-def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
-    monkeypatch.setattr(StoreHorizon, "cutoff_ns", lambda _: 2**63)  # every lease has expired
+def site(tmp_path: Path) -> Iterator[Site]:
     site = Site(tmp_path, 3)
     site.audit.stripes._stripes.loader.has_seen_parity = True
     with closing(site.world):
@@ -50,7 +48,7 @@ def test_no_replica_is_dropped_before_the_index_of_stripes_has_its_count(site: S
     leaves = [site.put(f"leaf {number}", replicas=3) for number in range(20)]
     site.work()
     pin_stripes(site, leaves)
-    site.audit._run_pass(AuditWork.RECENT, is_dry=False)
+    site.audit.passes.run(AuditWork.RECENT, is_dry=False)
     site.audit.stripes._step()
     assert all(map(site.world.local.store.has, leaves))
     site.work()
@@ -81,12 +79,11 @@ def test_no_replica_is_dropped_while_its_stripe_leaves_the_index(
 
     monkeypatch.setattr(loader, "sync", sync_and_check)
     site.pins.pop()
-    site.audit._run_pass(AuditWork.WALK, is_dry=True)
+    site.audit.passes.run(AuditWork.WALK, is_dry=True)
     assert not audit._here.index.occupied_shards()
     if is_assessed_before:
         audit._check_batch(topology, views)
     assert all(map(site.world.local.store.has, leaves))
-    assert all(map(loader.knows_replicas, leaves))
 
 
 @pytest.mark.parametrize("is_pinned_first", [True, False])
@@ -95,10 +92,10 @@ def test_the_stripes_of_a_removed_pin_do_not_hide_replica_counts(site: Site, is_
     leaves = [site.put(name, replicas=2 * is_pinned_first) for name in "ab"]
     site.work()
     pin_stripes(site, leaves, is_removed=True)
-    site.audit._run_pass(AuditWork.RECENT, is_dry=False)
+    site.audit.passes.run(AuditWork.RECENT, is_dry=False)
     if not is_pinned_first:
         leaves = [site.put(name, replicas=2) for name in "ab"]
-        site.audit._run_pass(AuditWork.RECENT, is_dry=False)
+        site.audit.passes.run(AuditWork.RECENT, is_dry=False)
     else:
         site.work()
     index = site.audit.stripes._here.index
@@ -110,19 +107,19 @@ def test_the_disks_are_planned_again_when_a_stripe_that_was_never_pinned_is_forg
     """Until then, the rebalancer skips its leaves, even if one has lost a copy."""
     leaves = [site.put(name, replicas=2) for name in "ab"]
     site.work()
-    stripes, replanned = site.audit.stripes._stripes, set()
-    stripes.loader.on_replicas_changed = replanned.update
+    stripes = site.audit.stripes._stripes
+    stripes.loader.changed_replicas.clear()
     stripe = Stripe(POLICY, (*leaves, site.put("parity")), (1, 1))
     stripes.add_unpinned_map(*stripe_map.encode(stripe_map.MapBlock([stripe])))
-    site.audit._run_pass(AuditWork.WALK, is_dry=True, is_listing=True)
+    site.audit.passes.run(AuditWork.WALK, is_dry=True, is_listing=True)
     assert not stripes.reader.stripes_of(leaves[0])
-    assert replanned.issuperset(map(shard_of, leaves))
+    assert stripes.loader.changed_replicas.issuperset(map(shard_of, leaves))
 
 
 def test_the_disks_are_planned_again_when_a_block_no_longer_belongs_to_content_with_parity(site: Site) -> None:
     """It then needs as many copies as the cluster's setting says."""
-    loader, block, replanned = site.audit.stripes._stripes.loader, site.put("leaf"), set()
+    loader, block = site.audit.stripes._stripes.loader, site.put("leaf")
     loader.sync({shard_of(block): CodedBlocks({}, {block: 2})})
-    loader.on_replicas_changed = replanned.update
+    loader.changed_replicas.clear()
     loader.sync({shard_of(block): CodedBlocks({}, {})})
-    assert replanned == {shard_of(block)}
+    assert loader.changed_replicas == {shard_of(block)}

@@ -26,6 +26,8 @@ def audit(services: Services, session: Session, line: Line) -> None:
         with report_progress(session, waiter.progress, waiter.fail):
             waiter.wait_for_pass(request)
             waiter.wait_for_repair()
+            if audit.surplus.blocks:
+                audit.horizon.advance()
             # Run a second pass: a block fetched here may now be dropped elsewhere, and vice versa.
             second_pass = audit.run(is_walk=False)
             waiter.wait_for_pass(second_pass)
@@ -34,7 +36,7 @@ def audit(services: Services, session: Session, line: Line) -> None:
         dropped = second_pass.report.given_up
         report.given_up = report.given_up.plus(dropped.blocks, dropped.bytes)
         report.fetched = Amount(repair.fetched_blocks - before.blocks, repair.fetched_bytes - before.bytes)
-    counts = audit.counts
+    counts = audit.diff.counts
     session.reply(wire.dump_json(report.to_wire() | {
         "missing_blocks": counts.missing_blocks, "missing_bytes": counts.missing_bytes, "is_done": should_wait,
     }))

@@ -29,7 +29,7 @@ _gather_lock = green.Semaphore(1)
 
 def shards(services: Services, session: Session, line: Line) -> None:
     """SHARDS: return the state of each shard as one character."""
-    results = [services.audit.shards]
+    results = [services.audit.diff.shards]
     if stripes := services.audit.stripes.counts_by_shard:
         states = {shard: dashboard_stats.stripe_shard_state(counts) for shard, counts in stripes.items()}
         results.append("".join(states.get(shard, dashboard_stats.UNKNOWN) for shard in range(SHARDS)))

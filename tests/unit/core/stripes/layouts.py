@@ -10,6 +10,7 @@ from p2pfs.core.placement import Candidate, Placement
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes.placement import Host, Topology
 from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.core.stripes.survival import Location
 
 
 def hosts_with(disks: Iterable[int], zones: str = "") -> list[Host]:
@@ -46,3 +47,13 @@ def stripe_of(policy: Redundancy, seed: object, leaves: int = 0) -> Stripe:
     leaves = leaves or policy.data
     blocks = (multihash(SHA2_256, f"{seed} {position}".encode()) for position in range(leaves + policy.parity))
     return Stripe(policy, tuple(blocks), tuple(range(100_000, 100_000 + leaves)))
+
+
+def on(*members: str) -> list[set[Location]]:
+    """Return the locations of blocks that are on the first disks of these members. An empty id means nowhere."""
+    return [{Location(id, "0")} if id else set() for id in members]
+
+
+def spread(members: list[str]) -> list[set[Location]]:
+    """Like `on`, with each member's blocks on different disks."""
+    return [{Location(id, str(members[:position].count(id)))} for position, id in enumerate(members)]

@@ -1,11 +1,23 @@
 """A data directory and some directories as disks, opened as a node opens them."""
 
 import itertools
+import random
 from pathlib import Path
+from types import SimpleNamespace
 
 from p2pfs.core.fill_level import Fill
 from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.core.protocol.wire import MAX_BLOCK
+from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.removal import Hold
+from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.core.swim.member import Member
+from p2pfs.core.swim.membership import Membership, SwimTiming
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.repair.remover import Remover
+from p2pfs.node.stripes.block_exchange import StripeExchange
+from p2pfs.node.stripes.local_stripes import LocalStripes
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.datadir import prepare_data_dir
 from p2pfs.store.disks.disk_set import Copies, DiskSet
@@ -16,6 +28,7 @@ from p2pfs.store.layout import block_name
 
 _BUFFER = memoryview(bytearray(MAX_BLOCK))
 _NUMBERS = itertools.count()
+NOW_NS = 2**63
 
 
 class Machine:
@@ -30,7 +43,14 @@ class Machine:
         self.disks.copies = lambda shard: Copies(copies, copies)
         self.disks.set_limits(max_size, reserve_free)
         self.store = MultiDiskStore(self.disks)
+        self.is_pinned = True
         self.reload()
+
+    def exceptions(self, shard):
+        return {}
+
+    def replicated(self, shard, blocks):
+        return blocks if self.is_pinned else []
 
     def reload(self) -> None:
         self.disks.configure([str(path) for path in self.paths], self.timeout_s)
@@ -48,14 +68,31 @@ class Machine:
         assert all(isinstance(it, int) for it in outcomes), outcomes
         return blocks
 
-    def rebalance(self, blocks, **options) -> int:
+    def rebalance(self, blocks, cutoff_ns=NOW_NS) -> int:
         """Return the number of blocks that were moved or copied."""
-        rebalancer = Rebalancer(self.disks, self.store)
+        rebalancer = Rebalancer(self.disks, self.store, self)
         moves = [move for shard in {*map(shard_of, blocks)} for move in rebalancer.plan(shard).moves]
-        for move in moves:
-            rebalancer.move(move, **options)
+        self.remove([it for move in moves for it in rebalancer.move(move, cutoff_ns).surplus], cutoff_ns)
         rebalancer.mark_drained()
         return len(moves)
+
+    def remove(self, proposals, cutoff_ns=NOW_NS, stripe_blocks=()) -> list[Hold]:
+        """Pass proposals to the remover of a single node, whose blocks are replicas unless they form a stripe."""
+        cluster = Cluster(Membership(Member("me", "me", ()), SwimTiming(), random.Random(0)), None, 600.0)
+        cluster.changed()
+        local = SimpleNamespace(run=lambda call, *args: call(*args), store=self.store)
+        here, replicas = LocalStripes(local, self.disks, self.data_dir), self.disks.copies(0).target
+        stripe = Stripe(Redundancy(8, 1), tuple(stripe_blocks), (1,) * (len(stripe_blocks) - 1))
+        here.index = SimpleNamespace(resets=0, containing=lambda _: [SimpleNamespace(stripe=stripe, is_live=True)])
+        live = LiveBlock(b"", 0, 1, False, parity=1) if stripe_blocks else LiveBlock(b"", replicas, 1, False)
+        remover = Remover(
+            SimpleNamespace(
+                here=here, exchange=StripeExchange(here, cluster), loader=SimpleNamespace(is_loaded=True, unreadable={})
+            ),
+            SimpleNamespace(look_up=lambda blocks: {it: live._replace(block=it) for it in blocks if self.is_pinned}),
+            SimpleNamespace(cutoff_ns=cutoff_ns), lambda: replicas,
+        )
+        return list(remover.remove(proposals, is_urgent=False).holds.values())
 
     def files(self, block: bytes) -> list[Path]:
         name = block_name(block)

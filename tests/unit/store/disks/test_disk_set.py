@@ -9,9 +9,7 @@ import pytest
 
 from devtools.harness.cluster import wait_until
 from p2pfs import errors
-from p2pfs.core.ipld.multihash import shard_of
-from p2pfs.core.repair.block_decisions import LiveBlock, ShardView
-from p2pfs.store.blocks.compare_shard import compare
+from p2pfs.core.repair.removal import Proposal
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.disks import registry
 from p2pfs.store.disks.disk_queue import DiskQueue
@@ -251,10 +249,7 @@ def test_a_drained_disk_that_got_a_late_write_cannot_be_forgotten(start):
 def test_a_block_on_a_stalled_disk_stays_surplus(start, monkeypatch):
     machine = start(1)
     (block,) = machine.put(1)
-    view = ShardView("me", ("other",), frozenset({"me", "other"}), 1, 1)
     with monkeypatch.context() as patch:
         patch.setattr(DiskQueue, "stalled_s", 5.0)
-        on_disk = set(machine.store.iterate(shard_of(block)))
-        result = compare(machine.store, {block: LiveBlock(block, 1, 7, False)}, on_disk, lambda _: view, True)
-    ((live, info),) = result.surplus
-    assert live.block == block and not machine.store.discard(block, info.token)
+        assert machine.remove([Proposal(block)]), "it does not count as gone"
+    assert machine.files(block)

@@ -67,8 +67,10 @@ def test_a_corrupt_copy_does_not_replace_a_good_one(draining):
     (copy,) = [path for path in machine.files(block) if str(path.parents[2]) != disk.path]
     copy.unlink()
     copy.write_bytes(data[::-1])
-    machine.rebalance([block])
-    assert [path.read_bytes() for path in machine.files(block)] == [data]
+    for _ in range(2):  # the first try finds the corrupt copy, and the second replaces it
+        machine.rebalance([block])
+        assert [path.read_bytes() for path in machine.files(block)] == [data]
+    assert str(machine.files(block)[0].parents[2]) != disk.path
 
 
 def test_an_index_entry_without_a_file_does_not_replace_a_good_copy(draining):
@@ -100,7 +102,7 @@ def test_blocks_stay_on_a_draining_disk_while_the_others_are_full(draining):
     machine.check()
     assert machine.rebalance([block]) == 0
     assert sorted(machine.states()) == ["draining", "full"]
-    assert not Rebalancer(machine.disks, machine.store).plan(shard_of(block)).is_settled
+    assert not Rebalancer(machine.disks, machine.store, machine).plan(shard_of(block)).is_settled
 
 
 def test_a_lookup_that_misses_one_copy_schedules_its_repair(start):
@@ -124,22 +126,22 @@ def test_a_listing_finds_blocks_that_the_index_lacks_and_those_in_new_directorie
 
 def test_a_block_that_no_pin_needs_gets_no_further_copy_and_loses_none(start):
     machine = start(3, copies=2)
-    machine.disks.replicated = lambda shard, blocks: []
+    machine.is_pinned = False
     (short,), (surplus,) = machine.put(1), machine.put(1, first=1)
     machine.files(short)[0].unlink()
     machine.store.has(short)
     machine.store.put(surplus, memoryview(machine.read(surplus)), copies=3)
     assert machine.rebalance([short, surplus]) == 0
-    plan = Rebalancer(machine.disks, machine.store).plan(shard_of(short))
+    plan = Rebalancer(machine.disks, machine.store, machine).plan(shard_of(short))
     assert (plan.short_blocks, plan.has_unpinned) == (0, True)
-    machine.disks.replicated = lambda shard, blocks: blocks
+    machine.is_pinned = True
     machine.rebalance([short, surplus])
     assert len(machine.files(short)) == len(machine.files(surplus)) == 2
 
 
 def test_a_block_that_no_pin_needs_still_leaves_a_draining_disk(draining):
     machine, block, disk = draining
-    machine.disks.replicated = lambda shard, blocks: []
+    machine.is_pinned = False
     machine.rebalance([block])
     assert [str(path.parents[2]) != disk.path for path in machine.files(block)] == [True]
 

@@ -7,9 +7,9 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
+from p2pfs.core.repair.removal import Hold
 from p2pfs.store.disks.stripe_disks import StripeDisks
-
-NOW_NS = 2**63
+from tests.unit.store.disks.machine import NOW_NS
 
 
 def two_blocks_that_prefer_one_disk(machine):
@@ -25,13 +25,20 @@ def write(disk, block, data):
     disk.submit(lambda store: store.put(block, memoryview(data), is_verified=True)).result()
 
 
+def arrange(machine, blocks, cutoff_ns=NOW_NS):
+    """Return the bytes that were written, and whether nothing is left to do."""
+    arranged = StripeDisks(machine.disks, machine.store).arrange([list(blocks)], dict.fromkeys(blocks, 0), cutoff_ns)
+    holds = machine.remove(arranged.surplus, cutoff_ns, blocks)
+    return arranged.written_bytes, arranged.is_final and set(holds) <= {Hold.NEEDED}
+
+
 def test_blocks_on_one_disk_are_spread(start):
     machine = start(2)
     (best, other), blocks = two_blocks_that_prefer_one_disk(machine)
     for block, data in blocks.items():
         write(best, block, data)
     disks = StripeDisks(machine.disks, machine.store)
-    assert disks.arrange([list(blocks)], dict.fromkeys(blocks, 0), NOW_NS).is_settled
+    assert arrange(machine, blocks)[1]
     assert {tuple(disks.holders(block)) for block in blocks} == {(best,), (other,)}
 
 
@@ -52,7 +59,7 @@ def test_a_block_does_not_join_another_that_has_no_other_disk_with_space(start, 
         write(disk, block, data)
     machine.set_fill(monkeypatch, {full: (100, 0)})
     disks = StripeDisks(machine.disks, machine.store)
-    assert disks.arrange([list(blocks)], dict.fromkeys(blocks, 0), NOW_NS).is_settled
+    assert arrange(machine, blocks)[1]
     assert [disks.holders(block) for block in blocks] == [[full], [best]]
 
 
@@ -61,10 +68,6 @@ def put_group(disks, seed, count):
     for number, (block, data) in enumerate(blocks.items()):
         disks.put(block, memoryview(data), list(blocks)[:number], is_verified=True)
     return blocks
-
-
-def arrange(disks, blocks, cutoff_ns=NOW_NS):
-    return disks.arrange([list(blocks)], dict.fromkeys(blocks, 0), cutoff_ns)
 
 
 def test_a_full_disk_gets_no_block(start, monkeypatch):
@@ -97,7 +100,7 @@ def test_a_new_disk_takes_at_most_one_block_of_a_stripe_and_nothing_else_moves(s
     machine.paths.append(new := machine.data_dir.parent / "new")
     new.mkdir()
     machine.reload()
-    written = sum(arrange(disks, it).written_bytes for it in groups)
+    written = sum(arrange(machine, it)[0] for it in groups)
     assert written == sum(it.stat().st_size for it in new.glob("blocks/*/*")) > 0
     assert all(disks.is_arranged(list(it), []) for it in groups)
 
@@ -108,8 +111,8 @@ def test_while_space_is_short_a_block_moves_for_balance_only_if_its_old_copy_can
     blocks = put_group(disks, 0, 2)
     (crowded,) = disks.holders(first := next(iter(blocks)))
     machine.set_fill(monkeypatch, {crowded: (95, 5)})
-    assert arrange(disks, blocks, cutoff_ns=1) == (0, False, [])
-    assert arrange(disks, blocks).is_settled
+    assert arrange(machine, blocks, cutoff_ns=1) == (0, False)
+    assert arrange(machine, blocks)[1]
     assert crowded not in disks.holders(first)
 
 
@@ -121,21 +124,21 @@ def test_a_drain_waits_for_space_rather_than_put_two_blocks_on_one_disk(start, m
     (spare,) = set(machine.disks.disks[1:]).difference(*before)
     machine.set_fill(monkeypatch, {spare: (100, 0)})
     machine.disks.drain(before[0][0].path)
-    assert not arrange(disks, blocks).is_settled
+    assert not arrange(machine, blocks)[1]
     assert [disks.holders(it) for it in blocks] == before
     machine.set_fill(monkeypatch, {})
-    assert arrange(disks, blocks).is_settled
+    assert arrange(machine, blocks)[1]
     assert [disks.holders(it) for it in blocks] == [[spare], before[1]]
 
 
-def test_replicas_stay_while_blocks_have_to_share_a_disk(start):
+def test_a_second_copy_stays_while_two_blocks_have_to_share_a_disk(start):
     machine = start(2)
     disks = StripeDisks(machine.disks, machine.store)
     blocks = put_group(disks, 0, 3)
     for disk, (block, data) in itertools.product(machine.disks.disks[1:], blocks.items()):
         write(disk, block, data)
-    assert arrange(disks, blocks) == (0, True, ())
-    assert [len(disks.holders(it)) for it in blocks] == [2, 2, 2]
+    assert arrange(machine, blocks) == (0, True)
+    assert all(sum(disks.holders(it) == [disk] for it in blocks) <= 1 for disk in machine.disks.disks)
 
 
 def test_from_any_state_blocks_settle_on_no_fewer_disks(start, monkeypatch):
@@ -149,7 +152,7 @@ def test_from_any_state_blocks_settle_on_no_fewer_disks(start, monkeypatch):
                 write(disk, block, data)
         machine.set_fill(monkeypatch, fills := {it: (100, rng.choice([0, 0, 3, 8, 100])) for it in all_disks})
         before = {block: disks.holders(block) for block in blocks}
-        assert [arrange(disks, blocks) for _ in range(3)][-1][:2] == (0, True), seed
+        assert [arrange(machine, blocks) for _ in range(3)][-1] == (0, True), seed
         after = {block: disks.holders(block) for block in blocks}
         assert all(fills[disk][1] or disk in before[it] for it in blocks for disk in after[it]), seed
         used = len(set().union(*after.values()))

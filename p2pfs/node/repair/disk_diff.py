@@ -16,17 +16,18 @@ from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.affected_shards import Conditions, duties
 from p2pfs.core.repair.block_decisions import CodedBlocks, LiveBlock, ShardView, is_counter
+from p2pfs.core.repair.removal import Hold, Proposal
 from p2pfs.core.status.dashboard_stats import EMPTY, UNKNOWN
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.own_disks import PresentDisks
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.garbage_collection import GcResult
-from p2pfs.node.repair.replica_count import DropResult, count_replicas, drop_surplus, sole_replicas
+from p2pfs.node.repair.remover import Kept, Remover
+from p2pfs.node.repair.replica_count import count_replicas, sole_replicas
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount, ResyncQueue
 from p2pfs.node.stripes.map_loader import MapLoader
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.compare_shard import Comparison, LiveBlocks, checksum, compare, compare_blocks
-from p2pfs.store.blocks.store_interface import BlockStat
 
 BATCH_SIZE = 1024
 """The number of blocks to gather before querying the other members."""
@@ -64,13 +65,14 @@ class DiskDiff:
     """The results of the latest comparison of each shard. Missing blocks go to the resync queue."""
 
     def __init__(
-        self, local: LocalStore, cluster: Cluster, queue: ResyncQueue, maps: MapLoader,
+        self, local: LocalStore, cluster: Cluster, queue: ResyncQueue, maps: MapLoader, remover: Remover,
         present_disks: Callable[[], PresentDisks] = frozenset,
     ) -> None:
         self._present_disks = present_disks
         self._lost_with: dict[int, PresentDisks] = {}
         """For each shard with lost blocks, the disks that were there when it was counted."""
         self._maps = maps
+        self._remover = remover
         self._local = local
         self._cluster = cluster
         self._queue = queue
@@ -255,8 +257,8 @@ class DiskDiff:
         counted = count_replicas(
             self._cluster, placement, (row for comparison in batch.values() for row in comparison.counted)
         )
-        surplus = [row for it in batch.values() for row in it.surplus]
-        dropped = drop_surplus(self._local, self._cluster, placement, surplus)
+        surplus = [live for it in batch.values() for live in it.surplus]
+        kept = self._remover.remove([Proposal(it.block) for it in surplus])
         self._forget_counts(batch)
         self._repairable |= counted.repairable
         self._irregular |= counted.irregular
@@ -271,23 +273,23 @@ class DiskDiff:
                 MAX_LOST, max(1, MAX_LOST_TOTAL // len(self._lost))
             ):
                 lost.append(live)
-        given_up = self._record_surplus(surplus, dropped)
+        given_up = self._record_surplus(surplus, kept)
         report.given_up = report.given_up.plus(given_up.blocks, given_up.bytes)
 
-    def _record_surplus(self, surplus: list[tuple[LiveBlock, BlockStat]], dropped: DropResult) -> Amount:
-        """Record the blocks that remain, and return the amount of those that were deleted."""
-        deleted = ZERO_AMOUNT
-        for live, info in surplus:
-            shard = shard_of(live.block)
-            if live.block not in dropped.done:
-                remaining = self._surplus.setdefault(shard, _Surplus())
-                remaining.amount = remaining.amount.plus(1, info.size)
-                remaining.missing_by_owner.update(dropped.missing_on.get(live.block, ()))
-            elif not live.is_branch:
-                deleted = deleted.plus(1, info.size)
+    def _record_surplus(self, surplus: list[LiveBlock], kept: Kept) -> Amount:
+        """Record the blocks that have to wait, and return the amount of those that are gone."""
+        gone = ZERO_AMOUNT
+        for live in surplus:
+            shard, hold = shard_of(live.block), kept.holds.get(Proposal(live.block))
+            if hold is None:
+                gone = gone.plus(1, live.size)
                 if shard in self._bases:
                     self._bases[shard].checksum -= checksum([live.block])
-        return deleted
+            elif hold is not Hold.NEEDED:
+                remaining = self._surplus.setdefault(shard, _Surplus())
+                remaining.amount = remaining.amount.plus(1, live.size)
+                remaining.missing_by_owner.update(kept.lacking.get(live.block, ()))
+        return gone
 
     def sole_replicas(self, live_set: LiveBlocks, progress: Callable[[int], None]) -> Iterator[list[LiveBlock]]:
         """Yield batches of local live blocks that no other member reports having. This lists the disks."""
@@ -313,8 +315,8 @@ class DiskDiff:
                 if basis.waiting.blocks:  # this may be one of them
                     self._irregular.add(shard)
         # Drop surplus right away, or each new branch would keep a draining node undrained until the next comparison.
-        dropped = drop_surplus(self._local, self._cluster, placement, comparison.surplus)
-        self._record_surplus(comparison.surplus, dropped)
+        kept = self._remover.remove([Proposal(it.block) for it in comparison.surplus])
+        self._record_surplus(comparison.surplus, kept)
         counted = count_replicas(self._cluster, placement, comparison.counted)
         self._repairable |= counted.repairable
         self._irregular |= counted.irregular | {

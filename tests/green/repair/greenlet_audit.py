@@ -16,9 +16,9 @@ from p2pfs.core.meta import hlc
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.repair.audit_schedule import RETRY_S, AuditWork
 from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.node.repair.audit import Audit
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.live_set import LiveSetUpdate
-from p2pfs.node.repair.replica_audit import Audit
 from p2pfs.node.status.gauges import refresh_audit_gauges
 from p2pfs.store import age_clock
 from p2pfs.store.blocks.live_table import LiveTable
@@ -58,12 +58,11 @@ class AuditHarness:
             storage=SimpleNamespace(gc_grace=2 * 3600.0), cluster=SimpleNamespace(tombstone_life=3600.0, replicas=2),
         ))
         self.audit = Audit(
-            self.world.local, self.world.cluster, self.world.fetcher, self.world.replicator, anti_entropy,
-            gc_roots_of(replicated_catalog), lambda: config, self.world.stripe_store(folder),
+            self.world.stripe_store(folder), self.world.replicator, anti_entropy, gc_roots_of(replicated_catalog),
+            lambda: config,
         )
         self.live_set = self.audit.live_set
-        self.audit.live_set = cast(Any, self)
-        self.on_changed = lambda shards: None
+        self.audit.live_set = self.audit.passes._live_set = cast(Any, self)
         self.queued: list[Pin] = []
         self.is_readable = False
         self.is_damaged = False
@@ -106,7 +105,7 @@ def test_unwalked_pins_block_gc_and_schedule_walk(
 ) -> None:
     audit = site.audit
     site.is_damaged = is_damaged
-    report = audit._run_pass(AuditWork.WALK, is_dry=False)
+    report = audit.passes.run(AuditWork.WALK, is_dry=False)
     assert reason in report.gc_blocker
     assert not audit.is_current
     begin = now = audit._schedule._started_at
@@ -117,7 +116,7 @@ def test_unwalked_pins_block_gc_and_schedule_walk(
         now += audit._schedule.wait_s(now)
         work = audit._schedule.next(now)
         assert work is not None
-        audit._run_pass(work, is_dry=False)
+        audit.passes.run(work, is_dry=False)
         done.append(work)
     assert now - begin <= RETRY_S + 1.0
     assert audit.is_current
@@ -132,7 +131,7 @@ def test_recent_tombstone_retains_blocks_of_unknown_pin(
     monkeypatch.setattr(age_clock, "now_ns", lambda: now_ns)
     site = AuditHarness(tmp_path)
     audit = site.audit
-    audit.live_set = site.live_set
+    audit.live_set = audit.passes._live_set = site.live_set
     site.world.local.put(PIN.cid.multihash, memoryview(b""))
     stamp = hlc.stamp_of((now_ns - removed_h * HOUR_NS) // 1_000_000)
     tombstone = PIN._replace(removed=True, stamp=stamp)
@@ -142,7 +141,7 @@ def test_recent_tombstone_retains_blocks_of_unknown_pin(
         return {}
 
     site.anti_entropy.sync_all = compare_all
-    report = audit._run_pass(AuditWork.WALK, is_dry=False)
+    report = audit.passes.run(AuditWork.WALK, is_dry=False)
     assert report.gc_blocker == ""
     assert report.collected.blocks == (removed_h > 2)
     assert site.world.local.have([PIN.cid.multihash]) == [removed_h < 2]
@@ -159,26 +158,26 @@ def test_a_walk_that_began_without_a_confirmed_time_collects_nothing(site: Audit
         raise errors.Unready("the clock jumped")
 
     clock.require_ms = unconfirmed_once
-    assert site.audit._run_pass(AuditWork.WALK, is_dry=False).gc_blocker == "the clock jumped"
-    assert site.audit._run_pass(AuditWork.WALK, is_dry=False).gc_blocker == ""
+    assert site.audit.passes.run(AuditWork.WALK, is_dry=False).gc_blocker == "the clock jumped"
+    assert site.audit.passes.run(AuditWork.WALK, is_dry=False).gc_blocker == ""
 
 
 def test_gauges_follow_resync_queue(site: AuditHarness) -> None:
     queue, live = site.audit.resync.queue, LiveBlock(PIN.cid.multihash, 1, 1000, False)
     queue.add([live])
-    refresh_audit_gauges(site.audit.counts)
+    refresh_audit_gauges(site.audit.diff.counts)
     assert b"\np2pfs_left_bytes 1000.0\n" in metrics.render()
     queue.done(live)
-    refresh_audit_gauges(site.audit.counts)
+    refresh_audit_gauges(site.audit.diff.counts)
     assert b"\np2pfs_left_bytes 0.0\n" in metrics.render()
 
 
 def test_unhealed_replica_schedules_comparison(site: AuditHarness) -> None:
     audit = site.audit
     site.is_readable = True
-    audit._run_pass(AuditWork.WALK, is_dry=False)
+    audit.passes.run(AuditWork.WALK, is_dry=False)
     now = audit._schedule._started_at
     assert audit._schedule.wait_s(now) > 60.0
-    audit._compare_soon()
+    audit._on_healed(PIN.cid.multihash, is_replaced=False)
     assert audit._schedule.wait_s(now) < 60.0
     assert audit._schedule.next(now + 60.0) is AuditWork.COMPARE

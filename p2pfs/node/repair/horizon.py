@@ -1,7 +1,9 @@
-"""Finds the time up to which no write relies on a copy that it has written or renewed (docs/internals/PARITY.md).
+"""The horizon: a time such that every write that relies on an older copy is in the live set.
 
-A write counts on such copies until its pin or row says where the blocks belong. So the node asks every member since
-when it has such writes, and then waits until the audit has seen the records of all the others.
+A write relies on the copies that it has written or renewed, and nothing shows that until its pin or row arrives. So
+the node asks every member when its oldest such write began, and waits until the audit has seen the records of all the
+writes that have ended. If the oldest began at 10:00, a copy that was last renewed at 9:59 is needed only for what the
+live set says (docs/internals/REMOVAL.md).
 """
 
 from __future__ import annotations
@@ -13,40 +15,53 @@ from collections.abc import Callable
 
 from p2pfs import errors, green
 from p2pfs.core.protocol import wire
-from p2pfs.core.repair.audit_schedule import AuditSchedule
+from p2pfs.core.repair.audit_schedule import RETRY_S, AuditSchedule
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.transfer.block_leases import lease_s
 from p2pfs.node.transfer.replicate import Replicator
+from p2pfs.node.worker import Worker
 from p2pfs.store import age_clock
 
 log = logging.getLogger(__name__)
 
 POLL_S = 0.2
+PAUSE_S = 2.0
+"""The least time between two advances, each of which asks all members."""
 
 
-class StoreHorizon:
-    """Only `advance` moves the cutoff. The passing of time proves nothing."""
+class Horizon(Worker):
+    """It advances only on request. The passing of time proves nothing."""
 
     def __init__(
         self, cluster: Cluster, anti_entropy: AntiEntropy, refresh_ledger: Callable[[], None], schedule: AuditSchedule,
         replicator: Replicator, grace_s: Callable[[], float],
     ) -> None:
+        super().__init__("horizon")
         self._cluster = cluster
         self._anti_entropy = anti_entropy
         self._refresh_ledger = refresh_ledger
         self._schedule = schedule
         self._replicator = replicator
         self._grace_s = grace_s
-        self._cutoff_ns = 0
+        self.cutoff_ns = 0
+        """The horizon as an age token."""
         self.cutoff_at = -math.inf
-        """The cutoff on the monotonic clock."""
-        self.is_wanted = False
-        """Set this to have the audit call `advance` soon."""
+        """The horizon on the monotonic clock."""
+        self._wanted = green.Event()
+        self._add_loop("worker", self._step)
 
-    def cutoff_ns(self) -> int:
-        """Return the age token up to which no write, and no stripe that is unknown here, relies on a copy."""
-        return self._cutoff_ns
+    def request(self) -> None:
+        """Have it advance soon. This does not block."""
+        self._wanted.set()
+
+    def _step(self) -> float:
+        self._wanted.wait()
+        self._wanted.clear()
+        if self.advance():
+            return PAUSE_S
+        self.request()
+        return RETRY_S
 
     def runs_store_begun_by(self, at: float) -> bool:
         """Return whether this node is running a store that had begun by this time on the monotonic clock."""
@@ -54,7 +69,6 @@ class StoreHorizon:
 
     def advance(self) -> bool:
         """Ask the members, and wait until the audit has seen the pins of their finished writes. Returns if it could."""
-        self.is_wanted = False
         now_ns, now = age_clock.now_ns(), time.monotonic()
         age_s = max([self._replicator.relied_s(), *self._peers_relied_s()])
         try:
@@ -65,7 +79,7 @@ class StoreHorizon:
         caught_up_at = time.monotonic()
         while not self._schedule.covers_pins_up_to(caught_up_at):
             green.sleep(POLL_S)
-        self._cutoff_ns = max(self._cutoff_ns, now_ns - int(1e9 * age_s))
+        self.cutoff_ns = max(self.cutoff_ns, now_ns - int(1e9 * age_s))
         self.cutoff_at = max(self.cutoff_at, now - age_s)
         return True
 

@@ -9,8 +9,8 @@ import pytest
 
 from p2pfs import green
 from p2pfs.core.repair.audit_schedule import AuditSchedule, AuditWork
-from p2pfs.node.repair import oldest_upload
-from p2pfs.node.repair.oldest_upload import StoreHorizon
+from p2pfs.node.repair import horizon
+from p2pfs.node.repair.horizon import Horizon
 from p2pfs.store import age_clock
 from tests.green.world import ScriptedCluster
 
@@ -19,11 +19,11 @@ DAY_S = 86400.0
 
 @pytest.fixture
 def site(monkeypatch):
-    monkeypatch.setattr(oldest_upload, "POLL_S", 0.001)
+    monkeypatch.setattr(horizon, "POLL_S", 0.001)
     with closing(ScriptedCluster(2)) as world:
         site = SimpleNamespace(world=world, health={"relied_s": 0}, failures={}, schedule=AuditSchedule(0.0))
         monkeypatch.setattr(world.peers["n0"], "call", lambda *_: json.dumps(site.health).encode())
-        site.horizon = StoreHorizon(
+        site.horizon = Horizon(
             world.cluster, SimpleNamespace(sync_all=lambda: site.failures), lambda: None, site.schedule,
             world.replicator, lambda: DAY_S,
         )
@@ -37,7 +37,7 @@ def run_pass(schedule, work):
 
 
 def minutes_back(site):
-    return round((age_clock.now_ns() - site.horizon.cutoff_ns()) / 60e9)
+    return round((age_clock.now_ns() - site.horizon.cutoff_ns) / 60e9)
 
 
 def test_it_ends_at_the_start_of_the_oldest_store_of_any_member(site):
@@ -53,7 +53,7 @@ def test_it_ends_at_the_start_of_the_oldest_store_of_any_member(site):
 
 def test_it_stays_if_the_pins_of_a_member_are_unknown(site):
     site.failures = {"n0": "it is full"}
-    assert not site.horizon.advance() and site.horizon.cutoff_ns() == 0
+    assert not site.horizon.advance() and site.horizon.cutoff_ns == 0
 
 
 def test_an_older_member_may_rely_on_a_copy_for_a_whole_lease(site):
@@ -70,13 +70,13 @@ def test_it_waits_until_the_audit_has_seen_the_new_pins(site):
     site.schedule.pins_added(time.monotonic(), True)
     with closing(green.Group("test")) as group:
         group.spawn("advance", site.horizon.advance)
-        assert not group.join(0.1) and site.horizon.cutoff_ns() == 0
+        assert not group.join(0.1) and site.horizon.cutoff_ns == 0
         run_pass(site.schedule, AuditWork.RECENT)
         assert group.join(30) and minutes_back(site) == 0
 
 
 def test_time_alone_moves_nothing(site):
-    assert site.horizon.cutoff_ns() == 0
+    assert site.horizon.cutoff_ns == 0
 
 
 def test_a_long_store_relies_only_on_what_it_has_renewed_since(site):

@@ -6,6 +6,7 @@ import random
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -14,8 +15,9 @@ from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.node.repair.audit_report import AuditReport
+from p2pfs.node.repair.disk_diff import DiskDiff
 from p2pfs.node.repair.garbage_collection import GcResult
-from p2pfs.node.repair.live_set_diff import DiskDiff
+from p2pfs.node.repair.remover import Remover
 from p2pfs.node.repair.resync_queue import Amount, ResyncQueue
 from p2pfs.store.blocks.compare_shard import Comparison
 from p2pfs.store.blocks.live_table import LiveTable
@@ -31,9 +33,10 @@ class DrainHarness:
         self.world = ScriptedCluster(5)
         self.world.cluster.membership.drain()
         self.world.cluster.changed()
-        maps = self.world.stripe_store(folder).loader
-        self.diff = DiskDiff(self.world.local, self.world.cluster, ResyncQueue(), maps)
-        self.table = LiveTable(folder, 1 << 20)
+        stripes, self.table = self.world.stripe_store(folder), LiveTable(folder, 1 << 20)
+        live_set = SimpleNamespace(look_up=lambda blocks: {it: self.table.shard(shard_of(it))[it] for it in blocks})
+        remover = Remover(stripes, live_set, SimpleNamespace(cutoff_ns=0), lambda: 2)
+        self.diff = DiskDiff(self.world.local, self.world.cluster, ResyncQueue(), stripes.loader, remover)
 
     def add_live_block(self, is_branch: bool) -> Multihash:
         """Store a random block locally and add it to the live set."""
@@ -142,8 +145,8 @@ def test_batch_holds_only_blocks_to_query(
     report = AuditReport()
     site.diff.compare(site.table, range(SHARDS), report, gc_result, lambda done: None)
     assert (len(gc_result.candidates), report.waiting.blocks, site.diff.counts.missing_blocks) == (len(garbage), 1, 1)
-    assert [live.block for comparison in gathered for live, _ in comparison.surplus] == [surplus]
-    assert len(gathered) == SHARDS
+    assert [live.block for comparison in gathered for live in comparison.surplus] == [surplus]
+    assert len(gathered) <= len(garbage) + 3, "the empty shards cost nothing"
     assert not any(comparison.garbage or comparison.retained or comparison.missing for comparison in gathered)
 
 

@@ -1,0 +1,166 @@
+"""The rule for removing a copy of a block. Only `node/repair/remover.py` applies it, and nothing else removes one.
+
+The numbers in the comments are the invariants in docs/internals/REMOVAL.md, which names the race that each prevents.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Mapping, Sequence, Set
+from typing import NamedTuple
+
+from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.repair.block_decisions import LiveBlock, ShardView, owners, target_replicas
+from p2pfs.core.stripes.decisions import Assessment, best_survival
+from p2pfs.core.stripes.placement import Topology
+from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.core.stripes.survival import Locations, fewest_fatal, survival_of, weakest
+from p2pfs.core.swim.member import Member
+
+
+class Proposal(NamedTuple):
+    """A copy that an audit or the rebalancer takes for surplus. They may be wrong."""
+
+    block: Multihash
+    disk: str = ""
+    """The id of the copy's disk. Empty if the block is to leave this node, with all its copies."""
+    kept: frozenset[str] = frozenset()
+    """The disks of this node on which the block is to stay."""
+    fresh: frozenset[str] = frozenset()
+    """Those of `kept` to which it was just copied."""
+
+
+class Hold(enum.Enum):
+    """Why a copy stays. Only NEEDED is final; the others are worth another try."""
+
+    NEEDED = enum.auto()
+    UNKNOWN = enum.auto()
+    """This node does not know what needs the block."""
+    UNCONFIRMED = enum.auto()
+    """The copies that were found elsewhere cannot take its place."""
+    WRITES = enum.auto()
+    """A write that is not committed may rely on it."""
+
+
+class View(NamedTuple):
+    """What a node knows about some blocks. It holds until the node's generation changes."""
+
+    generation: object
+    me: Member
+    members: Mapping[str, Member]
+    topology: Topology
+    replicas: int
+    """`[cluster] replicas`."""
+    writable_disks: Set[str]
+    active_disks: int
+    """The number of this node's disks that should hold blocks, including absent ones."""
+    horizon_ns: int
+    """`live` and `stripes` include the record of every write that relies on a copy with a token up to this one."""
+    live: Mapping[Multihash, LiveBlock]
+    stripes: Mapping[Multihash, Sequence[Stripe]]
+    """The live stripes of each block. It is empty while the index of stripes is incomplete."""
+
+    def shard(self, block: Multihash) -> ShardView:
+        """Return the placement of a block's replicas."""
+        order = self.topology.placement.order(shard_of(block))
+        return ShardView(self.me.id, order, frozenset(), len(order))
+
+    def is_full(self, id: str, size: int) -> bool:
+        """Return whether a member has said that it cannot take a block of this size."""
+        return id in self.members and not self.members[id].has_space(size)
+
+
+class Found(NamedTuple):
+    """The other copies of those blocks, and the other blocks of their stripes."""
+
+    members: Mapping[Multihash, Mapping[str, int]]
+    """How many copies each other member has."""
+    assessments: Mapping[Stripe, Assessment]
+    locations: Mapping[Stripe, Locations]
+    disks: Mapping[Multihash, Set[str]]
+    """The working disks of this node that have each block."""
+
+
+def may_collect(live: LiveBlock | None, token: int, cutoff_ns: int) -> bool:
+    """Return whether a copy is garbage (1). `live` is from a complete walk, and `cutoff_ns` is `gc_grace` ago."""
+    return live is None and token <= cutoff_ns
+
+
+def why_keep(proposal: Proposal, token: int, view: View, found: Found) -> Hold | None:
+    """Return why a surplus copy with this age token has to stay, or None if it may go."""
+    live, stripes = view.live.get(proposal.block), view.stripes.get(proposal.block, ())
+    if proposal.disk and proposal.disk not in view.writable_disks:  # the operator drains the disk (7)
+        return _keeps_copies(proposal, live, view, found)
+    if live is None or not live.is_live or (live.parity and not stripes):  # (2)
+        return Hold.UNKNOWN
+    if proposal.disk:
+        holds = {_keeps_copies(proposal, live, view, found)}
+        holds.update(_keeps_apart(proposal, it, view, found) for it in stripes)
+    else:
+        holds = {_owners_have(live, view, found)}
+        holds.update(_members_have(live.block, it, view, found) for it in stripes)
+    if any(holds):
+        return Hold.NEEDED if Hold.NEEDED in holds else Hold.UNCONFIRMED
+    is_leaving = not proposal.disk and view.me.drains  # (7)
+    return Hold.WRITES if token > view.horizon_ns and not is_leaving else None  # (5)
+
+
+# --- a block leaves the node -------------------------------------------------------------------------------
+
+
+def _owners_have(live: LiveBlock, view: View, found: Found) -> Hold | None:
+    """Check that other members have all replicas (3). As in a write, the next rank stands in for a full owner."""
+    shard, holders = view.shard(live.block), found.members.get(live.block, {})
+    if view.me.id in (wanted := owners(shard, live)):
+        return Hold.NEEDED
+    # A member that has been dead for `out_after` owns nothing, but that lowers no promise.
+    staying = sum(not it.drains and it.capacity > 0 for it in view.members.values())
+    if len(holders.keys() & shard.order) < max(target_replicas(shard, live), min(live.replicas, staying)):
+        return Hold.UNCONFIRMED
+    if not all(id in holders or view.is_full(id, live.size) for id in wanted):
+        return Hold.UNCONFIRMED
+    return Hold.NEEDED if live.is_branch else None  # even a node that owns nothing walks the DAGs
+
+
+def _members_have(block: Multihash, stripe: Stripe, view: View, found: Found) -> Hold | None:
+    """Check that a stripe is as safe with only the copies that are on its members (4)."""
+    topology, assessment = view.topology, found.assessments[stripe]
+    if (block, view.me.id) in zip(stripe.blocks, assessment.members, strict=False):
+        return Hold.NEEDED
+    if assessment.absent or not assessment.members:
+        return Hold.UNCONFIRMED
+    in_place = [
+        {it for it in copies if it.member == member}
+        for copies, member in zip(found.locations[stripe], assessment.members, strict=True)
+    ]
+    required = best_survival(topology, stripe)
+    if not topology.lacks_disk:  # otherwise nobody knows what the stripe survives with the blocks on that disk
+        required = weakest([required, assessment.survival])
+    if not all(it.is_reachable for it in topology.hosts.values()):  # nor what it would with that member
+        required = required._replace(nodes=max(1, required.nodes))
+    is_safe = all(in_place) and survival_of(topology, stripe.policy, in_place).covers(required)
+    return None if is_safe else Hold.UNCONFIRMED
+
+
+# --- a copy leaves one disk, and the block stays on the node -----------------------------------------------
+
+
+def _keeps_copies(proposal: Proposal, live: LiveBlock | None, view: View, found: Found) -> Hold | None:
+    """Check that this node keeps the copies that no other member has (3), unless it had fewer or lacks the disks."""
+    holders = found.disks[proposal.block]
+    wanted = 0 if live is None else live.replicas if live.is_coded else min(live.replicas, view.replicas)
+    wanted -= sum(found.members.get(proposal.block, {}).values())
+    needed = max(1, min(wanted, len(holders - proposal.fresh), view.active_disks))
+    return None if len(proposal.kept & holders & view.writable_disks) >= needed else Hold.UNCONFIRMED
+
+
+def _keeps_apart(proposal: Proposal, stripe: Stripe, view: View, found: Found) -> Hold | None:
+    """Check that losing any N disks of this node costs a stripe at most N blocks, or no more than it does now (4)."""
+    assessment = found.assessments[stripe]
+    group = [block for block, id in zip(stripe.blocks, assessment.members, strict=False) if id == view.me.id]
+    now = [found.disks[block] & view.writable_disks for block in group]
+    if assessment.absent or not assessment.members or not all(now):
+        return Hold.UNCONFIRMED
+    after = [it & proposal.kept if block == proposal.block else it for block, it in zip(group, now, strict=True)]
+    is_safe = all(fewest_fatal(after, lost) >= min(lost, fewest_fatal(now, lost)) for lost in range(1, len(group) + 1))
+    return None if is_safe else Hold.NEEDED

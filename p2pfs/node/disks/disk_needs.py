@@ -1,0 +1,57 @@
+"""Tells the block store and the rebalancer on how many of this node's disks each replica belongs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+
+from p2pfs.config import Config
+from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.placement import copies_on_member
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.repair.live_set import LiveSet
+from p2pfs.node.repair.stripe_tidy import disk_copies
+from p2pfs.node.stripes.components import StripeStore
+from p2pfs.store.blocks.stripe_index import StripeIndexLost
+from p2pfs.store.disks.disk_set import Copies
+
+
+class DiskNeeds:
+    """Native threads may call all methods but `refresh`."""
+
+    def __init__(self, cluster: Cluster, config: Callable[[], Config], live_set: LiveSet, stripes: StripeStore) -> None:
+        self._cluster = cluster
+        self._config = config
+        self._live_set = live_set
+        self._stripes = stripes
+        self.members = 1
+        """Among how many members the replicas are shared."""
+
+    def refresh(self) -> None:
+        """Count the members. Dead ones count until they are forgotten, so that a failure does not fill the others."""
+        self.members = self._cluster.quorum(self._config().cluster.replicas)
+
+    def copies(self, shard: int) -> Copies:
+        """See `DiskSet.copies`."""
+        settings, members = self._config().cluster, self.members
+        if members >= settings.replicas:
+            return Copies()
+        order = self._cluster.order(shard)
+        rank = order.index(self._cluster.id) if self._cluster.id in order else members
+        quorum = settings.write_quorum if members == 1 else 1
+        return Copies(copies_on_member(settings.replicas, members, rank), quorum)
+
+    def exceptions(self, shard: int) -> dict[Multihash, int]:
+        """See `Needs.exceptions`. Raises StripeIndexLost, rather than treat blocks of stripes as replicas."""
+        index, order = self._stripes.here.index, self._cluster.order(shard)
+        replicas, usual = index.replicas(shard), self.copies(shard)
+        least = min(usual) if self.members == 1 else usual.target  # a running store may rely on that many
+        copies = {block: max(least, disk_copies(order, self._cluster.id, count)) for block, count in replicas.items()}
+        copies |= dict.fromkeys(index.striped_blocks(shard), 0)
+        if not self._stripes.loader.is_loaded:
+            raise StripeIndexLost("the stripes are being indexed")
+        return copies
+
+    def replicated(self, shard: int, blocks: Collection[Multihash]) -> list[Multihash]:
+        """See `Needs.replicated`. With parity, a block waits until `exceptions` knows how many copies it needs."""
+        known, live = self._stripes.here.index.replicas(shard), self._live_set.look_up(blocks)
+        return [block for block, it in live.items() if it.replicas and (not it.fallback or block in known)]

@@ -1,0 +1,332 @@
+"""The audit, which keeps the blocks on this node equal to those that belong here (docs/internals/COPIES.md).
+
+This module builds its parts, decides when a pass runs (`passes.py`), and combines the results. A pass looks only at the
+shards in which something has changed (`backlog.py`).
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+import time
+from collections.abc import Callable, Collection
+from typing import Any
+
+from p2pfs import green
+from p2pfs.config import Config
+from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.placement import SHARDS
+from p2pfs.core.protocol import wire
+from p2pfs.core.repair.affected_shards import format_shards
+from p2pfs.core.repair.audit_schedule import RECHECK_S, AuditWork
+from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.verification import Verification
+from p2pfs.node.members.own_disks import present_disks
+from p2pfs.node.meta.anti_entropy import AntiEntropy
+from p2pfs.node.meta.gc_roots import GcRoots
+from p2pfs.node.repair.audit_report import AuditQueue, AuditReport, AuditRequest
+from p2pfs.node.repair.backlog import Backlog
+from p2pfs.node.repair.disk_diff import DiskDiff
+from p2pfs.node.repair.horizon import Horizon
+from p2pfs.node.repair.live_set import SAVE_S, LiveSet
+from p2pfs.node.repair.loss_watch import LossWatch
+from p2pfs.node.repair.lost_pins import DamagedPin, LostPinFinder
+from p2pfs.node.repair.passes import Passes
+from p2pfs.node.repair.remover import Remover
+from p2pfs.node.repair.resync import Resync
+from p2pfs.node.repair.resync_queue import Amount
+from p2pfs.node.repair.stripe_audit import StripeAudit
+from p2pfs.node.stripes.components import StripeStore
+from p2pfs.node.transfer.buffers import BufferPool
+from p2pfs.node.transfer.replicate import Replicator
+from p2pfs.node.worker import Worker
+from p2pfs.store.blocks.live_index import LiveIndexLost
+from p2pfs.store.layout import INDEX, TEMP
+
+BUFFERS = 5
+"""The audit's own 2 MiB buffers: one for walks, one for finding damaged pins, and the rest for resync."""
+MEMBERS_TIMEOUT_S = 5.0
+"""How long the first pass waits for a current member list. The list saved before the restart may be stale, and would
+cause needless fetches and drops.
+"""
+MEMBERS_POLL_S = 0.5
+REMOVALS_POLL_S = 0.02
+MAX_SEARCH_BLOCKS = 1000
+"""The approximate limit on blocks held only by this node for which the affected pins are looked up."""
+MAX_LISTED_ROOTS = 100
+"""The maximum number of unreadable roots that STATUS lists."""
+MAX_LISTED_AT_START = 100_000
+"""A node with up to this many blocks lists its disks in the first pass, in case files were removed while it was off."""
+
+
+class Audit(Worker):
+    """The audit worker. Its parts are public: `diff` has the results for replicas, and `stripes` those for stripes."""
+
+    def __init__(
+        self, stripes: StripeStore, replicator: Replicator, anti_entropy: AntiEntropy, gc_roots: GcRoots,
+        config: Callable[[], Config],
+    ) -> None:
+        super().__init__("audit")
+        local, cluster, fetcher = stripes.here.local, stripes.exchange.cluster, stripes.fetcher
+        self._local, self._cluster, self._maps = local, cluster, stripes.loader
+        self._anti_entropy = anti_entropy
+        self._gc_roots = gc_roots
+        self._config = config
+        self._buffers = buffers = BufferPool("audit", BUFFERS * wire.MAX_BLOCK)
+        self.backlog = backlog = Backlog()
+        self._schedule = backlog.schedule
+        self.resync = Resync(
+            local, fetcher, replicator, buffers, lambda: config().repair.rate,
+            lambda live: cluster.cap_replicas(live.replicas), lambda id: not cluster.member(id).drains, self._on_healed,
+        )
+        data_dir = config().node.data_dir
+        self.live_set = LiveSet(
+            local, fetcher, gc_roots, buffers, data_dir / TEMP, lambda: config().cluster.replicas,
+            data_dir / INDEX / "live.sqlite",
+        )
+        self.horizon = Horizon(
+            cluster, anti_entropy, gc_roots.catch_up, self._schedule, replicator, lambda: config().storage.gc_grace
+        )
+        self.remover = Remover(stripes, self.live_set, self.horizon, lambda: config().cluster.replicas)
+        self.diff = DiskDiff(
+            local, cluster, self.resync.queue, stripes.loader, self.remover,
+            lambda: present_disks(cluster, stripes.here.disks),
+        )
+        self.stripes = StripeAudit(
+            stripes, backlog, self.remover, self.horizon, config, self.resync.throttle, self._find_lost_pins
+        )
+        self.passes = Passes(
+            stripes, anti_entropy, gc_roots, config, backlog, self.live_set, self.diff, self.resync, self.remover,
+            self._find_lost_pins,
+        )
+        self._lost_pin_finder = LostPinFinder(local, fetcher, gc_roots, buffers)
+        loss_watch = LossWatch(local, cluster, backlog.blocks_lost, self._lost_on_peer)
+        self.parts = self.resync, self._lost_pin_finder, loss_watch, self.stripes, self.horizon
+        self._requests = AuditQueue(backlog.wake)
+        self._members_deadline = 0.0
+        self._checked_at = time.monotonic()
+        self._verification = Verification(0, time.time())
+
+    def start(self) -> None:
+        """Start the worker. Its first pass is a walk, unless the saved live set is still valid."""
+        if saved := self.live_set.restore():
+            self._verification = Verification(*saved["verification"])
+            self._schedule.resume(time.monotonic(), saved["walk_s"])
+        if self._cluster.size > 1 or self._config().cluster.seeds:
+            self._members_deadline = time.monotonic() + MEMBERS_TIMEOUT_S
+        self._cluster.on_change = self._members_changed
+        self._gc_roots.on_change(self.pins_changed)
+        self._local.on_corrupt = self.resync.heal
+        super().start()
+        self._group.loop("worker", self._step)
+
+    def progress(self) -> str:
+        """Return the phase of the running pass."""
+        return self.passes.phase and f"{self.passes.phase}: {self.passes.done} of {self.passes.total}"
+
+    def stop(self) -> None:
+        """Interrupt the current pass. The next start begins a new one, which finds the work already done."""
+        super().stop()
+        self._requests.close()
+        self.live_set.close()
+
+    # --- changes -------------------------------------------------------------------------------------
+
+    def _members_changed(self) -> None:
+        self.resync.reset_backoff()
+        self._schedule.members_changed(time.monotonic(), bool(self.passes.report.gc_blocker))
+        self.backlog.hurry()
+
+    def disks_changed(self) -> None:
+        """Schedule a comparison after local blocks have appeared or vanished, as when a disk returns or fails."""
+        self.backlog.suspect.update(range(SHARDS))
+        self._members_changed()
+
+    def pins_changed(self, pins: list[Pin]) -> None:
+        """Schedule work for new or changed records."""
+        now = time.monotonic()
+        self._maps.expect(pins)
+        are_queued = self.live_set.queue_pins(pins)
+        if any(pin.removed for pin in pins):
+            self._schedule.pins_removed(now)
+        if not all(pin.removed for pin in pins):
+            self._schedule.pins_added(now, are_queued)
+        self.backlog.wake.set()
+
+    def _lost_on_peer(self, shards: Collection[int]) -> None:
+        self.backlog.stripes.update(shards)
+        if counted := self.diff.counted_among(shards):
+            self.backlog.compare_again(counted)
+
+    def _on_healed(self, block: Multihash, is_replaced: bool) -> None:
+        if is_replaced:  # it was written like a replica, and so may share a disk with another block of its stripe
+            self.backlog.stripe_blocks.add(shard_of(block))
+        else:
+            self.backlog.blocks_lost(self._local.store.take_changed_shards() | {shard_of(block)}, RECHECK_S)
+
+    def _find_lost_pins(self) -> None:
+        self._lost_pin_finder.set_lost(self.diff.lost | self.stripes.lost)
+
+    # --- requests ------------------------------------------------------------------------------------
+
+    def run(self, is_dry: bool = False, is_walk: bool = True) -> AuditRequest:
+        """Request a pass that lists the disks; the caller waits for its `done`. A dry pass collects no garbage."""
+        self.resync.reset_backoff()
+        return self._requests.submit(AuditRequest(is_dry, is_walk))
+
+    def find_sole_replicas(self) -> AuditRequest:
+        """Request a search for blocks that no other member has; the caller waits for the request's `done`."""
+        return self._requests.submit(AuditRequest(is_dry=True, is_walk=False, is_stop_check=True))
+
+    def count_removals(self, timeout_s: float) -> None:
+        """Wait until `report.waiting` includes all removals, unless a walk takes longer than `timeout_s`."""
+        end = time.monotonic() + timeout_s
+        if self._schedule.hurry_removals(time.monotonic(), timeout_s):
+            self.backlog.wake.set()
+            while not self.covers_removals and time.monotonic() < end:
+                green.sleep(REMOVALS_POLL_S)
+
+    # --- results of all parts ------------------------------------------------------------------------
+
+    @property
+    def report(self) -> AuditReport:
+        """The report of the running walk, or else of the last one."""
+        return self.passes.report
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the counts reflect every change that this node knows of."""
+        return self._schedule.is_current and self.stripes.is_current and self._lost_pin_finder.is_current
+
+    @property
+    def covers_removals(self) -> bool:
+        """Whether `report.waiting` includes every removal that this node knows of."""
+        return self.has_compared and self._schedule.covers_removals
+
+    @property
+    def has_compared(self) -> bool:
+        """Whether a comparison has finished since the start. Until then the counts are meaningless."""
+        return self.passes.last_end is not None
+
+    @property
+    def missing_shards(self) -> str:
+        """The shards in which this node misses blocks, for HEALTH. The members that count them then count again."""
+        return format_shards(self.stripes.missing_shards.union(self.resync.queue.missing_shards))
+
+    @property
+    def surplus(self) -> Amount:
+        """Local blocks that belong on other nodes, and could not be removed at the last try."""
+        return self.diff.surplus.plus(*self.stripes.surplus)
+
+    @property
+    def lost_pins(self) -> list[DamagedPin]:
+        """The pins that reference lost blocks for which this node is responsible, unless that is in doubt."""
+        pins = self._lost_pin_finder.pins
+        return [] if pins and (self.diff.doubtful_losses() or self.stripes.doubtful_losses()) else pins
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether this node is draining and all its blocks have reached their new owners."""
+        if not self._cluster.membership.me.drains:  # the common case needs no placement, which may not exist yet
+            return False
+        is_compared = self._schedule.covers_membership and self.stripes.covers_membership
+        # If all other members are dead or draining, there is no owner: nothing counts as surplus, yet nothing has
+        # moved.
+        is_owned = bool(self._cluster.order(0))
+        return is_owned and is_compared and not self.surplus.blocks
+
+    def state(self) -> dict[str, Any]:
+        """Return the audit's progress for STATUS."""
+        passes, report = self.passes, self.report
+        return {
+            "is_running": bool(passes.phase), "phase": passes.phase, "done": passes.done, "total": passes.total,
+            "last_end": passes.last_end, "last_s": round(report.seconds, 3), "is_current": self.is_current,
+            "held_up": report.gc_blocker, "unreadable": [str(cid) for cid in report.unreadable[:MAX_LISTED_ROOTS]],
+        }
+
+    # --- the worker ----------------------------------------------------------------------------------
+
+    def _step(self) -> float:
+        now, wait_s = time.monotonic(), 0.0
+        check_at = max(self._checked_at, self.passes.walked_at) + self._config().repair.audit_interval
+        try:
+            if not self.has_compared and now < self._members_deadline and not self._cluster.has_gossiped:
+                wait_s = MEMBERS_POLL_S
+            elif self._requests:
+                self._requests.serve(self._serve)
+            elif self.has_compared and now >= check_at:
+                self._check()
+            elif (work := self._schedule.next(now)) is not None:
+                is_small = not self.has_compared and self._local.usage().blocks <= MAX_LISTED_AT_START
+                self.passes.run(work, is_listing=is_small)
+            else:
+                wait_s = min(self._schedule.wait_s(now), check_at - now if self.has_compared else math.inf)
+                wait_s = wait_s if self._save(now) else min(wait_s, SAVE_S)
+        finally:
+            self.passes.phase = ""
+        if wait_s:
+            self.backlog.wake.wait(wait_s)
+            self.backlog.wake.clear()
+        return 0.0
+
+    def _save(self, now: float) -> bool:
+        """Save the live set if it is complete. Returns False if this must be tried again soon."""
+        if not self._schedule.covers_pins or self.report.unreadable:
+            return True
+        return self.live_set.save_if_due(now, {"verification": self._verification, "walk_s": self._schedule.walk_s})
+
+    def _check(self) -> None:
+        """Run the regular audit: compare what has changed or is due for verification, and decide whether to walk."""
+        config, report, gc = self._config(), self.report, self.passes.gc
+        self._checked_at = time.monotonic()
+        verification, due = self._verification.advance(time.time(), config.storage.scrub_period)
+        cutoff_ms = gc.begin_walk(config.storage.gc_grace)
+        blocker = gc.blocker()
+        # Garbage may have been renewed or pinned since it was found, so look again before paying for a walk.
+        self.backlog.stale.update(due, () if blocker else self.diff.with_garbage(cutoff_ms * 1_000_000))
+        self.backlog.suspect |= self._local.store.take_changed_shards()
+        self.passes.run(AuditWork.COMPARE)
+        self._verification, self._checked_at = verification, time.monotonic()
+        if report is not self.report:  # it became a walk
+            return
+        report.waiting = self.diff.waiting
+        has_garbage = self.live_set.oldest_removal_ms < cutoff_ms or self.diff.with_garbage(cutoff_ms * 1_000_000)
+        if (
+            due.stop == SHARDS or report.unreadable or self.live_set.is_outdated
+            or (not blocker and (has_garbage or report.gc_blocker))
+        ):
+            if self.live_set.is_indexed:
+                self._schedule.walk_when_affordable(time.monotonic())
+            else:  # the walk of a small store is cheap, even if a busy machine made the last one long
+                self.backlog.add(AuditWork.WALK)
+        if blocker and not report.unreadable:
+            report.gc_blocker = blocker
+        if not report.gc_blocker:
+            self._anti_entropy.purge(config.cluster.tombstone_life)
+
+    def _serve(self, request: AuditRequest) -> AuditReport:
+        if not request.is_stop_check:
+            return self.passes.run(AuditWork.WALK if request.is_walk else AuditWork.COMPARE, request.is_dry, True)
+        try:
+            return self._search_sole_replicas()
+        except LiveIndexLost:
+            self.passes.run(AuditWork.WALK, is_dry=True)
+            return self._search_sole_replicas()
+
+    def _search_sole_replicas(self) -> AuditReport:
+        if self.live_set.blocks is None or self.live_set.is_outdated or not self.passes.check_new_pins():
+            self.passes.run(AuditWork.WALK, is_dry=True)
+        assert self.live_set.blocks is not None
+        report = AuditReport(unreadable=self.report.unreadable)
+        sole_replicas: dict[Multihash, LiveBlock] = {}
+        self.passes.begin_phase("ask", SHARDS)
+        batches = self.diff.sole_replicas(self.live_set.blocks, self.passes.progress)
+        for live_blocks in itertools.chain(batches, self.stripes.needed_here()):
+            report.sole_replicas = report.sole_replicas.plus(len(live_blocks), sum(live.size for live in live_blocks))
+            if len(sole_replicas) < MAX_SEARCH_BLOCKS:
+                sole_replicas.update((live.block, live) for live in live_blocks)
+        if sole_replicas:
+            with self._buffers.buffer() as view:
+                report.affected_pins = self._lost_pin_finder.search(view, sole_replicas)
+        return report

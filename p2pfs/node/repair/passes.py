@@ -1,0 +1,218 @@
+"""Runs one pass of the audit (docs/internals/COPIES.md).
+
+A *walk* builds the live set from all pins (`live_set.py`). A *comparison* checks it against the disk, shard by shard
+(`disk_diff.py`), which queues the missing blocks and proposes the removal of surplus ones. After a walk, garbage is
+collected (`sweep.py`).
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Collection
+
+from p2pfs import metrics
+from p2pfs.config import Config
+from p2pfs.core.ipld.multihash import shard_of
+from p2pfs.core.placement import SHARDS
+from p2pfs.core.repair.audit_schedule import DEBOUNCE_S, AuditWork
+from p2pfs.node.meta.anti_entropy import AntiEntropy
+from p2pfs.node.meta.gc_roots import GcRoots
+from p2pfs.node.repair.audit_report import AuditReport
+from p2pfs.node.repair.backlog import Backlog
+from p2pfs.node.repair.disk_diff import DiskDiff
+from p2pfs.node.repair.garbage_collection import GarbageCollector, GcResult
+from p2pfs.node.repair.live_set import LiveSet, LiveSetUpdate
+from p2pfs.node.repair.remover import Remover
+from p2pfs.node.repair.resync import Resync
+from p2pfs.node.repair.sweep import Sweep
+from p2pfs.node.stripes.components import StripeStore
+from p2pfs.store.blocks.live_index import LiveIndexLost
+
+
+class Passes:
+    """Only the audit's greenlet runs them. Long steps run in native threads."""
+
+    def __init__(
+        self, stripes: StripeStore, anti_entropy: AntiEntropy, gc_roots: GcRoots, config: Callable[[], Config],
+        backlog: Backlog, live_set: LiveSet, diff: DiskDiff, resync: Resync, remover: Remover,
+        on_compared: Callable[[], None],
+    ) -> None:
+        self._local, self._cluster, self._maps = stripes.here.local, stripes.exchange.cluster, stripes.loader
+        self._anti_entropy = anti_entropy
+        self._gc_roots = gc_roots
+        self._config = config
+        self._backlog, self._schedule = backlog, backlog.schedule
+        self._live_set = live_set
+        self._diff = diff
+        self._resync = resync
+        self._on_compared = on_compared
+        self.gc = GarbageCollector(self._local, self._cluster, anti_entropy, gc_roots.refresh)
+        self._sweep = Sweep(self.gc, remover, self._schedule, self._apply_update, self._repair_if_urgent)
+        self.report = AuditReport()
+        """The report of the running walk, or else of the last one."""
+        self.phase, self.done, self.total = "", 0, 0
+        self.last_end: float | None = None
+        """When the last walk or comparison ended, as a Unix time."""
+        self.walked_at = -math.inf
+        """When the last walk ended, on the monotonic clock."""
+
+    def run(self, work: AuditWork, is_dry: bool = False, is_listing: bool = False) -> AuditReport:
+        """Run one pass and update the schedule. With `is_listing`, a full pass lists the disks in all shards."""
+        try:
+            return self._try(work, is_dry, is_listing)
+        except LiveIndexLost:
+            return self._try(AuditWork.WALK, is_dry, is_listing)
+
+    def _try(self, work: AuditWork, is_dry: bool, is_listing: bool) -> AuditReport:
+        begin, report = time.monotonic(), AuditReport()
+        if self._live_set.blocks is None:
+            work = AuditWork.WALK
+        self._schedule.begin(work, begin)
+        on_indexed = self._maps.take_expected()
+        try:
+            if work is AuditWork.RECENT:
+                if not self.check_new_pins():
+                    self._schedule.fail(work)
+                    return report
+            elif work is AuditWork.SETTLE:
+                self._compare(self._diff.unsettled, report, self._new_gc_result(), self._progress_or_repair)
+            else:
+                self._run_full(work is AuditWork.WALK, is_dry, is_listing, report)
+        except BaseException:
+            self._schedule.fail(work)
+            raise
+        if work in (AuditWork.WALK, AuditWork.RECENT):
+            on_indexed()
+        now, counts = time.monotonic(), self._diff.counts
+        report.seconds = now - begin
+        self._schedule.end(work, now, bool(self._diff.unsettled), math.inf)  # the regular audit decides on walks
+        if (counts.below_blocks or counts.missing_blocks) and not self._cluster.dead_members():
+            self._schedule.replicas_are_short(now, self._config().storage.gc_grace)
+        return report
+
+    def _run_full(self, is_walk: bool, is_dry: bool, is_listing: bool, report: AuditReport) -> None:
+        if is_walk:
+            self.report = report
+            self._walk(report)
+            self._backlog.stale |= self._diff.with_waiting()  # the report is to cover all garbage, whatever its age
+            self._backlog.suspect |= self._local.store.take_changed_shards()
+        else:
+            self._live_set.count_low_replica_pins()
+        if is_listing:
+            self._backlog.stale.update(range(SHARDS))
+        gc_result = self._new_gc_result()
+        self._compare_changes(report, gc_result, self._progress_or_repair if is_walk else self.progress, is_listing)
+        report.blocks, report.bytes = self._diff.live
+        if is_walk:
+            self._collect(gc_result, report, is_dry)
+            self.walked_at = time.monotonic()
+        elif self.last_end is None:  # the saved live set replaced the first walk
+            self.report.waiting = self._diff.waiting
+        self.last_end = round(time.time(), 3)
+        metrics.AUDITS.inc()
+        metrics.AUDIT_END.set(self.last_end)
+
+    # --- the live set --------------------------------------------------------------------------------
+
+    def _walk(self, report: AuditReport) -> None:
+        self.begin_phase("walk", self._gc_roots.count)
+        since_ms = self.gc.begin_walk(self._config().storage.gc_grace)
+        self._live_set.walk(since_ms, report, self._progress_or_repair)
+        changed: set[int] = set()
+        try:
+            self._live_set.update_index(changed.update, self._repair_if_urgent)
+        finally:
+            self._backlog.stale |= changed
+            self._backlog.repinned |= changed
+
+    def check_new_pins(self) -> bool:
+        """Check only the blocks of pins added since the last walk. Returns False if a full walk is needed."""
+        is_complete = self._live_set.add_new_pins(self._apply_update)
+        self._resync.wake()
+        return is_complete
+
+    def _apply_update(self, update: LiveSetUpdate) -> None:
+        if update.replaces_replicas:
+            self._schedule.replicas_replaced()
+        if update.raised_shards:
+            self._backlog.stale |= update.raised_shards
+            self._backlog.add(AuditWork.COMPARE, DEBOUNCE_S)
+        self._backlog.repinned.update(update.raised_shards, map(shard_of, update.new))
+        self._diff.add(update.new)
+
+    # --- comparisons ---------------------------------------------------------------------------------
+
+    def _compare_changes(
+        self, report: AuditReport, gc_result: GcResult, progress: Callable[[int], None], is_listing: bool = False
+    ) -> None:
+        """Compare the shards in which the live set, the local blocks or this node's duties may have changed."""
+        backlog = self._backlog
+        backlog.urgent_at = math.inf
+        outdated = self._diff.outdated() if len(backlog.stale) < SHARDS else set()
+        stale, suspect, backlog.stale, backlog.suspect = backlog.stale | outdated, backlog.suspect, set(), set()
+        try:
+            self._compare(stale | suspect, report, gc_result, progress, is_listing, suspect - stale)
+        except BaseException:
+            backlog.stale |= stale | suspect
+            raise
+
+    def _compare(
+        self, shards: Collection[int], report: AuditReport, gc_result: GcResult, progress: Callable[[int], None],
+        is_listing: bool = False, if_changed: Collection[int] = (),
+    ) -> None:
+        if (live_set := self._live_set.blocks) is None:
+            raise LiveIndexLost("the live set is gone")
+        self.begin_phase("compare", len(shards))
+        try:
+            self._diff.compare(live_set, list(shards), report, gc_result, progress, is_listing, if_changed)
+        except BaseException:
+            self._backlog.stale.update(set(shards).difference(if_changed))
+            raise
+        self._on_compared()
+
+    # --- progress ------------------------------------------------------------------------------------
+
+    def begin_phase(self, phase: str, total: int) -> None:
+        """Name what the pass does now, for STATUS."""
+        self.phase, self.done, self.total = phase, 0, total
+
+    def progress(self, done: int) -> None:
+        """Record how much of the phase is done."""
+        self.done = done
+        if not self._resync.is_idle:
+            self._resync.wake()
+
+    def _progress_or_repair(self, done: int) -> None:
+        """Like `progress`, but compare first if a member or disk was lost during this long pass."""
+        if time.monotonic() >= self._backlog.urgent_at and self.last_end is not None and self._live_set.is_indexed:
+            phase, total = self.phase, self.total
+            self._compare_changes(AuditReport(), GcResult(0), self.progress)
+            self.begin_phase(phase, total)
+        self.progress(done)
+
+    def _repair_if_urgent(self) -> None:
+        self._progress_or_repair(self.done)
+
+    # --- garbage collection --------------------------------------------------------------------------
+
+    def _new_gc_result(self) -> GcResult:
+        return self.gc.new_result(self._config().storage.gc_grace)
+
+    def _collect(self, gc_result: GcResult, report: AuditReport, is_dry: bool) -> None:
+        self.begin_phase("collect", len(gc_result.candidates))
+        self._sweep.run(self._live_set, gc_result, report, is_dry)
+        if is_dry:
+            return
+        if report.collected.blocks:
+            self.space_freed()
+        if not report.gc_blocker:
+            self._anti_entropy.purge(self._config().cluster.tombstone_life)
+        if report.has_more_garbage:
+            self._schedule.walk_when_affordable(time.monotonic())
+
+    def space_freed(self) -> None:
+        """Retry the blocks that other nodes hold because this one was full."""
+        self._resync.reset_backoff()
+        if self._diff.counts.displaced_blocks:
+            self._backlog.add(AuditWork.COMPARE, DEBOUNCE_S)

@@ -1,0 +1,85 @@
+"""Tidies this node's own blocks of a stripe: hands over those that belong elsewhere, and spreads the rest."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.placement import copies_on_member
+from p2pfs.core.repair.removal import Hold, Proposal
+from p2pfs.core.stripes.decisions import assess
+from p2pfs.core.stripes.placement import Topology, place
+from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.core.stripes.survival import Locations
+from p2pfs.node.repair.horizon import Horizon
+from p2pfs.node.repair.remover import Remover
+from p2pfs.node.stripes.block_exchange import StripeExchange
+
+
+class LocalView(NamedTuple):
+    """A stripe as seen from this node, before any member is asked."""
+
+    stripe: Stripe
+    is_live: bool
+    members: list[str]
+    local: list[int]
+    """The positions of the blocks that this node has."""
+    is_arranged: bool
+    """Whether they are on the right disks."""
+
+
+class StripeTidy:
+    """Makes the new copies and proposes the removals. Each method returns the sizes of the copies that have to wait."""
+
+    def __init__(
+        self, exchange: StripeExchange, remover: Remover, horizon: Horizon, throttle: Callable[[int], None]
+    ) -> None:
+        self._exchange = exchange
+        self._here = exchange.here
+        self._me = exchange.cluster.id
+        self._remover = remover
+        self._horizon = horizon
+        self._throttle = throttle
+
+    def hand_over(self, view: LocalView, members: list[str], locations: Locations) -> list[int]:
+        """Remove the blocks that belong on other members."""
+        blocks = [view.stripe.blocks[position] for position in view.local if members and members[position] != self._me]
+        return self._remove(view.stripe, [Proposal(it) for it in blocks], locations)
+
+    def arrange(
+        self, topology: Topology, view: LocalView, members: list[str], locations: Locations, is_in_place: bool
+    ) -> tuple[list[int], bool]:
+        """Put the blocks on the right disks. Also returns whether each is on its final one."""
+        if not (disks := self._here.several_disks):
+            return [], True
+        index, cluster, run = self._here.index, self._exchange.cluster, self._here.local.run
+        blocks = [view.stripe.blocks[position] for position in view.local]
+        indexed, replicas = run(lambda: (
+            {it for block in blocks for it in index.containing(block)}, {it: index.replicas_of(it) for it in blocks}
+        ))
+        placed = {it.stripe: place(topology, it.stripe) for it in indexed if it.is_live or not view.is_live}
+        if not topology.is_regular:  # the other stripes of these blocks may have substitutes too
+            sharing = {it.stripe for it in indexed if it.is_live} - {view.stripe}
+            located = self._exchange.locate(topology, sharing)
+            placed |= {it: assess(topology, it, located.of(it)).members for it in sharing}
+        groups = [group_on(self._me, stripe, ids) for stripe, ids in (placed | {view.stripe: members}).items()]
+        copies = {it: disk_copies(cluster.order(shard_of(it)), self._me, count) for it, count in replicas.items()}
+        arranged = run(disks.arrange, groups, copies, self._horizon.cutoff_ns if is_in_place else 0)
+        waiting = self._remove(view.stripe, arranged.surplus, locations)
+        self._throttle(arranged.written_bytes)
+        return waiting, arranged.is_final
+
+    def _remove(self, stripe: Stripe, proposals: list[Proposal], locations: Locations) -> list[int]:
+        holds = self._remover.remove(proposals, {stripe: locations}, is_urgent=False).holds
+        return [stripe.sizes[stripe.blocks.index(it.block)] for it, hold in holds.items() if hold is not Hold.NEEDED]
+
+
+def group_on(member: str, stripe: Stripe, members: list[str]) -> list[Multihash]:
+    """Return the blocks of a stripe that belong on one member."""
+    return [block for block, id in zip(stripe.blocks, members, strict=False) if id == member]
+
+
+def disk_copies(order: tuple[str, ...], me: str, replicas: int) -> int:
+    """Return on how many of its disks this node keeps a block with this many replicas."""
+    return copies_on_member(replicas, len(order), order.index(me)) if me in order[:replicas] else 0
