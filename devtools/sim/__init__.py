@@ -1,0 +1,1 @@
+"""Runs real nodes in one process, on a virtual clock (docs/internals/SIMULATION.md)."""

@@ -1,0 +1,113 @@
+"""What has to be true of a cluster at rest. Each method ends the run if it is not."""
+
+from __future__ import annotations
+
+import random
+
+from devtools.harness.key_clients import BUCKETS
+from devtools.sim import workload
+from devtools.sim.census import Losses, short
+from devtools.sim.cluster import DAY_S, HOUR_S, Cluster, pass_time, until
+from devtools.sim.faults import SKEWS_S
+from devtools.sim.machines import Machine
+from devtools.sim.runner import fail
+from devtools.sim.themes import Layout
+from devtools.sim.workload import BUCKET, Unanswered, Workload
+from p2pfs import errors
+from p2pfs.client.reports import Status
+from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.redundancy import Coding
+
+
+class Checks:
+    """The checks of one run."""
+
+    def __init__(self, cluster: Cluster, layout: Layout, load: Workload, rng: random.Random) -> None:
+        self._cluster, self._layout, self._workload, self._rng = cluster, layout, load, rng
+        self._promises = cluster.promises
+
+    def note_status(self, status: Status, is_at_rest: bool = False) -> None:
+        """What a healthy status claims has to stay true. Amid faults it may lag, so it binds as far as it is true."""
+        if status.verdict == "healthy":
+            losses, survival = self._layout.losses, status.stripes and status.stripes.survival
+            nodes = min(losses, len(self._cluster.machines) - 1, survival.nodes if survival else losses)
+            self._promises.raise_to(Losses(losses, nodes), "a healthy status", is_binding=is_at_rest)
+
+    def check_health(self) -> None:
+        """Repair ends, and then `healthy` is true."""
+        self._cluster.settle()
+        machine = self._rng.choice(self._cluster.machines)
+        self.note_status(machine.ask("status"), is_at_rest=True)
+        self._promises.check("healthy", "the cluster is at rest")
+        try:
+            for item in (it for versions in self._workload.items.values() for it in versions):
+                workload.read(machine, item)
+            self._workload.store(machine, self._rng.randbytes(workload.LEAF_BYTES + 100_000))
+        except (errors.P2pfsError, Unanswered) as error:
+            fail("healthy", f"{machine} is healthy, but: {error!r}")
+
+    def check_names(self) -> None:
+        """Each key's history is linearizable, and no name has vanished or come back."""
+        machine, load = self._rng.choice(self._cluster.machines), self._workload
+        for path, requests in load.races.check(lambda *request: workload.send(machine, *request)).items():
+            fail("linearizable", "\n".join([f"no order fits the requests for {path}", *map(str, requests)]))
+
+        def wrong_names() -> list[str]:
+            names = {*(it.name for it in machine.ask("pins")), *self._objects(machine)}
+            return sorted((load.items.keys() - names) | (load.removed.keys() & names))
+
+        if wrong_names():
+            pass_time(HOUR_S)  # pins spread in the background
+        if wrong := wrong_names():
+            fail("listed", f"{machine} is wrong about {wrong}")
+
+    def _objects(self, machine: Machine) -> list[str]:
+        objects = machine.ask("objects", f"s3://{BUCKET}/") if self._workload.has_buckets else ()
+        return [f"s3://{BUCKET}/{it.name}" for it in objects]
+
+    def check_mirror(self, mirror: Cluster, name: str) -> None:
+        """A mirror has everything, even after its garbage is collected. It has no master key to decrypt with."""
+        machine = mirror[0]
+        until(lambda: not machine.ask("sync_mirror", name, wait=True).mirror.error, "the mirror has caught up")
+        pass_time(DAY_S + HOUR_S)
+        for versions in self._workload.items.values():
+            for item in (it for it in versions if it.promise):
+                if (survival := mirror.promises.census.survival(item.promise.blocks)).disks < 0:
+                    fail("mirrored", f"at the mirror, {item.promise.name} survives {survival}")
+
+    def check_garbage(self) -> None:
+        """After `gc_grace`, only referenced blocks are left, and nothing moves any more."""
+        self._abort_uploads()
+        for seconds in (DAY_S + HOUR_S, *[max(SKEWS_S)] * 5):
+            pass_time(seconds)
+            needed = self._referenced()
+            garbage = [f"{short(it)} on {on.name}" for on in self._cluster.drives for it in on.blocks.keys() - needed]
+            if not garbage:
+                break
+        else:
+            fail("collected", ", ".join(garbage))
+        for _ in range(4):
+            changes = self._promises.changes
+            pass_time(HOUR_S)
+            if changes == self._promises.changes:
+                return
+        fail("ends", "blocks keep moving")
+
+    def _abort_uploads(self) -> None:
+        machine = self._cluster[0]
+        for bucket in (BUCKET, *BUCKETS) if self._workload.has_buckets else ():
+            listing = workload.require(machine, "GET", f"/{bucket}", query={"uploads": ""})
+            for key, id in zip(listing.texts("}Key"), listing.texts("}UploadId"), strict=True):
+                workload.require(machine, "DELETE", f"/{bucket}/{key}", query={"uploadId": id})
+
+    def _referenced(self) -> set[Multihash]:
+        machine, census, blocks = self._cluster[0], self._promises.census, set[Multihash]()
+        stats = [machine.ask("stat", it) for it in self._objects(machine)]
+        records = [(it.cid, it.coding) for it in (*machine.ask("pins"), *stats)]
+        for bucket in BUCKETS if self._workload.has_buckets else ():
+            records += [(it.cid, None) for it in machine.ask("objects", f"s3://{bucket}/", versions=True) if it.cid]
+        for root, coding in records:
+            blocks.update(census.blocks_of(root))
+            if coding and (map_root := Coding.parse(coding).map):
+                blocks.update(census.blocks_of_map(map_root.multihash))
+        return blocks

@@ -1,0 +1,41 @@
+"""Stops a node at one step, for a test that needs a certain order of events."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from devtools.sim.loop import Signal, wait_for
+from devtools.sim.runner import fail
+
+
+class Gate:
+    """Holds back the calls of one method until the end of a `with` block. Any process may use it."""
+
+    def __init__(self, target: object, method: str, is_after: bool = False) -> None:
+        """With `is_after`, a call takes effect, and only its return is held back."""
+        self._name, self._changed = method, Signal()
+        self._is_reached = self._is_open = False
+        setattr(target, method, self._wrap(getattr(target, method), is_after))
+
+    def _wrap(self, call: Callable[..., Any], is_after: bool) -> Callable[..., Any]:
+        def held(*args: Any, **options: Any) -> Any:
+            result = call(*args, **options) if is_after else None
+            self._is_reached = True
+            self._changed.notify()
+            wait_for([self._changed], lambda: self._is_open)
+            return result if is_after else call(*args, **options)
+
+        return held
+
+    def wait(self, seconds: float = 60.0) -> None:
+        """Return once a call is being held back. Ends the run after `seconds`."""
+        if not wait_for([self._changed], lambda: self._is_reached, seconds):
+            fail("ends", f"{self._name} was not called")
+
+    def __enter__(self) -> Gate:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self._is_open = True
+        self._changed.notify()

@@ -1,0 +1,97 @@
+"""Safeguards that can be taken out of the code, to show that the simulation notices."""
+
+from __future__ import annotations
+
+import functools
+import importlib
+import inspect
+from collections.abc import Iterator
+from pathlib import Path
+from types import CodeType
+from typing import NamedTuple
+
+
+class Safeguard(NamedTuple):
+    """Some lines of one module."""
+
+    title: str
+    module: str
+    edits: dict[str, str]
+    """Each text occurs once, and is replaced."""
+
+    def source_without(self) -> str:
+        """Return the module's source without it. Raises LookupError if the code has changed."""
+        source = Path(importlib.import_module(f"p2pfs.{self.module}").__file__).read_text()
+        for old, new in self.edits.items():
+            if source.count(old) != 1:
+                raise LookupError(f"{self.module} does not have exactly one {old!r}")
+            source = source.replace(old, new)
+        return source
+
+    def remove(self) -> None:
+        """Change the functions of this process."""
+        module = importlib.import_module(f"p2pfs.{self.module}")
+        for code in _functions(compile(self.source_without(), module.__file__, "exec")):
+            function = functools.reduce(lambda scope, name: vars(scope)[name], code.co_qualname.split("."), module)
+            inspect.unwrap(getattr(function, "fget", function)).__code__ = code
+
+
+def _functions(scope: CodeType) -> Iterator[CodeType]:
+    for code in (it for it in scope.co_consts if isinstance(it, CodeType) and "<" not in it.co_name):
+        yield from [code] if code.co_flags & inspect.CO_OPTIMIZED else _functions(code)
+
+
+_RULE, _REMOVER = "core.repair.removal", "node.repair.remover"
+
+SAFEGUARDS = {
+    "horizon-first": Safeguard("the horizon is read before the stripes (fceffe74)", _REMOVER, {
+        "        holds = {it: hold for": "        view = view._replace(horizon_ns=self._horizon.cutoff_ns)\n"
+        "        holds = {it: hold for",
+    }),
+    "replica-count": Safeguard("a leaf keeps its replicas while stripes come and go (ade8aaff)", _REMOVER, {
+        "in live.items() if it.parity and is_indexed)": "in live.items() if is_indexed)",
+        "view._replace(live=live, stripes=stripes)": "view._replace(stripes=stripes, live=live | {"
+        "it: live[it]._replace(replicas=index.replicas_of(it), parity=1) for it in stripes if stripes[it]})",
+    }),
+    "just-joined": Safeguard("second copies stay just after a node joins (6712c8e3)", "node.disks.disk_manager", {
+        "        holds = self._audit.remover": "        if self._needs.members == 1:\n"
+        "            surplus = [it._replace(fresh=frozenset(it.id for it in self.disks.disks)) for it in surplus]\n"
+        "        holds = self._audit.remover",
+    }),
+    "second-copies": Safeguard("second copies stay until another member has one", _RULE, {
+        "needed = max(1, min(wanted, len(holders - proposal.fresh), view.active_disks))": "needed = 1",
+    }),
+    "horizon": Safeguard("a copy stays while a write may rely on it", _RULE, {
+        "if token > view.horizon_ns and not is_leaving": "if False",
+    }),
+    "owners": Safeguard("a surplus replica stays until its owners have theirs", _RULE, {
+        "if len(holders.keys() & shard.order) < max(target_replicas(shard, live), min(live.replicas, staying)):":
+        "if live.replicas and not holders:",
+        "if not all(id in holders or view.is_full(id, live.size) for id in wanted):": "if False:",
+    }),
+    "whole-stripe": Safeguard("a surplus block stays until its whole stripe is in place", _RULE, {
+        "    if assessment.absent or not assessment.members:\n":
+        "    if stripe.blocks.index(block) not in assessment.absent:\n        return None\n"
+        "    if assessment.absent or not assessment.members:\n",
+    }),
+    "other-stripes": Safeguard("a copy stays where any stripe of its block needs it", _RULE, {
+        "view.stripes.get(proposal.block, ())": "view.stripes.get(proposal.block, ())[:1]",
+    }),
+    "grace": Safeguard("garbage is older than `gc_grace`", _RULE, {" and token <= cutoff_ns": ""}),
+    "all-catalogs": Safeguard("no garbage goes while a member is away", "node.repair.sweep", {
+        "if reason := collector.blocker() or collector.sync_with_all() or collector.blocker():": "if reason := '':",
+    }),
+    "renewal": Safeguard("a block that is stored again is renewed", "store.blocks.leases", {
+        "        blockfile.renew(path)\n": "",
+        "max(stamp_ns(), self.renewed_ns(block, info) + 2)": "0",
+    }),
+    "drain": Safeguard("a drain waits until the blocks are elsewhere", "node.status.drain", {
+        "services.audit.is_drained and not": "not",
+    }),
+    "quorum": Safeguard("a store waits for its write quorum", "node.members.cluster_view", {
+        "sum(not member.drains for member in self.members())))": "1 + len(self.live_peers())))",
+    }),
+    "read-index": Safeguard("a read of a bucket first catches up with the leader", "node.meta.proposer", {
+        "        self.sync()\n        self._check_open()": "        self._check_open()",
+    }),
+}

@@ -1,0 +1,105 @@
+"""One seed: clients and faults at the same time, and then the checks of a cluster at rest."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import random
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+import gevent
+
+from devtools.sim.checks import Checks
+from devtools.sim.cluster import Cluster, until
+from devtools.sim.delays import DELAYS
+from devtools.sim.faults import Faults
+from devtools.sim.loop import LOOP, Process, in_background
+from devtools.sim.themes import choose, some_of, theme_of
+from devtools.sim.workload import Workload
+from p2pfs import errors
+
+log = logging.getLogger("sim")
+
+CLIENTS = 3
+MIRROR = "home"
+
+
+class Scenario:
+    """The seed decides everything: the theme, the hardware, the steps, and every delay."""
+
+    def __init__(self, folder: Path, seed: int) -> None:
+        self._rng, self._theme = random.Random(seed), theme_of(seed)
+        self._layout = layout = self._theme.choose_layout(self._rng)
+        self._cluster = cluster = Cluster(folder, **layout.options)
+        self._mirror = Cluster(folder, "mirror-", **layout.options) if self._theme.has_mirror else None
+        actions = some_of(self._theme.actions, self._rng)
+        self._workload = Workload(cluster, layout, actions, random.Random(f"{seed} workload"))
+        self._checks = Checks(cluster, layout, self._workload, self._rng)
+        self._is_calm = False
+        log.info("=== %s: %s; %s", self._theme.name, layout, " ".join(actions))
+
+    def run(self) -> None:
+        """Take all steps."""
+        self._install()
+        self._storm()
+        log.info("=== all faults have ended")
+        self._checks.check_health()
+        self._checks.check_names()
+        if self._mirror:
+            self._checks.check_mirror(self._mirror, MIRROR)
+        if self._theme.is_thorough:
+            self._checks.check_garbage()
+            self._checks.check_health()
+
+    def _install(self) -> None:
+        cluster, layout = self._cluster, self._layout
+        for disks in layout.disks:
+            cluster.add_machine(disks, layout.size_bytes)
+        cluster.promises.limit_nodes(layout.nodes_survived(len(layout.disks)))
+        until(lambda: cluster[0].ask("status").members["alive"] == len(layout.disks), "the nodes have met")
+        self._workload.create_buckets()
+        if self._mirror:
+            machine = self._mirror.add_machine(layout.disks[0])
+            cluster[0].ask("grant", "offsite", machine.folder / "grant", role="mirror", expires_s=1e8)
+            machine.ask("add_mirror", MIRROR, cluster[0].address, credentials=machine.folder / "grant")
+
+    def _storm(self) -> None:
+        theme, rng = self._theme, self._rng
+        DELAYS.slow_share, DELAYS.slowest_s = rng.choice(theme.delays)
+        DELAYS.slow_worker = rng.choice(theme.slow_workers)
+        faults = Faults(self._cluster, self._layout, rng)
+        series = [self._series(faults, *it) for it in theme.series]
+        if self._mirror:
+            series.append(self._series(Faults(self._mirror, self._layout, rng), *theme.series[0]))
+        clients = [lambda: self._repeat(self._workload.step, theme.pause_s)] * CLIENTS
+        await_clients = _start("client", [*clients, lambda: self._repeat(self._watch_status, 3.0)])
+        _start("fault", series)()
+        self._is_calm = True
+        await_clients()
+        DELAYS.slow_share, DELAYS.slow_worker = 0.0, ""
+
+    def _series(self, faults: Faults, count: int, weights: Mapping[str, int]) -> Callable[[], None]:
+        def run() -> None:
+            for _ in range(count):
+                gevent.sleep(self._rng.uniform(0, 2 * self._theme.seconds / count))
+                faults.run(choose(weights, self._rng))
+
+        weights = some_of(weights, self._rng)
+        return run
+
+    def _repeat(self, step: Callable[[], None], pause_s: float) -> None:
+        while not self._is_calm:
+            step()
+            gevent.sleep(self._rng.uniform(0, 2 * pause_s))
+
+    def _watch_status(self) -> None:
+        for machine in self._cluster.running[:1]:
+            with contextlib.suppress(errors.P2pfsError):
+                self._checks.note_status(machine.ask("status"))
+
+
+def _start(name: str, calls: list[Callable[[], None]]) -> Callable[[], object]:
+    """Make each call in a process of its own. Return a function that waits for them."""
+    waits = [in_background(it, Process(f"{name}{number}", LOOP.kernel.host)) for number, it in enumerate(calls, 1)]
+    return lambda: [wait() for wait in waits]

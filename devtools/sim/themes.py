@@ -1,0 +1,118 @@
+"""The kinds of scenarios. A race needs its parts to meet, so most themes leave out all that it does not need."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple, TypeVar
+
+from devtools.sim.machines import LARGE, MIB
+
+T = TypeVar("T")
+
+
+class Layout(NamedTuple):
+    """What a seed begins with. Replicas and parity survive equally many lost disks, so a conversion keeps that."""
+
+    disks: tuple[int, ...]
+    """For each machine. With none, its blocks are on its system drive."""
+    leaves: int
+    losses: int
+    has_parity: bool = False
+    """Whether the code is the cluster's default."""
+    size_bytes: int = LARGE
+    """Of each disk."""
+
+    @property
+    def code(self) -> str:
+        """`K+M`."""
+        return f"{self.leaves}+{self.losses}"
+
+    @property
+    def options(self) -> dict[str, str]:
+        """The settings of all nodes. Every timer keeps its default."""
+        return {"cluster.replicas": str(self.losses + 1), "cluster.parity": self.code if self.has_parity else "off"}
+
+    def nodes_survived(self, machines: int) -> int:
+        """Return how many of this many machines a stripe survives."""
+        return self.losses // -(-(self.leaves + self.losses) // machines)
+
+    def __str__(self) -> str:
+        policy = f"parity {self.code}" if self.has_parity else f"{self.losses + 1} replicas, or {self.code}"
+        return f"machines with {', '.join(map(str, self.disks))} disks of {self.size_bytes // MIB} MiB, {policy}"
+
+
+class Theme(NamedTuple):
+    """Each mapping says how often something is chosen."""
+
+    name: str
+    layouts: Mapping[Layout, int]
+    actions: Mapping[str, int]
+    """Methods of `Workload`."""
+    series: Sequence[tuple[int, Mapping[str, int]]]
+    """They run at the same time. Each takes some steps, which are methods of `Faults`."""
+    seconds: float
+    """About how long a series takes, without the time that its faults last."""
+    pause_s: float
+    """The mean pause of a client."""
+    delays: Sequence[tuple[float, float]] = ((0, 0), (0.3, 0.05), (0.1, 1), (0.05, 8))
+    """Choices for `Delays.slow_share` and `Delays.slowest_s`."""
+    slow_workers: Sequence[str] = ("", "", "", "audit", "stripe-audit", "disks", "stripe-repair", "conversion")
+    """Choices for `Delays.slow_worker`."""
+    is_thorough: bool = False
+    """Whether the last check waits until all garbage is gone."""
+    has_mirror: bool = False
+
+    def choose_layout(self, rng: random.Random) -> Layout:
+        """Return one of its layouts, with parity in about half of those that have enough disks."""
+        layout = choose(self.layouts, rng)
+        can_code = sum(max(1, it) for it in layout.disks) >= layout.leaves + layout.losses
+        return layout._replace(has_parity=layout.has_parity or (can_code and rng.random() < 0.5))
+
+
+def choose(weights: Mapping[T, int], rng: random.Random) -> T:
+    """Return a random key."""
+    return rng.choices([*weights], [*weights.values()])[0]
+
+
+def some_of(weights: Mapping[T, int], rng: random.Random) -> dict[T, int]:
+    """Keep the first key and a random part of the others (Groce et al., "Swarm Testing", 2012)."""
+    return {it: weight for number, (it, weight) in enumerate(weights.items()) if not number or rng.random() < 0.65}
+
+
+_SMALL = 64 * MIB
+_ONE_MACHINE = {Layout((3,), 2, 1): 2, Layout((4,), 2, 1, size_bytes=_SMALL): 2, Layout((4,), 3, 1): 1,
+                Layout((4,), 2, 2, size_bytes=_SMALL): 1, Layout((2,), 2, 1): 1}
+_THREE = {Layout((0, 0, 0), 2, 1): 1, Layout((0, 0, 0), 2, 1, size_bytes=_SMALL): 1}
+_ANY = _ONE_MACHINE | {Layout((2, 2), 2, 1): 2, Layout((2, 0, 1), 2, 1, size_bytes=_SMALL): 1,
+                       Layout((2, 2, 2), 4, 2): 1, Layout((0, 0, 0, 0), 2, 1): 1} | dict.fromkeys(_THREE, 2)
+_ACTIONS = {"store": 10, "remove": 4, "restore": 1, "put": 6, "put_in_parts": 2, "copy": 1, "delete": 3, "convert": 4,
+            "read": 3, "collect": 1, "race": 6}
+_FAULTS = {"wait": 2, "crash": 3, "restart": 1, "pause": 2, "partition": 3, "fill_disk": 3, "pull_disk": 3,
+           "hang_disk": 1, "wrong_clock": 1}
+_CHANGES = {"add_disk": 2, "join": 3, "drain": 2, "lose_machine": 1, "drain_disk": 2, "lose_disk": 2}
+_RACY = (0.1, 3), (0.2, 1), (0.05, 8)
+
+THEMES = (
+    Theme("anything", _ANY, _ACTIONS, [(4, _FAULTS), (2, _FAULTS), (2, _CHANGES)], 20, 2, is_thorough=True),
+    Theme("growth", {Layout((2,), 2, 1): 2, Layout((3,), 2, 1): 1}, {"store": 5, "collect": 2, "convert": 1, "read": 1},
+          [(1, {"join": 1}), (1, {"add_disk": 1})], 4, 0.5, _RACY),
+    Theme("stripes", {Layout((0, 0, 0), 2, 1, True, _SMALL): 1, Layout((3,), 2, 1, True, _SMALL): 2},
+          {"revise": 1}, [(4, {"squeeze": 1})], 1, 0.5, ((0, 0),), ("stripe-audit", "stripe-audit", "audit")),
+    Theme("garbage", _ONE_MACHINE | dict.fromkeys(_THREE, 3),
+          {"store": 6, "collect": 4, "remove": 4, "put": 2, "delete": 2, "restore": 1},
+          [(3, {"wait_a_day": 1}), (2, {"partition": 3, "pause": 1, "pull_disk": 1, "crash": 1})], 12, 1, _RACY),
+    Theme("disks", _ONE_MACHINE, _ACTIONS, [(3, _FAULTS), (3, _CHANGES | {"join": 0})], 12, 1.5),
+    Theme("members", dict.fromkeys(_THREE, 2) | {Layout((0, 0, 0, 0), 2, 1): 1},
+          {"store": 5, "put": 2, "convert": 1, "remove": 1},
+          [(2, {"join": 2, "drain": 2, "lose_machine": 1}), (2, {"partition": 2, "crash": 1, "pause": 1})], 8, 1.5),
+    Theme("buckets", _THREE, {"race": 20, "put": 1, "put_in_parts": 1, "copy": 1, "delete": 1},
+          [(3, {"partition": 3, "crash": 2, "pause": 2, "wrong_clock": 1})], 5, 0.15),
+    Theme("mirror", {Layout((3,), 2, 1): 1}, _ACTIONS, [(3, _FAULTS)], 12, 1.5, has_mirror=True),
+)
+_TURNS = (0, 1, 2, 3, 4, 2, 5, 1, 2, 3, 0, 1, 2, 6, 4, 7)
+
+
+def theme_of(seed: int) -> Theme:
+    """Return the theme of a seed. Any 16 consecutive seeds have all."""
+    return THEMES[_TURNS[seed % len(_TURNS)]]

@@ -1,0 +1,132 @@
+"""The races that the invariants of docs/internals/REMOVAL.md prevent."""
+
+import gevent
+import pytest
+
+from devtools.sim.census import Losses
+from devtools.sim.cluster import MINUTE_S, pass_time, until
+from devtools.sim.gate import Gate
+from devtools.sim.loop import in_background
+from p2pfs.core.placement import Candidate, Placement
+from p2pfs.core.repair.removal import Hold, Proposal
+from tests.sim.nodes.clusters import leaves, promise, start, store, survival
+
+
+def copies(cluster):
+    return sum(len(it.blocks) for it in cluster.drives)
+
+
+def test_the_second_replica_of_a_running_store_stays_although_an_older_pin_wants_one(folder):
+    cluster, content = start(folder, [0, 0, 0]), leaves(4)
+    store(cluster[0], content, "old", replicas=1)
+    cluster.settle()
+    with Gate(cluster[0].services.replicated_catalog, "superseding") as pinning:
+        storing = in_background(lambda: store(cluster[0], content, "new"))
+        pinning.wait()
+        before = copies(cluster)
+        for machine in cluster:
+            machine.ask("audit", wait=True)
+        assert copies(cluster) == before
+    assert survival(cluster, storing().cid) == Losses(1, 1)
+
+
+def test_audit_reports_the_surplus_replicas_that_it_has_removed(folder):
+    cluster = start(folder, [0, 0])
+    promise(cluster, store(cluster[0], leaves(12)).cid)
+    cluster.settle()
+    cluster[0].services.audit.horizon.request = lambda: None  # so that they wait for the command
+    cluster.add_machine()
+    gevent.sleep(10)
+    before = len(cluster[0].system.blocks)
+    assert cluster[0].ask("audit", wait=True).given_up_blocks == before - len(cluster[0].system.blocks) > 0
+
+
+def test_a_drain_keeps_its_replicas_while_the_only_other_place_is_a_dead_member(folder):
+    cluster = start(folder, [0, 0, 0])
+    promise(cluster, store(cluster[0], leaves(8)).cid)
+    cluster.settle()
+    cluster[2].pause()
+    cluster[0].ask("drain", wait=False)
+    gevent.sleep(15)
+    pass_time(11 * MINUTE_S)
+    gevent.sleep(15)
+    progress = cluster[0].ask("drain", wait=False)
+    assert not progress.is_drained and "c to hold" in progress.waits_for
+    cluster[2].resume()
+    until(lambda: cluster[0].ask("drain", wait=False).is_drained, "it is drained")
+
+
+@pytest.mark.parametrize(("setting", "policy", "disks"), [("2", {}, 1), ("3", {}, 2), ("2", {"parity": "2+2"}, 2)])
+def test_second_copies_stay_until_a_new_member_has_its_own(folder, setting, policy, disks):
+    cluster = start(folder, [4], cluster__replicas=setting)
+    cids = [store(cluster[0], leaves(1)[:999], str(number), **policy).cid for number in range(8)]
+    cluster.settle()
+    for cid in cids:
+        promise(cluster, cid, disks, 0)
+    newcomer = cluster.add_machine(2)
+    with Gate(newcomer.services.audit.resync, "_fetch"):
+        gevent.sleep(30)
+    cluster.settle()
+    until(lambda: copies(cluster) == len(cids) * (disks + 1), "the surplus copies are gone")
+
+
+def test_a_disk_is_drained_although_a_new_member_takes_nothing(folder):
+    cluster = start(folder, [3])
+    promise(cluster, store(cluster[0], leaves(6)).cid, 1, 0)
+    with Gate(cluster.add_machine().services.audit.resync, "_fetch"):
+        gevent.sleep(5)
+        until(lambda: cluster[0].ask("drain_disk", str(next(iter(cluster[0].bays)))).mode == "drained", "it is drained")
+
+
+def test_blocks_that_wait_for_the_horizon_count_as_not_rebalanced(folder):
+    cluster = start(folder, [2])
+    promise(cluster, store(cluster[0], leaves(12)).cid, 1, 0)
+    cluster.settle()
+    manager = cluster[0].services.disk_manager
+    with Gate(cluster[0].services.audit.horizon, "advance") as advancing:
+        new = cluster.add_drive(cluster[0])
+        cluster[0].reload()
+        advancing.wait()
+        gevent.sleep(20)
+        assert manager.pending_shards and not new.blocks
+    until(lambda: not manager.pending_shards, "the blocks have moved", seconds=5)
+    assert new.blocks and copies(cluster) == 2 * 13
+
+
+def ready_to_hand_over(folder):
+    """Return two nodes with one leaf, each of which takes the other for its only owner, and a call that removes it."""
+    cluster, content = start(folder, [0, 0], cluster__replicas="1"), leaves(1)
+    cid = store(cluster[0], content).cid
+    promise(cluster, cid, 0, 0)
+    cluster.settle()
+    for machine, other in zip(cluster, cluster.machines[::-1], strict=True):
+        services = machine.services
+        machine.call(lambda it=services: it.local.put(cid.multihash, memoryview(content)))
+        machine.call(services.audit.horizon.advance)
+        services.cluster._placement = Placement([Candidate(other.services.cluster.id, 1, "")])
+
+    def remove(machine):
+        holds = machine.call(lambda: machine.services.audit.remover.remove([Proposal(cid.multihash)])).holds
+        return next(iter(holds.values()), None)
+
+    return cluster, remove
+
+
+@pytest.mark.parametrize("step", ["_find", "_confirm", "_discard"])
+def test_of_two_nodes_that_count_on_each_other_one_keeps_its_copy(folder, step):
+    cluster, remove = ready_to_hand_over(folder)
+    with Gate(cluster[0].services.audit.remover, step) as first:
+        removing = in_background(lambda: remove(cluster[0]))
+        first.wait()
+        holds = [remove(cluster[1])]
+    holds.append(removing())
+    assert holds.count(None) == copies(cluster) == 1
+
+
+def test_nothing_is_removed_by_a_view_of_an_older_generation(folder):
+    cluster, remove = ready_to_hand_over(folder)
+    with Gate(cluster[0].services.audit.remover, "_discard") as discarding:
+        removing = in_background(lambda: remove(cluster[0]))
+        discarding.wait()
+        cluster[0].services.cluster._placement = Placement([Candidate(cluster[0].services.cluster.id, 1, "")])
+    assert removing() is Hold.UNKNOWN and copies(cluster) == 2
