@@ -107,7 +107,7 @@ def main() -> int:
         if name and name not in known:
             sys.exit(f"{name} is none of {', '.join(known)}")
     if options["--prove"]:
-        return int(not min(prove(it, options, jobs) for it in options["SAFEGUARD"] or SAFEGUARDS))
+        return int(False in [prove(it, options, jobs) for it in options["SAFEGUARD"] or SAFEGUARDS])
     if options["--seed"]:
         seed = int(options["--seed"])
         return int(not report([(seed, start(seed, without, is_logged=True).wait())], without))

@@ -57,6 +57,10 @@ class Census:
                 for leaf in stripe.leaves:
                     self._stripes.setdefault(leaf, []).append(stripe)
 
+    def read(self, block: Multihash) -> bytes:
+        """Return a block's content, or nothing if no drive has it."""
+        return next((it.read(block) for it in self.drives if block in it.blocks), b"")
+
     def _stripes_in(self, map_block: Multihash) -> Iterator[Stripe]:
         for row in json.loads(self._small[map_block])["stripes"]:
             yield Stripe(map_block, _hashes(link for link, _ in row["leaves"]), _hashes(row["parity"]))

@@ -109,15 +109,12 @@ class Faults:
                 self._linger()
                 drive.ballast_bytes = 0
 
-    def _squeeze(self, machine: Machine) -> None:
-        """Keep all nodes short of space, which makes them hurry to remove copies, but leave room for stores."""
-        log.info("--- space is short")
+    def _hurry(self, machine: Machine) -> None:
+        """Have all nodes advance their horizons for a while, as they do when space is short. That is always safe."""
         for _ in range(5):
-            for drive in self._cluster.drives:
-                drive.ballast_bytes += drive.free_bytes - 2 * MIB - sum(drive.blocks.values()) // 5 - 400_000
+            for it in self._cluster.running:
+                it.process.spawn(it.services.audit.horizon.request)
             gevent.sleep(1)
-        for drive in self._cluster.drives:
-            drive.ballast_bytes = 0
 
     def _pull_disk(self, machine: Machine) -> None:
         if drive := self._any_disk(machine):

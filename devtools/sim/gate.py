@@ -15,13 +15,15 @@ class Gate:
     def __init__(self, target: object, method: str, is_after: bool = False) -> None:
         """With `is_after`, a call takes effect, and only its return is held back."""
         self._name, self._changed = method, Signal()
-        self._is_reached = self._is_open = False
+        self._is_open = False
+        self.arguments: tuple[Any, ...] | None = None
+        """Those of the last call that was held back."""
         setattr(target, method, self._wrap(getattr(target, method), is_after))
 
     def _wrap(self, call: Callable[..., Any], is_after: bool) -> Callable[..., Any]:
         def held(*args: Any, **options: Any) -> Any:
             result = call(*args, **options) if is_after else None
-            self._is_reached = True
+            self.arguments = args
             self._changed.notify()
             wait_for([self._changed], lambda: self._is_open)
             return result if is_after else call(*args, **options)
@@ -30,8 +32,12 @@ class Gate:
 
     def wait(self, seconds: float = 60.0) -> None:
         """Return once a call is being held back. Ends the run after `seconds`."""
-        if not wait_for([self._changed], lambda: self._is_reached, seconds):
+        if not self.is_reached_within(seconds):
             fail("ends", f"{self._name} was not called")
+
+    def is_reached_within(self, seconds: float) -> bool:
+        """Wait until a call is being held back, and return False if none is in time."""
+        return wait_for([self._changed], lambda: self.arguments is not None, seconds)
 
     def __enter__(self) -> Gate:
         return self

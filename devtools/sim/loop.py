@@ -16,6 +16,8 @@ from typing import Any, TypeVar
 import gevent
 import gevent.hub
 
+from devtools.sim.delays import DELAYS
+
 T = TypeVar("T")
 
 TICK_S = 2e-6
@@ -89,7 +91,7 @@ class Timer:
     def start(self, callback: Callable[..., object], *args: Any, update: bool = False) -> None:
         """Schedule the call for the current process."""
         self.callback, self.args, self.owner = callback, args, LOOP.process
-        LOOP.push(self, self._after)
+        LOOP.push(self, self._after and self._after + DELAYS.lateness_s(self._after))
 
     def fire_now(self) -> None:
         """Make it due, unless it was stopped."""

@@ -67,7 +67,7 @@ class Scenario:
     def _storm(self) -> None:
         theme, rng = self._theme, self._rng
         DELAYS.slow_share, DELAYS.slowest_s = rng.choice(theme.delays)
-        DELAYS.slow_worker = rng.choice(theme.slow_workers)
+        DELAYS.slow_worker, DELAYS.has_late_timers = rng.choice(theme.slow_workers), rng.random() < 0.8
         faults = Faults(self._cluster, self._layout, rng)
         series = [self._series(faults, *it) for it in theme.series]
         if self._mirror:

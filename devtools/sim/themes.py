@@ -76,8 +76,9 @@ def choose(weights: Mapping[T, int], rng: random.Random) -> T:
 
 
 def some_of(weights: Mapping[T, int], rng: random.Random) -> dict[T, int]:
-    """Keep the first key and a random part of the others (Groce et al., "Swarm Testing", 2012)."""
-    return {it: weight for number, (it, weight) in enumerate(weights.items()) if not number or rng.random() < 0.65}
+    """Keep the first key and a random part of the others (Groce et al., "Swarm Testing", 2012), or all of a few."""
+    is_few = len(weights) <= 4
+    return {it: weights[it] for number, it in enumerate(weights) if is_few or not number or rng.random() < 0.65}
 
 
 _SMALL = 64 * MIB
@@ -87,18 +88,18 @@ _THREE = {Layout((0, 0, 0), 2, 1): 1, Layout((0, 0, 0), 2, 1, size_bytes=_SMALL)
 _ANY = _ONE_MACHINE | {Layout((2, 2), 2, 1): 2, Layout((2, 0, 1), 2, 1, size_bytes=_SMALL): 1,
                        Layout((2, 2, 2), 4, 2): 1, Layout((0, 0, 0, 0), 2, 1): 1} | dict.fromkeys(_THREE, 2)
 _ACTIONS = {"store": 10, "remove": 4, "restore": 1, "put": 6, "put_in_parts": 2, "copy": 1, "delete": 3, "convert": 4,
-            "read": 3, "collect": 1, "race": 6}
+            "read": 3, "collect": 1, "race": 6, "recode": 1, "overtake": 1}
 _FAULTS = {"wait": 2, "crash": 3, "restart": 1, "pause": 2, "partition": 3, "fill_disk": 3, "pull_disk": 3,
-           "hang_disk": 1, "wrong_clock": 1}
+           "hang_disk": 1, "wrong_clock": 1, "hurry": 1}
 _CHANGES = {"add_disk": 2, "join": 3, "drain": 2, "lose_machine": 1, "drain_disk": 2, "lose_disk": 2}
 _RACY = (0.1, 3), (0.2, 1), (0.05, 8)
 
 THEMES = (
     Theme("anything", _ANY, _ACTIONS, [(4, _FAULTS), (2, _FAULTS), (2, _CHANGES)], 20, 2, is_thorough=True),
     Theme("growth", {Layout((2,), 2, 1): 2, Layout((3,), 2, 1): 1}, {"store": 5, "collect": 2, "convert": 1, "read": 1},
-          [(1, {"join": 1}), (1, {"add_disk": 1})], 4, 0.5, _RACY),
-    Theme("stripes", {Layout((0, 0, 0), 2, 1, True, _SMALL): 1, Layout((3,), 2, 1, True, _SMALL): 2},
-          {"revise": 1}, [(4, {"squeeze": 1})], 1, 0.5, ((0, 0),), ("stripe-audit", "stripe-audit", "audit")),
+          [(1, {"join": 1}), (1, {"add_disk": 1}), (2, {"hurry": 1})], 5, 0.5, ((0, 0), (1, 0.05)), ("",)),
+    Theme("stripes", {Layout((0, 0, 0), 2, 1, True): 1, Layout((3,), 2, 1, True): 1},
+          {"recode": 2, "overtake": 3, "collect": 1}, [(4, {"hurry": 1})], 0, 0.5, ((0, 0),), ("", "audit")),
     Theme("garbage", _ONE_MACHINE | dict.fromkeys(_THREE, 3),
           {"store": 6, "collect": 4, "remove": 4, "put": 2, "delete": 2, "restore": 1},
           [(3, {"wait_a_day": 1}), (2, {"partition": 3, "pause": 1, "pull_disk": 1, "crash": 1})], 12, 1, _RACY),

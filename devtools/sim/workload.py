@@ -17,6 +17,7 @@ from devtools.harness.key_clients import BUCKETS, KeyClients
 from devtools.harness.s3 import S3Response
 from devtools.sim.census import Losses
 from devtools.sim.cluster import Cluster
+from devtools.sim.gate import Gate
 from devtools.sim.machines import Machine
 from devtools.sim.promises import Promise
 from devtools.sim.runner import fail
@@ -145,18 +146,27 @@ class Workload:
         policy = self._policy() if self._rng.random() < 0.3 else {}
         self.store(machine, self._content(self._size()), name or "", **policy)
 
-    def _revise(self, machine: Machine) -> None:
-        """Store replicas, convert them or a copy to parity, and then store a version that shares one of the leaves."""
+    def _recode(self, machine: Machine) -> None:
+        """Store replicas, and then convert them, or store the same content with parity too."""
         rng, code = self._rng, self._layout.code
-        first, second, third = (rng.randbytes(LEAF_BYTES) for _ in range(3))
-        name = self.store(machine, first + second, replicas=self._layout.losses + 1)
-        if rng.random() < 0.7:
+        content = rng.randbytes(2 * LEAF_BYTES)
+        name = self.store(machine, content, replicas=self._layout.losses + 1)
+        gevent.sleep(rng.uniform(0, 3))
+        if rng.random() < 0.5:
             self._convert_to(machine, name, parity=code)
         else:
-            gevent.sleep(rng.uniform(0, 2))
-            self.store(machine, first + second, parity=code)
-        gevent.sleep(rng.uniform(0, 8))
-        self.store(machine, rng.choice([third + first, second + third]), parity=code)
+            self.store(machine, content, parity=code)
+
+    def _overtake(self, machine: Machine) -> None:
+        """Stop a node in the middle of a removal, and meanwhile store new content with the leaf that it removes."""
+        rng, census = self._rng, self._promises.census
+        with Gate(machine.services.audit.remover, rng.choice(["_read_view", "_confirm"]), is_after=True) as gate:
+            if gate.is_reached_within(3):
+                blocks = gate.arguments[0] if len(gate.arguments) == 1 else [it.block for it in gate.arguments[1]]
+                for leaf in [it for it in map(census.read, sorted(blocks)[:2]) if len(it) == LEAF_BYTES]:
+                    other = rng.randbytes(LEAF_BYTES)
+                    self.store(machine, rng.choice([leaf + other, other + leaf, other + leaf]), **self._policy())
+                gevent.sleep(rng.uniform(0, 5))
 
     def _remove(self, machine: Machine) -> None:
         if name := self._pick(self.items, is_object=False):
