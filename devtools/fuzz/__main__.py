@@ -13,119 +13,107 @@ from __future__ import annotations
 
 import argparse
 import json
+import multiprocessing
+import multiprocessing.connection
 import os
 import re
 import subprocess
 import sys
-import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import NamedTuple
 
-from devtools.fuzz.guided import HAS_ATHERIS
-from devtools.fuzz.harness import limits, try_measured
-from devtools.fuzz.targets import TARGETS
+from devtools.fuzz import guided
+from devtools.fuzz.harness import Target, limits, try_measured
 
 ROOT = Path(__file__).resolve().parents[2]
-SLICE_S = (8, 60)
+SLICE_S = (2, 60)
 """The minimum and maximum time for which one target is fuzzed before the next one."""
 INTERRUPTED = (72, 130)
 """The exit codes of libFuzzer and atheris after SIGINT."""
-STARTUP_GRACE_S = 120
+OVERRUN_S = 120
 """How long a process may overrun its time slice."""
 
 
-class SliceResult(NamedTuple):
-    """The result of fuzzing one target for one time slice."""
+class Slice:
+    """A process that fuzzes one target for some seconds. It is forked, because instrumenting the code takes long."""
 
-    target: str
-    inputs: int
-    seconds: float
-    coverage: str
-    corpus: str
-    crashes: list[Path]
-    """The inputs that violate an invariant."""
-    output: str
+    def __init__(self, target: Target, seconds: int, folder: Path) -> None:
+        folder.mkdir(parents=True, exist_ok=True)
+        self.target, self._log, self.begin = target, folder / "log", time.monotonic()
+        self.deadline = self.begin + seconds + OVERRUN_S
+        self.process = multiprocessing.get_context("fork").Process(target=self._run, args=(seconds, folder))
+        self.process.start()
 
+    def _run(self, seconds: int, folder: Path) -> None:
+        with self._log.open("w") as log:
+            for fd in (1, 2):
+                os.dup2(log.fileno(), fd)
+        guided.fuzz(self.target, seconds, folder)
 
-def run_slice(target: str, seconds: int, folder: Path) -> SliceResult:
-    """Fuzz one target in a subprocess."""
-    begin = time.monotonic()
-    command = [sys.executable, "-m", "devtools.fuzz.guided", target, str(seconds), str(folder)]
-    process = subprocess.run(
-        command, cwd=ROOT, capture_output=True, text=True, errors="replace", timeout=seconds + STARTUP_GRACE_S,
-        check=False,
-    )
-    text = process.stdout + process.stderr
-    coverage, corpus = (re.findall(r"cov: (\d+) ft: \d+ corp: (\d+)/", text) or [("?", "?")])[-1]
-    inputs = re.findall(r"stat::number_of_executed_units: +(\d+)", text) or re.findall(r"^#(\d+)\t", text, re.MULTILINE)
-    crashes = [Path(path) for path in re.findall(r"Test unit written to (.*/(?:crash|timeout|oom)-.+)", text)]
-    if process.returncode not in (0, *INTERRUPTED) and not crashes:
-        raise RuntimeError(f"{' '.join(command)} exited {process.returncode}:\n{text[-3000:]}")
-    return SliceResult(
-        target, int(inputs[-1]) if inputs else 0, time.monotonic() - begin, coverage, corpus, crashes, text
-    )
+    def finish(self) -> tuple[int, bool]:
+        """Print its result. Return the number of inputs, and whether one has broken the target."""
+        self.process.join()
+        name, text, code = self.target.name, self._log.read_text(errors="replace"), self.process.exitcode
+        coverage, corpus = (re.findall(r"cov: (\d+) ft: \d+ corp: (\d+)/", text) or [("?", "?")])[-1]
+        counts = re.findall(r"stat::number_of_executed_units: +(\d+)", text) or re.findall(r"(?m)^#(\d+)\t", text)
+        crashes = re.findall(r"Test unit written to (.*/(?:crash|timeout|oom)-.+)", text)
+        if code not in (0, *INTERRUPTED) and not crashes:
+            raise RuntimeError(f"fuzzing {name} ended with {code}:\n{text[-3000:]}")
+        inputs = int(counts[-1]) if counts else 0
+        rate = inputs / (time.monotonic() - self.begin)
+        print(f"{name:20} {inputs:>10,} inputs {rate:>8,.0f}/s   coverage {coverage:>5}   corpus {corpus:>5}")
+        for path in map(Path, crashes):
+            print(f"BROKEN: {path}\n{extract_traceback(text)}\nto see it again: {repro_command(name, path)}")
+        sys.stdout.flush()
+        return inputs, bool(crashes)
 
 
 class Campaign:
-    """Fuzzes the targets round-robin until the time is up, and collects the results."""
+    """Fuzzes the targets round-robin until the time is up, and each of them at least once."""
 
-    def __init__(self, names: list[str], seconds: float, jobs: int, folder: Path) -> None:
-        self.end = time.monotonic() + seconds
-        self.slice_s = int(min(SLICE_S[1], max(SLICE_S[0], seconds * jobs / len(names))))
-        self.broken: list[SliceResult] = []
-        self._jobs, self._folder = jobs, folder
-        self._lock = threading.Lock()
-        self.counts = self._load_counts()
-        self._queue = sorted(names, key=lambda name: self.counts.get(name, 0))
-
-    def _load_counts(self) -> dict[str, int]:
-        """Load the number of inputs that earlier runs tried for each target."""
-        path = self._folder / "counts.json"
-        return {name: int(count) for name, count in json.loads(path.read_text()).items()} if path.exists() else {}
+    def __init__(self, targets: list[Target], seconds: float, jobs: int, folder: Path) -> None:
+        self._end = time.monotonic() + seconds
+        self._slice_s = int(min(SLICE_S[1], max(SLICE_S[0], seconds * jobs / len(targets) - 1)))
+        self._jobs, self._folder, self._counts_file = jobs, folder, folder / "counts.json"
+        self.counts: dict[str, int] = json.loads(self._counts_file.read_text()) if self._counts_file.exists() else {}
+        """The number of inputs for each target, with those of earlier runs."""
+        self._queue = sorted(targets, key=lambda it: self.counts.get(it.name, 0))
+        self.tried: set[str] = set()
+        self.broken: list[str] = []
 
     def run(self) -> None:
         """Run until the time is up or every target has failed."""
-        self._folder.mkdir(parents=True, exist_ok=True)
-        with ThreadPoolExecutor(self._jobs) as pool:
-            workers = [pool.submit(self._work) for _ in range(self._jobs)]
-            try:
-                for worker in workers:
-                    worker.result()
-            finally:
-                self.end = 0.0  # after Ctrl-C or a worker's failure, the others stop at the end of their slice
-
-    def _work(self) -> None:
-        while True:
-            left_s = self.end - time.monotonic()
-            with self._lock:
-                if left_s < 1 or not self._queue:
+        running: list[Slice] = []
+        try:
+            while True:
+                while len(running) < self._jobs and (seconds := self._next_slice_s()):
+                    target = self._queue.pop(0)
+                    running.append(Slice(target, seconds, self._folder / target.name))
+                if not running:
                     return
-                name = self._queue.pop(0)
-            result = run_slice(name, max(1, int(min(self.slice_s, left_s))), self._folder / name)
-            with self._lock:
-                self._record(result)
+                wait_s = min(it.deadline for it in running) - time.monotonic()
+                if not (ended := multiprocessing.connection.wait([it.process.sentinel for it in running], wait_s)):
+                    raise TimeoutError(f"one of {', '.join(it.target.name for it in running)} hangs")
+                for done in [it for it in running if it.process.sentinel in ended]:
+                    running.remove(done)
+                    self._record(done.target, *done.finish())
+        finally:
+            for it in running:
+                it.process.kill()
 
-    def _record(self, result: SliceResult) -> None:
-        self.counts[result.target] = self.counts.get(result.target, 0) + result.inputs
-        (self._folder / "counts.json").write_text(json.dumps(self.counts, indent=1, sort_keys=True) + "\n")
-        if result.crashes:
-            self.broken.append(result)
+    def _next_slice_s(self) -> int:
+        if self._queue and self._queue[0].name not in self.tried:
+            return self._slice_s
+        return int(max(0, min(self._slice_s, self._end - time.monotonic()))) if self._queue else 0
+
+    def _record(self, target: Target, inputs: int, is_broken: bool) -> None:
+        self.tried.add(target.name)
+        self.counts[target.name] = self.counts.get(target.name, 0) + inputs
+        self._counts_file.write_text(json.dumps(self.counts, indent=1, sort_keys=True) + "\n")
+        if is_broken:
+            self.broken.append(target.name)
         else:
-            self._queue.append(result.target)
-        print(
-            f"{result.target:12} {result.inputs:>10,} inputs {result.inputs / result.seconds:>8,.0f}/s   coverage "
-            f"{result.coverage:>5}"
-            f"   corpus {result.corpus:>5}   {max(0.0, self.end - time.monotonic()) / 60:.1f} min left",
-            flush=True,
-        )
-        for path in result.crashes:
-            print(
-                f"BROKEN: {path}\n{extract_traceback(result.output)}\nto see it again: "
-                f"{repro_command(result.target, path)}",
-                flush=True,
-            )
+            self._queue.append(target)
 
 
 def extract_traceback(output: str) -> str:
@@ -139,22 +127,22 @@ def repro_command(target: str, path: Path) -> str:
     return f"{sys.executable} -m devtools.fuzz --try={path} {target}"
 
 
-def try_file(target: str, path: Path) -> None:
+def try_file(target: Target, path: Path) -> None:
     """Run one input and print the result. Raises if it violates an invariant."""
     with limits():
-        peak = try_measured(TARGETS[target], path.read_bytes())
-    print(f"{target}: {path} is parsed or refused as it should be; {peak:,} bytes of memory at most")
+        peak = try_measured(target, path.read_bytes())
+    print(f"{target.name}: {path} is parsed or refused as it should be; {peak:,} bytes of memory at most")
 
 
-def merge_corpus(names: list[str], folder: Path) -> None:
+def merge_corpus(targets: list[Target], folder: Path) -> None:
     """Add the inputs that increase coverage to the corpus in tests/."""
-    for name in names:
-        before = len(list(TARGETS[name].corpus.iterdir()))
+    for name, corpus in ((it.name, it.corpus) for it in targets):
+        before = len(list(corpus.iterdir()))
         subprocess.run(
-            [sys.executable, "-m", "devtools.fuzz.guided", name, "merge", str(folder / name)], cwd=ROOT, check=True,
+            [sys.executable, "-m", "devtools.fuzz.guided", name, str(folder / name)], cwd=ROOT, check=True,
             capture_output=True,
         )
-        print(f"{name}: {len(list(TARGETS[name].corpus.iterdir())) - before} inputs more in {TARGETS[name].corpus}")
+        print(f"{name}: {len(list(corpus.iterdir())) - before} inputs more in {corpus}")
 
 
 def main() -> int:
@@ -168,25 +156,28 @@ def main() -> int:
     parser.add_argument("--list", action="store_true")
     parser.add_argument("targets", nargs="*", metavar="TARGET")
     args = parser.parse_args()
-    names = args.targets or list(TARGETS)
-    if unknown := sorted(set(names) - set(TARGETS)):
-        parser.error(f"no such target: {', '.join(unknown)}; there are {', '.join(TARGETS)}")
+    known = guided.load_targets(is_instrumented=not (args.list or args.file or args.keep))
+    if unknown := sorted(set(args.targets) - set(known)):
+        parser.error(f"no such target: {', '.join(unknown)}; there are {', '.join(known)}")
+    targets = [known[it] for it in args.targets or known]
     if args.list:
-        print("\n".join(TARGETS))
+        print("\n".join(known))
     elif args.file:
-        try_file(names[0], args.file)
+        try_file(targets[0], args.file)
     elif args.keep:
-        merge_corpus(names, args.folder.resolve())
+        merge_corpus(targets, args.folder.resolve())
     else:
-        if not HAS_ATHERIS:
+        if not guided.HAS_ATHERIS:
             print("atheris is not installed: blind mutations of the corpus instead, without coverage", flush=True)
-        campaign = Campaign(names, args.minutes * 60, min(args.jobs, len(names)), args.folder.resolve())
+        campaign = Campaign(targets, args.minutes * 60, min(args.jobs, len(targets)), args.folder.resolve())
         try:
             campaign.run()
         except KeyboardInterrupt:
             print("interrupted")
-        total = sum(campaign.counts.values())
-        print(f"{total:,} inputs so far, with those of earlier runs; {len(campaign.broken)} targets broken")
+        print(
+            f"{len(campaign.tried)} of {len(targets)} targets fuzzed, {len(campaign.broken)} broken; "
+            f"{sum(campaign.counts.values()):,} inputs so far, with those of earlier runs"
+        )
         return 1 if campaign.broken else 0
     return 0
 

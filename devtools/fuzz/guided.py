@@ -1,10 +1,9 @@
-"""Fuzzes one target for some seconds in its own process, guided by coverage with atheris (libFuzzer for Python).
+"""Fuzzes one target in this process, guided by coverage with atheris (libFuzzer for Python).
 
-Usage: python -m devtools.fuzz.guided TARGET SECONDS FOLDER
+New inputs go to FOLDER/found. One that violates an invariant goes to FOLDER/crash-…, and the exit code is nonzero.
+Without atheris, the inputs are random mutations of the corpus.
 
-New inputs go to FOLDER/found. One that violates an invariant goes to FOLDER/crash-…, and the exit code is nonzero. If
-SECONDS is `merge`, the found inputs that increase coverage are added to the corpus in tests/. Without atheris, the
-inputs are random mutations of the corpus.
+`python -m devtools.fuzz.guided TARGET FOLDER` adds the found inputs that increase coverage to the corpus in tests/.
 """
 
 from __future__ import annotations
@@ -19,6 +18,7 @@ import shlex
 import sys
 import time
 import traceback
+from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any
@@ -57,7 +57,7 @@ def _command(target: Target, seconds: int, folder: Path) -> list[str]:
         options += [f"-max_total_time={seconds}", "-print_final_stats=1", str(found_dir), str(target.corpus)]
     else:
         options += ["-set_cover_merge=1", "-use_counters=0", str(target.corpus), str(found_dir)]
-    merge_command = shlex.join([sys.executable, "-m", "devtools.fuzz.guided", target.name, "merge", str(folder)])
+    merge_command = shlex.join([sys.executable, "-m", "devtools.fuzz.guided", target.name, str(folder)])
     return [merge_command, *options]
 
 
@@ -97,18 +97,21 @@ def mutate(target: Target, seconds: int, folder: Path) -> None:
     print(f"stat::number_of_executed_units: {count}", file=sys.stderr)
 
 
-def main() -> None:
-    """Run the command line."""
-    name, time_s, folder, *flags = sys.argv[1:]
+def fuzz(target: Target, seconds: int, folder: Path, flags: Sequence[str] = ()) -> None:
+    """Fuzz for this long, or with 0 merge what was found. This may end the process."""
     logging.disable()
-    with instrumented():
-        from devtools.fuzz.targets import TARGETS
     limit_memory()
-    target, seconds = TARGETS[name], 0 if time_s == "merge" else int(time_s)
     if HAS_ATHERIS:
-        search(target, seconds, Path(folder), flags)
+        search(target, seconds, folder, list(flags))
     else:
-        mutate(target, seconds, Path(folder))
+        mutate(target, seconds, folder)
+
+
+def load_targets(is_instrumented: bool) -> dict[str, Target]:
+    """Import the targets, and with them the code that they call."""
+    with instrumented() if is_instrumented else contextlib.nullcontext():
+        from devtools.fuzz.targets import TARGETS
+    return TARGETS
 
 
 def instrumented() -> AbstractContextManager[object]:
@@ -121,4 +124,4 @@ def instrumented() -> AbstractContextManager[object]:
 
 
 if __name__ == "__main__":
-    main()
+    fuzz(load_targets(is_instrumented=True)[sys.argv[1]], 0, Path(sys.argv[2]), sys.argv[3:])
