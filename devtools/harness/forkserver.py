@@ -149,6 +149,7 @@ def _server(command: str) -> tuple[socket.socket, threading.Lock]:
 
 def serve(command: str, control: socket.socket) -> NoReturn:
     """Fork a process for each request until the socket is closed."""
+    control.setblocking(True)  # gevent makes a pair that is not
     gc.disable()
     if command == "p2pfs-node":
         importlib.import_module("p2pfs.patched")
