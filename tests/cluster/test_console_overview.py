@@ -59,6 +59,9 @@ def fill(page: Page, objects: int, size: int) -> S3Client:
 
 
 def test_objects_alone_fill_a_node(page: Page) -> None:
+    page.node.stop()
+    page.node.options["storage.max_size"] = "180MiB"  # on smaller disks, chance may fill three to the last 2 MiB
+    page.node.start()
     page.open("", "read")
     page.wait_text("#headline", "nothing is stored yet")
     page.wait_text("#reasons", "any 2 disks, but not of this machine")
@@ -67,10 +70,10 @@ def test_objects_alone_fill_a_node(page: Page) -> None:
     s3 = fill(page, 1, MIB)
     page.wait_text("#headline", "full redundancy")
     assert Api(page.node).json("GET", "usage")["fits_bytes"] == page.node.json("df")[0]["fits"]
-    assert [s3("PUT", "/backups/large", os.urandom(27 * MIB)).status, s3("GET", "/backups/none").status] == [200, 404]
+    assert [s3("PUT", "/backups/large", os.urandom(54 * MIB)).status, s3("GET", "/backups/none").status] == [200, 404]
     page.wait_text("#headline", "nearly full")
     page.open("", "read")
-    page.wait_text("#totals", "Objects 2 Buckets 1 In buckets 28 MiB Pins 0 Nodes 1 Disks 4")
+    page.wait_text("#totals", "Objects 2 Buckets 1 In buckets 55 MiB Pins 0 Nodes 1 Disks 4")
     page.wait_text("#problems", "suggestion")
     assert page.text("#problems").count("nearly full") == 1
     page.wait_text("#errors", "0 server (5xx) 1 client (4xx)")

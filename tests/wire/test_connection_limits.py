@@ -135,12 +135,14 @@ def test_rate_limited_client_retries(
 
     monkeypatch.setattr(tls, "client_context_from_dir", with_option)
     monkeypatch.setattr(connection_limits, "HANDSHAKE_BURST", 2)
-    monkeypatch.setattr(connection_limits, "HANDSHAKES_PER_S", 2.0)  # slower than any machine
     before, client = refused("rate"), issue_tls_files(tmp_path / "client", role="read")
     folder = str(Path(client.key).parent)
-    for _ in range(5):
+    for rate in (2.0, 2.0, 2.0, 1.0, 0.5, 0.25, 0.125):  # until it is slower than this machine
+        monkeypatch.setattr(connection_limits, "HANDSHAKES_PER_S", rate)
         with contextlib.closing(Pool(node.address, folder)) as pool, pool.connection(Deadline(None)) as one:
             assert one.request("STATUS") == b"client"
+        if refused("rate") > before:
+            break
     assert refused("rate") > before
     monkeypatch.setattr(connection_limits, "HANDSHAKE_BURST", 0)
     with contextlib.closing(Pool(node.address, folder)) as pool:
