@@ -11,7 +11,7 @@ READY = .venv/.ready
 export PATH := $(CURDIR)/.peers/bin:$(PATH)
 SOURCES = p2pfs tests setup.py bin/p2pfs-node bin/p2pfs-cli devtools
 
-.PHONY: help venv bytecode demo test test-trouble check chaos fuzz bench bench-dedup bench-peers bench-scale deb image dist lint format reference clean
+.PHONY: help venv bytecode demo test test-trouble check sim chaos fuzz bench bench-dedup bench-peers bench-scale deb image dist lint format reference clean
 
 help:  ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' Makefile
@@ -65,6 +65,10 @@ bench-dedup: bytecode  ## stored bytes and time of version series, by chunker an
 # ARGS: make bench-peers ARGS='--jobs=put,get p2pfs minio'; --install gets missing programs from conda-forge
 bench-peers: bytecode  ## the same S3 jobs with p2pfs, MinIO, Garage and SeaweedFS, in one run (docs/internals/FIGURES.md)
 	$(BIN)/python -m devtools.competitors $(ARGS)
+
+# ARGS: make sim ARGS='--minutes=60'; make sim ARGS=--seed=7
+sim: $(READY)  ## whole clusters on a virtual clock, one for each seed (docs/internals/SIMULATION.md)
+	$(BIN)/python -m devtools.sim $(ARGS)
 
 # ARGS: make chaos ARGS='--minutes=30 --seed=7'
 chaos: $(READY)  ## seven nodes, users, S3 clients and seeded faults; every promise checked (docs/internals/TESTING.md)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import functools
 import graphlib
+import re
 import subprocess
 import sys
 from collections import Counter
@@ -200,6 +201,17 @@ def test_no_modules_import_each_other() -> None:
         graphlib.TopologicalSorter(uses).prepare()
     except graphlib.CycleError as error:
         pytest.fail("these import each other, so that none can be read alone: " + " <- ".join(error.args[1]))
+
+
+def test_only_the_remover_and_rollbacks_discard_blocks() -> None:
+    callers = {
+        str(path.relative_to(PACKAGE)) for path, layer in modules() if layer == "node"
+        if re.search(r"\b(store|local|_local|_several|it)\.(discard|discard_from|delete)\b", path.read_text())
+    }
+    rollbacks = {"node/transfer/replicate.py", "node/transfer/local_store.py", "node/handlers/peers/blocks.py"}
+    assert callers == {"node/repair/remover.py", *rollbacks}, "propose it to the remover (docs/internals/REMOVAL.md)"
+    planners = [PACKAGE / "store/disks" / f"{it}.py" for it in ("rebalance", "stripe_disks", "disk_copies")]
+    assert not [it for it in planners if re.search(r"\.(discard|delete)", it.read_text())]
 
 
 def test_core_is_pure() -> None:

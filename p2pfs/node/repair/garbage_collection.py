@@ -1,7 +1,7 @@
 """Garbage collection: finds the blocks that no pin references, and checks that this node knows of all pins.
 
 A block is deleted if it was not written or renewed for `gc_grace`, a walk of all pins did not reach it, and it is still
-not live after a catalog sync with every member. docs/internals/COPIES.md explains why this is safe.
+not live after a catalog sync with every member. docs/internals/REMOVAL.md explains why this is safe.
 """
 
 from __future__ import annotations
