@@ -1,4 +1,4 @@
-"""Turns a bucket's section of an `apply` file into its fields, with the parsers and checks of the S3 gateway."""
+"""Turns a bucket's section of an `apply` file into its fields, with the same parsers and checks as S3."""
 
 from __future__ import annotations
 
@@ -12,20 +12,22 @@ from p2pfs.core.buckets.encryption import SSE_KMS, SSE_S3
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.buckets.transactions import write_bucket
 from p2pfs.core.protocol.declarations import DOCUMENTS, NONE
-from p2pfs.gateway.api import bucket_losses, cors_json, lifecycle_rules
-from p2pfs.gateway.api.bucket_details import public_policy
-from p2pfs.gateway.api.s3api_json import Fields, parse_json, to_xml
-from p2pfs.gateway.buckets import checks, default_encryption
-from p2pfs.gateway.buckets.backend import BUCKET_TTL_S
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3 import lifecycle_xml, object_lock_xml
-from p2pfs.gateway.s3.auth import policies, public_access
-from p2pfs.gateway.s3.handlers import notifications
-from p2pfs.gateway.s3.website_config import read_website
-from p2pfs.gateway.s3.xml_documents import MAX_BUCKET_TAGS, document, read_tagging
+from p2pfs.s3_formats import (
+    bucket_losses,
+    checks,
+    cors_json,
+    encryption_config,
+    lifecycle_rules,
+    lifecycle_xml,
+    notification_xml,
+    object_lock_xml,
+)
+from p2pfs.s3_formats.access import policies, public_access
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.s3api_json import Fields, parse_json, to_xml
+from p2pfs.s3_formats.website_config import read_website
+from p2pfs.s3_formats.xml_documents import MAX_BUCKET_TAGS, document, read_tagging
 
-CACHED_S = BUCKET_TTL_S
-"""How long gateways may go on with a bucket's earlier settings."""
 _ON, _OFF = ("on", "yes", "true", "enabled"), ("off", "no", "false", "disabled", "suspended", NONE)
 _RETENTION = re.compile(r"(governance|compliance)\s+([0-9]{1,6}) ?(d|days?|y|years?)")
 
@@ -81,14 +83,14 @@ class DeclaredBucket:
         replaced = ("sse", "key", "key_id", *["bucket_key"] * (word in _OFF))
         setting = {name: it for name, it in self.bucket.encryption.items() if name not in replaced}
         if word not in _OFF:
-            setting |= default_encryption.new_default(*((SSE_S3, "") if word in _ON else (SSE_KMS, text)))
+            setting |= encryption_config.new_default(*((SSE_S3, "") if word in _ON else (SSE_KMS, text)))
         return {"encryption": setting}
 
     def _policy(self, text: str) -> Fields:
         if text == NONE:
             return {"policy": ""}
         if text.lower() == "public":
-            text = public_policy(self.bucket.name)
+            text = public_access.public_policy(self.bucket.name)
         if text != self.bucket.policy:  # an earlier version may have accepted what is refused now
             parse_json(text, "public, none")
             policies.validate(text, self.bucket.name, self._role_of)
@@ -101,10 +103,10 @@ class DeclaredBucket:
         for number, rule in enumerate(listed, 1):  # S3's random ID would differ each time
             if isinstance(rule, dict) and not str(rule.get("Id") or "").strip():
                 rule["Id"] = f"rule-{number}"
-        rules = notifications.read_rules(to_xml("NotificationConfiguration", given))
+        rules = notification_xml.read_rules(to_xml("NotificationConfiguration", given))
         if unknown := [it.target for it in rules if it.target not in self._webhooks]:
             raise errors.UsageError(f"this node has no webhook {unknown[0]} in [s3] webhooks")
-        return notifications.bucket_fields(rules)
+        return notification_xml.bucket_fields(rules)
 
 
 def warnings(old: BucketInfo, new: BucketInfo, changed: Collection[str]) -> Iterator[str]:

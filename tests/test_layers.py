@@ -59,13 +59,13 @@ LAYERS = {
     "local_tree": Layer(LEAVES | {"core"}, "local_tree walks local files, with or without a node"),
     "compute_cid": Layer(LEAVES | {"core", "local_tree"}, "compute_cid needs no node"),
     "crypt": Layer({"errors", "core", "crypt"}, "crypt is formats and keys: bytes in, bytes out"),
-    "s3_source": Layer({"errors", "core", "gateway", "s3_source"},
-                       "s3_source reads another server with the gateway's parsers, and knows nothing of a node"),
-    "declared_buckets": Layer({"errors", "units", "core", "gateway"},
-                              "declared_buckets reads settings with the gateway's parsers, and knows no node"),
+    "s3_formats": Layer({"errors", "core", "s3_formats"},
+                        "s3_formats serves the node and the gateway, and knows neither"),
+    "s3_source": Layer({"errors", "core", "s3_formats", "s3_source"}, "s3_source knows nothing of a node"),
+    "declared_buckets": Layer({"errors", "units", "core", "s3_formats"}, "declared_buckets knows no node"),
     "node": Layer(
-        LEAVES | {"core", "crypt", "store", "net", "green", "batcher", "pacing", "node", "local_tree", "s3_source",
-                  "declared_buckets"},
+        LEAVES | {"core", "crypt", "store", "net", "green", "batcher", "pacing", "node", "local_tree", "s3_formats",
+                  "s3_source", "declared_buckets"},
         "nothing imports the tops",
     ),
     "client": Layer({"errors", "units", "ini", "sparse", "version", "core", "crypt", "net", "client", "local_tree",
@@ -78,7 +78,7 @@ LAYERS = {
     "daemon": Layer(LEAVES | {"core", "green", "node", "setup", "logs", "systemd"},
                     "daemon runs a node, and nothing imports it"),
     "gateway": Layer({"errors", "units", "config", "core", "client", "crypt", "net", "green", "batcher", "logs",
-                      "metrics", "pacing", "terminal", "gateway"},
+                      "metrics", "pacing", "terminal", "s3_formats", "gateway"},
                      "the gateway serves HTTP and is a client of the node: it knows no block store and no member"),
     "doors": Layer({"gateway"}, "doors only forwards to the gateway, for running nodes of older versions"),
     "__init__": Layer({"client", "core", "errors", "version"}, "the package offers the client and patches nothing"),
@@ -96,7 +96,7 @@ ORDER = {
     "< api < client",
     "gateway": "http < common < buckets oidc < ipfs s3 < files website < api web < share "
     "< anonymous_access key_access < router < main",
-    "gateway/s3": "signing xml_documents < request < auth < handlers < operations < routing sts < application",
+    "gateway/s3": "signing < request < auth < handlers < operations < routing sts < application",
 }
 """The order within each package, lowest first. A part may import only those to the left of its `<`."""
 

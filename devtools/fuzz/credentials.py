@@ -13,7 +13,7 @@ from p2pfs.config.value_types import Kind
 from p2pfs.core.auth import sessions, tokens
 from p2pfs.core.auth.principal import subject_name, user_name
 from p2pfs.gateway.s3 import sts
-from p2pfs.gateway.s3.auth import policies
+from p2pfs.s3_formats.access import policies
 
 KEY = bytes(32)
 CLAIMS = sessions.Claims("s3", "k" * 128, 2**32, user_name("ü" * 200), "0" * 16)

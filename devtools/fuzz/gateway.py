@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.gateway.api import cors_json, json_body, lifecycle_rules
+from p2pfs.gateway.api import json_body
 from p2pfs.gateway.common import file_names, file_response
 from p2pfs.gateway.files.cursors import decode_cursor
 from p2pfs.gateway.http import conditional, proxies
@@ -17,6 +17,7 @@ from p2pfs.gateway.ipfs import content_path, format_negotiation
 from p2pfs.gateway.ipfs.content_path import ContentPath
 from p2pfs.gateway.ipfs.entity_bytes import EntityBytes
 from p2pfs.pacing.receiving import Inflow
+from p2pfs.s3_formats import cors_json, lifecycle_rules
 
 SIZE = 1000
 """The size of the file that ranges refer to."""

@@ -8,20 +8,20 @@ from datetime import UTC, datetime
 
 from devtools.harness.arrived_body import ArrivedBody
 from p2pfs.gateway.buckets import sse
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3 import (
-    addressing,
-    form_parser,
-    inputs,
+from p2pfs.gateway.s3 import addressing, form_parser, inputs, signing
+from p2pfs.gateway.s3.handlers import copy_object, post_object
+from p2pfs.gateway.s3.payload import Payload, take_arrived
+from p2pfs.s3_formats import (
+    cors_xml,
+    encryption_config,
     lifecycle_xml,
+    notification_xml,
     object_lock_xml,
-    signing,
     xml_documents,
 )
-from p2pfs.gateway.s3.auth import policies
-from p2pfs.gateway.s3.handlers import bucket_encryption, copy_object, cors, notifications, post_object
-from p2pfs.gateway.s3.payload import Payload, take_arrived
-from p2pfs.gateway.s3.website_config import read_website
+from p2pfs.s3_formats.access import policies
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.website_config import read_website
 
 NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
 KEY = signing.SigningKey(b"key", "20260102T030405Z", "20260102/p2pfs/s3/aws4_request", "0" * 64)
@@ -33,9 +33,9 @@ READERS: dict[bytes, Callable[[bytes], object]] = {
     b"<Versioning": xml_documents.read_versioning,
     b"<Tagging": xml_documents.read_tagging,
     b"<Lifecycle": lifecycle_xml.read_rules,
-    b"<ServerSide": bucket_encryption.from_xml,
-    b"<CORS": cors.read_rules,
-    b"<Notification": notifications.read_rules,
+    b"<ServerSide": encryption_config.from_xml,
+    b"<CORS": cors_xml.read_rules,
+    b"<Notification": notification_xml.read_rules,
     b"<Website": read_website,
     b"<ObjectLock": object_lock_xml.read_configuration,
     b"<Retention": lambda body: object_lock_xml.read_retention(body, 0),

@@ -8,7 +8,7 @@ from typing import cast
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.meta.ledger import Row
 from p2pfs.core.mirror.source_rows import checked
-from p2pfs.gateway.s3.auth import policies
+from p2pfs.s3_formats.access import policies
 from p2pfs.s3_source.bucket_settings import read_bucket
 from p2pfs.s3_source.listing import Keys, list_keys
 from p2pfs.s3_source.minio_totals import Total

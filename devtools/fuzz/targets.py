@@ -47,13 +47,13 @@ from p2pfs.core.swim.member import Member
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.crypt.links import MAX_CHARS
 from p2pfs.errors import Malformed, ProtocolError, UsageError
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.net import certificates, pem
 from p2pfs.node.handlers.admin.ledger import ConflictsRequest
 from p2pfs.node.handlers.requests import OPTIONS
 from p2pfs.node.members.handshake import parse_hello
 from p2pfs.node.meta.replicated_catalog import PinResponse
 from p2pfs.node.status.health import NodeHealth
+from p2pfs.s3_formats.error_codes import S3Error
 from p2pfs.s3_source.minio_totals import parse_totals
 from p2pfs.s3_source.server import UNREADABLE
 from p2pfs.setup.join_request import parse_join_response

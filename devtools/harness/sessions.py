@@ -12,8 +12,8 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from devtools.harness.s3 import ACCESS, SECRET, S3Client, S3Response, send
-from p2pfs.gateway.s3.auth.policies import ARN
 from p2pfs.gateway.s3.signing import UNSIGNED_PAYLOAD
+from p2pfs.s3_formats.access.policies import ARN
 
 
 class Caller(S3Client):

@@ -22,9 +22,9 @@ from p2pfs.core.meta.ledger import RowKey
 from p2pfs.core.problems import OBJECTS_FOLLOW
 from p2pfs.gateway.common.caller_node import CallerNode, Checks
 from p2pfs.gateway.common.node_client import NodeClient, Resolved
-from p2pfs.gateway.s3.auth import policies
-from p2pfs.gateway.s3.auth.policy_conditions import Value, tag_value
 from p2pfs.gateway.s3.auth.policy_context import HEADER_KEYS, decide_for, global_value
+from p2pfs.s3_formats.access import policies
+from p2pfs.s3_formats.access.policy_conditions import Value, tag_value
 
 
 class AnonymousChecks(Checks):

@@ -10,7 +10,6 @@ from p2pfs import errors
 from p2pfs.core.auth.principal import Principal
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.common.authentication import token_of
 from p2pfs.gateway.common.caller_node import Checks
 from p2pfs.gateway.common.credentials import Credentials
@@ -21,6 +20,7 @@ from p2pfs.gateway.s3.auth.key_limits import UPLOAD_INPUTS
 from p2pfs.gateway.s3.auth.policy_context import HEADER_KEYS
 from p2pfs.gateway.s3.operations import OPERATIONS
 from p2pfs.gateway.s3.request import S3Request
+from p2pfs.s3_formats.error_codes import S3Error
 
 _RIGHTS = {it.action: it.right for it in sorted(OPERATIONS, key=lambda it: it.right.value)}
 """The highest right that an operation with each action needs."""

@@ -11,13 +11,12 @@ from xml.etree.ElementTree import Element, tostring
 from p2pfs.core.buckets import lifecycle
 from p2pfs.core.buckets.encryption import SSE_S3
 from p2pfs.core.buckets.rows import BucketInfo, dump_value
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3 import lifecycle_xml, object_lock_xml
-from p2pfs.gateway.s3.auth import policies
-from p2pfs.gateway.s3.handlers import bucket_encryption, cors
-from p2pfs.gateway.s3.handlers.access_control import BLOCK_SETTINGS, read_ownership
-from p2pfs.gateway.s3.website_config import read_website
-from p2pfs.gateway.s3.xml_documents import MAX_BUCKET_TAGS, flag_at, read, read_tagging, read_versioning, value_at
+from p2pfs.s3_formats import cors_xml, encryption_config, lifecycle_xml, object_lock_xml
+from p2pfs.s3_formats.access import policies
+from p2pfs.s3_formats.access.public_access import BLOCK_SETTINGS, read_ownership
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.website_config import read_website
+from p2pfs.s3_formats.xml_documents import MAX_BUCKET_TAGS, flag_at, read, read_tagging, read_versioning, value_at
 from p2pfs.s3_source.omissions import Omissions
 from p2pfs.s3_source.server import UNREADABLE, Failed, Server
 
@@ -96,7 +95,7 @@ class Translator:
             "versioning": ("versioning", self.versioning), "object-lock": ("lock", object_lock_xml.read_configuration),
             "encryption": ("encryption", self.encryption), "policy": ("policy", self.policy),
             "publicAccessBlock": ("block", _block), "ownershipControls": ("ownership", _ownership),
-            "lifecycle": ("lifecycle", self.lifecycle), "cors": ("cors", self._optional("CORS", cors.read_rules)),
+            "lifecycle": ("lifecycle", self.lifecycle), "cors": ("cors", self._optional("CORS", cors_xml.read_rules)),
             "tagging": ("tags", self._optional("tags", lambda it: read_tagging(it, MAX_BUCKET_TAGS))),
             "website": ("website", self._optional("website", read_website)),
         }
@@ -122,9 +121,9 @@ class Translator:
     def encryption(self, body: bytes) -> dict[str, Any]:
         """Return the default encryption. An unsupported one must not end as none."""
         try:
-            return bucket_encryption.from_xml(body)
+            return encryption_config.from_xml(body)
         except S3Error as error:
-            if not len(read(body, bucket_encryption.ROOT)):
+            if not len(read(body, encryption_config.ROOT)):
                 return {}
             self.omitted.append(("default encryptions, replaced by SSE-S3", f"({error.message})"))
             return {"sse": SSE_S3}

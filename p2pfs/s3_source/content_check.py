@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 from p2pfs.core.buckets.encryption import SSE_S3
 from p2pfs.core.checksums import Hash
-from p2pfs.gateway.buckets import sse
-from p2pfs.gateway.s3.checksums import ALGORITHMS, COMPOSITE, FULL_OBJECT, TYPE, encode
-from p2pfs.gateway.s3.xml_documents import MAX_PARTS
+from p2pfs.s3_formats import encryption_config
+from p2pfs.s3_formats.checksums import ALGORITHMS, COMPOSITE, FULL_OBJECT, TYPE, encode
+from p2pfs.s3_formats.xml_documents import MAX_PARTS
 from p2pfs.s3_source.listing import Version
 from p2pfs.s3_source.server import Failed, Strings
 
@@ -40,10 +40,10 @@ class ContentCheck:
         """`part_sizes(count)` is empty if the server does not tell them."""
         self._claims: dict[str, tuple[str, list[Hash]]] = {}
         """By name: the digest in base64, and the hashes of which one must have it."""
-        if (etag := _MD5_ETAG.fullmatch(version.etag)) and headers.get(sse.ALGORITHM, "") in ("", SSE_S3):
+        if (etag := _MD5_ETAG.fullmatch(version.etag)) and headers.get(encryption_config.ALGORITHM, "") in ("", SSE_S3):
             if not etag[2]:
                 self._claims["ETag"] = encode(bytes.fromhex(etag[1])), [ALGORITHMS["MD5"].new()]
-            elif not headers.get(sse.ALGORITHM) and (sizes := part_sizes(part_count(version))):
+            elif not headers.get(encryption_config.ALGORITHM) and (sizes := part_sizes(part_count(version))):
                 self._claims["ETag"] = encode(bytes.fromhex(etag[1])), [_Composite(ALGORITHMS["MD5"].new, sizes)]
         for name, match in _checksums(headers).items():
             algorithm, count = ALGORITHMS[name], int(match[2] or part_count(version))

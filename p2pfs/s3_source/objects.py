@@ -11,12 +11,10 @@ from p2pfs import errors
 from p2pfs.core.buckets.encryption import SSE_KMS, SSE_S3
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.master_keys.wrapping import key_name
-from p2pfs.gateway.buckets import sse
-from p2pfs.gateway.buckets.header_text import META, check_value
-from p2pfs.gateway.s3 import object_lock_xml
-from p2pfs.gateway.s3.handlers.put_object import STORAGE_CLASS, STORAGE_CLASSES, STORED_HEADERS
-from p2pfs.gateway.s3.website_config import redirect_header
-from p2pfs.gateway.s3.xml_documents import read_tagging, unquote_etag
+from p2pfs.s3_formats import encryption_config, object_lock_xml
+from p2pfs.s3_formats.header_text import META, STORAGE_CLASS, STORAGE_CLASSES, STORED_HEADERS, check_value
+from p2pfs.s3_formats.website_config import redirect_header
+from p2pfs.s3_formats.xml_documents import read_tagging, unquote_etag
 from p2pfs.s3_source.bucket_settings import NOT_CONFIGURED, has_grants
 from p2pfs.s3_source.content_check import stored_checksums
 from p2pfs.s3_source.listing import Keys, Version, list_keys
@@ -213,10 +211,10 @@ def _content_range(headers: Strings) -> re.Match[str] | None:
 
 
 def _encryption(headers: Strings) -> dict[str, str]:
-    if not (algorithm := headers.get(sse.ALGORITHM)):
+    if not (algorithm := headers.get(encryption_config.ALGORITHM)):
         return {}
     if algorithm == SSE_S3:
         return {"sse": SSE_S3}
     with contextlib.suppress(errors.UsageError):
-        return {"sse": SSE_KMS, "key": key_name(headers.get(sse.KEY_ID, ""))}
+        return {"sse": SSE_KMS, "key": key_name(headers.get(encryption_config.KEY_ID, ""))}
     return {"sse": SSE_KMS}

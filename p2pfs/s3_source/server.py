@@ -18,8 +18,8 @@ from urllib.parse import quote, urlencode, urlsplit
 from xml.etree.ElementTree import Element
 
 from p2pfs import errors
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.xml_documents import MAX_BYTES, read, value_at
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.xml_documents import MAX_BYTES, read, value_at
 from p2pfs.s3_source.back_off import (
     MAX_BACK_OFF_S,
     THROTTLED_BASE_S,

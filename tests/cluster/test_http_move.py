@@ -13,10 +13,10 @@ from devtools.harness.webhook import rules_document
 from p2pfs import errors
 from p2pfs.core.buckets.read_only import claim_key
 from p2pfs.core.buckets.rows import Object
-from p2pfs.gateway.api.bucket_details import public_policy
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files.move import FILES_PER_REQUEST
+from p2pfs.s3_formats.access.public_access import public_policy
 from tests.cluster import buckets
 from tests.cluster.test_http_files import tar_of, top  # noqa: F401 - a fixture
 from tests.cluster.test_key_login import Site, policy, pytestmark, site  # noqa: F401 - a fixture and a mark

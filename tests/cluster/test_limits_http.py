@@ -28,10 +28,11 @@ from p2pfs.gateway.api.content_routes import MAX_PINS
 from p2pfs.gateway.common import file_response, tar_upload
 from p2pfs.gateway.http import parser, server
 from p2pfs.gateway.ipfs import listing
-from p2pfs.gateway.s3 import paging, xml_documents
-from p2pfs.gateway.s3.auth import policies
+from p2pfs.gateway.s3 import paging
 from p2pfs.gateway.s3.handlers import put_object
 from p2pfs.pacing import receiving
+from p2pfs.s3_formats import xml_documents
+from p2pfs.s3_formats.access import policies
 from tests.cluster.buckets import rows, serving
 
 DATA = random.Random(1).randbytes(300_000)

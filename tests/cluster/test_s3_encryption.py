@@ -22,10 +22,9 @@ from devtools.harness.s3 import S3Client, S3Response
 from p2pfs.core.buckets.rows import MAX_PLAIN_PARTS, PART
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.buckets.sse import ALGORITHM, BUCKET_KEY, CONTEXT, KEY_ID
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.s3.handlers.bucket_encryption import ROOT
+from p2pfs.s3_formats.encryption_config import ALGORITHM, BUCKET_KEY, CONTEXT, KEY_ID, ROOT
+from p2pfs.s3_formats.error_codes import S3Error
 from tests.unit.gateway.buckets.test_sse_c import FULL, MIB
 from tests.unit.gateway.buckets.test_sse_c import headers as customer_headers
 

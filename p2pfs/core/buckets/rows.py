@@ -25,6 +25,8 @@ VERSION_KINDS = (OBJECT, VERSION)
 PARITY = "parity"
 """The kind of the row with a bucket's parity setting, `K+M` or `off`. A bucket without one has DEFAULT_PARITY."""
 DEFAULT_PARITY = "default"
+BUCKET_TTL_S = 1.5
+"""How long a gateway may go on with a bucket's earlier settings, counted from the start of its read."""
 MAX_PLAIN_PARTS = 700
 """Up to this many part sizes are stored individually."""
 MAX_PART_SUMS = 2000
@@ -126,15 +128,15 @@ class BucketInfo(_Record):
     quota: int = 0
     """The size limit in bytes, or 0 for no limit."""
     acl: str = ""
-    """The canned ACL (`gateway/s3/auth/acls.py`), or empty if the bucket is private."""
+    """The canned ACL (`s3_formats/access/acls.py`), or empty if the bucket is private."""
     policy: str = ""
-    """The bucket policy as it was submitted (`gateway/s3/auth/policies.py`)."""
+    """The bucket policy as it was submitted (`s3_formats/access/policies.py`)."""
     block: dict[str, bool] = field(default_factory=dict)
     """The public access block settings."""
     ownership: str = ""
     """The ObjectOwnership setting."""
     cors: list[dict[str, Any]] = field(default_factory=list)
-    """The CORS rules (`gateway/s3/handlers/cors.py`)."""
+    """The CORS rules (`s3_formats/cors_xml.py`)."""
     lock: dict[str, Any] = field(default_factory=dict)
     """The Object Lock configuration (`core/buckets/object_lock.py`), or empty if Object Lock is off."""
     encryption: dict[str, Any] = field(default_factory=dict)

@@ -10,9 +10,9 @@ from p2pfs.core.buckets.encryption import SSE_KMS
 from p2pfs.core.buckets.rows import DEFAULT_PARITY, OBJECT, PART, UPLOAD, VERSION, BucketInfo, parity_row_key
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.core.redundancy import Redundancy
-from p2pfs.gateway.api.lifecycle_rules import LifecycleRule, from_stored
 from p2pfs.gateway.common.request_context import RequestContext
-from p2pfs.gateway.s3.auth import public_access
+from p2pfs.s3_formats.access import public_access
+from p2pfs.s3_formats.lifecycle_rules import LifecycleRule, from_stored
 
 
 class BucketLock(NamedTuple):
@@ -86,17 +86,9 @@ class BucketDetails(NamedTuple):
     """The number of CORS rules; null if the caller may not read them."""
 
 
-def public_policy(bucket: str) -> str:
-    """Return the policy of a public bucket: anyone may get its objects, but not list them."""
-    return json.dumps({"Version": "2012-10-17", "Statement": [{
-        "Sid": "PublicRead", "Effect": "Allow", "Principal": "*", "Action": "s3:GetObject",
-        "Resource": f"arn:aws:s3:::{bucket}/*",
-    }]})
-
-
 def access_of(bucket: BucketInfo) -> str:
     """Return `private`, `public` or `custom`."""
-    if bucket.acl or bucket.policy not in ("", public_policy(bucket.name)):
+    if bucket.acl or bucket.policy not in ("", public_access.public_policy(bucket.name)):
         return "custom"
     return "public" if bucket.policy else "private"
 

@@ -11,26 +11,19 @@ from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.buckets.transactions import write_bucket
 from p2pfs.core.features import Feature, require
-from p2pfs.gateway.api import bucket_losses, cors_json, lifecycle_rules
-from p2pfs.gateway.api.bucket_details import (
-    BucketDetails,
-    BucketEncryption,
-    BucketLock,
-    access_of,
-    describe,
-    public_policy,
-)
-from p2pfs.gateway.api.lifecycle_rules import LifecycleRule
+from p2pfs.gateway.api.bucket_details import BucketDetails, BucketEncryption, BucketLock, access_of, describe
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
-from p2pfs.gateway.buckets import checks, default_encryption
+from p2pfs.gateway.buckets import default_encryption
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.buckets.checks import check_bucket_name
 from p2pfs.gateway.files.revisions import check_revision, revision_of
-from p2pfs.gateway.s3 import object_lock_xml
-from p2pfs.gateway.s3.auth import public_access
-from p2pfs.gateway.s3.auth.policy_actions import LISTINGS
 from p2pfs.gateway.s3.handlers.access_control import read_policy
-from p2pfs.gateway.s3.xml_documents import document
+from p2pfs.s3_formats import bucket_losses, checks, cors_json, encryption_config, lifecycle_rules, object_lock_xml
+from p2pfs.s3_formats.access import public_access
+from p2pfs.s3_formats.access.policy_actions import LISTINGS
+from p2pfs.s3_formats.access.public_access import public_policy
+from p2pfs.s3_formats.checks import check_bucket_name
+from p2pfs.s3_formats.lifecycle_rules import LifecycleRule
+from p2pfs.s3_formats.xml_documents import document
 from p2pfs.units import format_size
 
 PAGE_SIZE = 100
@@ -294,7 +287,7 @@ def _set_encryption(call: ApiCall) -> BucketChange:
     replaced = ("sse", "key", "key_id", *(("bucket_key",) if algorithm == "off" else ()))
     setting = {name: value for name, value in bucket.encryption.items() if name not in replaced}
     if algorithm != "off":
-        setting |= default_encryption.new_default(algorithm, key or "")
+        setting |= encryption_config.new_default(algorithm, key or "")
     elif key:
         raise errors.UsageError("a master key can be named only for aws:kms")
     lost = bucket_losses.of_encryption(bucket, algorithm != "off")

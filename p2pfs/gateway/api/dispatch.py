@@ -15,9 +15,9 @@ from p2pfs.gateway.api import openapi
 from p2pfs.gateway.api.json_body import read_body
 from p2pfs.gateway.api.route_types import ApiCall, Route, StreamedRows
 from p2pfs.gateway.api.routes import ROUTES
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.common.error_status import error_response
 from p2pfs.gateway.common.request_context import RequestContext
+from p2pfs.s3_formats.error_codes import S3Error
 
 CHUNK_BYTES = 64 * 1024
 JSON = "application/json"

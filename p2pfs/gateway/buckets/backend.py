@@ -15,15 +15,23 @@ from typing import Any, NamedTuple, TypeVar
 
 from p2pfs import errors, green
 from p2pfs.core.buckets import rows, transactions
-from p2pfs.core.buckets.rows import BucketInfo, Object, bucket_row_key, to_bucket, to_object, to_objects, version_number
+from p2pfs.core.buckets.rows import (
+    BUCKET_TTL_S,
+    BucketInfo,
+    Object,
+    bucket_row_key,
+    to_bucket,
+    to_object,
+    to_objects,
+    version_number,
+)
 from p2pfs.core.buckets.transactions import ALL_VERSIONS, NO_CHANGE, Change, KeyState
 from p2pfs.core.buckets.turns import Turns
 from p2pfs.core.buckets.version_pages import read_versions
 from p2pfs.core.features import Feature, require
 from p2pfs.core.meta.ledger import ABSENT, MAX_SEQ, MIN_VERSION, NEWCOMER, Origin, RowKey, Txn
-from p2pfs.gateway.buckets import checks, write_once
+from p2pfs.gateway.buckets import write_once
 from p2pfs.gateway.buckets.batch_transaction import BatchTransaction
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.buckets.object_headers import marker_headers
 from p2pfs.gateway.buckets.preconditions import NO_CONDITIONS, DeleteConditions
 from p2pfs.gateway.buckets.read_batching import ObjectReads
@@ -31,11 +39,12 @@ from p2pfs.gateway.buckets.small_object_batching import SmallObjects
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.siblings import SIBLINGS
 from p2pfs.gateway.common.ttl_cache import TtlCache
+from p2pfs.s3_formats import checks
+from p2pfs.s3_formats.error_codes import S3Error
 
 MAX_CACHED_BUCKETS = 1024
 POLICY_TTL_S = 1.0
-BUCKET_TTL_S = 1.5
-"""Counted from the start of the read. It exceeds POLICY_TTL_S, so that reads of the policy keep a bucket cached."""
+"""Less than BUCKET_TTL_S, so that reads of the policy keep a bucket cached."""
 KEY_PAGE = 100
 """The rows of one key are read in pages of this size."""
 FOREIGN_ID_CHARS = (32, 36)

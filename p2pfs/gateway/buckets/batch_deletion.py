@@ -8,9 +8,9 @@ from typing import NamedTuple
 from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets.backend import Backend, version_row_keys
 from p2pfs.gateway.buckets.batch_transaction import MAX_KEYS_PER_READ, BatchTransaction
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.buckets.preconditions import NO_CONDITIONS, DeleteConditions
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.s3_formats.error_codes import S3Error
 
 Outcome = Object | S3Error | None
 """The deleted version or the new delete marker, if any, or the error that prevented the deletion."""

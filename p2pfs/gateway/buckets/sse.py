@@ -18,25 +18,22 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.buckets import encryption
-from p2pfs.core.buckets.encryption import SSE_KMS, SSE_S3, Metadata, Settings
+from p2pfs.core.buckets.encryption import SSE_KMS, Metadata, Settings
 from p2pfs.core.buckets.rows import BucketInfo, Object
 from p2pfs.core.features import Feature, lacking
-from p2pfs.core.master_keys.wrapping import DEFAULT_KEY, key_name
+from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.crypt import part_binding
 from p2pfs.crypt.encrypted_content import runs_of
 from p2pfs.crypt.segments import KEY_BYTES
 from p2pfs.gateway.buckets import sse_c
 from p2pfs.gateway.buckets.encrypted_content import CHUNKER, Encryptor
-from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
 from p2pfs.gateway.buckets.sse_c import CustomerKey
 from p2pfs.gateway.common.node_client import ChunkSource, NodeClient
+from p2pfs.s3_formats.encryption_config import ALGORITHM, BUCKET_KEY, CONTEXT, KEY_ID, check_algorithm, parse_key_id
+from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
 
-ALGORITHM = "x-amz-server-side-encryption"
-KEY_ID, CONTEXT, BUCKET_KEY = (f"{ALGORITHM}-{name}" for name in ("aws-kms-key-id", "context", "bucket-key-enabled"))
 HEADERS = (ALGORITHM, KEY_ID, CONTEXT, BUCKET_KEY)
 MAX_CONTEXT_BYTES = 2048
-MAX_KEY_ID_BYTES = 256
-_OTHER_ALGORITHMS = ("aws:kms:dsse", "aws:fsx", "aws:backup")
 
 
 class ManagedKey(NamedTuple):
@@ -140,25 +137,6 @@ def requested_settings(headers: Mapping[str, str], default: Mapping[str, Any]) -
     if CONTEXT in headers:
         requested["context"] = _check_context(headers[CONTEXT])
     return encryption.choose(default, requested, DEFAULT_KEY)
-
-
-def check_algorithm(text: str, argument: str) -> str:
-    """Return the name of a supported kind of managed encryption. Raises S3Error."""
-    if text in _OTHER_ALGORITHMS:
-        raise S3Error("NotImplemented", f"{text} is not implemented; use {SSE_S3} or {SSE_KMS}")
-    if text not in (SSE_S3, SSE_KMS):
-        raise invalid_argument(argument, f"must be {SSE_S3} or {SSE_KMS}")
-    return text
-
-
-def parse_key_id(text: str, argument: str) -> str:
-    """Return the name of the master key with this ID or ARN; an empty one is the default key. Raises S3Error."""
-    if len(text) > MAX_KEY_ID_BYTES or not (text.isascii() and text.isprintable()):
-        raise invalid_argument(argument, f"must have at most {MAX_KEY_ID_BYTES} printable ASCII characters")
-    try:
-        return key_name(text) if text else DEFAULT_KEY
-    except errors.UsageError as error:
-        raise invalid_argument(argument, f"names no master key: {error}") from None
 
 
 def _check_context(text: str) -> str:

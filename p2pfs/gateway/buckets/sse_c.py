@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from p2pfs.core.buckets import encryption
 from p2pfs.crypt.segments import KEY_BYTES, hkdf
-from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.s3_formats.error_codes import S3Error
 
 HEADER_PREFIX = "x-amz-server-side-encryption-customer-"
 SOURCE_PREFIX = "x-amz-copy-source-server-side-encryption-customer-"

@@ -11,7 +11,7 @@ from p2pfs.core.buckets.rows import Object
 from p2pfs.core.buckets.transactions import ALL_VERSIONS, Change, KeyState
 from p2pfs.core.master_keys import wrapping
 from p2pfs.crypt import part_binding
-from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.s3_formats.error_codes import S3Error
 
 RETRY_MS = 60_000
 """A repeat within this time is a client's retry, and does not make the object younger."""

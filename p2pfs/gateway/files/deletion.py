@@ -12,10 +12,10 @@ from p2pfs.core.buckets.names import split_name
 from p2pfs.core.buckets.rows import NULL_VERSION, Object
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.batch_deletion import DeleteOp, delete_all
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files import lookup, selection
 from p2pfs.gateway.files.file_rows import BY_CID, FileRow, name_in, pin_name
+from p2pfs.s3_formats.error_codes import S3Error
 
 PINS_PER_REQUEST = 100
 """This many of the longest names fit into a message."""

@@ -13,7 +13,6 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.folder_scan import Scan
 from p2pfs.core.meta.pins import MAX_NAME_BYTES
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.common import block_loader
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files.file_rows import (
@@ -26,6 +25,7 @@ from p2pfs.gateway.files.file_rows import (
     pin_name,
     pin_row,
 )
+from p2pfs.s3_formats.error_codes import S3Error
 
 
 class InBucket(NamedTuple):

@@ -11,14 +11,14 @@ from p2pfs import errors
 from p2pfs.core.buckets import encryption
 from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.buckets.header_text import META, check_value
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files import lookup
 from p2pfs.gateway.files.object_copy import NEEDS_CUSTOMER_KEY, ObjectCopy
 from p2pfs.gateway.files.revisions import check_revision, revision_of
-from p2pfs.gateway.s3.handlers.put_object import MAX_OBJECT_TAGS, STORED_HEADERS, stored_headers, user_metadata
-from p2pfs.gateway.s3.website_config import REDIRECT_LOCATION
-from p2pfs.gateway.s3.xml_documents import check_tags
+from p2pfs.gateway.s3.handlers.put_object import MAX_OBJECT_TAGS, stored_headers, user_metadata
+from p2pfs.s3_formats.header_text import META, STORED_HEADERS, check_value
+from p2pfs.s3_formats.website_config import REDIRECT_LOCATION
+from p2pfs.s3_formats.xml_documents import check_tags
 
 
 class ObjectMetadata(NamedTuple):

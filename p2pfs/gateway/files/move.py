@@ -19,13 +19,13 @@ from p2pfs.core.ipld.directory import check_name
 from p2pfs.core.meta.folder_scan import Scan
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.buckets.checks import check_key
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files import lookup, selection
 from p2pfs.gateway.files.file_rows import BY_CID, FileRow, file_path, is_folder, name_in, pin_name
 from p2pfs.gateway.files.object_copy import NEEDS_CUSTOMER_KEY, ObjectCopy
-from p2pfs.gateway.s3.auth import policies
+from p2pfs.s3_formats.access import policies
+from p2pfs.s3_formats.checks import check_key
+from p2pfs.s3_formats.error_codes import S3Error
 
 FILES_PER_REQUEST = 100
 """Each is a commit of its own."""

@@ -16,8 +16,6 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.directory import check_name
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.buckets.checks import check_key
-from p2pfs.gateway.buckets.header_text import check_value
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.common.error_status import ConditionFailed
 from p2pfs.gateway.common.file_names import type_by_name
@@ -28,6 +26,8 @@ from p2pfs.gateway.files import lookup
 from p2pfs.gateway.files.file_rows import BY_CID, UNKNOWN_TYPES, is_folder, name_in, pin_name
 from p2pfs.gateway.http.threads import compute
 from p2pfs.pacing.sending import Chunks
+from p2pfs.s3_formats.checks import check_key
+from p2pfs.s3_formats.header_text import check_value
 
 
 class Uploaded(NamedTuple):

@@ -9,8 +9,8 @@ from p2pfs import errors
 from p2pfs.config.oidc import Provider, Rule
 from p2pfs.core.auth.principal import subject_name, user_name
 from p2pfs.core.disk_report import printable_text
-from p2pfs.gateway.common.wildcards import as_pattern, matches
 from p2pfs.gateway.oidc.provider import Json, ProviderClient
+from p2pfs.s3_formats.access.wildcards import as_pattern, matches
 
 _UNVERIFIED = (
     ". Rules with email= need an address with email_verified, which providers such as Entra ID and Authentik omit or "

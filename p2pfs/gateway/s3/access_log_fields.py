@@ -8,12 +8,12 @@ from collections.abc import Iterator
 from typing import Any
 from urllib.parse import unquote
 
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.http.access_log import caller_fields, redacted
 from p2pfs.gateway.s3 import routing
 from p2pfs.gateway.s3.handlers.copy_object import SOURCE, parse_source
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
+from p2pfs.s3_formats.error_codes import S3Error
 
 _CLAIM = re.compile(r"(?:Credential=|AWSAccessKeyId=|^AWS )([^/:&, ]*)")
 _GENERATED_KEY = re.compile("[A-Z0-9]{20}")

@@ -7,8 +7,8 @@ from collections.abc import Collection
 from typing import NamedTuple
 from urllib.parse import unquote_plus, unquote_to_bytes
 
-from p2pfs.gateway.buckets.checks import check_key
-from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
+from p2pfs.s3_formats.checks import check_key
+from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
 
 VIRTUAL_HOST_HINT = (
     "If the client puts the bucket into the host name, add the rest of that name to [s3] domains, "

@@ -9,18 +9,19 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.buckets.error_codes import NODE_ERROR_CODES, S3Error
 from p2pfs.gateway.common.credentials import Credentials
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http import access_log, metrics
 from p2pfs.gateway.http.server import refuse_overload
 from p2pfs.gateway.oidc.federation import Federation
-from p2pfs.gateway.s3 import access_log_fields, minio_endpoints, routing, sts, xml_documents
+from p2pfs.gateway.s3 import access_log_fields, minio_endpoints, routing, sts
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
 from p2pfs.gateway.s3.auth import authorization
 from p2pfs.gateway.s3.handlers import copy_object, cors, post_object
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
+from p2pfs.s3_formats import xml_documents
+from p2pfs.s3_formats.error_codes import NODE_ERROR_CODES, S3Error
 
 log = logging.getLogger(__name__)
 

@@ -9,9 +9,9 @@ from werkzeug.exceptions import RequestEntityTooLarge
 from werkzeug.http import parse_options_header
 from werkzeug.sansio.multipart import Data, Epilogue, Event, Field, File, MultipartDecoder, NeedData
 
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3 import inputs
 from p2pfs.gateway.s3.payload import BodyReader, take_arrived
+from p2pfs.s3_formats.error_codes import S3Error
 
 MAX_FIELDS = 100
 MAX_FIELD_BYTES = 20 * 1024

@@ -9,9 +9,9 @@ import re
 from collections.abc import Iterable, Mapping
 from urllib.parse import parse_qsl, urlencode
 
-from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
-from p2pfs.gateway.s3.checksums import ALGORITHMS, encode
-from p2pfs.gateway.s3.xml_documents import read_tagging
+from p2pfs.s3_formats.checksums import ALGORITHMS, encode
+from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
+from p2pfs.s3_formats.xml_documents import read_tagging
 
 HEADERS_IN_QUERY = ("x-amz-", "content-type", "content-md5")
 """Prefixes of the headers that SDKs move into the query of a presigned URL."""

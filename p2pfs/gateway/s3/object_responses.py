@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from p2pfs.core.buckets.rows import Object
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.buckets.object_headers import marker_headers
-from p2pfs.gateway.s3.checksums import ALGORITHMS
 from p2pfs.gateway.s3.request import S3Request
+from p2pfs.s3_formats.checksums import ALGORITHMS
+from p2pfs.s3_formats.error_codes import S3Error
 
 
 def require_content(request: S3Request, obj: Object) -> Object:

@@ -8,7 +8,6 @@ from typing import NamedTuple
 from p2pfs.core.auth.principal import NO_RIGHTS
 from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.buckets import sse
-from p2pfs.gateway.s3.checksums import ALGORITHMS
 from p2pfs.gateway.s3.handlers import (
     access_control,
     bucket_encryption,
@@ -31,7 +30,8 @@ from p2pfs.gateway.s3.handlers import (
 )
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
-from p2pfs.gateway.s3.website_config import REDIRECT_LOCATION
+from p2pfs.s3_formats.checksums import ALGORITHMS
+from p2pfs.s3_formats.website_config import REDIRECT_LOCATION
 
 READ, STORE, ADMINISTER = Right.READ, Right.STORE, Right.ADMINISTER
 SERVICE, BUCKET, OBJECT = "service", "bucket", "object"

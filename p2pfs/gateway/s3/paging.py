@@ -16,7 +16,7 @@ from operator import attrgetter
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
 from p2pfs.core.meta.folder_scan import position_after, subfolder_of, walk
-from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.s3_formats.error_codes import S3Error
 
 MAX_ENTRIES = 1000
 MAX_BUCKETS = 10_000

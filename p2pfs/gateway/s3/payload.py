@@ -17,9 +17,9 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple, Protocol
 
 from p2pfs.core.checksums import Hash
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.checksums import ALGORITHMS, Algorithm, requested_algorithm
 from p2pfs.gateway.s3.signing import UNSIGNED_PAYLOAD, SigningKey
+from p2pfs.s3_formats.checksums import ALGORITHMS, Algorithm, requested_algorithm
+from p2pfs.s3_formats.error_codes import S3Error
 
 MAX_LINE_BYTES = 1024
 MAX_TRAILER_BYTES = 8192

@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 
 from p2pfs.core.buckets.rows import Object
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.buckets.object_headers import validators
 from p2pfs.gateway.http.conditional import ByteRange, Unsatisfiable, single_range
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.xml_documents import MAX_PARTS
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.xml_documents import MAX_PARTS
 
 
 def select_range(request: S3Request, obj: Object, headers: dict[str, str]) -> tuple[int, int, int]:

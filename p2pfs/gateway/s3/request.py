@@ -13,7 +13,6 @@ from p2pfs import errors
 from p2pfs.core.auth.principal import ANONYMOUS, Principal
 from p2pfs.core.meta.ledger import MAX_ORIGIN_CHARS, Origin
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.common.credentials import Credentials, SessionExpired, Signer, UnknownKey
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.body import Body
@@ -24,7 +23,8 @@ from p2pfs.gateway.s3.addressing import S3Address, parse_address
 from p2pfs.gateway.s3.form_parser import Form
 from p2pfs.gateway.s3.payload import Payload
 from p2pfs.gateway.s3.signing import SignatureClaim, SigningKey, parse_signature
-from p2pfs.gateway.s3.xml_documents import MAX_BYTES
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.xml_documents import MAX_BYTES
 
 SESSION_TOKEN = "x-amz-security-token"
 ENTITY_HEADERS = ("content-", "cache-control", "expires")

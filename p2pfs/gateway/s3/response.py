@@ -7,7 +7,7 @@ from http import HTTPStatus
 from typing import Any
 
 from p2pfs.gateway.http.streaming import RangeBody
-from p2pfs.gateway.s3.xml_documents import document
+from p2pfs.s3_formats.xml_documents import document
 
 NO_CONTENT = frozenset((HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED))
 _STATUS_LINES = {int(status): f"{int(status)} {status.phrase}" for status in HTTPStatus}

@@ -10,11 +10,11 @@ from __future__ import annotations
 import functools
 from collections.abc import Mapping
 
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT, S3Address
-from p2pfs.gateway.s3.checksums import COMPOSITE, FULL_OBJECT, TYPE
 from p2pfs.gateway.s3.handlers.copy_object import SOURCE
 from p2pfs.gateway.s3.operations import BUCKET, OBJECT, OPERATIONS, SERVICE, Operation, ignored_inputs
+from p2pfs.s3_formats.checksums import COMPOSITE, FULL_OBJECT, TYPE
+from p2pfs.s3_formats.error_codes import S3Error
 
 NOT_IMPLEMENTED = frozenset((
     "abac", "analytics", "annotation", "default-storage-class", "intelligent-tiering", "inventory",

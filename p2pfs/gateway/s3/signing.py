@@ -20,7 +20,7 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
 from p2pfs.core.ipld.sha256 import sha256
-from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.s3_formats.error_codes import S3Error
 
 MAX_SKEW_S = 15 * 60
 MAX_EXPIRES_S = 7 * 24 * 3600

@@ -18,17 +18,17 @@ from p2pfs import errors
 from p2pfs.core.auth.key_format import ACCESS_KEY
 from p2pfs.core.auth.principal import Principal
 from p2pfs.core.auth.sessions import Session
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.common.credentials import SessionExpired, Signer, UnknownKey
 from p2pfs.gateway.http.gather import gather
 from p2pfs.gateway.oidc.federation import Federation
 from p2pfs.gateway.oidc.provider import ProviderError
 from p2pfs.gateway.s3 import signing
-from p2pfs.gateway.s3.auth import policies
-from p2pfs.gateway.s3.auth.identities import ACCOUNT, ACCOUNT_ARN, caller_arn, user_id
 from p2pfs.gateway.s3.request import SESSION_TOKEN, S3Request
 from p2pfs.gateway.s3.response import S3Response
-from p2pfs.gateway.s3.xml_documents import document
+from p2pfs.s3_formats.access import policies
+from p2pfs.s3_formats.access.identities import ACCOUNT, ACCOUNT_ARN, caller_arn, user_id
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.xml_documents import document
 
 log = logging.getLogger(__name__)
 

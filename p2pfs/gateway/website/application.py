@@ -12,7 +12,6 @@ from werkzeug.http import HTTP_STATUS_CODES
 
 from p2pfs import errors
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.buckets.error_codes import ERROR_CODES, NODE_ERROR_CODES, S3Error
 from p2pfs.gateway.common import html_template
 from p2pfs.gateway.common.credentials import Credentials
 from p2pfs.gateway.common.node_client import NodeClient
@@ -25,6 +24,7 @@ from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.website.hosts import Hosts
 from p2pfs.gateway.website.redirects import Url
 from p2pfs.gateway.website.site import SELECTING_HEADERS, Site
+from p2pfs.s3_formats.error_codes import ERROR_CODES, NODE_ERROR_CODES, S3Error
 
 log = logging.getLogger(__name__)
 

@@ -9,8 +9,8 @@ import re
 from collections.abc import Iterable
 
 from p2pfs.core.buckets.names import is_bucket_name
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.common.session_cookie import has_session_cookie
+from p2pfs.s3_formats.error_codes import S3Error
 
 _HOST = re.compile(r"([a-z0-9.-]{1,254})(:[0-9]{1,5})?")
 _HINT = "Sites are served as BUCKET.DOMAIN for each of [s3] website_domains, or under a bucket name that has a dot"

@@ -8,14 +8,14 @@ from collections.abc import Mapping
 from typing import Any
 
 from p2pfs.core.auth.rights import Right
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.auth import authorization
 from p2pfs.gateway.s3.handlers import get_object
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
-from p2pfs.gateway.s3.website_config import REDIRECT_LOCATION
 from p2pfs.gateway.website import redirects
 from p2pfs.gateway.website.redirects import Url
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.website_config import REDIRECT_LOCATION
 
 SELECTING_HEADERS = frozenset((
     "range", "if-range", "if-match", "if-none-match", "if-modified-since", "if-unmodified-since",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2pfs.gateway.s3.checksums import ALGORITHMS, COMPOSITE, FULL_OBJECT, TYPE, PartDigest, combine, compute
+from p2pfs.s3_formats.checksums import ALGORITHMS, COMPOSITE, FULL_OBJECT, TYPE, PartDigest, combine, compute
 from p2pfs.s3_source.content_check import ContentCheck
 from p2pfs.s3_source.listing import Version
 from p2pfs.s3_source.server import Failed

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from p2pfs import errors
-from p2pfs.gateway.s3.auth import policies
+from p2pfs.s3_formats.access import policies
 from p2pfs.s3_source.bucket_settings import Translator
 from p2pfs.s3_source.listing import list_keys
 from p2pfs.s3_source.omissions import OBJECT_GRANTS, Omissions

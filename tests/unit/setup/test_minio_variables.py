@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
-from p2pfs.gateway.s3.auth import policies
+from p2pfs.s3_formats.access import policies
 from p2pfs.setup import s3_quickstart
 from p2pfs.setup.s3_quickstart import pop_settings
 

@@ -9,13 +9,14 @@ from __future__ import annotations
 
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.buckets.rows import BucketInfo, Object
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3 import object_lock_xml
-from p2pfs.gateway.s3.auth import acls, key_limits, policies
-from p2pfs.gateway.s3.auth.policy_actions import BUCKET_CHANGES
+from p2pfs.gateway.s3.auth import key_limits
 from p2pfs.gateway.s3.auth.policy_context import AccessCheck, decide_for, session_allows, upload_tags
 from p2pfs.gateway.s3.paging import ListRequest
 from p2pfs.gateway.s3.request import S3Request
+from p2pfs.s3_formats import object_lock_xml
+from p2pfs.s3_formats.access import acls, policies
+from p2pfs.s3_formats.access.policy_actions import BUCKET_CHANGES
+from p2pfs.s3_formats.error_codes import S3Error
 
 BUCKET_ACL_ACTIONS = {
     "ListBucket": "READ", "ListBucketVersions": "READ", "ListBucketMultipartUploads": "READ",

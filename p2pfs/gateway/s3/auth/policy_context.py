@@ -16,15 +16,15 @@ from werkzeug.wrappers import Request
 from p2pfs.core.auth.principal import Principal
 from p2pfs.core.buckets import rows
 from p2pfs.core.meta.ledger import RowKey
-from p2pfs.gateway.buckets import sse
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.proxies import source_addresses
-from p2pfs.gateway.s3 import object_lock_xml
 from p2pfs.gateway.s3.addressing import decode_source
-from p2pfs.gateway.s3.auth import acls, identities, policies
-from p2pfs.gateway.s3.auth.policy_actions import LISTINGS, undefined_for
-from p2pfs.gateway.s3.auth.policy_conditions import (
+from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.signing import UNSIGNED_PAYLOAD
+from p2pfs.s3_formats import encryption_config, object_lock_xml
+from p2pfs.s3_formats.access import acls, identities, policies
+from p2pfs.s3_formats.access.policy_actions import LISTINGS, undefined_for
+from p2pfs.s3_formats.access.policy_conditions import (
     MASTER_KEY,
     MASTER_KEY_ARN,
     TAG_KEYS,
@@ -33,9 +33,8 @@ from p2pfs.gateway.s3.auth.policy_conditions import (
     one_of,
     tag_value,
 )
-from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.signing import UNSIGNED_PAYLOAD
-from p2pfs.gateway.s3.xml_documents import read_tagging
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.xml_documents import read_tagging
 
 DAY_MS = 86_400_000
 SOURCE = "x-amz-copy-source"
@@ -122,11 +121,11 @@ class AccessCheck(NamedTuple):
             return request.headers.get(detail)
         if not self.action.startswith(("Put", "Create", "Bypass")) or self._is_deletion():
             return None
-        if detail == sse.ALGORITHM:
+        if detail == encryption_config.ALGORITHM:
             return self._upload_encryption().get("sse") or request.headers.get(detail)
         if name == MASTER_KEY:
             key_id = self._upload_encryption().get("kms") or request.headers.get(detail)
-            return None if key_id is None else MASTER_KEY_ARN + sse.parse_key_id(key_id, detail)
+            return None if key_id is None else MASTER_KEY_ARN + encryption_config.parse_key_id(key_id, detail)
         if name == TAG_KEYS:
             return list(self._new_tags())
         if detail.startswith("requestobjecttag/"):

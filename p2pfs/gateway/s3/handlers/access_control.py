@@ -7,20 +7,18 @@ from typing import Any
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.buckets.rows import BucketInfo
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.s3.auth import acls, policies, public_access
 from p2pfs.gateway.s3.auth.authorization import authorize_acl
 from p2pfs.gateway.s3.object_responses import requested_version
 from p2pfs.gateway.s3.object_updates import update_version
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
-from p2pfs.gateway.s3.xml_documents import flag_at, read, value_at
+from p2pfs.s3_formats.access import acls, policies, public_access
+from p2pfs.s3_formats.access.public_access import BLOCK_SETTINGS, OWNERSHIPS, read_ownership
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.xml_documents import flag_at, read, value_at
 
 OWNERSHIP = "x-amz-object-ownership"
-OWNERSHIPS = ("BucketOwnerEnforced", "BucketOwnerPreferred", "ObjectWriter")
-"""BucketOwnerEnforced disables ACLs. Otherwise the values are equivalent, since all access keys share one owner."""
-BLOCK_SETTINGS = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
 
 
 def acl(request: S3Request) -> S3Response:
@@ -112,10 +110,3 @@ def ownership(request: S3Request) -> S3Response:
 
     request.backend.change_bucket(request.bucket, decide)
     return S3Response(status=200 if setting else 204)
-
-
-def read_ownership(text: str) -> str:
-    """Return `text` if it is empty or a valid ObjectOwnership value. Otherwise raise S3Error MalformedXML."""
-    if text and text not in OWNERSHIPS:
-        raise S3Error("MalformedXML", f"ObjectOwnership must be one of {', '.join(OWNERSHIPS)}")
-    return text

@@ -7,19 +7,20 @@ from typing import Any
 from p2pfs.core.auth.key_format import REGION
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.buckets.rows import BucketInfo
-from p2pfs.gateway.buckets import checks
-from p2pfs.gateway.buckets.checks import check_bucket_name
-from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
-from p2pfs.gateway.s3.auth import acls
 from p2pfs.gateway.s3.auth.authorization import authorize, authorize_acl, authorize_inputs
-from p2pfs.gateway.s3.handlers.access_control import OWNERSHIP, read_ownership
+from p2pfs.gateway.s3.handlers.access_control import OWNERSHIP
 from p2pfs.gateway.s3.handlers.put_object import MAX_OBJECT_TAGS
 from p2pfs.gateway.s3.object_responses import requested_version, version_header
 from p2pfs.gateway.s3.object_updates import update_version
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
-from p2pfs.gateway.s3.xml_documents import MAX_BUCKET_TAGS, read_bucket_configuration, read_tagging, read_versioning
+from p2pfs.s3_formats import checks
+from p2pfs.s3_formats.access import acls
+from p2pfs.s3_formats.access.public_access import read_ownership
+from p2pfs.s3_formats.checks import check_bucket_name
+from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
+from p2pfs.s3_formats.xml_documents import MAX_BUCKET_TAGS, read_bucket_configuration, read_tagging, read_versioning
 
 LOCK_ENABLED, NAMESPACE = "x-amz-bucket-object-lock-enabled", "x-amz-bucket-namespace"
 

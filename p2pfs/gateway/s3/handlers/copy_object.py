@@ -13,25 +13,26 @@ from p2pfs.core.content_coding import shared_coding
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.gateway.buckets import sse, sse_c
-from p2pfs.gateway.buckets.checks import check_key as check_key_length
-from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
 from p2pfs.gateway.buckets.preconditions import check_read, write_check
 from p2pfs.gateway.buckets.sse_c import CustomerKey, check_key, read_key
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.upload_body import Upload
 from p2pfs.gateway.http.threads import compute
-from p2pfs.gateway.s3 import checksums
 from p2pfs.gateway.s3.addressing import decode_source
-from p2pfs.gateway.s3.auth import acls, authorization
-from p2pfs.gateway.s3.checksums import ALGORITHMS, COMPOSITE, encode
+from p2pfs.gateway.s3.auth import authorization
 from p2pfs.gateway.s3.expiration_header import expiration_header
 from p2pfs.gateway.s3.handlers.get_object import reader
 from p2pfs.gateway.s3.handlers.put_object import new_key, parse_metadata
 from p2pfs.gateway.s3.object_responses import version_header
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
-from p2pfs.gateway.s3.website_config import REDIRECT_LOCATION, with_redirect_of
-from p2pfs.gateway.s3.xml_documents import iso_time
+from p2pfs.s3_formats import checksums, encryption_config
+from p2pfs.s3_formats.access import acls
+from p2pfs.s3_formats.checks import check_key as check_key_length
+from p2pfs.s3_formats.checksums import ALGORITHMS, COMPOSITE, encode
+from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
+from p2pfs.s3_formats.website_config import REDIRECT_LOCATION, with_redirect_of
+from p2pfs.s3_formats.xml_documents import iso_time
 
 SOURCE = "x-amz-copy-source"
 SOURCE_OWNER = "x-amz-source-expected-bucket-owner"
@@ -116,7 +117,7 @@ def copy_range(
     """Store a range of the source as new content. Return `template` with that content, and the requested checksum."""
     if key is None and _replaces_encrypted_source(request, obj):
         raise S3Error("InvalidRequest", "This upload would replace an encrypted object with its plaintext: "
-                                        f"start it with {sse.ALGORITHM}")
+                                        f"start it with {encryption_config.ALGORITHM}")
     read = reader(request, obj, _source_key(request, obj))
     hashes = {name: ALGORITHMS[name].new() for name in ("MD5", algorithm) if name}
 
@@ -158,7 +159,10 @@ def copy(request: S3Request) -> S3Response:
     replaces_meta, replaces_tags = (_has_directive(headers, it, "REPLACE") for it in ("metadata", "tagging"))
     _has_directive(headers, "object-annotation", "EXCLUDE")  # either value is fine, since no object has annotations
     key, algorithm = new_key(request), checksums.requested_algorithm(headers)
-    changes_key = sse.ALGORITHM in headers or encryption.is_customer(obj.encryption) or sse.differs(key, obj.encryption)
+    changes_key = (
+        encryption_config.ALGORITHM in headers or encryption.is_customer(obj.encryption)
+        or sse.differs(key, obj.encryption)
+    )
     is_changed = replaces_meta or changes_key or algorithm or "x-amz-storage-class" in headers
     if origin == (request.bucket, request.key, "") and not is_changed and REDIRECT_LOCATION not in headers:
         raise S3Error("InvalidRequest", "This copy of an object onto itself changes nothing")

@@ -7,23 +7,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
-from typing import Any
 
 from p2pfs import errors
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
-from p2pfs.gateway.s3.xml_documents import number_at, read, value_at
+from p2pfs.s3_formats.cors_xml import METHODS, Rule, read_rules, rule_elements
+from p2pfs.s3_formats.error_codes import S3Error
 
-METHODS = frozenset(("GET", "PUT", "HEAD", "POST", "DELETE"))
-MAX_RULES = 100
 ORIGIN, METHOD, HEADERS = "origin", "access-control-request-method", "access-control-request-headers"
-LIST_FIELDS = {
-    "methods": "AllowedMethod", "origins": "AllowedOrigin", "headers": "AllowedHeader", "exposed": "ExposeHeader"
-}
-"""The list-valued fields of a rule and their XML elements."""
-_ELEMENTS = "CORSRule* CORSRule/ID CORSRule/MaxAgeSeconds " + " ".join(f"CORSRule/{it}*" for it in LIST_FIELDS.values())
-Rule = Mapping[str, Any]
 
 
 def configuration(request: S3Request) -> S3Response:
@@ -32,7 +23,7 @@ def configuration(request: S3Request) -> S3Response:
     if request.method == "GET":
         if not bucket.cors:
             raise S3Error("NoSuchCORSConfiguration", BucketName=request.bucket)
-        return xml_response("CORSConfiguration", [("CORSRule", _rule_elements(rule)) for rule in bucket.cors])
+        return xml_response("CORSConfiguration", [("CORSRule", rule_elements(rule)) for rule in bucket.cors])
     rules = read_rules(request.document()) if request.method == "PUT" else []
     request.backend.update_bucket(bucket, cors=rules)
     return S3Response(status=200 if rules else 204)
@@ -84,29 +75,3 @@ def find_rule(rules: Iterable[Rule], request: Mapping[str, str]) -> Rule | None:
 def _matches(text: str, patterns: Iterable[str]) -> bool:
     """Return whether the text matches any pattern, where `*` matches any characters."""
     return any(re.fullmatch(".*".join(map(re.escape, pattern.split("*"))), text) for pattern in patterns)
-
-
-def read_rules(body: bytes) -> list[dict[str, Any]]:
-    """Parse a CORSConfiguration. Raises S3Error MalformedXML or InvalidRequest."""
-    items = list(read(body, "CORSConfiguration", _ELEMENTS))
-    if not 0 < len(items) <= MAX_RULES:
-        raise S3Error("MalformedXML", f"{len(items)} rules: expected 1 to {MAX_RULES}")
-    rules = []
-    for item in items:
-        rule: dict[str, Any] = {
-            name: [(it.text or "").strip() for it in item.findall(element)] for name, element in LIST_FIELDS.items()
-        }
-        if not rule["origins"] or not rule["methods"]:
-            raise S3Error("MalformedXML", "A rule must have an AllowedOrigin and an AllowedMethod")
-        if unknown := set(rule["methods"]) - METHODS:
-            raise S3Error("InvalidRequest", f"Found unsupported HTTP method in CORS config: {min(unknown)}")
-        if any(text.count("*") > 1 for text in rule["origins"] + rule["headers"]):
-            raise S3Error("InvalidRequest", "AllowedOrigin and AllowedHeader allow at most one wildcard")
-        age_s = number_at(item, "MaxAgeSeconds") if item.find("MaxAgeSeconds") is not None else 0
-        rules.append({"id": value_at(item, "ID"), **rule, "max_age_s": age_s})
-    return rules
-
-
-def _rule_elements(rule: Rule) -> list[tuple[str, Any]]:
-    lists = [(element, value) for name, element in LIST_FIELDS.items() for value in rule[name]]
-    return [("ID", rule["id"] or None), *lists, ("MaxAgeSeconds", rule["max_age_s"] or None)]

@@ -11,20 +11,19 @@ from urllib.parse import unquote
 from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.encrypted_content import content_of
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.buckets.header_text import META, check_value, encode_metadata, is_name
 from p2pfs.gateway.buckets.object_headers import validator_headers
 from p2pfs.gateway.buckets.preconditions import check_read
 from p2pfs.gateway.buckets.sse_c import check_key, read_key
 from p2pfs.gateway.http.streaming import RangeBody, Read
-from p2pfs.gateway.s3 import object_lock_xml
 from p2pfs.gateway.s3.auth import authorization
 from p2pfs.gateway.s3.expiration_header import expiration_header
-from p2pfs.gateway.s3.handlers.put_object import STORAGE_CLASS, STORED_HEADERS
 from p2pfs.gateway.s3.object_responses import checksum_headers, require_content, version_header
 from p2pfs.gateway.s3.ranges import select_range
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
+from p2pfs.s3_formats import object_lock_xml
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.header_text import META, STORAGE_CLASS, STORED_HEADERS, check_value, encode_metadata, is_name
 from p2pfs.terminal import is_text
 
 _OVERRIDES = {f"response-{lower}": name for lower, name in STORED_HEADERS.items()}

@@ -6,10 +6,10 @@ import os
 
 from p2pfs.core.buckets.lifecycle import is_filtered, pack, unpack
 from p2pfs.core.features import Feature
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.lifecycle_xml import read_rules, rule_elements
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.lifecycle_xml import read_rules, rule_elements
 
 
 def configuration(request: S3Request) -> S3Response:

@@ -9,10 +9,7 @@ from typing import Any
 from p2pfs.core.auth.key_format import REGION
 from p2pfs.core.buckets import rows
 from p2pfs.core.buckets.rows import Object
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.auth.acls import OWNER
 from p2pfs.gateway.s3.auth.authorization import narrow_listing
-from p2pfs.gateway.s3.checksums import FULL_OBJECT, stored_algorithm
 from p2pfs.gateway.s3.paging import (
     ListRequest,
     encode_token,
@@ -23,7 +20,10 @@ from p2pfs.gateway.s3.paging import (
 )
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
-from p2pfs.gateway.s3.xml_documents import RawXml, iso_time, key_encoder, text
+from p2pfs.s3_formats.access.acls import OWNER
+from p2pfs.s3_formats.checksums import FULL_OBJECT, stored_algorithm
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.xml_documents import RawXml, iso_time, key_encoder, text
 
 _OWNER = f"<Owner>{''.join(f'<{name}>{value}</{name}>' for name, value in OWNER)}</Owner>"
 PAGE = 1000

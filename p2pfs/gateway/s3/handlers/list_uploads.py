@@ -5,7 +5,6 @@ from __future__ import annotations
 from p2pfs.core.buckets.rows import UPLOAD, to_objects, upload_id, upload_number
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.gateway.buckets.backend import Listed
-from p2pfs.gateway.s3.auth.acls import OWNER
 from p2pfs.gateway.s3.auth.authorization import narrow_listing
 from p2pfs.gateway.s3.handlers.list_objects import PAGE, common_prefixes
 from p2pfs.gateway.s3.handlers.multipart import parse_count, upload_fields
@@ -13,7 +12,8 @@ from p2pfs.gateway.s3.paging import ListRequest
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.gateway.s3.version_paging import Marker, list_entries
-from p2pfs.gateway.s3.xml_documents import iso_time, key_encoder
+from p2pfs.s3_formats.access.acls import OWNER
+from p2pfs.s3_formats.xml_documents import iso_time, key_encoder
 
 
 def listing(request: S3Request) -> S3Response:

@@ -8,14 +8,14 @@ from typing import Any
 from p2pfs.core.buckets.rows import Object
 from p2pfs.core.buckets.transactions import ALL_VERSIONS
 from p2pfs.gateway.buckets.backend import Listed
-from p2pfs.gateway.s3.auth.acls import OWNER
 from p2pfs.gateway.s3.auth.authorization import narrow_listing
 from p2pfs.gateway.s3.handlers.list_objects import Fields, checksum_fields, common_fields, common_prefixes
 from p2pfs.gateway.s3.paging import parse_list_versions
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.gateway.s3.version_paging import Marker, list_entries
-from p2pfs.gateway.s3.xml_documents import iso_time, key_encoder
+from p2pfs.s3_formats.access.acls import OWNER
+from p2pfs.s3_formats.xml_documents import iso_time, key_encoder
 
 
 def listing(request: S3Request) -> S3Response:

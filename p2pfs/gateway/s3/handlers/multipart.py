@@ -23,26 +23,12 @@ from p2pfs.core.buckets.rows import Object, to_objects, upload_id, upload_number
 from p2pfs.core.buckets.transactions import rewrite
 from p2pfs.core.features import Feature
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, RowKey, Txn
-from p2pfs.gateway.buckets import checks, sse, sse_c
+from p2pfs.gateway.buckets import sse, sse_c
 from p2pfs.gateway.buckets.backend import KEY_PAGE
-from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
 from p2pfs.gateway.buckets.object_headers import validators
 from p2pfs.gateway.buckets.preconditions import WRITE_CONDITIONS, write_check
 from p2pfs.gateway.buckets.sse_c import CustomerKey, check_key, read_key
-from p2pfs.gateway.s3 import object_lock_xml
-from p2pfs.gateway.s3.auth.acls import OWNER
 from p2pfs.gateway.s3.auth.authorization import authorize_upload_change
-from p2pfs.gateway.s3.checksums import (
-    ALGORITHM,
-    ALGORITHMS,
-    PREFIX,
-    TYPE,
-    elements,
-    elements_with_type,
-    encode,
-    multipart_etag,
-    stored_algorithm,
-)
 from p2pfs.gateway.s3.expiration_header import expiration_header
 from p2pfs.gateway.s3.handlers import part_checksums
 from p2pfs.gateway.s3.handlers.copy_object import (
@@ -57,7 +43,21 @@ from p2pfs.gateway.s3.handlers.put_object import check_length, new_key, parse_me
 from p2pfs.gateway.s3.object_responses import version_header
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
-from p2pfs.gateway.s3.xml_documents import MAX_PARTS, CompletedPart, iso_time, read_complete
+from p2pfs.s3_formats import checks, object_lock_xml
+from p2pfs.s3_formats.access.acls import OWNER
+from p2pfs.s3_formats.checksums import (
+    ALGORITHM,
+    ALGORITHMS,
+    PREFIX,
+    TYPE,
+    elements,
+    elements_with_type,
+    encode,
+    multipart_etag,
+    stored_algorithm,
+)
+from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
+from p2pfs.s3_formats.xml_documents import MAX_PARTS, CompletedPart, iso_time, read_complete
 
 MIN_PART_BYTES = 5 * 1024 * 1024
 _RANGE = re.compile("bytes=([0-9]{1,15})-([0-9]{1,15})")

@@ -2,41 +2,15 @@
 
 from __future__ import annotations
 
-import itertools
-import secrets
 from collections.abc import Collection
-from typing import Any
-from xml.etree.ElementTree import Element
 
-from p2pfs.core.buckets.event_rules import (
-    FILTER_NAMES,
-    KINDS,
-    MAX_ID_CHARS,
-    MAX_RULES,
-    MAX_TARGETS,
-    Rule,
-    as_written,
-    decoded,
-    is_arn,
-    spellings,
-)
+from p2pfs.core.buckets.event_rules import Rule, as_written
 from p2pfs.core.features import Feature
-from p2pfs.core.meta.ledger import MAX_KEY_BYTES
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
-from p2pfs.gateway.s3.xml_documents import read, value_at
+from p2pfs.s3_formats.notification_xml import bucket_fields, invalid, read_rules, rule_element
 
 SKIP_VALIDATION = "x-amz-skip-destination-validation"
-MC_DEFAULT = {"s3:ObjectCreated:*", "s3:ObjectRemoved:*", "s3:ObjectAccessed:*"}
-"""What `mc event add` sends without `--event`. Only this set may name reads, which are never reported."""
-_FILTER = "Filter/S3Key/FilterRule"
-_ELEMENTS = " ".join(
-    f"{kind}Configuration{path}" for kind in KINDS for path in (
-        "*", "/Id", f"/{kind}", "/Event*", "/Filter", "/Filter/S3Key", f"/{_FILTER}*", f"/{_FILTER}/Name",
-        f"/{_FILTER}/Value",
-    )
-)
 
 
 def configuration(request: S3Request) -> S3Response:
@@ -44,9 +18,9 @@ def configuration(request: S3Request) -> S3Response:
     bucket = request.backend.bucket(request.bucket)
     if request.method == "GET":
         rules = [as_written(Rule(**it), bucket.notification_spellings) for it in bucket.notifications]
-        return xml_response("NotificationConfiguration", list(map(_element, rules)))
+        return xml_response("NotificationConfiguration", list(map(rule_element, rules)))
     if request.headers.get(SKIP_VALIDATION, "false").lower() not in ("true", "false"):
-        raise _invalid(f"{SKIP_VALIDATION} must be true or false", SKIP_VALIDATION, request.headers[SKIP_VALIDATION])
+        raise invalid(f"{SKIP_VALIDATION} must be true or false", SKIP_VALIDATION, request.headers[SKIP_VALIDATION])
     rules = read_rules(request.document())
     if rules:
         request.backend.require(Feature.NOTIFICATIONS)  # older members have no webhooks either
@@ -55,83 +29,10 @@ def configuration(request: S3Request) -> S3Response:
     return S3Response(status=200)
 
 
-def bucket_fields(rules: list[Rule]) -> dict[str, Any]:
-    """Return the fields of `BucketInfo` for rules as they were written."""
-    return {"notifications": [decoded(it)._asdict() for it in rules], "notification_spellings": spellings(rules)}
-
-
 def _check_targets(rules: list[Rule], known: Collection[str]) -> None:
     for rule in rules:
         if rule.target not in known:
-            raise _invalid(
+            raise invalid(
                 f"Unable to validate the following destination configurations: this node has no webhook "
                 f"{rule.target} in [s3] webhooks", rule.kind, rule.arn,
             )
-
-
-def read_rules(body: bytes) -> list[Rule]:
-    """Parse a NotificationConfiguration, leaving its filters encoded. Raises S3Error."""
-    items = read(body, "NotificationConfiguration", _ELEMENTS)
-    if len(items) > MAX_RULES:
-        raise S3Error("InvalidArgument", f"A bucket may have up to {MAX_RULES} notification configurations")
-    rules = list(map(_read_rule, items))
-    if len({rule.target for rule in rules}) > MAX_TARGETS:
-        raise S3Error("InvalidArgument", f"A bucket may notify up to {MAX_TARGETS} webhooks")
-    for one, other in itertools.combinations(list(map(decoded, rules)), 2):
-        if one.id == other.id:
-            raise _invalid("Same ID used for multiple configurations. IDs must be unique", "Id", one.id)
-        if one.overlaps(other):
-            raise S3Error("InvalidArgument", (  # `mc event add --ignore-existing` looks for this text
-                "An object key name filtering rule defined with overlapping prefixes, overlapping suffixes, or "
-                "overlapping combinations of prefixes and suffixes for the same event types."
-            ))
-    return rules
-
-
-def _read_rule(item: Element) -> Rule:
-    kind = item.tag.removesuffix("Configuration")
-    events = [(it.text or "").strip() for it in item.findall("Event")]
-    rule = Rule(value_at(item, "Id") or secrets.token_hex(8), kind, value_at(item, kind), events, **_read_filter(item))
-    if not rule.arn or not events:
-        raise S3Error("MalformedXML", f"A {item.tag} must have a {kind} and an Event")
-    if len(rule.id) > MAX_ID_CHARS:
-        raise _invalid(f"An ID may have up to {MAX_ID_CHARS} characters", "Id", rule.id)
-    if not is_arn(rule.arn):
-        raise _invalid(
-            "The ARN is not well formed: use arn:p2pfs:sqs::NAME:webhook or arn:minio:sqs::NAME:webhook", kind, rule.arn
-        )
-    for event in () if set(events) == MC_DEFAULT else dict.fromkeys(events):
-        if not rule.emits(event):
-            raise _invalid(f"The event is not supported for notifications: {event[:80]}", "Event", event)
-    return rule
-
-
-def _read_filter(item: Element) -> dict[str, str]:
-    filters: dict[str, str] = {}
-    for it in item.iterfind(_FILTER):
-        name, value = value_at(it, "Name").lower(), it.findtext("Value", "")
-        if name not in FILTER_NAMES:
-            raise _invalid("filter rule name must be either prefix or suffix", "Name", name)
-        if name in filters:
-            raise _invalid(f"Cannot specify more than one {name} rule in a filter", "Name", name)
-        if len(value.encode()) > MAX_KEY_BYTES:
-            raise _invalid(f"Size of filter rule value cannot exceed {MAX_KEY_BYTES} bytes in UTF-8", "Value", value)
-        if "*" in value:  # MinIO takes it for a wildcard
-            raise _invalid("A filter has no wildcards: write the prefix or suffix without *", "Value", value)
-        filters[name] = value
-    return filters
-
-
-def _element(rule: Rule) -> tuple[str, Any]:
-    filters = [
-        ("FilterRule", [("Name", name), ("Value", value)])
-        for name, value in (("prefix", rule.prefix), ("suffix", rule.suffix)) if value
-    ]
-    return f"{rule.kind}Configuration", [
-        ("Id", rule.id), (rule.kind, rule.arn), *(("Event", event) for event in rule.events),
-        ("Filter", [("S3Key", filters)] if filters else None),
-    ]
-
-
-def _invalid(message: str, name: str, value: str) -> S3Error:
-    return S3Error("InvalidArgument", message, ArgumentName=name, ArgumentValue=value[:256])

@@ -7,14 +7,14 @@ from typing import Any
 
 from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
-from p2pfs.gateway.buckets.error_codes import invalid_argument
 from p2pfs.gateway.buckets.object_headers import validator_headers
 from p2pfs.gateway.buckets.sse_c import check_key, read_key
-from p2pfs.gateway.s3.checksums import elements, elements_with_type
 from p2pfs.gateway.s3.handlers.multipart import parse_count
 from p2pfs.gateway.s3.object_responses import requested_version, version_header
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
+from p2pfs.s3_formats.checksums import elements, elements_with_type
+from p2pfs.s3_formats.error_codes import invalid_argument
 
 HEADER = "x-amz-object-attributes"
 MAX_PARTS = 1000

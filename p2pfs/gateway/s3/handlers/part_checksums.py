@@ -11,10 +11,11 @@ from collections.abc import Collection, Mapping, Sequence
 
 from p2pfs.core.buckets import encryption, rows
 from p2pfs.core.buckets.rows import Object
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.buckets.sse import Key, bind
 from p2pfs.gateway.buckets.sse_c import CustomerKey
-from p2pfs.gateway.s3.checksums import (
+from p2pfs.gateway.s3.handlers.copy_object import get_checksums
+from p2pfs.gateway.s3.request import S3Request
+from p2pfs.s3_formats.checksums import (
     ALGORITHM,
     ALGORITHMS,
     TYPE,
@@ -23,9 +24,8 @@ from p2pfs.gateway.s3.checksums import (
     requested_algorithm,
     stored_algorithm,
 )
-from p2pfs.gateway.s3.handlers.copy_object import get_checksums
-from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.xml_documents import CompletedPart
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.xml_documents import CompletedPart
 
 Sums = dict[str, str]
 """Checksums in the format of `Object.sums`."""

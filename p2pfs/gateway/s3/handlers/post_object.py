@@ -15,9 +15,6 @@ from urllib.parse import quote, urlencode
 
 from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
-from p2pfs.gateway.buckets.checks import check_key
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.buckets.header_text import check_value
 from p2pfs.gateway.buckets.object_headers import validator_headers
 from p2pfs.gateway.s3 import inputs, signing
 from p2pfs.gateway.s3.expiration_header import expiration_header
@@ -27,7 +24,10 @@ from p2pfs.gateway.s3.object_responses import version_header
 from p2pfs.gateway.s3.payload import Payload
 from p2pfs.gateway.s3.request import SESSION_TOKEN, S3Request
 from p2pfs.gateway.s3.response import S3Response
-from p2pfs.gateway.s3.xml_documents import document
+from p2pfs.s3_formats.checks import check_key
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.header_text import check_value
+from p2pfs.s3_formats.xml_documents import document
 
 EXEMPT_FIELDS = frozenset(("awsaccesskeyid", "file", "policy", "signature", "x-amz-signature"))
 """Fields that a policy need not cover. The same goes for checksums and fields that start with `x-ignore-`."""

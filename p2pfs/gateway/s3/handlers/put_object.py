@@ -14,36 +14,26 @@ from p2pfs.core.meta.ledger import RowKey
 from p2pfs.crypt.segments import ciphertext_size
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.encrypted_content import Encryptor
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.buckets.header_text import META, check_value, is_name
 from p2pfs.gateway.buckets.preconditions import write_check
 from p2pfs.gateway.buckets.sse_c import CustomerKey
 from p2pfs.gateway.common.upload_body import Upload
-from p2pfs.gateway.s3 import object_lock_xml
-from p2pfs.gateway.s3.auth import acls, authorization
-from p2pfs.gateway.s3.checksums import encode
+from p2pfs.gateway.s3.auth import authorization
 from p2pfs.gateway.s3.expiration_header import expiration_header
 from p2pfs.gateway.s3.object_responses import checksum_headers, version_header
 from p2pfs.gateway.s3.payload import Payload, stored_encoding
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
-from p2pfs.gateway.s3.website_config import redirect_header
-from p2pfs.gateway.s3.xml_documents import check_tags
+from p2pfs.s3_formats import object_lock_xml
+from p2pfs.s3_formats.access import acls
+from p2pfs.s3_formats.checksums import encode
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.header_text import META, STORAGE_CLASS, STORAGE_CLASSES, STORED_HEADERS, check_value, is_name
+from p2pfs.s3_formats.website_config import redirect_header
+from p2pfs.s3_formats.xml_documents import check_tags
 
 MAX_META_BYTES = 2048
 MAX_OBJECT_TAGS = 10
 MAX_BYTES = 5 * 1024**4
-STORAGE_CLASS = "x-amz-storage-class"
-STORAGE_CLASSES = frozenset((
-    "STANDARD", "REDUCED_REDUNDANCY", "STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER", "GLACIER_IR",
-    "DEEP_ARCHIVE", "OUTPOSTS", "SNOW", "EXPRESS_ONEZONE", "FSX_OPENZFS", "FSX_ONTAP", "AWS_BACKUP_WARM",
-    "AWS_BACKUP_LOW_COST_WARM",
-))
-STORED_HEADERS = {
-    name.lower(): name for name in (
-        "Content-Type", "Content-Encoding", "Content-Language", "Content-Disposition", "Cache-Control", "Expires",
-    )
-}
 _BLANK = Object("", 0, 0, 0)
 
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from p2pfs.core.auth.rights import Right
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.auth.authorization import authorize
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
-from p2pfs.gateway.s3.website_config import read_website, to_elements
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.website_config import read_website, to_elements
 
 
 def configuration(request: S3Request) -> S3Response:

@@ -11,7 +11,7 @@ from p2pfs.core.auth.rights import KEY_ROLES
 from p2pfs.core.buckets.lifecycle import is_filtered, unpack
 from p2pfs.core.buckets.names import NAME_RULE, is_bucket_name
 from p2pfs.core.buckets.read_only import claim_key
-from p2pfs.core.buckets.rows import DEFAULT_PARITY, BucketInfo
+from p2pfs.core.buckets.rows import BUCKET_TTL_S, DEFAULT_PARITY, BucketInfo
 from p2pfs.core.buckets.transactions import write_bucket
 from p2pfs.core.features import Feature, require
 from p2pfs.core.json_records import encode
@@ -42,8 +42,6 @@ class _Plan(NamedTuple):
 
 def apply(services: Services, session: Session, line: Line) -> None:
     """APPLY: send a part for each bucket and key, as soon as it has its settings."""
-    from p2pfs.declared_buckets import CACHED_S  # it imports much of the S3 gateway
-
     request = wire.decode_body(ApplyRequest, session.body())
     declarations = sorted(request.declarations, key=lambda it: it.kind)  # policies before the keys that they limit
     if len({it[:2] for it in declarations}) < len(declarations):
@@ -54,7 +52,7 @@ def apply(services: Services, session: Session, line: Line) -> None:
         result = plan.result if request.dry_run else _commit(services, planner, declaration, plan)
         session.part(wire.dump_json(encode(result)) + b"\n")
     if not request.dry_run and any(it.result.outcome == "changed" for it in plans):
-        green.sleep(CACHED_S)
+        green.sleep(BUCKET_TTL_S)
     session.reply()
 
 
@@ -89,7 +87,7 @@ class _Planner:
             raise errors.ConfigError(f"[{kind} {name[:128]}] {error}") from None
 
     def _bucket(self, declaration: Declaration) -> _Plan:
-        from p2pfs.declared_buckets import DeclaredBucket, warnings
+        from p2pfs.declared_buckets import DeclaredBucket, warnings  # its parsers are slow to import
 
         services, (_, name, settings) = self._services, declaration
         if not is_bucket_name(name):

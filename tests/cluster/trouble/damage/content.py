@@ -12,7 +12,7 @@ from pathlib import Path
 from devtools.harness.cluster import Node
 from devtools.harness.s3 import ACCESS, S3Client, S3Response, make_key
 from p2pfs import Client, errors
-from p2pfs.gateway.buckets import sse
+from p2pfs.s3_formats import encryption_config
 
 VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 LARGE, SMALL = 1_200_000, 3000
@@ -83,7 +83,7 @@ class Content:
                 assert s3("PUT", f"/plain/{name}", self.objects[f"plain/{name}"]).status == 200
             client.new_master_key(round)
         self.objects[f"plain/stored-encrypted-{round}"] = data = self._rng.randbytes(SMALL)
-        encryption = {sse.ALGORITHM: "aws:kms", sse.KEY_ID: round}
+        encryption = {encryption_config.ALGORITHM: "aws:kms", encryption_config.KEY_ID: round}
         assert s3("PUT", f"/plain/stored-encrypted-{round}", data, headers=encryption).status == 200
         self.objects["history/stored-versioned"] = data = self._rng.randbytes(SMALL)
         self.versions[s3("PUT", "/history/stored-versioned", data).headers["x-amz-version-id"]] = data

@@ -9,8 +9,8 @@ import pytest
 from p2pfs.core.buckets.rows import Object, bucket_of, bucket_row_key, object_of, pack_sizes, to_objects
 from p2pfs.core.buckets.transactions import rewrite
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, Row, RowKey
-from p2pfs.gateway.buckets.checks import check_size
-from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.s3_formats.checks import check_size
+from p2pfs.s3_formats.error_codes import S3Error
 
 
 @pytest.mark.parametrize("sizes", [[], [5, 5, 3], 9_999 * [2**40] + [1], [*range(5, 500), *9_000 * [7]]])

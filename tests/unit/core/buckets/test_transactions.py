@@ -20,9 +20,9 @@ from p2pfs.core.buckets.transactions import KeyState, delete, put
 from p2pfs.core.features import Feature
 from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, prefix_end
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.buckets.preconditions import DeleteConditions
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.s3_formats.error_codes import S3Error
 
 NAME = "b-1"
 KEYS = ["a", "a/b"]

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from p2pfs.core.buckets.rows import Object
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.buckets.preconditions import DeleteConditions, write_check
+from p2pfs.s3_formats.error_codes import S3Error
 
 EXISTING = Object("k", 1, 1_800_000_000_123, 1, cid="c", size=5, etag="abc")
 DELETE_MARKER = Object("k", 1, 1_800_000_000_123, 1)

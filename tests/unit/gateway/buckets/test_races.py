@@ -14,8 +14,8 @@ import pytest
 from p2pfs.core.buckets.rows import PART, UPLOAD, Object, bucket_row_key, upload_number
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.gateway.buckets.batch_deletion import DeleteOp, delete_all
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.handlers import access_control, bucket_settings, list_versions, multipart, object_lock
+from p2pfs.s3_formats.error_codes import S3Error
 from tests.unit.gateway.buckets.local_node import BUCKET, LocalNode
 
 HOLD = b"<LegalHold><Status>ON</Status></LegalHold>"

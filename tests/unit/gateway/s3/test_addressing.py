@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs.gateway.buckets.checks import check_bucket_name
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.addressing import S3Address, parse_address
+from p2pfs.s3_formats.checks import check_bucket_name
+from p2pfs.s3_formats.error_codes import S3Error
 
 
 @pytest.mark.parametrize(("path", "host", "wanted"), [

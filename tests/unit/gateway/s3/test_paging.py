@@ -9,7 +9,6 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.paging import (
     ListPage,
     ListRequest,
@@ -19,6 +18,7 @@ from p2pfs.gateway.s3.paging import (
     parse_list_v2,
     parse_list_versions,
 )
+from p2pfs.s3_formats.error_codes import S3Error
 
 
 class FakeRow(NamedTuple):

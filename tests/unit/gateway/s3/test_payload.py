@@ -13,10 +13,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from devtools.harness.arrived_body import ArrivedBody
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.checksums import encode
 from p2pfs.gateway.s3.payload import MAX_TRAILER_BYTES, Payload, stored_encoding, take_arrived
 from p2pfs.gateway.s3.signing import SigningKey, parse_signature
+from p2pfs.s3_formats.checksums import encode
+from p2pfs.s3_formats.error_codes import S3Error
 
 DATA = b"some content, " * 10
 CRC32 = encode(zlib.crc32(DATA).to_bytes(4, "big"))

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.signing import SignatureClaim, parse_signature
+from p2pfs.s3_formats.error_codes import S3Error
 
 SIGNED = json.loads((Path(__file__).parents[3] / "vectors/s3/signed.json").read_text())
 NOW = datetime.fromisoformat(SIGNED["now"])

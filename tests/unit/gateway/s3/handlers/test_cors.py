@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.handlers.cors import find_rule, read_rules
+from p2pfs.gateway.s3.handlers.cors import find_rule
+from p2pfs.s3_formats.cors_xml import read_rules
+from p2pfs.s3_formats.error_codes import S3Error
 
 
 def rules(*texts: str) -> list[dict[str, Any]]:

@@ -22,12 +22,12 @@ from p2pfs.core.protocol.verbs import MAX_MESSAGE
 from p2pfs.gateway.buckets import batch_deletion, batch_transaction
 from p2pfs.gateway.buckets.backend import Backend, version_row_keys
 from p2pfs.gateway.buckets.batch_deletion import DeleteOp, Outcome, delete_all
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.buckets.preconditions import NO_CONDITIONS, DeleteConditions
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.handlers import list_versions as handlers_list_versions
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.node.meta.proposer import BATCH_BYTES
+from p2pfs.s3_formats.error_codes import S3Error
 
 NS = "{http://s3.amazonaws.com/doc/2006-03-01/}"
 

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from devtools.harness.arrived_body import ArrivedBody
-from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.form_parser import MAX_FIELD_BYTES, Form
 from p2pfs.gateway.s3.handlers.post_object import SizeLimits, check_policy
 from p2pfs.gateway.s3.payload import take_arrived
+from p2pfs.s3_formats.error_codes import S3Error
 
 NOW = datetime(2026, 1, 2, tzinfo=UTC)
 TYPE = "multipart/form-data; boundary=x"

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs.gateway.buckets.error_codes import ERROR_CODES, S3Error
-from p2pfs.gateway.s3 import xml_documents
-from p2pfs.gateway.s3.xml_documents import (
+from p2pfs.s3_formats import xml_documents
+from p2pfs.s3_formats.error_codes import ERROR_CODES, S3Error
+from p2pfs.s3_formats.xml_documents import (
     NAMESPACE,
     CompletedPart,
     DeleteRequest,

@@ -16,8 +16,8 @@ from ipaddress import ip_address, ip_network
 from typing import Any, NamedTuple
 
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
-from p2pfs.gateway.common.wildcards import as_pattern, matches
-from p2pfs.gateway.s3.auth.identities import ACCOUNT_ARN
+from p2pfs.s3_formats.access.identities import ACCOUNT_ARN
+from p2pfs.s3_formats.access.wildcards import as_pattern, matches
 
 Value = str | list[str] | frozenset[str | None] | None
 """A list holds the values of a multivalued key. A set holds alternatives: a condition must agree on all of them."""

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.gateway.s3.xml_documents import document
+from p2pfs.s3_formats.xml_documents import document
 
 _MAX_DEPTH = 8
 _FILTERS = ("Filter", "And", "Condition")

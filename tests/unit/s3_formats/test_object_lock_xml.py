@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3 import object_lock_xml
+from p2pfs.s3_formats import object_lock_xml
+from p2pfs.s3_formats.error_codes import S3Error
 
 NOW_MS = 1_800_000_000_000
 UNTIL = "2030-01-01T00:00:00.000Z"

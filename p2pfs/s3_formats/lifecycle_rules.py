@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.buckets.lifecycle import FIELDS, pack, removes_surplus, unpack
-from p2pfs.gateway.s3 import lifecycle_xml
-from p2pfs.gateway.s3.xml_documents import document, iso_time
+from p2pfs.s3_formats import lifecycle_xml
+from p2pfs.s3_formats.xml_documents import document, iso_time
 
 _NUMBERS = {
     "expire_days": "expire_days", "noncurrent_days": "old_days", "noncurrent_kept": "old_kept",

@@ -1,7 +1,7 @@
 import pytest
 
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.website_config import read_website
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.website_config import read_website
 
 INDEX = "<IndexDocument><Suffix>index.html</Suffix></IndexDocument>"
 ALL = "<RedirectAllRequestsTo>{}</RedirectAllRequestsTo>"

@@ -7,22 +7,22 @@ from collections.abc import Sequence
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.gateway.api.s3api_json import parse_json, to_xml
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.handlers import cors
+from p2pfs.s3_formats import cors_xml
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.s3api_json import parse_json, to_xml
 
 
 def parse(text: str | bytes) -> list[dict[str, Any]]:
     """Return the rules to store. Raises UsageError."""
     try:
-        return cors.read_rules(to_xml("CORSConfiguration", parse_json(text)))
+        return cors_xml.read_rules(to_xml("CORSConfiguration", parse_json(text)))
     except S3Error as error:  # S3 answers a misspelled field with 501
         raise errors.UsageError(error.message) from None
 
 
-def to_text(rules: Sequence[cors.Rule]) -> str:
+def to_text(rules: Sequence[cors_xml.Rule]) -> str:
     """Return stored rules as JSON, or an empty text if there are none."""
-    lists = {field: f"{name}s" for field, name in cors.LIST_FIELDS.items()}
+    lists = {field: f"{name}s" for field, name in cors_xml.LIST_FIELDS.items()}
     names = {"id": "ID", **lists, "max_age_s": "MaxAgeSeconds"}
     listed = [{name: rule[field] for field, name in names.items() if rule[field]} for rule in rules]
     return json.dumps({"CORSRules": listed}, indent=2, ensure_ascii=False) if rules else ""

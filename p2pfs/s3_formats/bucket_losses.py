@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from p2pfs.core.buckets.rows import BucketInfo
-from p2pfs.gateway.s3.auth import policies
+from p2pfs.s3_formats.access import policies
 
 NO_LONGER_PUBLIC = "Public URLs will stop working, except for objects that have a public ACL of their own."
 

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 from xml.etree.ElementTree import Element
 
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.xml_documents import read, value_at
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.xml_documents import read, value_at
 
 OWNER_ID = "p2pfs"
 OWNER = [("ID", OWNER_ID), ("DisplayName", OWNER_ID)]

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from p2pfs.core.buckets.lifecycle import pack, unpack
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.lifecycle_xml import read_rules, rule_elements
-from p2pfs.gateway.s3.xml_documents import document
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.lifecycle_xml import read_rules, rule_elements
+from p2pfs.s3_formats.xml_documents import document
 
 DAYS = "<Expiration><Days>30</Days></Expiration>"
 ON, TAG = "<Status>Enabled</Status>", "<Tag><Key>a</Key><Value>b</Value></Tag>"

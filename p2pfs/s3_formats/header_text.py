@@ -1,13 +1,24 @@
-"""Validates and encodes text for response headers, since a query or form can carry characters that a header cannot."""
+"""Names the headers that an object keeps, and checks their text: a query or form can carry what a header cannot."""
 
 from __future__ import annotations
 
 import base64
 import re
 
-from p2pfs.gateway.buckets.error_codes import invalid_argument
+from p2pfs.s3_formats.error_codes import invalid_argument
 
 META = "x-amz-meta-"
+STORAGE_CLASS = "x-amz-storage-class"
+STORAGE_CLASSES = frozenset((
+    "STANDARD", "REDUCED_REDUNDANCY", "STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER", "GLACIER_IR",
+    "DEEP_ARCHIVE", "OUTPOSTS", "SNOW", "EXPRESS_ONEZONE", "FSX_OPENZFS", "FSX_ONTAP", "AWS_BACKUP_WARM",
+    "AWS_BACKUP_LOW_COST_WARM",
+))
+STORED_HEADERS = {
+    name.lower(): name for name in (
+        "Content-Type", "Content-Encoding", "Content-Language", "Content-Disposition", "Cache-Control", "Expires",
+    )
+}
 _NAME = re.compile(r"[0-9A-Za-z!#$%&'*+.^_`|~-]+")
 _CONTROL = re.compile("[\x00-\x08\x0a-\x1f\x7f]")
 _NOT_IN_HEADER = re.compile("[^\t\x20-\x7e\x80-\xff]")

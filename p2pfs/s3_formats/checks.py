@@ -7,7 +7,7 @@ from p2pfs.core.buckets.names import is_bucket_name
 from p2pfs.core.buckets.object_lock import Lock
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.meta.ledger import MAX_KEY_BYTES, MAX_VALUE_BYTES, Txn
-from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.s3_formats.error_codes import S3Error
 
 
 def check_bucket_name(name: str) -> None:

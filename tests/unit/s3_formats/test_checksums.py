@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs.gateway.s3.checksums import ALGORITHMS, COMPOSITE, FULL_OBJECT, PartDigest, combine, encode, multipart_etag
+from p2pfs.s3_formats.checksums import ALGORITHMS, COMPOSITE, FULL_OBJECT, PartDigest, combine, encode, multipart_etag
 
 
 def digest(name: str, data: bytes) -> bytes:

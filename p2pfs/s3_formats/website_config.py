@@ -10,10 +10,10 @@ from collections.abc import Mapping
 from typing import Any
 from xml.etree.ElementTree import Element
 
-from p2pfs.gateway.buckets.checks import check_key
-from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
-from p2pfs.gateway.buckets.header_text import check_value
-from p2pfs.gateway.s3.xml_documents import read
+from p2pfs.s3_formats.checks import check_key
+from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
+from p2pfs.s3_formats.header_text import check_value
+from p2pfs.s3_formats.xml_documents import read
 
 REDIRECT_LOCATION = "x-amz-website-redirect-location"
 """Stored in `Object.headers`, where version 0.1 reads it like any other header."""

@@ -16,12 +16,12 @@ from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from p2pfs.core.auth.sessions import MAX_POLICY_BYTES
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.common.wildcards import as_pattern, matches
-from p2pfs.gateway.s3.auth import identities
-from p2pfs.gateway.s3.auth.acls import OWNER_ID
-from p2pfs.gateway.s3.auth.policy_actions import BUCKET_ACTIONS, BUCKET_CHANGES, OBJECT_ACTIONS, undefined_for
-from p2pfs.gateway.s3.auth.policy_conditions import Condition, Context, PolicyValue, any_of, negate
+from p2pfs.s3_formats.access import identities
+from p2pfs.s3_formats.access.acls import OWNER_ID
+from p2pfs.s3_formats.access.policy_actions import BUCKET_ACTIONS, BUCKET_CHANGES, OBJECT_ACTIONS, undefined_for
+from p2pfs.s3_formats.access.policy_conditions import Condition, Context, PolicyValue, any_of, negate
+from p2pfs.s3_formats.access.wildcards import as_pattern, matches
+from p2pfs.s3_formats.error_codes import S3Error
 
 ARN = "arn:aws:s3:::"
 MAX_BYTES = 12 * 1024

@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 from typing import Any
 
 from p2pfs.core.buckets.object_lock import DAYS_PER_YEAR, MODES
-from p2pfs.gateway.buckets.error_codes import S3Error, invalid_argument
-from p2pfs.gateway.s3.xml_documents import number_at, read, value_at
+from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
+from p2pfs.s3_formats.xml_documents import number_at, read, value_at
 
 MODE, UNTIL, HOLD = "x-amz-object-lock-mode", "x-amz-object-lock-retain-until-date", "x-amz-object-lock-legal-hold"
 BYPASS = "x-amz-bypass-governance-retention"

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.auth.policies import decide, is_public, is_public_object, validate
+from p2pfs.s3_formats.access.policies import decide, is_public, is_public_object, validate
+from p2pfs.s3_formats.error_codes import S3Error
 
 
 def policy(**other: Any) -> str:

@@ -13,8 +13,8 @@ from xml.etree.ElementTree import Element, TreeBuilder
 from xml.parsers import expat
 from xml.sax.saxutils import escape
 
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.checksums import ALGORITHMS
+from p2pfs.s3_formats.checksums import ALGORITHMS
+from p2pfs.s3_formats.error_codes import S3Error
 
 NAMESPACE = "http://s3.amazonaws.com/doc/2006-03-01/"
 MAX_BYTES = 4 * 1024 * 1024

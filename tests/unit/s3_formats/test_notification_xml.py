@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from p2pfs.core.buckets.event_rules import Rule, as_written, decoded, spellings
-from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.handlers.notifications import read_rules
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.notification_xml import read_rules
 
 
 def rule(events: str = "ObjectCreated:*", *filters: str, target: str = "p2pfs:sqs::a", more: str = "") -> str:
