@@ -61,11 +61,8 @@ LAYERS = {
     "crypt": Layer({"errors", "core", "crypt"}, "crypt is formats and keys: bytes in, bytes out"),
     "s3_formats": Layer({"errors", "core", "s3_formats"},
                         "s3_formats serves the node and the gateway, and knows neither"),
-    "s3_source": Layer({"errors", "core", "s3_formats", "s3_source"}, "s3_source knows nothing of a node"),
-    "declared_buckets": Layer({"errors", "units", "core", "s3_formats"}, "declared_buckets knows no node"),
     "node": Layer(
-        LEAVES | {"core", "crypt", "store", "net", "green", "batcher", "pacing", "node", "local_tree", "s3_formats",
-                  "s3_source", "declared_buckets"},
+        LEAVES | {"core", "crypt", "store", "net", "green", "batcher", "pacing", "node", "local_tree", "s3_formats"},
         "nothing imports the tops",
     ),
     "client": Layer({"errors", "units", "ini", "sparse", "version", "core", "crypt", "net", "client", "local_tree",
@@ -92,6 +89,8 @@ ORDER = {
     "node": "worker gateway_child < members < transfer < stripes meta < keys repair < buckets disks gateway_process "
     "< certificate_watcher services < content < pins recovery < mirror < status < alerts conversion < handlers < node",
     "node/handlers": "requests responses < access admin buckets content peers pins < verb_table",
+    "node/mirror/s3": "back_off omissions < server < listing bucket_settings < content_check minio_totals plan "
+    "< objects < download hidden_keys < source",
     "client": "answers reports minio_iam < rpc < download < encrypted_links < upload mount share < backup "
     "< api < client",
     "gateway": "http < common < buckets oidc < ipfs s3 < files website < api web < share "
@@ -156,6 +155,13 @@ def test_imports_go_downwards() -> None:
             if layer in LAYERS and target not in LAYERS[layer].allowed:
                 violations.append(f"{location} imports {module}: {LAYERS[layer].reason}")
     assert not violations, "\n".join(violations)
+
+
+def test_no_layer_leads_from_the_node_to_the_gateway() -> None:
+    reached = {"daemon"}
+    while more := {it for layer in reached for it in LAYERS[layer].allowed} - reached:
+        reached |= more
+    assert "node" in reached and "gateway" not in reached, "move what both need to a layer below them"
 
 
 @pytest.mark.parametrize("package", ORDER)
@@ -254,7 +260,8 @@ def test_importing_loads_no_gevent_and_patches_nothing(module: str) -> None:
 
 
 def test_a_node_starts_without_the_code_for_s3_sources() -> None:
-    program = "import p2pfs.node.node, sys; assert not {'botocore', 'p2pfs.s3_source'} & sys.modules.keys()"
+    slow = {"botocore", "p2pfs.node.mirror.s3", "p2pfs.s3_formats"}
+    program = f"import p2pfs.node.node, sys; assert not {slow} & sys.modules.keys()"
     subprocess.run([sys.executable, "-c", program], timeout=60, cwd=PACKAGE.parent, check=True)
 
 

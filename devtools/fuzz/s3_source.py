@@ -8,12 +8,12 @@ from typing import cast
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.meta.ledger import Row
 from p2pfs.core.mirror.source_rows import checked
+from p2pfs.node.mirror.s3.bucket_settings import read_bucket
+from p2pfs.node.mirror.s3.listing import Keys, list_keys
+from p2pfs.node.mirror.s3.minio_totals import Total
+from p2pfs.node.mirror.s3.omissions import Omissions
+from p2pfs.node.mirror.s3.server import Server
 from p2pfs.s3_formats.access import policies
-from p2pfs.s3_source.bucket_settings import read_bucket
-from p2pfs.s3_source.listing import Keys, list_keys
-from p2pfs.s3_source.minio_totals import Total
-from p2pfs.s3_source.omissions import Omissions
-from p2pfs.s3_source.server import Server
 
 
 def parse_listing(data: bytes) -> list[Keys]:

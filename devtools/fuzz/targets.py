@@ -52,10 +52,10 @@ from p2pfs.node.handlers.admin.ledger import ConflictsRequest
 from p2pfs.node.handlers.requests import OPTIONS
 from p2pfs.node.members.handshake import parse_hello
 from p2pfs.node.meta.replicated_catalog import PinResponse
+from p2pfs.node.mirror.s3.minio_totals import parse_totals
+from p2pfs.node.mirror.s3.server import UNREADABLE
 from p2pfs.node.status.health import NodeHealth
 from p2pfs.s3_formats.error_codes import S3Error
-from p2pfs.s3_source.minio_totals import parse_totals
-from p2pfs.s3_source.server import UNREADABLE
 from p2pfs.setup.join_request import parse_join_response
 from p2pfs.store.capacity_file import parse_samples
 from p2pfs.store.disks.metadata_position import parse_starts

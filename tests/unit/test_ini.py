@@ -11,7 +11,7 @@ from p2pfs import errors
 from p2pfs.client.apply_file import parse_declarations
 from p2pfs.config import loading
 from p2pfs.core.buckets.rows import BucketInfo
-from p2pfs.declared_buckets import DeclaredBucket
+from p2pfs.node.buckets.declared_buckets import DeclaredBucket
 from p2pfs.node.keys.key_rows import checked_fields
 from p2pfs.terminal import printable
 

@@ -52,8 +52,8 @@ def open_source(services: Services, mirror: Mirror) -> Source:
 
 def _open_s3(services: Services, mirror: Mirror, credentials: dict[str, str]) -> Source:
     """The imports would stall the hub, and cost memory that other nodes need not spend."""
-    from p2pfs.node.mirror.s3_source import S3Source
-    from p2pfs.s3_source.server import Server
+    from p2pfs.node.mirror.s3.server import Server
+    from p2pfs.node.mirror.s3.source import S3Source
 
     return S3Source(Server(mirror.source, credentials, services.local.run), mirror.only)
 

@@ -87,7 +87,7 @@ class _Planner:
             raise errors.ConfigError(f"[{kind} {name[:128]}] {error}") from None
 
     def _bucket(self, declaration: Declaration) -> _Plan:
-        from p2pfs.declared_buckets import DeclaredBucket, warnings  # its parsers are slow to import
+        from p2pfs.node.buckets.declared_buckets import DeclaredBucket, warnings  # its parsers are slow to import
 
         services, (_, name, settings) = self._services, declaration
         if not is_bucket_name(name):

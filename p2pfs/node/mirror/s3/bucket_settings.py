@@ -11,14 +11,14 @@ from xml.etree.ElementTree import Element, tostring
 from p2pfs.core.buckets import lifecycle
 from p2pfs.core.buckets.encryption import SSE_S3
 from p2pfs.core.buckets.rows import BucketInfo, dump_value
+from p2pfs.node.mirror.s3.omissions import Omissions
+from p2pfs.node.mirror.s3.server import UNREADABLE, Failed, Server
 from p2pfs.s3_formats import cors_xml, encryption_config, lifecycle_xml, object_lock_xml
 from p2pfs.s3_formats.access import policies
 from p2pfs.s3_formats.access.public_access import BLOCK_SETTINGS, read_ownership
 from p2pfs.s3_formats.error_codes import S3Error
 from p2pfs.s3_formats.website_config import read_website
 from p2pfs.s3_formats.xml_documents import MAX_BUCKET_TAGS, flag_at, read, read_tagging, read_versioning, value_at
-from p2pfs.s3_source.omissions import Omissions
-from p2pfs.s3_source.server import UNREADABLE, Failed, Server
 
 NOT_CONFIGURED = frozenset((
     "NoSuchBucketPolicy", "NoSuchCORSConfiguration", "NoSuchLifecycleConfiguration", "NoSuchObjectLockConfiguration",

@@ -20,7 +20,7 @@ from p2pfs.core.buckets.rows import (
 from p2pfs.core.meta.ledger import MAX_SEQ, MIN_VERSION, Row, RowKey, value_of
 from p2pfs.core.mirror.source_rows import REDUNDANCY_FIELDS, checked, is_same
 from p2pfs.node.meta.ledger_bulk import pages
-from p2pfs.s3_source.listing import Version
+from p2pfs.node.mirror.s3.listing import Version
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
 PAGE_ROWS = 1000

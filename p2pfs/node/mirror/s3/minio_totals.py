@@ -9,8 +9,8 @@ from __future__ import annotations
 import json
 from typing import NamedTuple
 
-from p2pfs.s3_source.listing import Keys
-from p2pfs.s3_source.server import Failed, Server
+from p2pfs.node.mirror.s3.listing import Keys
+from p2pfs.node.mirror.s3.server import Failed, Server
 
 ACCOUNT_INFO = "minio/admin/v3/accountinfo"
 """Unlike the rest of the admin API, it needs no permission. It has the buckets that the key may use."""

@@ -16,18 +16,18 @@ from p2pfs.core.mirror import history
 from p2pfs.core.mirror.source_rows import checked
 from p2pfs.node.content.replicate_and_pin import find_incomplete
 from p2pfs.node.mirror.copy import MAX_BUCKETS, Copy, batched
-from p2pfs.node.mirror.s3_download import STREAMS, Download, Downloader, with_own_key
-from p2pfs.node.mirror.s3_hidden_keys import HiddenKeys
-from p2pfs.node.mirror.s3_plan import KeyPlan
+from p2pfs.node.mirror.s3.bucket_settings import read_bucket
+from p2pfs.node.mirror.s3.content_check import part_count
+from p2pfs.node.mirror.s3.download import STREAMS, Download, Downloader, with_own_key
+from p2pfs.node.mirror.s3.hidden_keys import HiddenKeys
+from p2pfs.node.mirror.s3.listing import Keys, Version, has_bucket, list_buckets
+from p2pfs.node.mirror.s3.minio_totals import Total
+from p2pfs.node.mirror.s3.objects import Changed, SourceBucket
+from p2pfs.node.mirror.s3.omissions import BUCKET_KEYS, Omissions
+from p2pfs.node.mirror.s3.plan import KeyPlan
+from p2pfs.node.mirror.s3.server import UNREADABLE, Failed, Server
 from p2pfs.node.mirror.source import Depth, Period, for_each
 from p2pfs.node.mirror.view import BY_NAME
-from p2pfs.s3_source.bucket_settings import read_bucket
-from p2pfs.s3_source.content_check import part_count
-from p2pfs.s3_source.listing import Keys, Version, has_bucket, list_buckets
-from p2pfs.s3_source.minio_totals import Total
-from p2pfs.s3_source.objects import Changed, SourceBucket
-from p2pfs.s3_source.omissions import BUCKET_KEYS, Omissions
-from p2pfs.s3_source.server import UNREADABLE, Failed, Server
 
 PAGES = 2
 """Pages of a listing in work at once, so that the last download of one does not leave the link idle."""

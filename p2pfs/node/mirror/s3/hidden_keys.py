@@ -5,9 +5,9 @@ from __future__ import annotations
 from p2pfs.core.buckets.rows import OBJECT
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.node.mirror.copy import Copy
-from p2pfs.s3_source.minio_totals import Total, read_totals
-from p2pfs.s3_source.objects import SourceBucket
-from p2pfs.s3_source.server import Failed, Server
+from p2pfs.node.mirror.s3.minio_totals import Total, read_totals
+from p2pfs.node.mirror.s3.objects import SourceBucket
+from p2pfs.node.mirror.s3.server import Failed, Server
 
 UNCONFIRMED = "keys that MinIO may hide, as `a/b` behind `a`, since its count does not confirm its listing"
 _FAILURE = "MinIO counts "

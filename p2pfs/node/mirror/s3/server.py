@@ -18,9 +18,7 @@ from urllib.parse import quote, urlencode, urlsplit
 from xml.etree.ElementTree import Element
 
 from p2pfs import errors
-from p2pfs.s3_formats.error_codes import S3Error
-from p2pfs.s3_formats.xml_documents import MAX_BYTES, read, value_at
-from p2pfs.s3_source.back_off import (
+from p2pfs.node.mirror.s3.back_off import (
     MAX_BACK_OFF_S,
     THROTTLED_BASE_S,
     TRANSIENT_BASE_S,
@@ -28,6 +26,8 @@ from p2pfs.s3_source.back_off import (
     back_off_s,
     retry_after_s,
 )
+from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.xml_documents import MAX_BYTES, read, value_at
 
 CONNECT_S, STALL_S = 10.0, 60.0
 MAX_FAILURES, MAX_THROTTLED = 5, 10

@@ -11,8 +11,8 @@ from xml.etree.ElementTree import Element
 
 from p2pfs import errors
 from p2pfs.core.buckets.rows import NULL_VERSION
+from p2pfs.node.mirror.s3.server import REGION, Failed, Server
 from p2pfs.s3_formats.xml_documents import flag_at, number_at, read, unquote_etag, value_at
-from p2pfs.s3_source.server import REGION, Failed, Server
 
 MAX_VERSIONS = 200_000
 """Of one key. They are in memory together."""

@@ -23,17 +23,17 @@ from p2pfs.node.content.bucket_parity import bucket_policy
 from p2pfs.node.content.ingest_setup import new_ingest, open_ingest
 from p2pfs.node.content.replicate_and_pin import renew_leases
 from p2pfs.node.mirror.copy import Copy
-from p2pfs.node.mirror.s3_plan import KeyPlan
+from p2pfs.node.mirror.s3.content_check import ContentCheck, part_count
+from p2pfs.node.mirror.s3.listing import Version
+from p2pfs.node.mirror.s3.objects import Details, SourceBucket
+from p2pfs.node.mirror.s3.omissions import OBJECT_KEYS
+from p2pfs.node.mirror.s3.plan import KeyPlan
+from p2pfs.node.mirror.s3.server import UNREADABLE
 from p2pfs.node.mirror.source import capacity_bytes, for_each, too_large
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.node.transfer.leaf_ingest import FileIngest
-from p2pfs.s3_source.content_check import ContentCheck, part_count
-from p2pfs.s3_source.listing import Version
-from p2pfs.s3_source.objects import Details, SourceBucket
-from p2pfs.s3_source.omissions import OBJECT_KEYS
-from p2pfs.s3_source.server import UNREADABLE
 
 STREAMS = 16
 """Downloads at once. Each has a buffer of its own, of up to 2 MiB, so a slow source holds none of the pool's."""

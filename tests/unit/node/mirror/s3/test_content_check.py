@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from p2pfs.node.mirror.s3.content_check import ContentCheck
+from p2pfs.node.mirror.s3.listing import Version
+from p2pfs.node.mirror.s3.server import Failed
 from p2pfs.s3_formats.checksums import ALGORITHMS, COMPOSITE, FULL_OBJECT, TYPE, PartDigest, combine, compute
-from p2pfs.s3_source.content_check import ContentCheck
-from p2pfs.s3_source.listing import Version
-from p2pfs.s3_source.server import Failed
 
 PARTS = b"first part", b"end"
 CONTENT = b"".join(PARTS)

@@ -9,11 +9,11 @@ from types import SimpleNamespace
 import pytest
 
 from p2pfs import errors
+from p2pfs.node.mirror.s3.bucket_settings import Translator
+from p2pfs.node.mirror.s3.listing import list_keys
+from p2pfs.node.mirror.s3.omissions import OBJECT_GRANTS, Omissions
+from p2pfs.node.mirror.s3.server import Failed, Server
 from p2pfs.s3_formats.access import policies
-from p2pfs.s3_source.bucket_settings import Translator
-from p2pfs.s3_source.listing import list_keys
-from p2pfs.s3_source.omissions import OBJECT_GRANTS, Omissions
-from p2pfs.s3_source.server import Failed, Server
 
 READ = {"Action": "s3:GetObject", "Resource": "arn:aws:s3:::docs/*"}
 PUBLIC = {"Effect": "Allow", "Principal": "*", **READ}

@@ -11,15 +11,15 @@ from p2pfs import errors
 from p2pfs.core.buckets.encryption import SSE_KMS, SSE_S3
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.master_keys.wrapping import key_name
+from p2pfs.node.mirror.s3.bucket_settings import NOT_CONFIGURED, has_grants
+from p2pfs.node.mirror.s3.content_check import stored_checksums
+from p2pfs.node.mirror.s3.listing import Keys, Version, list_keys
+from p2pfs.node.mirror.s3.omissions import OBJECT_GRANTS, Omissions
+from p2pfs.node.mirror.s3.server import Failed, Response, Server, Strings
 from p2pfs.s3_formats import encryption_config, object_lock_xml
 from p2pfs.s3_formats.header_text import META, STORAGE_CLASS, STORAGE_CLASSES, STORED_HEADERS, check_value
 from p2pfs.s3_formats.website_config import redirect_header
 from p2pfs.s3_formats.xml_documents import read_tagging, unquote_etag
-from p2pfs.s3_source.bucket_settings import NOT_CONFIGURED, has_grants
-from p2pfs.s3_source.content_check import stored_checksums
-from p2pfs.s3_source.listing import Keys, Version, list_keys
-from p2pfs.s3_source.omissions import OBJECT_GRANTS, Omissions
-from p2pfs.s3_source.server import Failed, Response, Server, Strings
 
 MAX_RESUMES = 100
 _CONTENT_RANGE = re.compile("bytes ([0-9]{1,18})-([0-9]{1,18})/.*")

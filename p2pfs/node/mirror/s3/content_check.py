@@ -7,11 +7,11 @@ from collections.abc import Callable
 
 from p2pfs.core.buckets.encryption import SSE_S3
 from p2pfs.core.checksums import Hash
+from p2pfs.node.mirror.s3.listing import Version
+from p2pfs.node.mirror.s3.server import Failed, Strings
 from p2pfs.s3_formats import encryption_config
 from p2pfs.s3_formats.checksums import ALGORITHMS, COMPOSITE, FULL_OBJECT, TYPE, encode
 from p2pfs.s3_formats.xml_documents import MAX_PARTS
-from p2pfs.s3_source.listing import Version
-from p2pfs.s3_source.server import Failed, Strings
 
 _MD5_ETAG = re.compile("([0-9a-f]{32})(?:-([1-9][0-9]{0,4}))?")
 _CHECKSUM = re.compile("([A-Za-z0-9+/=]+)(?:-([0-9]{1,5}))?")
