@@ -10,9 +10,9 @@ from p2pfs.core.buckets import encryption
 from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.backend import Backend
+from p2pfs.gateway.buckets.shared_content import share_content
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files.upload import store_content
-from p2pfs.gateway.s3.handlers.copy_object import share_content
 from p2pfs.s3_formats.website_config import REDIRECT_LOCATION
 
 NEEDS_CUSTOMER_KEY = "is encrypted with SSE-C; copy it through S3 with its key"

@@ -9,13 +9,10 @@ from urllib.parse import unquote
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.buckets import encryption
 from p2pfs.core.buckets.rows import Object
-from p2pfs.core.content_coding import shared_coding
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.gateway.buckets import sse, sse_c
 from p2pfs.gateway.buckets.preconditions import check_read, write_check
+from p2pfs.gateway.buckets.shared_content import share_content
 from p2pfs.gateway.buckets.sse_c import CustomerKey, check_key, read_key
-from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.upload_body import Upload
 from p2pfs.gateway.http.threads import compute
 from p2pfs.gateway.s3.addressing import decode_source
@@ -131,16 +128,6 @@ def copy_range(
     if not isinstance(key, CustomerKey):
         stored = stored.replace(etag=hashes["MD5"].digest().hex())
     return stored, {algorithm: encode(hashes[algorithm].digest())} if algorithm else {}
-
-
-def share_content(node: NodeClient, bucket: str, obj: Object, template: Object) -> Object:
-    """Return `template` with the source's content and stripe map, under the policy of this bucket."""
-    policy = node.bucket_policy(bucket) or Redundancy.of_replicas(obj.replicas)
-    coding = shared_coding(CID.parse(obj.cid), Coding.parse(obj.coding) if obj.coding else None, policy)
-    return template.replace(
-        cid=obj.cid, size=obj.size, blocks=obj.blocks, coding=str(coding or ""),
-        replicas=policy.replicas if coding or obj.coding else obj.replicas,
-    )
 
 
 def get_checksums(request: S3Request, obj: Object, key: sse.Key | None, names: Iterable[str]) -> dict[str, str]:
