@@ -103,8 +103,8 @@ def _increase(measure: Callable[[], float], work: Callable[[], object]) -> float
 
 def _fill(source: Site, count: int) -> None:
     with NodeClient(str(source.node.control)) as client:
-        (first,) = client.rows_at([RowKey(OBJECT, "bench", "0")])
+        (first,) = client.ledger.rows_at([RowKey(OBJECT, "bench", "0")])
         assert first is not None
         for start in range(0, count, 500):
             keys = map(str, range(start, min(count, start + 500)))
-            client.change(Txn(tuple((RowKey(OBJECT, "bench", key), first[5]) for key in keys)))
+            client.ledger.change(Txn(tuple((RowKey(OBJECT, "bench", key), first[5]) for key in keys)))

@@ -46,11 +46,12 @@ def raft_leader(bench: Bench) -> None:
 
 def _write(node: Node, count: int) -> None:
     with NodeClient(str(node.control)) as client:
-        (first,) = client.rows_at([RowKey(OBJECT, "bench", "first")])
+        (first,) = client.ledger.rows_at([RowKey(OBJECT, "bench", "first")])
         assert first is not None
         value, seen = to_object(first).value(), ((bucket_row_key("bench"), EXISTS),)
         for _ in range(count):
-            if isinstance(client.change(Txn(((RowKey(OBJECT, "bench", os.urandom(16).hex()), value),), seen)), RowKey):
+            change = Txn(((RowKey(OBJECT, "bench", os.urandom(16).hex()), value),), seen)
+            if isinstance(client.ledger.change(change), RowKey):
                 raise RuntimeError("a write was refused")
 
 

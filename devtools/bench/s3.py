@@ -108,10 +108,10 @@ def fill(cluster: Cluster, count: int) -> int:
     """Create copies of one object in batches of a thousand, and return their number."""
     at = 0
     with NodeClient(str(cluster[0].control)) as node:
-        model = to_object(node.rows(after=RowKey(OBJECT, "bench", "small/"), limit=1)["rows"][0])
+        model = to_object(node.ledger.rows(after=RowKey(OBJECT, "bench", "small/"), limit=1)["rows"][0])
         while at < count:
             made = [model.replace(key=key_of(number)) for number in range(at, at + 1000)]
-            node.change(Txn(tuple((it.row_key("bench"), it.value()) for it in made)))
+            node.ledger.change(Txn(tuple((it.row_key("bench"), it.value()) for it in made)))
             at += len(made)
     return at
 

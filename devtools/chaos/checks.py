@@ -160,7 +160,7 @@ class ClusterChecker:
         with LedgerClient(str(node.control)) as client:
             for kind, bucket in itertools.product(("object", "version", "part"), BUCKETS):
                 row_key = [kind, bucket, "", -(2**63)]
-                while rows := client.rows(after=row_key, limit=PAGE_ROWS)["rows"]:
+                while rows := client.ledger.rows(after=row_key, limit=PAGE_ROWS)["rows"]:
                     row_key = rows[-1][:4]
                     objects |= {str(row[:4]): json.loads(row[5]) for row in rows}
         return {name: row for name, row in objects.items() if "cid" in row}  # a delete marker has none

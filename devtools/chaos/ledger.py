@@ -64,14 +64,14 @@ class LedgerClients:
         row_key = RowKey("chaos", "", operation.key)
         change = Txn(((row_key, json.dumps({"v": operation.value})),))
         if operation.kind != "put":
-            row = client.rows(places=[row_key])["places"][0]
+            row = client.ledger.rows(places=[row_key])["places"][0]
             value = None if row is None else json.loads(row[5])["v"]
             if operation.kind == "read":
                 operation.result = value
                 return
             operation.expected = value
             change = change._replace(seen=((row_key, ABSENT if row is None else row[4]),))
-        operation.result = isinstance(client.change(change), int)
+        operation.result = isinstance(client.ledger.change(change), int)
 
     def check(self) -> None:
         """Check that the history is linearizable."""

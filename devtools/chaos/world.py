@@ -174,7 +174,7 @@ class ChaosCluster(Started):
     def is_current(self, node: Node) -> bool:
         """Return whether the node serves a ledger read, which proves that it has every acknowledged change."""
         with contextlib.suppress(errors.P2pfsError), LedgerClient(str(node.control)) as client:
-            return bool(client.rows(places=[RowKey("chaos", "", "")]))
+            return bool(client.ledger.rows(places=[RowKey("chaos", "", "")]))
         return False
 
     def await_voters(self) -> list[Node]:

@@ -42,7 +42,7 @@ def serving(folder: Path, **options: str) -> Iterator[tuple[Cluster, list[int]]]
 def make_key(control: Path, access: str = ACCESS, role: str = "admin", bucket: str = "") -> None:
     """Create an access key, by default the one that `S3Client` signs with."""
     with NodeClient(str(control)) as client:
-        client._call_json(
+        client.transport.query(
             "KEYS", {"do": "new", "role": role, "access_key": access, "secret_key": SECRET, "bucket": bucket}
         )
 

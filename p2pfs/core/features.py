@@ -4,7 +4,7 @@ Every version relays and saves a member's `version`, so the table answers withou
 down. A new feature gets a row here, and the next minor version (`version.py`).
 
 Up to 0.2, features arrived without a new version. So a node below a feature's version may have it all the same, and
-`node/members/features.py` and the gateway's `NodeClient` find out by a trial request.
+`node/members/features.py` and `gateway/common/node_api/features.py` find out by a trial request.
 """
 
 from __future__ import annotations

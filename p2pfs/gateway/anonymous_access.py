@@ -72,7 +72,7 @@ class AnonymousChecks(Checks):
             if action == "ListBucket" and condition_key == "s3:prefix":
                 return key
             if action == "GetObject" and condition_key.startswith("s3:existingobjecttag/"):
-                (row,) = self._node.rows_at([RowKey(OBJECT, name, key)], allow_stale=True)
+                (row,) = self._node.ledger.rows_at([RowKey(OBJECT, name, key)], allow_stale=True)
                 return None if row is None else tag_value(to_object(row).tags, condition_key)
             return global_value(condition_key, self._request, ANONYMOUS, self._node)
 
@@ -86,7 +86,7 @@ class AnonymousChecks(Checks):
         """Return a bucket, which is read once."""
         if name not in self._buckets:
             # A local read is enough: the name lookup has just updated this replica, and pins must not need a quorum.
-            self._buckets[name] = self._node.find_bucket(name, allow_stale=True)
+            self._buckets[name] = self._node.ledger.find_bucket(name, allow_stale=True)
         return self._buckets[name]
 
 
@@ -139,7 +139,7 @@ class GuardedNode(CallerNode):
     def transfers(self) -> list[Transfer]:
         """List transfers. Names are blanked if any bucket is restricted, because an S3 download is named by its CID."""
         transfers = super().transfers()
-        if transfers and any(map(_is_restricted, self.local_buckets())):
+        if transfers and any(map(_is_restricted, self.ledger.local_buckets())):
             return [it._replace(name="") for it in transfers]
         return transfers
 

@@ -63,10 +63,11 @@ def listed_keys(node: Node) -> list[dict[str, Any]]:
 
 def rows(node: Node, kind: str, bucket: str = "") -> list[Row]:
     with Gateway(str(node.control)) as gateway:
-        return [Row.from_wire(list(row)) for row in gateway.rows(after=RowKey(kind, bucket, "", -(2**63)))["rows"]]
+        found = gateway.ledger.rows(after=RowKey(kind, bucket, "", -(2**63)))["rows"]
+    return [Row.from_wire(list(row)) for row in found]
 
 
 def change(node: Node, *written: tuple[RowKey, str | dict[str, Any] | None]) -> None:
     values = tuple((row_key, json.dumps(value) if isinstance(value, dict) else value) for row_key, value in written)
     with Gateway(str(node.control)) as gateway:
-        assert isinstance(gateway.change(Txn(values)), int)
+        assert isinstance(gateway.ledger.change(Txn(values)), int)

@@ -57,7 +57,7 @@ def upload(site: Site, kind: str) -> list[Any]:
 
 def rearrange(site: Site, kind: str, name: str, parts: Sequence[Any]) -> None:
     with NodeClient(str(site.node.control)) as node:
-        content = node.compose([(it["cid"], it["size"]) for it in parts], [""] * len(parts), "vault")
+        content = node.uploads.compose([(it["cid"], it["size"]) for it in parts], [""] * len(parts), "vault")
     sizes = [it["seal"]["size"] for it in parts]
     value = row(site, kind) | {"cid": content.cid, "size": content.size, "blocks": content.blocks, "parts": sizes}
     seal = value["seal"] | {"size": sum(sizes)}

@@ -125,8 +125,8 @@ def test_events_report_peers_and_traffic(dashboard: Dashboard) -> None:
     assert {row["name"] for row in found["peers"]} == {"node-a", "node-b"}  # type: ignore[attr-defined]
     assert all(row["free"] > 0 for row in found["peers"])  # type: ignore[attr-defined]
     node = NodeClient(str(dashboard.node.control))
-    hour = wait_until(lambda: [step for step in node.traffic() if step.read_bytes], 60, "a step is noted")
-    assert hour[0].requests and hour[0].reads and sum(step.stored_bytes for step in node.traffic()) >= 11_000
+    hour = wait_until(lambda: [step for step in node.dashboard.traffic() if step.read_bytes], 60, "a step is noted")
+    assert hour[0].requests and hour[0].reads and sum(step.stored_bytes for step in node.dashboard.traffic()) >= 11_000
 
 
 def test_pin_search(dashboard: Dashboard) -> None:

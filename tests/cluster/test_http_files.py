@@ -163,11 +163,12 @@ def test_objects_are_sorted_counted_and_updated_as_pins_are(files: Files) -> Non
             assert [(it["name"], it["versions"]) for it in files.rows(folder, order=order, limit=1)] == [
                 ("b", 3), ("a", 1),
             ]
-        stamp, unchanged = files.client.files_stamp(), {"If-None-Match": files.get("folder", folder).headers["ETag"]}
+        stamp = files.client.catalog.files_stamp()
+        unchanged = {"If-None-Match": files.get("folder", folder).headers["ETag"]}
         assert files.request("GET", f"folder?path={folder}", None, "read", **unchanged).status == 304
         files.put(f"{folder}needle", b"")
         assert files.request("GET", f"folder?path={folder}", None, "read", **unchanged).status == 200
-        assert files.client.files_stamp() != stamp
+        assert files.client.catalog.files_stamp() != stamp
     assert files.listed("", search="NEEDLE") == ["counted/needle", "s3://counted/needle"]
 
 

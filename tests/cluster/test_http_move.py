@@ -70,7 +70,7 @@ def test_what_cannot_move_is_refused(site: Site) -> None:
     assert "only within" in reasons(site.post("move", "tree/a", to=""))
     assert "being moved" in reasons(site.post("move", f"{bucket}a/a/", to=bucket))
     with pytest.raises(errors.Refused, match="another version"):
-        site.client.repin("tree", "admin", changes=[("a", None)], base=cid)
+        site.client.catalog.repin("tree", "admin", changes=[("a", None)], base=cid)
     assert site.post("move", "tree/", to="", name="wood")["files"] == 1 and site.listed("wood/") == ["a"]
 
 

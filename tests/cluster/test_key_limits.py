@@ -212,7 +212,7 @@ def test_a_policy_lets_a_backup_key_replace_its_locks(node: Node, admin: Any, bu
 def test_an_older_gateway_does_not_get_a_restricted_key(node: Node) -> None:
     access_key, _ = new_key(node, bucket="bucket", prefix="app")
     with NodeClient(str(node.control)) as gateway, pytest.raises(errors.NotFound):
-        gateway.call("SIGNER", json.dumps({"access_key": access_key}).encode())
+        gateway.transport.call("SIGNER", json.dumps({"access_key": access_key}).encode())
 
 
 def test_import_last_use_and_backup(node: Node, bucket: str, tmp_path: Path) -> None:
@@ -234,8 +234,8 @@ def test_import_last_use_and_backup(node: Node, bucket: str, tmp_path: Path) -> 
     wait_until(lambda: listed()["last_used"], 30, "the use is recorded")
     before, recorded = listed(), use_rows()
     with NodeClient(str(node.control)) as gateway:
-        gateway.record_key_use("kept")
-        assert use_rows() == recorded and not gateway.signer("kept")["is_use_due"]
+        gateway.access.record_key_use("kept")
+        assert use_rows() == recorded and not gateway.access.signer("kept")["is_use_due"]
 
     node.cli("s3", "export", "--metadata-only", str(tmp_path / "backup"))
     node.cli("s3", "key", "rm", "kept")

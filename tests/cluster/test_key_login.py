@@ -276,7 +276,7 @@ def test_a_restored_version_needs_what_its_upload_would(site: Site) -> None:
 
 
 def test_a_session_is_for_s3_or_for_the_console(site: Site) -> None:
-    secret = bytes.fromhex(site.client.signer(ACCESS)["session_key"])
+    secret = bytes.fromhex(site.client.access.signer(ACCESS)["session_key"])
     console = sessions.verify(secret, Login(site, ACCESS).token)
     s3 = sessions.issue(secret, console.claims._replace(audience="s3"), "")
     for session in (console, s3):

@@ -31,7 +31,7 @@ def change(node: NodeClient, txn: Txn) -> int | RowKey:
     deadline = time.monotonic() + RETRY_S
     while True:
         try:
-            return node.change(txn)
+            return node.ledger.change(txn)
         except errors.Unreachable:
             if time.monotonic() > deadline:
                 raise
@@ -39,7 +39,7 @@ def change(node: NodeClient, txn: Txn) -> int | RowKey:
 
 def rows(node: NodeClient) -> list[object]:
     """All objects of the bucket."""
-    return list(node.rows(after=["object", "bucket", "", 0], limit=100)["rows"])
+    return list(node.ledger.rows(after=["object", "bucket", "", 0], limit=100)["rows"])
 
 
 def voter_count(cluster: Cluster, number: int) -> int:
@@ -55,20 +55,20 @@ def voter_names(cluster: Cluster, number: int) -> set[str]:
 def test_changes_are_linearizable_across_nodes(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, cluster__replicas="2", cluster__write_quorum="2") as cluster:
         nodes = [node_client(cluster, number) for number in range(3)]
-        assert nodes[2].rows(places=[key(0)])["places"] == [None], "there is no ledger yet, and nothing in it"
+        assert nodes[2].ledger.rows(places=[key(0)])["places"] == [None], "there is no ledger yet, and nothing in it"
         for number in range(12):
             txn = Txn(((key(number), json.dumps({"n": number})),), ((key(number), ABSENT),))
-            seq = nodes[number % 3].change(txn)
-            found = nodes[(number + 1) % 3].rows(places=[key(number)])["places"][0]
+            seq = nodes[number % 3].ledger.change(txn)
+            found = nodes[(number + 1) % 3].ledger.rows(places=[key(number)])["places"][0]
             assert found[4:] == [seq, json.dumps({"n": number})], "what was acknowledged is seen by everybody"
-        assert nodes[0].change(Txn(((key(0), "{}"),), ((key(0), ABSENT),))) == key(0)
+        assert nodes[0].ledger.change(Txn(((key(0), "{}"),), ((key(0), ABSENT),))) == key(0)
 
         wait_until(lambda: voter_count(cluster, 0) == 3, 30, "three keepers, so that one may die")
         cluster[0].kill()
         outcome = change(nodes[1], Txn(((key(50), "{}"),)))
         assert isinstance(outcome, int)
-        assert nodes[2].rows(places=[key(50)])["places"][0][4] >= outcome
-        assert nodes[2].rows(usage=["object", "bucket"])["usage"][0] == 13
+        assert nodes[2].ledger.rows(places=[key(50)])["places"][0][4] >= outcome
+        assert nodes[2].ledger.rows(usage=["object", "bucket"])["usage"][0] == 13
         cluster[1].kill()
         cluster[0].start()
         cluster[1].start()
@@ -78,9 +78,9 @@ def test_changes_are_linearizable_across_nodes(tmp_path: Path) -> None:
 
 def test_last_of_two_voters_continues_after_forget(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2, cluster__replicas="2", cluster__write_quorum="1", repair__suspicion_min="1s") as cluster:
-        assert isinstance(node_client(cluster, 0).change(Txn(((key(0), "{}"),))), int)
+        assert isinstance(node_client(cluster, 0).ledger.change(Txn(((key(0), "{}"),))), int)
         wait_until(lambda: voter_count(cluster, 0) == 2, 30, "two keepers")
-        node_client(cluster, 0).change(Txn(((key(1), "{}"),)))
+        node_client(cluster, 0).ledger.change(Txn(((key(1), "{}"),)))
         cluster[1].kill()
         wait_until(lambda: cluster[0].json("peers")[1]["state"] == "dead", 30, "it is known to be dead")
         wait_until(
@@ -97,7 +97,7 @@ def test_two_of_five_continue_after_all_voters_are_forgotten(tmp_path: Path) -> 
     with Cluster(tmp_path, 5, cluster__replicas="2", cluster__write_quorum="1", repair__suspicion_min="1s") as cluster:
         nodes = [node_client(cluster, number) for number in range(5)]
         for number in range(4):
-            assert isinstance(nodes[number].change(Txn(((key(number), "{}"),))), int)
+            assert isinstance(nodes[number].ledger.change(Txn(((key(number), "{}"),))), int)
         wait_until(lambda: voter_count(cluster, 0) == 3, 30, "three keepers")
         lost = [node for node in cluster if node.name in voter_names(cluster, 0)]
         survivors = [number for number, node in enumerate(cluster) if node not in lost]

@@ -143,7 +143,7 @@ def test_batches(node: Node, tmp_path: Path) -> None:
         assert connection.request("HAVE", "check", body=block_batch.pack_cids(cids[:MAX_HAVE_CIDS]))
         connection.request("DISCARD", body=block_batch.pack_tokens((cid, 1) for cid in cids[-block_batch.MAX_TOKENS :]))
     with buckets.Gateway(str(node.control)) as gateway:
-        assert gateway.small_blocks(cids[: block_batch.MAX_BLOCKS_PER_BATCH]) == dict(batch)
+        assert gateway.downloads.small_blocks(cids[: block_batch.MAX_BLOCKS_PER_BATCH]) == dict(batch)
 
 
 def test_largest_member_row_and_pin(node: Node, client: Client, tmp_path: Path) -> None:

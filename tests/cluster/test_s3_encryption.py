@@ -209,10 +209,10 @@ def test_parts_whose_sizes_do_not_fit_are_refused(served: Served, send: S3Client
     send("PUT", "/bucket/uneven", b"x", {**upload, "partNumber": "1"}, headers)
     with NodeClient(str(served.cluster[0].control)) as node:  # real parts would take 3.4 GiB
         first = RowKey(PART, "bucket", upload["uploadId"], 1)
-        value = json.loads(node.rows(places=[first])["places"][0][5])
+        value = json.loads(node.ledger.rows(places=[first])["places"][0][5])
         seal = value["seal"]
         for start in range(1, count + 1, 250):
-            node.change(Txn(tuple(
+            node.ledger.change(Txn(tuple(
                 (first._replace(version=it), json.dumps(value | {"id": it, "seal": seal | {"size": 5 * MIB + it}}))
                 for it in range(start, min(start + 250, count + 1))
             )))

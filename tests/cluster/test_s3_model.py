@@ -165,9 +165,9 @@ class ModelRunner:
         self._unused = ""
 
     def _rows(self, bucket: str) -> list[list[Any]]:
-        found = [it for it in self._node.rows(places=[RowKey("bucket", "", bucket)])["places"] if it]
+        found = [it for it in self._node.ledger.rows(places=[RowKey("bucket", "", bucket)])["places"] if it]
         for kind in ("object", "version", "upload", "part"):
-            found += self._node.rows(after=RowKey(kind, bucket, "", -(2**63)), is_old_enough=True)["rows"]
+            found += self._node.ledger.rows(after=RowKey(kind, bucket, "", -(2**63)), is_old_enough=True)["rows"]
         return found
 
     def _state(self, bucket: str) -> str:
@@ -179,7 +179,7 @@ class ModelRunner:
         if operation == "CreateBucket":
             bucket = f"walk-{next(self._numbers)}"
         elif not self._unused:
-            self._node.change(Txn(tuple(
+            self._node.ledger.change(Txn(tuple(
                 (RowKey(kind, bucket, key, version) if name else RowKey(kind, "", bucket), value)
                 for kind, name, key, version, _, value in self._template
             )))

@@ -28,12 +28,12 @@ def test_rows_match_those_of_a_store(tmp_path: Path, chunker: str, parity: str, 
     with serving(tmp_path, 3, **options) as cluster, NodeClient(str(cluster[0].control)) as node:
         s3 = S3Client([int(cluster[0].options["s3.listen"].rpartition(":")[2])])
         assert s3("PUT", "/bucket").status == 200
-        assert node.leaf_bytes() == leaf_bytes
+        assert node.uploads.leaf_bytes() == leaf_bytes
         with ThreadPoolExecutor(len(contents)) as threads:
             assert set(threads.map(lambda key: s3("PUT", f"/bucket/{key}", contents[key]).status, contents)) == {200}
         for row, (key, data) in zip(rows(cluster[0], "object", "bucket"), contents.items(), strict=True):
             assert s3("GET", f"/bucket/{key}").body == data
-            stored = node.store_object(lambda _, data=data: (it for it in (data[:1], data[1:])), "bucket")
+            stored = node.uploads.store_object(lambda _, data=data: (it for it in (data[:1], data[1:])), "bucket")
             assert tuple(value_of(row).get(name, "") for name in stored._fields) == stored
 
 

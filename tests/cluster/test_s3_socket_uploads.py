@@ -182,7 +182,7 @@ def test_invalid_records(
     node: Node, folder: bool, size: int, algorithms: str, passes: str, error: type[Exception]
 ) -> None:
     def store(fds: tuple[int, ...]) -> None:
-        with NodeClient(str(node.control)) as control, control.open_store({}) as out:
+        with NodeClient(str(node.control)) as control, control.uploads.open_store({}) as out:
             if folder:
                 out.record("DIR", b"folder")
             out.record("SOCKET", size, algorithms, body=b"body", fds=fds)

@@ -20,13 +20,14 @@ def test_rewrites_keep_them_and_copies_do_not(tmp_path: Path) -> None:
         send = s3.S3Client(ports)
         assert send("PUT", "/later", b"", {}, {"x-amz-bucket-object-lock-enabled": "true"}).status == 200
         assert send("PUT", "/later/k", b"content").status == 200
-        node.change(Txn(tuple(
-            (RowKey(*row[:4]), json.dumps(json.loads(row[5]) | {"later": 0})) for row in node.rows_at(row_keys) if row
+        node.ledger.change(Txn(tuple(
+            (RowKey(*row[:4]), json.dumps(json.loads(row[5]) | {"later": 0}))
+            for row in node.ledger.rows_at(row_keys) if row
         )))
         for path, body, query in (("", TAGS, "tagging"), ("/k", TAGS, "tagging"), ("/k", RETENTION, "retention")):
             assert send("PUT", f"/later{path}", body, {query: ""}).status < 300
         assert send("PUT", "/later/copy", b"", {}, {"x-amz-copy-source": "later/k"}).status == 200
         assert send("GET", "/later/k").body == send("GET", "/later/copy").body == b"content"
-        values = [json.loads(row[5]) for row in node.rows_at(row_keys) if row]
+        values = [json.loads(row[5]) for row in node.ledger.rows_at(row_keys) if row]
     assert [(it["tags"], it.get("later")) for it in values] == [({"a": "b"}, 0), ({"a": "b"}, 0), ({"a": "b"}, None)]
     assert "until" in values[1]["lock"]

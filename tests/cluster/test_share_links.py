@@ -80,7 +80,7 @@ def row_of(node: Node, id: str) -> Row:
 
 def write_row(node: Node, row_key: RowKey, value: str | None) -> None:
     with NodeClient(str(node.control)) as gateway:
-        gateway.change(Txn(((row_key, value),)))
+        gateway.ledger.change(Txn(((row_key, value),)))
 
 
 @pytest.mark.parametrize("root", ["tree", "names", "s3://bucket"])
@@ -188,7 +188,7 @@ def test_pages_of_a_bucket_do_not_reveal_or_leave_the_folder(node: Node, client:
     content = next(it for it in buckets.rows(node, "object", "bucket") if it.row_key.key == "pub/a.txt").value
     names = [f"{number:03}" for number in range(ROWS_PER_PAGE + 1)]
     with NodeClient(str(node.control)) as gateway:
-        gateway.change(Txn(tuple((RowKey("object", "bucket", f"private/many/{it}"), content) for it in names)))
+        gateway.ledger.change(Txn(tuple((RowKey("object", "bucket", f"private/many/{it}"), content) for it in names)))
     url = client.share("s3://bucket/private/many/").url
     first = get(url).body.decode()
     (query,) = re.findall(r'rel="next" href="([^"]*)"', first)

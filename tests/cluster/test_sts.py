@@ -131,7 +131,7 @@ def test_changed_and_expired_tokens(site: Site) -> None:
     for token in (*changed, session.token[:-1], session.token + "=", site.key.assume().token):
         assert listing(Caller(session.port, session.access, session.secret, token)) == INVALID
     with NodeClient(str(site.cluster[0].control)) as node:
-        key = bytes.fromhex(node.signer(ACCESS)["session_key"])
+        key = bytes.fromhex(node.access.signer(ACCESS)["session_key"])
 
     def signed(key: bytes, **changes: Any) -> Caller:
         return Caller(session.port, *sessions.issue(key, claims._replace(**changes))[2:])

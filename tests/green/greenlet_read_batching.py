@@ -35,9 +35,10 @@ def test_requests_for_two_reads(case: str, expected: list[str]) -> None:
         return SIZE
 
     node: Any = SimpleNamespace(
-        send_leaves=send_leaves, send_direct=pour, read=lambda *_: NodeRange(None, pour),
-        node_range=lambda *_: NodeRange(None, pour),
-        supports=lambda feature: case != "older node",
+        downloads=SimpleNamespace(
+            send_leaves=send_leaves, send_direct=pour, node_range=lambda *_: NodeRange(None, pour)
+        ),
+        features=SimpleNamespace(supports=lambda feature: case != "older node"), read=lambda *_: NodeRange(None, pour),
     )
     reads = ObjectReads(node)
     with socket.socket() as client:

@@ -17,10 +17,7 @@ MIB = 1024 * 1024
 class ScriptedNode(NodeClient):
     def __init__(self, response: dict[str, Any]) -> None:
         super().__init__("/nowhere")
-        self._response = response
-
-    def rows(self, **fields: Any) -> dict[str, Any]:
-        return self._response
+        self.ledger.rows = lambda **_: response  # type: ignore[method-assign]
 
 
 @pytest.mark.parametrize(("response", "limit"), [({"leaf_bytes": MIB}, MIB), ({}, MAX_SMALL)], ids=["new", "older"])

@@ -33,7 +33,7 @@ def write(cluster: MixedCluster) -> None:
         with NodeClient(str(node.control)) as local:
             row_key = RowKey("recorded", "bucket", node.name, -1)
             for seen in (EXISTS, ABSENT, ABSENT):
-                local.change(Txn(((row_key, "{}"),), ((row_key, seen),), (("nothing", "bucket"),)))
+                local.ledger.change(Txn(((row_key, "{}"),), ((row_key, seen),), (("nothing", "bucket"),)))
 
 
 def exercise(cluster: MixedCluster) -> None:

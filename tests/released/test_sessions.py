@@ -42,7 +42,7 @@ def test_sessions_and_named_tokens_beside_an_older_leader(tmp_path: Path) -> Non
         assert s3(old)("GET", "/bucket/a").body == b"data"
         assert session.at(old_port)("GET", "/bucket/a").outcome == (403, "InvalidAccessKeyId")
         for user, statuses in (("", [200, 200]), ("corp/ann", [401, 200])):
-            headers = {"Authorization": f"Bearer {gateway.personal_token('read', 600, user, user)[0]}"}
+            headers = {"Authorization": f"Bearer {gateway.access.personal_token('read', 600, user, user)[0]}"}
             assert [send(port, "GET", "/api/v1/pins", headers=headers).status for port in http_ports] == statuses
 
 

@@ -95,7 +95,7 @@ def access_of(bucket: BucketInfo) -> str:
 
 def describe(ctx: RequestContext, bucket: BucketInfo) -> BucketDetails:
     """Describe a bucket that was just read, so that this node's replica of the ledger is recent enough."""
-    usage = {kind: ctx.node.row_usage(kind, bucket.name) for kind in (OBJECT, VERSION, UPLOAD, PART)}
+    usage = {kind: ctx.node.ledger.row_usage(kind, bucket.name) for kind in (OBJECT, VERSION, UPLOAD, PART)}
     is_limited = ctx.principal.is_limited
     return BucketDetails(
         bucket.name, bucket.at / 1000, usage[OBJECT][0], usage[VERSION][0], usage[UPLOAD][0],
@@ -135,7 +135,7 @@ def _access_note(ctx: RequestContext, bucket: BucketInfo) -> str:
 
 
 def _redundancy(ctx: RequestContext, bucket: str) -> BucketRedundancy:
-    response = ctx.node.rows(places=[parity_row_key(bucket)], policy=bucket, allow_stale=True)
+    response = ctx.node.ledger.rows(places=[parity_row_key(bucket)], policy=bucket, allow_stale=True)
     (row,), policy = response["places"], Redundancy(*response["policy"])
     setting = DEFAULT_PARITY if row is None else json.loads(row[5])["parity"]
     return BucketRedundancy(setting, str(policy) if policy.is_coded else None, policy.replicas)

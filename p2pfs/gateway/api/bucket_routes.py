@@ -114,7 +114,7 @@ _Planned = tuple[list[str], dict[str, Any]]
 def _read(call: ApiCall) -> BucketInfo:
     """Read the bucket in the path. One that the caller may not see is reported like a missing one."""
     name = call.path_arg
-    bucket = call.ctx.node.find_bucket(name)
+    bucket = call.ctx.node.ledger.find_bucket(name)
     if bucket is None or not _may_show(call, name):
         raise errors.NotFound(f"there is no bucket {name[:63]!r}")
     return bucket
@@ -145,7 +145,7 @@ def _create(call: ApiCall) -> BucketDetails:
     check_bucket_name(call.body.name)
     lock_header = {"x-amz-bucket-object-lock-enabled": str(call.body.lock)}
     call.ctx.node.checks.authorize("CreateBucket", call.body.name, headers=lock_header)
-    backend, bucket = Backend(call.ctx.node), BucketInfo(call.body.name, 0, call.ctx.node.stamp_ms())
+    backend, bucket = Backend(call.ctx.node), BucketInfo(call.body.name, 0, call.ctx.node.ledger.stamp_ms())
     if call.body.versioning and not call.body.lock:
         call.ctx.node.checks.authorize("PutBucketVersioning", bucket.name)
         bucket = bucket.replace(versioning="Enabled")

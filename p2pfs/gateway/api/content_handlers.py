@@ -78,7 +78,7 @@ def put(call: ApiCall) -> Response:
     sha256 = expected_sha256(request, call.query.pop("sha256", None))
     with conditional_write(request, node, name) as check:
         upload = Upload(request.environ["wsgi.input"], sha256, check)
-        stored = node.store_chunks(upload.chunks, {**_store_options(call), "name": name})
+        stored = node.uploads.store_chunks(upload.chunks, {**_store_options(call), "name": name})
     return Response(dump_json(encode(stored)), 201, {"ETag": f'"{stored.cid}"'}, content_type="application/json")
 
 
@@ -86,7 +86,7 @@ def import_car(call: ApiCall) -> Imported:
     """Import the CAR in the request body."""
     check_plain_body(call.ctx.request)
     upload = Upload(call.ctx.request.environ["wsgi.input"])
-    return call.ctx.node.import_chunks(upload.chunks, _store_options(call))
+    return call.ctx.node.uploads.import_chunks(upload.chunks, _store_options(call))
 
 
 def _store_options(call: ApiCall) -> dict[str, Any]:

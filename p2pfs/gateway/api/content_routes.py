@@ -21,7 +21,7 @@ from p2pfs.core.ipld.multihash import HASHES
 from p2pfs.gateway.api import content_handlers
 from p2pfs.gateway.api.content_handlers import path_ref
 from p2pfs.gateway.api.route_types import ApiCall, Parameter, Route, StreamedRows
-from p2pfs.gateway.common.node_client import Page
+from p2pfs.gateway.common.node_api.catalog import Page
 from p2pfs.gateway.common.placement_summary import PlacementSummary
 
 READ, STORE, ADMINISTER = Right.READ, Right.STORE, Right.ADMINISTER
@@ -41,7 +41,7 @@ UPLOAD_HEADERS = (
 
 def _pins(call: ApiCall) -> Page:
     query: dict[str, Any] = {"limit": 100, **call.query}
-    return call.ctx.node.pin_page(query["limit"], query.get("after") or None, query.get("name"))
+    return call.ctx.node.catalog.pin_page(query["limit"], query.get("after") or None, query.get("name"))
 
 
 ROUTES = (

@@ -89,7 +89,7 @@ class RevokedKey(NamedTuple):
 
 
 def _describe(call: ApiCall, key: AccessKey | NewAccessKey) -> Key:
-    is_expired = key.expires is not None and key.expires * 1000 <= call.ctx.node.stamp_ms()
+    is_expired = key.expires is not None and key.expires * 1000 <= call.ctx.node.ledger.stamp_ms()
     buckets = key.bucket.split(",") if key.bucket else []
     last_used = key.last_used if isinstance(key, AccessKey) else None
     return Key(
@@ -98,7 +98,7 @@ def _describe(call: ApiCall, key: AccessKey | NewAccessKey) -> Key:
 
 
 def _list(call: ApiCall) -> KeyList:
-    response = list_keys(lambda body: call.ctx.node.call("KEYS", body))
+    response = list_keys(lambda body: call.ctx.node.transport.call("KEYS", body))
     keys = [_describe(call, decode(AccessKey, it)) for it in response["keys"]]
     return KeyList(keys, response.get("endpoint", ""), REGION)
 

@@ -36,6 +36,7 @@ from p2pfs.gateway.buckets.object_headers import marker_headers
 from p2pfs.gateway.buckets.preconditions import NO_CONDITIONS, DeleteConditions
 from p2pfs.gateway.buckets.read_batching import ObjectReads
 from p2pfs.gateway.buckets.small_object_batching import SmallObjects
+from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.siblings import SIBLINGS
 from p2pfs.gateway.common.ttl_cache import TtlCache
@@ -67,8 +68,8 @@ class Backend:
     """Bucket and object operations on the ledger. All greenlets can share an instance. Methods raise S3Error."""
 
     def __init__(self, node: NodeClient) -> None:
-        self._node: NodeClient | BatchTransaction = node
-        self._client = node
+        self._rows: LedgerClient | BatchTransaction = node.ledger
+        self._ledger, self._node = node.ledger, node
         self._origin = node.origin
         self._may_overwrite = True
         self.small_objects = SmallObjects(node)
@@ -80,7 +81,7 @@ class Backend:
     def within(self, transaction: BatchTransaction) -> Backend:
         """Return a view for deletions that reads through a transaction and stages its writes there."""
         view = copy.copy(self)
-        view._node = transaction
+        view._rows = transaction
         return view
 
     def for_origin(self, origin: Origin) -> Backend:
@@ -101,12 +102,12 @@ class Backend:
 
     def commit(self, change: Txn) -> bool:
         """Commit a transaction, or return False if a row that it depends on has changed."""
-        return not isinstance(self._node.change(checks.check_size(change)), RowKey)
+        return not isinstance(self._rows.change(checks.check_size(change)), RowKey)
 
     def commit_in_turn(self, subject: RowKey, plan: Callable[[], tuple[Txn, T]]) -> T:
         """Commit what `plan` makes from the current rows, however many others write them. See `Turns.commit`."""
-        if self._node is self._client:
-            return _TURNS.commit(subject, plan, lambda change: self._client.change(checks.check_size(change)))
+        if self._rows is self._ledger:
+            return _TURNS.commit(subject, plan, lambda change: self._ledger.change(checks.check_size(change)))
         change, result = plan()
         if change.rows:
             self.commit(change)  # this only stages it
@@ -124,11 +125,11 @@ class Backend:
     def read_rows(self, name: str, *row_keys: RowKey) -> tuple[BucketInfo, list[Object | None]]:
         """Read a bucket and the given rows from one consistent snapshot."""
         cache_key, expires_s = SIBLINGS.cache_key(name), time.monotonic() + BUCKET_TTL_S
-        fetched = self._node.rows_at([bucket_row_key(name), *row_keys])
+        fetched = self._rows.rows_at([bucket_row_key(name), *row_keys])
         if fetched[0] is None:
             raise S3Error("NoSuchBucket", BucketName=name)
         bucket = to_bucket(fetched[0])
-        if self._node is self._client:  # a transaction may have read the row long ago
+        if self._rows is self._ledger:  # a transaction may have read the row long ago
             self._bucket_cache.put(cache_key, bucket, ttl_s=expires_s - time.monotonic())
         return bucket, [None if row is None else to_object(row) for row in fetched[1:]]
 
@@ -143,7 +144,7 @@ class Backend:
 
     def buckets(self, after: str = "", limit: int = 1000) -> list[BucketInfo]:
         """Return up to `limit` buckets whose names sort after `after`."""
-        return list(map(to_bucket, self._client.rows_after(bucket_row_key(after), limit, allow_stale=False)))
+        return list(map(to_bucket, self._ledger.rows_after(bucket_row_key(after), limit, allow_stale=False)))
 
     def create_bucket(self, bucket: BucketInfo) -> None:
         """Create a bucket. Raises S3Error BucketAlreadyOwnedByYou."""
@@ -174,7 +175,7 @@ class Backend:
     def require(self, feature: Feature) -> None:
         """Raise S3Error NotImplemented while a member is too old for the feature."""
         try:
-            require(feature, self._client.peers())
+            require(feature, self._node.peers())
         except errors.Refused as error:
             raise S3Error("NotImplemented", str(error)) from None
 
@@ -183,7 +184,7 @@ class Backend:
         def plan() -> tuple[Txn, None]:
             bucket = self.bucket(name)
             authorize()
-            if any(self._client.rows_after(RowKey(kind, name, "", MIN_VERSION), 1) for kind in rows.VERSION_KINDS):
+            if any(self._ledger.rows_after(RowKey(kind, name, "", MIN_VERSION), 1) for kind in rows.VERSION_KINDS):
                 raise S3Error("BucketNotEmpty", BucketName=name)
             return transactions.deletion(name, bucket.seq), None
 
@@ -217,7 +218,7 @@ class Backend:
         candidates: Iterable[Object | None] = older
         if settings.versioning and (version_id == rows.NULL_VERSION or rows.is_foreign_id(version_id)):
             # It may become current during the search. A transaction notices that when it commits.
-            candidates = (self.history if self._node is self._client else self.versions)(bucket, key)
+            candidates = (self.history if self._rows is self._ledger else self.versions)(bucket, key)
         return settings, current, next((it for it in candidates if it and it.version_id == version_id), None)
 
     def read(self, bucket: str, key: str, with_content: bool) -> tuple[Object, bytes | None]:
@@ -248,9 +249,9 @@ class Backend:
     def list_versions(self, bucket: str, key: str, before: int, limit: int, until: str | None) -> Listed:
         """Return the next versions from one snapshot of the node's replica, as `read_versions` does."""
         query = bucket, key, before, limit, until
-        response = self._client.rows(allow_stale=True, versions=query)
+        response = self._ledger.rows(allow_stale=True, versions=query)
         if "versions" not in response:  # the node is older than its gateway
-            page = read_versions(self._client.rows_after, *query)
+            page = read_versions(self._ledger.rows_after, *query)
             response = {"versions": page, "has_more": len(page) == limit}
         page = response["versions"]
         return Listed(list(zip(to_objects(page), (row[-1] for row in page), strict=True)), response["has_more"])
@@ -266,12 +267,12 @@ class Backend:
 
     def versions(self, bucket: str, key: str, before: int = ALL_VERSIONS) -> Iterator[Object]:
         """Yield a key's noncurrent versions and delete markers with IDs below `before`, newest first."""
-        pages = self._node.pages(RowKey(rows.VERSION, bucket, key, -before), KEY_PAGE, until=key + "\0")
+        pages = self._rows.pages(RowKey(rows.VERSION, bucket, key, -before), KEY_PAGE, until=key + "\0")
         return itertools.chain.from_iterable(map(to_objects, pages))
 
     def row_source(self, kind: str, bucket: str) -> Callable[[str, int], Sequence[Object]]:
         """Return the row source for `list_page`. It reads locally, as the caller's bucket lookup synced the replica."""
-        return lambda key, limit: to_objects(self._client.rows_after(RowKey(kind, bucket, key, MIN_VERSION), limit))
+        return lambda key, limit: to_objects(self._ledger.rows_after(RowKey(kind, bucket, key, MIN_VERSION), limit))
 
     def _read_key(self, bucket_name: str, key: str, version_id: str = "") -> tuple[KeyState, Object | None]:
         bucket, current, version = self._find(bucket_name, key, version_id)
@@ -322,14 +323,14 @@ class Backend:
             _check_encrypted(state.bucket, new)
             if check is not None:
                 check(state.current)
-            stamped = new.replace(at=max(new.at, self._node.stamp_ms()))  # it may have waited for later writes
+            stamped = new.replace(at=max(new.at, self._rows.stamp_ms()))  # it may have waited for later writes
             if self._may_overwrite:
                 # One that does not depend on the key gets no claim, which would make all later ones queue too.
                 txn, written = (is_plain and transactions.put_unread(state.bucket, stamped)) or (
                     transactions.put(state, stamped)
                 )
             else:
-                txn, written = write_once.put(state, stamped, self._node.confirmed_ms)
+                txn, written = write_once.put(state, stamped, self._rows.confirmed_ms)
             return Change(txn._replace(rows=txn.rows + other.rows, seen=txn.seen + other.seen), written)
 
         result = self._change_key(bucket_name, new.key, decide)
@@ -362,7 +363,7 @@ class Backend:
                 if state.newest is None:
                     return Change(NO_CHANGE, None)
                 conditions.check(state.newest)
-            return transactions.delete(state, self._node.stamp_ms())
+            return transactions.delete(state, self._rows.stamp_ms())
 
         return self._change_key(bucket_name, key, decide)
 
@@ -379,7 +380,7 @@ class Backend:
             if target is None:
                 return Change(NO_CHANGE, None)
             conditions.check(target)
-            now_ms = self._node.confirmed_ms() if "until" in target.lock else 0
+            now_ms = self._rows.confirmed_ms() if "until" in target.lock else 0
             try:
                 return transactions.delete_version(state, target, now_ms, may_bypass)
             except transactions.VersionLocked as error:

@@ -9,7 +9,7 @@ from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets.backend import Backend, version_row_keys
 from p2pfs.gateway.buckets.batch_transaction import MAX_KEYS_PER_READ, BatchTransaction
 from p2pfs.gateway.buckets.preconditions import NO_CONDITIONS, DeleteConditions
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.s3_formats.error_codes import S3Error
 
 Outcome = Object | S3Error | None
@@ -31,14 +31,14 @@ class DeleteOp(NamedTuple):
         return backend.delete(bucket, self.key, self.conditions)
 
 
-def delete_all(node: NodeClient, backend: Backend, bucket: str, ops: Sequence[DeleteOp]) -> Iterator[Outcome]:
+def delete_all(ledger: LedgerClient, backend: Backend, bucket: str, ops: Sequence[DeleteOp]) -> Iterator[Outcome]:
     """Apply removals in order, in as few transactions as the ledger's limits allow. Yields only committed outcomes.
 
     A transaction that conflicts is repeated in halves, so a key that others keep writing delays only itself.
     """
     limit = len(ops)
     while min(len(ops), limit) > 1:
-        transaction = BatchTransaction(node)
+        transaction = BatchTransaction(ledger)
         staged = _stage(transaction, backend, bucket, ops[:limit])
         if transaction.commit():
             yield from staged
@@ -47,7 +47,7 @@ def delete_all(node: NodeClient, backend: Backend, bucket: str, ops: Sequence[De
             continue
         else:
             for half in (ops[: len(staged) // 2], ops[len(staged) // 2 : len(staged)]):
-                yield from delete_all(node, backend, bucket, half)
+                yield from delete_all(ledger, backend, bucket, half)
         ops = ops[len(staged) :]
     for op in ops:
         yield _try_delete(op, backend, bucket)

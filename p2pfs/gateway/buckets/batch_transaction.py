@@ -1,6 +1,6 @@
 """Combines many changes to one bucket into one ledger transaction, with optimistic concurrency control.
 
-A `BatchTransaction` stands in for the node client. It caches the rows that are read and stages writes, which later
+A `BatchTransaction` stands in for the ledger client. It caches the rows that are read and stages writes, which later
 reads see. It commits only if every row that was looked up is unchanged.
 """
 
@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from p2pfs.core.buckets.events import EVENT
 from p2pfs.core.buckets.rows import OBJECT, WireRow
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_ROWS, MIN_VERSION, NEWCOMER, Origin, RowKey, Txn, weight
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.node_api.ledger import LedgerClient
 
 MAX_WEIGHT = 200 * 1024
 """With one more staged change, a transaction still fits into a batch of the Raft leader."""
@@ -27,8 +27,8 @@ PAGE = 100
 class BatchTransaction:
     """A transaction for use by one greenlet and for one commit. Methods raise P2pfsError."""
 
-    def __init__(self, node: NodeClient) -> None:
-        self._node = node
+    def __init__(self, ledger: LedgerClient) -> None:
+        self._ledger = ledger
         self._rows: defaultdict[tuple[str, str, str], dict[RowKey, WireRow | None]] = defaultdict(dict)
         """The cached rows by kind, bucket and key, as first read or as staged."""
         self._scanned: dict[RowKey, RowKey | None] = {}
@@ -41,8 +41,8 @@ class BatchTransaction:
         self._is_synced = False
         self.has_too_many_events = False
         """Whether `commit` failed because the changes and their events do not fit in one Raft entry."""
-        self.stamp_ms = node.stamp_ms
-        self.confirmed_ms = functools.cache(lambda: node.confirmed_ms())  # an earlier time ends no retention early
+        self.stamp_ms = ledger.stamp_ms
+        self.confirmed_ms = functools.cache(lambda: ledger.confirmed_ms())  # an earlier time ends no retention early
 
     @property
     def is_full(self) -> bool:
@@ -59,12 +59,12 @@ class BatchTransaction:
             self._rows[row_key[:3]][row_key] = row
 
     def rows_at(self, row_keys: Sequence[RowKey]) -> list[WireRow | None]:
-        """Like `NodeClient.rows_at`."""
+        """Like `LedgerClient.rows_at`."""
         self.prefetch(row_keys)
         return list(map(self._read, row_keys))
 
     def pages(self, after: RowKey, size: int, until: str) -> Iterator[list[WireRow]]:
-        """Like `NodeClient.pages`, for the rows of one key."""
+        """Like `LedgerClient.pages`, for the rows of one key."""
         assert until == after.key + "\0", "only the rows of one key are scanned"
         while page := self._scan(after, size):
             yield page
@@ -90,7 +90,7 @@ class BatchTransaction:
         if not self._writes:
             self._is_synced = False
             return list(map(_seq, self._fetch(list(self._reads)))) == list(self._reads.values())
-        outcome = self._node.change(Txn(
+        outcome = self._ledger.change(Txn(
             tuple(self._writes.items()), tuple(self._reads.items()), (), self._origin, tuple(self._first.values()),
             NEWCOMER,
         ))
@@ -107,7 +107,7 @@ class BatchTransaction:
     def _fetch(self, row_keys: Sequence[RowKey]) -> list[WireRow | None]:
         fetched: list[WireRow | None] = []
         for start in range(0, len(row_keys), MAX_KEYS_PER_READ):
-            fetched += self._node.rows_at(row_keys[start : start + MAX_KEYS_PER_READ], allow_stale=self._is_synced)
+            fetched += self._ledger.rows_at(row_keys[start : start + MAX_KEYS_PER_READ], allow_stale=self._is_synced)
             self._is_synced = True
         return fetched
 
@@ -129,7 +129,7 @@ class BatchTransaction:
         Versions are cached only after their key's `object` row, whose `seq` then shows whether one was added since.
         """
         kind, bucket, key, _ = after
-        page = self._node.rows_after(after, PAGE)
+        page = self._ledger.rows_after(after, PAGE)
         last = RowKey(*page[-1][:4]) if len(page) == PAGE else None
         ends = {key: last if last is not None and last.key == key else None}
         for row_kind, _, later in self._rows:

@@ -15,7 +15,7 @@ from p2pfs.core.checksums import Hash
 from p2pfs.crypt import part_binding, segments
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.crypt.segments import Cipher, Segment
-from p2pfs.gateway.common.node_client import ChunkSource
+from p2pfs.gateway.common.node_api.uploads import ChunkSource
 from p2pfs.gateway.http.threads import SPOOL, compute
 from p2pfs.pacing.spool import Backlog
 

@@ -11,7 +11,8 @@ from p2pfs.core.buckets.rows import WireRow
 from p2pfs.core.features import Feature
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.protocol import object_batch, wire
-from p2pfs.gateway.common.node_client import LeafRange, NodeClient
+from p2pfs.gateway.common.node_api.downloads import LeafRange
+from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.streaming import NodeRange
 
 MAX_BATCHES_IN_FLIGHT = 4
@@ -34,7 +35,7 @@ class ObjectReads:
             group, "read", self._read_batch, MAX_READ_BATCH, MAX_BATCHES_IN_FLIGHT, min_batch=READ_BATCH_THRESHOLD
         )
         self._leaves: Batcher[tuple[LeafRange, socket.socket], int] = Batcher(
-            group, "leaves", node.send_leaves, wire.MAX_BLOCK, MAX_BATCHES_IN_FLIGHT,
+            group, "leaves", node.downloads.send_leaves, wire.MAX_BLOCK, MAX_BATCHES_IN_FLIGHT,
             lambda item: max(MIN_LEAF_WEIGHT, item[0][1]),
         )
 
@@ -45,13 +46,13 @@ class ObjectReads:
         return self._reads.submit((bucket, key, with_content), TIMEOUT_S)
 
     def _read_batch(self, requests: list[tuple[str, str, bool]]) -> list[tuple[WireRow | None, bytes | None]]:
-        results = object_batch.unpack(self._node.call("OBJECTS", wire.dump_json(requests)))
+        results = object_batch.unpack(self._node.transport.call("OBJECTS", wire.dump_json(requests)))
         return [(row, None if data is None else bytes(data)) for row, data in results]
 
     def content(self, ref: str, size: int, offset: int, length: int) -> Iterator[bytes]:
         """Like `NodeClient.read` for the CID of a file of `size` bytes. Files of one leaf are sent in batches."""
         cid = CID.parse(ref)
-        if cid.codec != RAW or cid.is_identity or not self._node.supports(Feature.OBJECT_BATCHES):
+        if cid.codec != RAW or cid.is_identity or not self._node.features.supports(Feature.OBJECT_BATCHES):
             return self._node.read(cid, offset, length)
 
         def send_to(client: socket.socket, head: bytes) -> int:
@@ -59,7 +60,7 @@ class ObjectReads:
             fits = length < client.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
             leaf = (ref, size, offset, length, head.decode("latin-1")) if head else (ref, size, offset, length)
             sent = self._leaves.submit((leaf, client), TIMEOUT_S) if fits else 0
-            return sent or self._node.send_direct(ref, offset, length, client, head)
+            return sent or self._node.downloads.send_direct(ref, offset, length, client, head)
 
-        whole = self._node.node_range(ref, offset, length)
+        whole = self._node.downloads.node_range(ref, offset, length)
         return NodeRange(whole.request, send_to, whole.takes_head)

@@ -31,7 +31,7 @@ class SmallWriteResult(NamedTuple):
     replicas: int
     coding: str
     outcome: int | RowKey | None
-    """The result as from `NodeClient.change`, or None if there was no transaction."""
+    """The result as from `LedgerClient.change`, or None if there was no transaction."""
 
 
 class SmallObjects:
@@ -53,7 +53,7 @@ class SmallObjects:
         """Return whether content of this size should be read as a whole and passed to `write`."""
         if size <= wire.MAX_SMALL:
             return size > 0
-        return size <= wire.MAX_BLOCK and size <= self._node.leaf_bytes() and self._budget.has_room(size)
+        return size <= wire.MAX_BLOCK and size <= self._node.uploads.leaf_bytes() and self._budget.has_room(size)
 
     @contextlib.contextmanager
     def reserved(self, size: int) -> Iterator[None]:
@@ -76,10 +76,10 @@ class SmallObjects:
         def header(change: Txn | str) -> object:
             if isinstance(change, Txn):
                 return change.to_wire()
-            return change if self._node.supports(Feature.PARITY) else None
+            return change if self._node.features.supports(Feature.PARITY) else None
 
         body = object_batch.pack([(header(change), content) for change, content in items])
-        return [_parse_result(row) for row in wire.parse_json(self._node.call("WRITE", body), list)]
+        return [_parse_result(row) for row in wire.parse_json(self._node.transport.call("WRITE", body), list)]
 
 
 def _weight(item: tuple[Txn | str, bytes]) -> int:

@@ -28,7 +28,8 @@ from p2pfs.crypt.segments import KEY_BYTES
 from p2pfs.gateway.buckets import sse_c
 from p2pfs.gateway.buckets.encrypted_content import CHUNKER, Encryptor
 from p2pfs.gateway.buckets.sse_c import CustomerKey
-from p2pfs.gateway.common.node_client import ChunkSource, NodeClient
+from p2pfs.gateway.common.node_api.uploads import ChunkSource
+from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.s3_formats.encryption_config import ALGORITHM, BUCKET_KEY, CONTEXT, KEY_ID, check_algorithm, parse_key_id
 from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
 
@@ -183,10 +184,11 @@ def store(node: NodeClient, bucket: str, chunks: ChunkSource, template: Object, 
     The ETag and checksums are set only for SSE-C, where they must not be those of the plaintext.
     """
     if key is None:
-        return template.replace(**node.store_object(chunks, bucket)._asdict(), encryption={})
+        return template.replace(**node.uploads.store_object(chunks, bucket)._asdict(), encryption={})
     md5 = hashlib.md5(usedforsecurity=False)
     encryptor = Encryptor(key.key, md5 if isinstance(key, CustomerKey) else None, key.binding)
-    stored = template.replace(**node.store_object(partial(encryptor.chunks, chunks), bucket, chunker=CHUNKER)._asdict())
+    content = node.uploads.store_object(partial(encryptor.chunks, chunks), bucket, chunker=CHUNKER)
+    stored = template.replace(**content._asdict())
     if isinstance(key, CustomerKey):
         stored = stored.replace(etag=md5.hexdigest(), sums={})
     return with_metadata(node, stored, key, encryptor.length)

@@ -24,8 +24,8 @@ _cache: TtlCache[bytes] = TtlCache(CACHE_BYTES)
 
 
 def load(node: NodeClient, cid: CID) -> bytes:
-    """Return a block that the node has verified. Raises the same errors as `NodeClient.block`."""
-    data = _cache.get(key := cid.multihash.hex()) or node.block(cid)
+    """Return a block that the node has verified. Raises the same errors as `Downloads.block`."""
+    data = _cache.get(key := cid.multihash.hex()) or node.downloads.block(cid)
     if len(data) <= MAX_CACHED_BLOCK_BYTES:
         _cache.put(key, data, len(data), math.inf)  # also after a hit, so that the least recently used go first
     return data
@@ -88,7 +88,7 @@ def _batch_pieces(node: NodeClient, run: list[SmallBlock]) -> Iterator[PieceFact
 
 
 def _fetch_one(node: NodeClient, small: SmallBlock) -> bytes:
-    return small.wrap(node.block(small.cid))
+    return small.wrap(node.downloads.block(small.cid))
 
 
 class _BlockBatch:
@@ -101,7 +101,7 @@ class _BlockBatch:
 
     def make(self) -> bytes:
         """Return the pieces of the blocks before `rest`. Every call returns the same bytes."""
-        fetched = self._node.small_blocks([small.cid for small in self._run])
+        fetched = self._node.downloads.small_blocks([small.cid for small in self._run])
         if not self._is_split:
             count = next((index for index, small in enumerate(self._run) if small.cid not in fetched), len(self._run))
             self._run, self.rest, self._is_split = self._run[:count], self._run[count:], True

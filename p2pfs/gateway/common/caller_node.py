@@ -10,9 +10,9 @@ from werkzeug.wrappers import Request
 
 from p2pfs import errors
 from p2pfs.core.auth.principal import Principal
-from p2pfs.core.features import Feature
 from p2pfs.core.meta.folder_scan import Scan
 from p2pfs.core.meta.ledger import MAX_ORIGIN_CHARS, Origin
+from p2pfs.gateway.common.node_api.transport import OLDER_NODE
 from p2pfs.gateway.common.node_client import NodeClient
 
 
@@ -87,23 +87,26 @@ class CallerNode(NodeClient):
 
     def __init__(self, node: NodeClient, request: Request, principal: Principal, checks: Checks) -> None:
         vars(self).update(vars(node))  # shares its connections and caches
-        self._shared = node
         self.principal, self.checks = principal, checks
         if principal.access_key or principal.user:
             address = (request.remote_addr or "")[:MAX_ORIGIN_CHARS]
             self.origin = Origin("", principal.access_key, address, user=principal.user)
 
-    def supports(self, feature: Feature) -> bool:
-        """Ask the shared client, which remembers the response beyond this request."""
-        return self._shared.supports(feature)
-
     def browse(self, scan: Scan, bucket: str = "", state: str = "live") -> tuple[list[dict[str, Any]], str | None]:
-        """Return what the caller may list of a page."""
-        if not bucket:
-            return ([], None) if self.principal.is_limited else super().browse(scan, bucket, state)
-        action, delimiter = "ListBucket" if state == "live" else "ListBucketVersions", "" if scan.is_recursive else "/"
-        prefix = self.checks.authorize_listing(action, bucket, scan.folder + scan.begins, delimiter)
-        return super().browse(scan._replace(begins=prefix.removeprefix(scan.folder)), bucket, state)
+        """Return what the caller may list of a page of pins or of a bucket's objects, and the start of the next page.
+        """
+        if bucket:
+            action = "ListBucket" if state == "live" else "ListBucketVersions"
+            delimiter = "" if scan.is_recursive else "/"
+            prefix = self.checks.authorize_listing(action, bucket, scan.folder + scan.begins, delimiter)
+            scan = scan._replace(begins=prefix.removeprefix(scan.folder))
+        elif self.principal.is_limited:
+            return [], None
+        try:
+            page = self.transport.query("BROWSE", {**scan._asdict(), "bucket": bucket, "state": state})
+        except errors.UnknownVerb:
+            raise errors.Unready(OLDER_NODE) from None
+        return page["entries"], page["next"]
 
     def require_token(self, what: str) -> None:
         """Raise Forbidden if the caller is anonymous."""

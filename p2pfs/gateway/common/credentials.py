@@ -79,7 +79,7 @@ class Credentials:
             return self._session(token, "console").principal
         principal = self._tokens.get(token)
         if principal is None:
-            claims = self._node.admit(token)
+            claims = self._node.access.admit(token)
             principal = Principal(claims.role, claims.id, claims.user)
             self._tokens.put(token, principal, ttl_s=min(MAX_STALE_S, claims.expires - time.time()))
         return principal
@@ -96,7 +96,7 @@ class Credentials:
         key = self._parent(parent)
         if proven_secret not in (None, key.signer.secret):
             raise UnknownKey("this access key was replaced")
-        expires = self._node.stamp_ms() // 1000 + seconds
+        expires = self._node.ledger.stamp_ms() // 1000 + seconds
         expires = int(min(expires, key.signer.principal.expires or expires))
         self.note_use(parent)
         nonce = f"{secrets.token_hex(8)} {subject}".rstrip()
@@ -116,7 +116,7 @@ class Credentials:
 
     def _record_use(self, access_key: str) -> None:
         try:
-            self._node.record_key_use(access_key)
+            self._node.access.record_key_use(access_key)
         except errors.P2pfsError as error:  # the node asks again when the entry has expired
             log.info("cannot record the use of the access key %s: %s", access_key, error)
 
@@ -133,7 +133,7 @@ class Credentials:
         key = self._parent(claims.parent)
         session = sessions.verify(key.session_key, token)
         principal = session.principal(key.signer.principal)
-        left_ms = min(claims.expires, principal.expires or claims.expires) * 1000 - self._node.stamp_ms()
+        left_ms = min(claims.expires, principal.expires or claims.expires) * 1000 - self._node.ledger.stamp_ms()
         if left_ms <= 0:
             raise SessionExpired("the session has expired")
         verified = _Verified(Signer(principal, session.secret), claims.audience, key)
@@ -151,13 +151,13 @@ class Credentials:
         if key is None:
             self._keys.put(access_key, key := self._fetch(access_key))
         expires = key.signer.principal.expires
-        if expires is not None and expires * 1000 <= self._node.stamp_ms():
+        if expires is not None and expires * 1000 <= self._node.ledger.stamp_ms():
             raise UnknownKey("this access key has expired")
         return key
 
     def _fetch(self, access_key: str) -> _Key:
         try:
-            found = self._node.signer(access_key)
+            found = self._node.access.signer(access_key)
         except errors.NotFound:
             raise UnknownKey("this access key does not exist") from None
         buckets = found.get("buckets", [found["bucket"]] if found["bucket"] else [])  # an older node omits fields

@@ -35,7 +35,7 @@ def store_folder(request: Request, node: NodeClient, name: str, role: str) -> St
 
 def store_tar(upload: Upload, node: NodeClient, options: dict[str, Any]) -> Stored:
     """Store a tar as a directory, with these options of STORE. Raises like `store_folder`."""
-    with node.open_store(options) as out, upload.keeping_alive(out.keepalive):
+    with node.uploads.open_store(options) as out, upload.keeping_alive(out.keepalive):
         out.record("DIR", b"-")
         converter = _TarConverter(out)
         read_tar(upload, converter.add)

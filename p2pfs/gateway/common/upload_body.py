@@ -133,7 +133,7 @@ def conditional_write(request: Request, node: NodeClient, name: str) -> Iterator
         raise errors.UsageError("a conditional request requires a name")
 
     def check() -> None:
-        newest = next(iter(node.pin_page(1, name=name).pins), None)
+        newest = next(iter(node.catalog.pin_page(1, name=name).pins), None)
         cid = "" if newest is None else str(newest.cid)
         failed = failed_precondition(request.headers, Validators(cid) if cid else None, is_read=False)
         if failed == "If-None-Match":

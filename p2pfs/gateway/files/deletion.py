@@ -109,7 +109,7 @@ class _Plan:
         """Any content can be opened by its CID, but only an unnamed pin is deleted by it."""
         if row.removed or pin_name(row):
             return not row.removed
-        pin = row.cid and self._node.one_pin("", row.cid)
+        pin = row.cid and self._node.catalog.one_pin("", row.cid)
         return pin is not None and "until" not in pin
 
     def _add_object(self, row: FileRow, bucket: str, key: str) -> None:
@@ -141,7 +141,7 @@ class _Plan:
             versions = list(self._backend.history(bucket, key))
         for version in versions:
             self._node.checks.authorize("DeleteObject", bucket, key, version.version_id)
-        now_ms = self._node.confirmed_ms() if any(it.lock for it in versions) else 0
+        now_ms = self._node.ledger.confirmed_ms() if any(it.lock for it in versions) else 0
         if any(object_lock.is_locked(it.lock, now_ms) for it in versions):
             self.locked += 1
             return
@@ -152,14 +152,14 @@ class _Plan:
     def apply(self, is_dry_run: bool) -> float | None:
         """Delete what was added, and return the time until which the pins can be restored."""
         if is_dry_run:
-            return self._node.unpin_exactly([], is_dry_run=True) if self._pins else None
+            return self._node.catalog.unpin_exactly([], is_dry_run=True) if self._pins else None
         until = None
         for name, changes in self._entries.items():
-            self._node.repin(name, "admin", changes=changes)
+            self._node.catalog.repin(name, "admin", changes=changes)
         for start in range(0, len(self._pins), PINS_PER_REQUEST):
-            until = self._node.unpin_exactly(self._pins[start : start + PINS_PER_REQUEST], is_dry_run=False)
+            until = self._node.catalog.unpin_exactly(self._pins[start : start + PINS_PER_REQUEST], is_dry_run=False)
         for bucket, ops in self._objects.items():
-            for outcome in delete_all(self._node, self._backend, bucket, ops):
+            for outcome in delete_all(self._node.ledger, self._backend, bucket, ops):
                 if isinstance(outcome, S3Error):
                     raise outcome
         return until

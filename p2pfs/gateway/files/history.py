@@ -49,7 +49,7 @@ def list_versions(node: CallerNode, path: str, limit: int, after: str | None) ->
 def _of_object(node: CallerNode, place: lookup.InBucket, position: str, limit: int) -> Page:
     if position and not (position.isascii() and position.isdigit() and len(position) < 19):
         raise errors.UsageError("after must be the `next` value of the previous page")
-    bucket, now_ms = place.bucket.name, node.stamp_ms()
+    bucket, now_ms = place.bucket.name, node.ledger.stamp_ms()
     history = Backend(node).history(bucket, place.key, int(position or ALL_VERSIONS), limit + 1)
     versions = list(islice(history, limit + 1))
     rows = [object_row(bucket, it, now_ms)._replace(version=it.version_id) for it in islice(versions, limit)]
@@ -57,13 +57,13 @@ def _of_object(node: CallerNode, place: lookup.InBucket, position: str, limit: i
 
 
 def _of_pin(node: CallerNode, name: str, is_removed: bool, position: str, limit: int) -> Page:
-    pins, following = node.versions_page(name, limit, position or None, is_removed)
+    pins, following = node.catalog.versions_page(name, limit, position or None, is_removed)
     return [pin_row(node, name, it)._replace(version=it["cid"]) for it in pins], following
 
 
 def _of_entry(node: CallerNode, place: lookup.InPin, position: str, limit: int) -> Page:
     """Return the entry as the versions of its pin have it. Of a run of equal ones, the oldest is listed."""
-    pins, following = node.versions_page(pin_name(place.pin), limit, position or None, False)
+    pins, following = node.catalog.versions_page(pin_name(place.pin), limit, position or None, False)
     rows: list[FileRow] = []
     for pin in pins:
         row = lookup.entry_at(node, place, CID.parse(pin["cid"]))

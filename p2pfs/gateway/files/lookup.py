@@ -57,7 +57,7 @@ def in_bucket(node: CallerNode, path: str) -> InBucket | None:
         raise errors.UsageError("a key must be valid UTF-8")
     if not node.checks.may_show(name_in(path)):
         raise errors.Forbidden(f"the bucket {name} does not allow this without a token; log in")
-    if bucket := node.find_bucket(name):
+    if bucket := node.ledger.find_bucket(name):
         return InBucket(bucket, key)
     if node.browse(Scan(f"{SCHEME}{name}/", 1))[0]:  # versions without buckets allowed such names for pins
         return None
@@ -120,7 +120,7 @@ def find(node: CallerNode, path: str, version: str = "") -> FileRow:
         node.checks.authorize("GetObject", place.bucket.name, place.key, version)
         with contextlib.suppress(S3Error):
             obj = Backend(node).object(place.bucket.name, place.key, version)
-            row = object_row(place.bucket.name, obj, node.stamp_ms()) if obj.cid else None
+            row = object_row(place.bucket.name, obj, node.ledger.stamp_ms()) if obj.cid else None
     elif version:
         row = _pin_version(node, path, CID.parse(version))
     elif pinned := in_pin(node, path):
@@ -135,5 +135,5 @@ def _pin_version(node: CallerNode, path: str, root: CID) -> FileRow | None:
     if place is not None and place.inner:
         return entry_at(node, place, root)
     name = name_in(path) if place is None else pin_name(place.pin)
-    pin = node.one_pin(name, root)
+    pin = node.catalog.one_pin(name, root)
     return pin_row(node, name, pin) if pin and not ("until" in pin and node.principal.is_anonymous) else None

@@ -106,7 +106,7 @@ class _Plan:
         self._node = node
         self._backend = Backend(node).for_operation("CopyObject")
         self._request = request
-        self._redundancy_of = cache(node.bucket_policy)
+        self._redundancy_of = cache(node.ledger.bucket_policy)
         self._targets: set[str] = set()
         self._steps: list[tuple[FileRow, Callable[[], object]]] = []
         self._entries: defaultdict[FileRow, list[tuple[str, str | None]]] = defaultdict(list)
@@ -119,7 +119,7 @@ class _Plan:
 
     def apply(self) -> None:
         for pin, changes in self._entries.items():
-            self._node.repin(pin_name(pin), "admin", changes=changes, base=str(pin.cid))
+            self._node.catalog.repin(pin_name(pin), "admin", changes=changes, base=str(pin.cid))
         for row, step in self._steps:
             with self._or_skip(row):
                 step()
@@ -188,7 +188,7 @@ class _Plan:
                 raise errors.Refused(f"a pin cannot become part of the stored directory {pin_name(place.pin)!r}")
         if row.type == "folder" and node.browse(Scan(f"{target}/", 1))[0]:  # those pins would hide its entries
             raise errors.Refused(f"{target!r} already exists")
-        rename = partial(node.repin, pin_name(row), "admin", to=target)
+        rename = partial(node.catalog.repin, pin_name(row), "admin", to=target)
         rename(dry_run=True)
         self._steps.append((row, rename))
 
@@ -220,7 +220,7 @@ def _losses(node: CallerNode, copy: ObjectCopy, source: BucketInfo, target: Buck
     ):
         yield f"The policy of {target.name} will let anyone download the moved objects."
     if rules := lifecycle.active_rules(target.lifecycle):  # S3 tells every uploader, in x-amz-expiration
-        new = old.replace(key=copy.to_key, at=node.stamp_ms())
+        new = old.replace(key=copy.to_key, at=node.ledger.stamp_ms())
         if due_ms := min(filter(None, (lifecycle.expiration_ms(rule, new) for rule in rules)), default=None):
             days = (due_ms - new.at) // lifecycle.DAY_MS
             when = f"in {days:,} day{'s' * (days > 1)}" if days > 0 else "within a day"

@@ -43,7 +43,7 @@ class ObjectCopy(NamedTuple):
     def build(self, node: CallerNode, backend: Backend) -> Object:
         """Return the version to commit. Content is copied only to encrypt it."""
         old, target = self.source, backend.cached_bucket(self.to_bucket)
-        new = old.as_copy(lock={}, acl=self.acl).replace(key=self.to_key, at=node.stamp_ms())
+        new = old.as_copy(lock={}, acl=self.acl).replace(key=self.to_key, at=node.ledger.stamp_ms())
         if target.requires_encryption and not old.encryption:
             whole = new.replace(parts=[], part_sums=[], sums={} if old.parts else old.sums)
             return store_content(node, backend, target.name, lambda _: (it for it in node.read(old.cid)), whole)
@@ -52,7 +52,7 @@ class ObjectCopy(NamedTuple):
             settings = sse.requested_settings(self._kept_encryption(backend), target.encryption)
             key = sse.ManagedKey(node.master_keys.unwrap(old.encryption), settings)
             new = sse.with_binding_of(old, sse.with_metadata(node, new, key, old.length))
-        return share_content(node, target.name, old, new)
+        return share_content(node.ledger, target.name, old, new)
 
     def _kept_encryption(self, backend: Backend) -> Mapping[str, str]:
         """Return the headers that ask for the source's encryption, unless another bucket's default replaces it."""

@@ -49,9 +49,9 @@ def recover(node: CallerNode, request: RecoverRequest, role: str, is_dry_run: bo
         if row.kind == "object":
             _recover_object(node, backend, row, is_copy=bool(request.version))
         elif row.kind == "pin":
-            node.repin(pin_name(row), role, version=str(row.cid))
+            node.catalog.repin(pin_name(row), role, version=str(row.cid))
         elif (place := lookup.in_pin(node, row.path)) and pin_name(place.pin):
-            node.repin(pin_name(place.pin), role, changes=[(place.inner, None), (place.inner, str(row.cid))])
+            node.catalog.repin(pin_name(place.pin), role, changes=[(place.inner, None), (place.inner, str(row.cid))])
         else:
             raise errors.Refused(f"{row.path[:200]!r} is part of a version, which cannot be changed")
     examples = [row.path for row in rows[: selection.EXAMPLES]]

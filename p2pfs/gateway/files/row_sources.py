@@ -36,7 +36,7 @@ class Filter(NamedTuple):
 
 def visible_buckets(node: CallerNode, after: str = "") -> Iterator[BucketInfo]:
     """Yield the buckets that the caller may list, from this node's replica, so that pins never need a Raft leader."""
-    return (it for it in node.local_buckets(after) if node.checks.may_list_bucket(it.name))
+    return (it for it in node.ledger.local_buckets(after) if node.checks.may_list_bucket(it.name))
 
 
 def buckets(node: CallerNode, selected: Filter, position: str, limit: int) -> Page:
@@ -47,7 +47,7 @@ def buckets(node: CallerNode, selected: Filter, position: str, limit: int) -> Pa
             if len(rows) == limit:
                 return rows, rows[-1].name
             is_counted = not node.principal.is_limited or node.checks.may_list_all("ListBucket", bucket.name)
-            count, size = node.row_usage(OBJECT, bucket.name) if is_counted else (None, None)
+            count, size = node.ledger.row_usage(OBJECT, bucket.name) if is_counted else (None, None)
             path = f"{SCHEME}{bucket.name}/"
             rows.append(FileRow(bucket.name, path, "folder", "bucket", size, bucket.at / 1000, objects=count))
     return rows, None
@@ -57,7 +57,7 @@ def names(node: CallerNode, bucket: str, folder: str, selected: Filter, position
     """Return a page of a bucket's objects, or without a bucket of pins. `folder` is a prefix of keys or names."""
     scan = Scan(folder, limit, position, selected.begins, selected.search, selected.is_recursive)
     entries, following = _browse_visible(node, scan, bucket, selected.state)
-    base, now_ms = (f"{SCHEME}{bucket}/", node.stamp_ms()) if bucket else ("", 0)
+    base, now_ms = (f"{SCHEME}{bucket}/", node.ledger.stamp_ms()) if bucket else ("", 0)
 
     def row(entry: dict[str, Any]) -> FileRow:
         key = entry["key"]
@@ -93,7 +93,7 @@ def _browse_visible(node: CallerNode, scan: Scan, bucket: str, state: str) -> tu
 
 def unnamed_pins(node: CallerNode, selected: Filter, position: str, limit: int) -> Page:
     """Return a page of the pins without a name, newest first. They are listed by their CIDs."""
-    pins, following = node.versions_page("", limit, position or None, selected.state == "removed")
+    pins, following = node.catalog.versions_page("", limit, position or None, selected.state == "removed")
     return [pin_row(node, "", it) for it in pins if selected.matches(it["cid"])], following
 
 

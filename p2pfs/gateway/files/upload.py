@@ -19,7 +19,7 @@ from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.common.error_status import ConditionFailed
 from p2pfs.gateway.common.file_names import type_by_name
-from p2pfs.gateway.common.node_client import ChunkSource
+from p2pfs.gateway.common.node_api.uploads import ChunkSource
 from p2pfs.gateway.common.tar_upload import entry_segments, file_chunks, read_tar, store_tar
 from p2pfs.gateway.common.upload_body import Upload, check_plain_body, expected_sha256
 from p2pfs.gateway.files import lookup
@@ -89,7 +89,7 @@ def store_content(node: CallerNode, backend: Backend, bucket: str, source: Chunk
             del chunk  # the next one may take long to arrive
 
     stored = sse.store(node, bucket, chunks, template, sse.new_key(node, backend.cached_bucket(bucket), {}))
-    return stored.replace(etag=md5.hexdigest(), at=node.stamp_ms())
+    return stored.replace(etag=md5.hexdigest(), at=node.ledger.stamp_ms())
 
 
 def _put_object(
@@ -123,8 +123,8 @@ def _into_pins(node: CallerNode, body: Upload, path: str, role: str, may_replace
     for segment in place.inner.split("/") if place and place.inner else ():
         check_name(segment.encode("utf-8", "surrogateescape"))
     options = {"name": name, "role": role} if place is None else {"pinned": False, "sha256": False}
-    stored = store_tar(body, node, options) if is_folder(path) else node.store_chunks(body.chunks, options)
+    stored = store_tar(body, node, options) if is_folder(path) else node.uploads.store_chunks(body.chunks, options)
     if place is not None:
         name = pin_name(place.pin)
-        node.repin(name, role, changes=[(place.inner, str(stored.cid))])
+        node.catalog.repin(name, role, changes=[(place.inner, str(stored.cid))])
     return Uploaded(path, 1, stored.size, stored.cid, name)

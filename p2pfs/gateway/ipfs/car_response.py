@@ -91,4 +91,4 @@ def _frame(cid: CID, data: bytes) -> bytes:
 
 
 def _load(node: NodeClient, cid: CID) -> bytes:
-    return _frame(cid, node.block(cid) if cid.is_leaf else block_loader.load(node, cid))
+    return _frame(cid, node.downloads.block(cid) if cid.is_leaf else block_loader.load(node, cid))

@@ -71,7 +71,7 @@ class MinioEndpoints:
         def fetch() -> Any:
             try:
                 with green.deadline(PROBE_S, "a health check"):
-                    return request.node.rows(readiness=True, allow_stale=is_local).get("readiness", {})
+                    return request.node.ledger.rows(readiness=True, allow_stale=is_local).get("readiness", {})
             except errors.P2pfsError:
                 return {"is_down": True}
 

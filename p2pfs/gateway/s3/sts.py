@@ -137,7 +137,7 @@ def _names_another_key(request: S3Request, arn: str, own_key: str) -> bool:
     if name == own_key or not ACCESS_KEY.fullmatch(name):
         return False
     try:
-        request.node.signer(name)
+        request.node.access.signer(name)
     except errors.NotFound:
         return False
     return True

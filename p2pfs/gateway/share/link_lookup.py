@@ -46,6 +46,6 @@ class Opened(NamedTuple):
 def open_link(node: NodeClient, secret: str, path: str) -> Opened:
     """Return what is at a path below a link. Raises NotFound, and Unready without a Raft majority."""
     try:
-        return wire.decode_body(Opened, node.call("SHARED", wire.dump_json({"secret": secret, "path": path})))
+        return wire.decode_body(Opened, node.transport.call("SHARED", wire.dump_json({"secret": secret, "path": path})))
     except errors.UnknownVerb:
         raise errors.Unready("the node is older than its gateway, and has no share links; restart it") from None

@@ -72,9 +72,9 @@ class PinList:
 def objects(node: NodeClient) -> Iterator[PinRow]:
     """Yield the objects of all buckets as pins. Without a Raft leader, this node's replica is used even if stale."""
     with contextlib.suppress(errors.Unreachable):
-        node.rows()
-    for bucket in node.local_buckets():
-        for page in node.pages(RowKey(OBJECT, bucket.name), ROWS_PER_BATCH):
+        node.ledger.rows()
+    for bucket in node.ledger.local_buckets():
+        for page in node.ledger.pages(RowKey(OBJECT, bucket.name), ROWS_PER_BATCH):
             for it in to_objects(page):
                 yield PinRow(
                     CID.parse(it.cid), f"{SCHEME}{bucket.name}/{it.key}", it.length, None, it.replicas, it.blocks or 1,

@@ -50,9 +50,9 @@ def _peers(node: NodeClient) -> Any:
 QUERIES: tuple[tuple[str, float, Callable[[NodeClient], Any]], ...] = (
     ("peers", 1.0, _peers),
     ("status", 1.0, _status),
-    ("files", 1.0, lambda node: node.files_stamp()),
-    ("shards", 3.0, lambda node: node.shards()),
-    ("traffic", float(STEP_S), lambda node: traffic_to_json(node.traffic())),
+    ("files", 1.0, lambda node: node.catalog.files_stamp()),
+    ("shards", 3.0, lambda node: node.dashboard.shards()),
+    ("traffic", float(STEP_S), lambda node: traffic_to_json(node.dashboard.traffic())),
 )
 """Each event's name, polling interval in seconds, and query function."""
 

@@ -29,7 +29,7 @@ def readyz(ctx: RequestContext) -> Response:
     node = ctx.unguarded_node
     node.metrics()
     is_excluded = "listeners" in ctx.request.args.getlist("exclude")
-    if not is_excluded and (names := node.rows(allow_stale=True, unserved=True).get("unserved")):
+    if not is_excluded and (names := node.ledger.rows(allow_stale=True, unserved=True).get("unserved")):
         raise errors.Unready(f"not served: {', '.join(names)}; see p2pfs-cli status")
     return Response("ok\n", content_type="text/plain")
 

@@ -53,7 +53,7 @@ def login(ctx: RequestContext) -> Response:
     try:
         match ctx.segments:
             case ["login"] if token := fields.get("token", "").strip():
-                return _logged_in(ctx, _Bearer(token, ctx.unguarded_node.admit(token).expires), destination)
+                return _logged_in(ctx, _Bearer(token, ctx.unguarded_node.access.admit(token).expires), destination)
             case ["login"] if request.method == "POST" and "access_key" in fields:
                 bearer = _admit_key(ctx, fields["access_key"].strip(), fields.get("secret_key", "").strip())
                 return _logged_in(ctx, bearer, destination)
@@ -112,7 +112,7 @@ def _finish_flow(ctx: RequestContext, provider: ProviderClient, secret: str) -> 
     log.info("a login", extra={"user": identity.user, "subject": identity.subject, "as": rule.role or rule.key})
     if rule.role:
         subject = f"{provider.settings.issuer} {identity.subject}"
-        return _Bearer(*ctx.unguarded_node.personal_token(rule.role, rule.lifetime_s, identity.user, subject))
+        return _Bearer(*ctx.unguarded_node.access.personal_token(rule.role, rule.lifetime_s, identity.user, subject))
     try:
         session = ctx.credentials.new_session(
             rule.key, "console", rule.lifetime_s, identity.user, subject=identity.session_name

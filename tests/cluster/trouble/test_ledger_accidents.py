@@ -274,7 +274,7 @@ def test_new_node_does_not_read_from_a_partial_snapshot(tmp_path: Path) -> None:
             # more entries than the Raft log keeps, and enough rows for several snapshot chunks
             for number in range(50):
                 rows = [(RowKey("filler", "", f"{number}.{it}"), json.dumps({"x": "x" * 10_000})) for it in range(20)]
-                gateway.change(Txn(tuple(rows)))
+                gateway.ledger.change(Txn(tuple(rows)))
         put(node, {"key0": body(0)})
         later.nodes.append(late.start())
         assert get(late, "key0") == body(0)

@@ -82,12 +82,14 @@ def test_source_lies_about_dates_and_deletes_everything(sites) -> None:
     good, then = source.versions("docs"), time.time()
     lies = {"a": {"at": 1, "arrived": 1}, "old": {"at": 1, "arrived": 1, "was": [0, 1]}, "b": {"at": 2**62}}
     with NodeClient(str(source.node.control)) as client:
-        value = json.loads(client.rows_at([RowKey("object", "docs", "c")])[0][5])
-        client.change(Txn(tuple((RowKey("object", "docs", key), json.dumps(value | it)) for key, it in lies.items())))
+        value = json.loads(client.ledger.rows_at([RowKey("object", "docs", "c")])[0][5])
+        client.ledger.change(Txn(tuple(
+            (RowKey("object", "docs", key), json.dumps(value | it)) for key, it in lies.items()
+        )))
         with pytest.raises(RuntimeError, match="impossible date"):
             mirror.sync()
         assert [mirror.do("GET", f"/docs/{it}") for it in lies] == [b"c", b"c", b"b"]
-        client.change(Txn(tuple((RowKey("object", "docs", key), None) for key in (*lies, "c"))))
+        client.ledger.change(Txn(tuple((RowKey("object", "docs", key), None) for key in (*lies, "c"))))
     source.do("DELETE", "/docs")
     mirror.sync()
     mirror.node.kill()
@@ -101,17 +103,17 @@ def test_impossible_states_do_not_defeat_a_promotion(sites) -> None:
     source, mirror = sites
     good, then = source.versions("docs"), time.time()
     with NodeClient(str(source.node.control)) as client:
-        value = json.loads(client.rows_at([RowKey("object", "docs", "c")])[0][5])
+        value = json.loads(client.ledger.rows_at([RowKey("object", "docs", "c")])[0][5])
         source.do("DELETE", "/docs/a")
         for keys in (range(1024), range(1024, 2048)):  # these add up to all that a source may claim
             values = {str(key): json.dumps(value | {"size": 2**50 - 3 * (key == 0)}) for key in keys}
-            client.change(Txn(tuple((RowKey("object", "docs", key), it) for key, it in values.items())))
+            client.ledger.change(Txn(tuple((RowKey("object", "docs", key), it) for key, it in values.items())))
         mirror.client.sync_mirror(NAME, wait=True)
         source.do("PUT", "/docs/real", b"after the absurd ones")
         with pytest.raises(RuntimeError, match="impossible total size"):
             mirror.sync()
         assert mirror.do("GET", "/docs/real") == b"after the absurd ones"
-        client.change(Txn(((RowKey("bucket", "", "docs"), None),)))
+        client.ledger.change(Txn(((RowKey("bucket", "", "docs"), None),)))
     with pytest.raises(RuntimeError, match="but not the bucket"):
         mirror.sync()
     mirror.client.promote_mirror(NAME, as_of=then)

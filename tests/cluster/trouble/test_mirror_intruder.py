@@ -63,9 +63,9 @@ def restart(site: Site) -> None:
 def let_days_pass(mirror: Site, days: int) -> None:
     """Make all states of the mirror older."""
     with NodeClient(str(mirror.node.control)) as client:
-        rows = client.rows_after(RowKey(f"mirror:{NAME}:checkpoint", version=MIN_VERSION), 100)
+        rows = client.ledger.rows_after(RowKey(f"mirror:{NAME}:checkpoint", version=MIN_VERSION), 100)
         values = {RowKey(*row[:4]): json.loads(row[5]) for row in rows}
-        client.change(Txn(tuple(
+        client.ledger.change(Txn(tuple(
             (key, json.dumps(it | {"closed_ms": it["closed_ms"] - days * DAY_MS})) for key, it in values.items()
         )))
     restart(mirror)
@@ -273,8 +273,9 @@ def test_a_promoted_key_cannot_administer_the_cluster(source: Site, mirror: Site
     mirror.client.promote_mirror(NAME, secret_file=secret_file(source))
     assert (invite("source"), invite("mirror")) == (403, 201)
     with NodeClient(str(mirror.node.control)) as client:
-        value = json.loads(client.rows_at([row_key := RowKey("key", "", "source")])[0][5])
-        client.change(Txn(((row_key, json.dumps(value | {"confined_until": value["confined_until"] - 30 * DAY_MS})),)))
+        value = json.loads(client.ledger.rows_at([row_key := RowKey("key", "", "source")])[0][5])
+        value["confined_until"] -= 30 * DAY_MS
+        client.ledger.change(Txn(((row_key, json.dumps(value)),)))
     wait_until(lambda: invite("source") == 201, 30, "the end of the retention")
 
 
@@ -289,8 +290,8 @@ def test_an_object_that_always_fails_stops_no_expiry(source: Site, mirror: Site)
     mirror.sync()
     complete, good = source.versions("docs"), time.time()
     with NodeClient(str(source.node.control)) as client:
-        value = json.loads(client.rows_at([RowKey("object", "docs", "0")])[0][5])
-        client.change(Txn(((RowKey("object", "docs", "bad"), json.dumps(value | {"at": 2**62})),)))
+        value = json.loads(client.ledger.rows_at([RowKey("object", "docs", "0")])[0][5])
+        client.ledger.change(Txn(((RowKey("object", "docs", "bad"), json.dumps(value | {"at": 2**62})),)))
     *_, expired, last_overdue = (overwrite(b"%d" % number) for number in range(4))
     let_days_pass(mirror, 31)
     overwrite(b"recent")
@@ -343,9 +344,9 @@ def test_a_promotion_retains_only_what_is_changed_afterwards(source: Site, mirro
     source.do("PUT", "/docs")
     source.do("PUT", "/docs/0", b"x", x_amz_meta_a="a" * 2000)
     with NodeClient(str(source.node.control)) as client:
-        value = client.rows_at([RowKey("object", "docs", "0")])[0][5]
+        value = client.ledger.rows_at([RowKey("object", "docs", "0")])[0][5]
         for first in range(0, 900, 100):
-            client.change(Txn(tuple((RowKey("object", "docs", str(first + it)), value) for it in range(100))))
+            client.ledger.change(Txn(tuple((RowKey("object", "docs", str(first + it)), value) for it in range(100))))
     mirror.follow(source, only=["s3://docs"])
     mirror.sync()
     assert mirror.client.promote_mirror(NAME).mirror.retained == 0
@@ -377,7 +378,7 @@ def test_pruning_before_the_promoted_state_leaves_the_rest_of_it_protected(sourc
     mirror.client.remove_mirror(NAME, force=True)
     mirror.do("DELETE", KEYS[0])
     with NodeClient(str(mirror.node.control)) as client:
-        assert not any(client.rows_after(RowKey(*it), 1) for it in (
+        assert not any(client.ledger.rows_after(RowKey(*it), 1) for it in (
             ("mirror-promoted",), (f"mirror:{NAME}:retained-object", "docs"),
         ))
 

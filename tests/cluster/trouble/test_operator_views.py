@@ -43,7 +43,7 @@ def assert_shortage_reported(node: Node) -> None:
     with GatewayClient(str(node.control)) as client:
         capacity = client.room()
         assert capacity.copies == 2 and capacity.fits > 1_000_000
-        assert dashboard_stats.HEALTHY not in client.shards()
+        assert dashboard_stats.HEALTHY not in client.dashboard.shards()
     for words in ["status"], ["top"], ["df"], ["explain", "file"]:
         text = node.cli(*words, check=False).stdout
         assert SHORTAGE in text and not re.search("to go|taken over|all fully replicated|nothing to do", text), text

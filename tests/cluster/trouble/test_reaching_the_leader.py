@@ -21,13 +21,13 @@ ROW_KEY = RowKey("object", "bucket", "key")
 
 
 def write(node: Node) -> int:
-    seq = NodeClient(str(node.control)).change(Txn(((ROW_KEY, "{}"),)))
+    seq = NodeClient(str(node.control)).ledger.change(Txn(((ROW_KEY, "{}"),)))
     assert isinstance(seq, int)
     return seq
 
 
 def read(node: Node) -> int:
-    return int(NodeClient(str(node.control)).rows(places=[ROW_KEY])["places"][0][4])
+    return int(NodeClient(str(node.control)).ledger.rows(places=[ROW_KEY])["places"][0][4])
 
 
 def roles(cluster: Cluster) -> tuple[Node, list[Node], Node]:

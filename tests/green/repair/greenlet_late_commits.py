@@ -23,7 +23,8 @@ from p2pfs.core.protocol import object_batch
 from p2pfs.core.redundancy import Coding
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.gateway.common.node_client import NodeClient, ObjectContent
+from p2pfs.gateway.common.node_api.uploads import ObjectContent
+from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.node.conversion import convert_record
 from p2pfs.node.node import Node
 from p2pfs.store import age_clock
@@ -35,7 +36,7 @@ KEY = RowKey(OBJECT, "bkt", "late")
 
 
 def upload(client: NodeClient, data: bytes = DATA) -> ObjectContent:
-    return client.store_object(lambda keepalive: (it for it in [data]), "bkt")
+    return client.uploads.store_object(lambda keepalive: (it for it in [data]), "bkt")
 
 
 def row_of(content: ObjectContent) -> Txn:
@@ -82,8 +83,10 @@ def convert(site: SimpleNamespace) -> None:
 
 
 WRITES = {
-    "CHANGE": lambda site: site.client.change(row_of(upload(site.client))),
-    "WRITE": lambda site: site.client.call("WRITE", object_batch.pack([(Txn(((KEY, "{}"),)).to_wire(), DATA[:99999])])),
+    "CHANGE": lambda site: site.client.ledger.change(row_of(upload(site.client))),
+    "WRITE": lambda site: site.client.transport.call(
+        "WRITE", object_batch.pack([(Txn(((KEY, "{}"),)).to_wire(), DATA[:99999])])
+    ),
     "PUTOBJECTS": lambda site: site.client._calls.request(
         site.client._deadline(), "PUTOBJECTS", "bkt", body=object_batch.pack([("late", DATA[:999])])
     ),
@@ -108,7 +111,7 @@ def test_it_stays_before_a_commit_that_may_still_be_applied(site: SimpleNamespac
     gate.open.set()
     change, written_ns = row_of(upload(site.client)), age_clock.now_ns()
     with pytest.raises(errors.Unreachable):
-        site.client.change(change)
+        site.client.ledger.change(change)
     lapse(site)
     assert not may_drop(site, written_ns)
 
@@ -162,7 +165,7 @@ def test_a_lease_runs_from_the_start_of_the_store_not_from_its_end(site: SimpleN
 
     def commit() -> None:
         with pytest.raises(errors.TooFewNodes, match="store it again"):
-            site.client.change(row_of(content))
+            site.client.ledger.change(row_of(content))
 
     committing = site.group.spawn("commit", commit)
     assert gate.reached.wait(60)
@@ -194,17 +197,17 @@ def test_the_stripes_of_a_late_pin_are_checked_again(site: SimpleNamespace) -> N
 def test_each_upload_of_the_same_content_counts_until_its_own_commit(site: SimpleNamespace) -> None:
     first, second = upload(site.client), upload(site.client)
     assert first == second
-    site.client.change(row_of(first))
-    site.client.change(Txn(((KEY, None),)))
+    site.client.ledger.change(row_of(first))
+    site.client.ledger.change(Txn(((KEY, None),)))
     lapse(site)
     discard_blocks(site, second, 4)
     with pytest.raises(errors.TooFewNodes, match="store it again"):
-        site.client.change(row_of(second))
+        site.client.ledger.change(row_of(second))
 
 
 def test_an_object_from_the_command_line_is_not_checked_again_at_its_next_change(site: SimpleNamespace) -> None:
     site.client.store(io.BytesIO(DATA), name="s3://bkt/late")
-    assert site.client.rows_at([KEY]) != [None] and not site.services.replicator.uncommitted
+    assert site.client.ledger.rows_at([KEY]) != [None] and not site.services.replicator.uncommitted
 
 
 def lapse(site: SimpleNamespace) -> None:
@@ -221,12 +224,12 @@ def test_a_gateway_that_comes_back_late_has_its_content_confirmed(site: SimpleNa
     services, stripe = site.services, discard_blocks(site, content, lost)
     if lost == 4:
         with pytest.raises(errors.TooFewNodes, match="store it again"):
-            site.client.change(row_of(content))
-        assert site.client.rows_at([KEY]) == [None]
+            site.client.ledger.change(row_of(content))
+        assert site.client.ledger.rows_at([KEY]) == [None]
         assert not services.replicator.uncommitted, "or a damaged object with this content could never be changed"
         return
     services.audit.stop()
-    site.client.change(row_of(content))
+    site.client.ledger.change(row_of(content))
     # The write quorum asks for the loss of one disk to be survived, which the stripe does unless two blocks are gone.
     copies = services.stripes.here.locate(stripe.leaves, renew=False)
     assert [len(it) >= 2 for it in copies] == [lost == 2] * 2
@@ -248,10 +251,10 @@ def test_with_a_frozen_leader(tmp_path: Path) -> None:
             with NodeClient(node.control_path) as client:
                 change, stored_at = row_of(upload(client)), time.monotonic()
                 leader.signal(signal.SIGSTOP)
-                committing = group.spawn("commit", client.change, change)  # which may end with an unknown outcome
+                committing = group.spawn("commit", client.ledger.change, change)  # its outcome may be unknown
                 while not committing.dead:
                     committing.join(0.1)
                     is_protected = time.monotonic() - services.replicator.oldest_store_s() < stored_at
-                    assert is_protected or client.rows_at([KEY]) != [None]
+                    assert is_protected or client.ledger.rows_at([KEY]) != [None]
         finally:
             node.stop()

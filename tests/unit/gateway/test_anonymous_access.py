@@ -11,6 +11,7 @@ from p2pfs.client.answers import Transfer
 from p2pfs.client.reports import LostPin
 from p2pfs.core.auth.principal import Principal
 from p2pfs.gateway.common.caller_node import CallerNode
+from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.router import Router
 from tests.unit.core.dags import raw
@@ -26,7 +27,7 @@ class FakeStatus(NamedTuple):
     advice: None = None
 
 
-def rows(self: NodeClient, allow_stale: bool = False, places: Any = (), after: Any = None, **_: Any) -> Any:
+def rows(self: LedgerClient, allow_stale: bool = False, places: Any = (), after: Any = None, **_: Any) -> Any:
     return {"places": [BUCKET if it.key == "closed" else None for it in places],
             "rows": [BUCKET] if after and not after.key else []}
 
@@ -35,12 +36,12 @@ def rows(self: NodeClient, allow_stale: bool = False, places: Any = (), after: A
     (True, ["a-pin/k"], ""), (False, ["a-pin/k", "closed/k"], str(CID)),
 ])
 def test_names(monkeypatch: pytest.MonkeyPatch, is_anonymous: bool, lost: list[str], transfer: str) -> None:
-    monkeypatch.setattr(NodeClient, "rows", rows)
+    monkeypatch.setattr(LedgerClient, "rows", rows)
     monkeypatch.setattr(
         NodeClient, "status", lambda _: FakeStatus([LostPin(CID, it, 1, 1) for it in ("a-pin/k", "closed/k")])
     )
     monkeypatch.setattr(NodeClient, "transfers", lambda _: [Transfer("get", str(CID), 0, None, 0, "")])
-    node = Router(NodeClient.__new__(NodeClient))._guard(Request({}), Principal("read", "" if is_anonymous else "id"))
+    node = Router(NodeClient("/nowhere"))._guard(Request({}), Principal("read", "" if is_anonymous else "id"))
     assert [it.name for it in node.status().lost_pins or []] == lost
     assert [it.name for it in node.transfers()] == [transfer]
 
@@ -48,6 +49,7 @@ def test_names(monkeypatch: pytest.MonkeyPatch, is_anonymous: bool, lost: list[s
 def test_no_client_allows_anything_by_default() -> None:
     node = NodeClient("/nowhere")
     assert not {"principal", "authorize", "authorize_listing", "may_show", "may_overwrite", "checks"} & set(dir(node))
+    assert not any(hasattr(it, "browse") for it in (node, *vars(node).values())), "only a caller lists folders"
     with pytest.raises(TypeError, match="checks"):
         CallerNode(node, Request({}), Principal())  # type: ignore[call-arg]
     checks = Router(node)._guard(Request({}), Principal()).checks

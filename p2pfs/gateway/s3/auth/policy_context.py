@@ -70,7 +70,7 @@ def _from_address(address: str, context: Context) -> Context:
 def global_value(name: str, request: Request, caller: Principal, node: NodeClient) -> str | None:
     """Return the value of an `aws:` key other than SourceIp and the headers."""
     if name in ("aws:currenttime", "aws:epochtime"):
-        now_ms = node.stamp_ms()
+        now_ms = node.ledger.stamp_ms()
         return object_lock_xml.format_date(now_ms) if name == "aws:currenttime" else str(now_ms // 1000)
     return str(request.is_secure).lower() if name == "aws:securetransport" else identities.values(caller).get(name)
 
@@ -167,7 +167,7 @@ class AccessCheck(NamedTuple):
         return upload_tags(self.request.headers)
 
     def _lock_value(self, name: str) -> str | None:
-        request, now_ms = self.request, self.request.node.stamp_ms()
+        request, now_ms = self.request, self.request.node.ledger.stamp_ms()
         lock: Mapping[str, Any]
         if name == "object-lock-legal-hold":
             if self._is_put_to("legal-hold"):

@@ -58,7 +58,7 @@ def read_policy(node: NodeClient, bucket: str, body: bytes) -> str:
     """Return the text of a valid policy. Raises S3Error MalformedPolicy."""
     def get_role(access_key: str) -> str | None:
         try:
-            return str(node.signer(access_key)["role"])
+            return str(node.access.signer(access_key)["role"])
         except errors.NotFound:
             return None
 

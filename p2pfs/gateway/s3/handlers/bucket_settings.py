@@ -37,7 +37,7 @@ def create(request: S3Request) -> S3Response:
     bucket = BucketInfo(
         request.bucket,
         0,
-        request.node.stamp_ms(),
+        request.node.ledger.stamp_ms(),
         tags=tags,
         ownership=read_ownership(request.headers.get(OWNERSHIP, "")),
     )
@@ -71,7 +71,7 @@ def _is_idempotent(request: S3Request, requested: BucketInfo) -> bool:
     """Return whether to respond 200 for an existing bucket, as Amazon does in us-east-1. Its settings must match."""
     if request.claim is None or request.claim.region != "us-east-1":
         return False
-    existing = request.node.find_bucket(request.bucket) or requested  # it may have been deleted since
+    existing = request.node.ledger.find_bucket(request.bucket) or requested  # it may have been deleted since
     return (
         existing.acl == requested.acl
         and bool(existing.lock) >= bool(requested.lock) and requested.ownership in ("", existing.ownership)

@@ -172,13 +172,13 @@ def copy(request: S3Request) -> S3Response:
         new, sums = copy_range(request, obj, range(obj.length), new, key, algorithm)
         new = new.replace(sums=sums)
     else:
-        new, source_key = share_content(request.node, request.bucket, obj, new), _source_key(request, obj)
+        new, source_key = share_content(request.node.ledger, request.bucket, obj, new), _source_key(request, obj)
         if algorithm:
             new = new.replace(sums=get_checksums(request, obj, source_key, [algorithm]), part_sums=[])
         if key is not None and source_key is not None:
             new = sse.with_metadata(request.node, new, key._replace(key=source_key.key), obj.length)
             new = sse.with_binding_of(obj, new)
-    new = new.replace(key=request.key, at=request.node.stamp_ms())
+    new = new.replace(key=request.key, at=request.node.ledger.stamp_ms())
     written = request.backend.put(request.bucket, new, write_check(headers, request.key))
     return xml_response("CopyObjectResult", [
         ("LastModified", iso_time(written.at)), ("ETag", f'"{written.etag}"'),

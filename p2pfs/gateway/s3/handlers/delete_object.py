@@ -52,7 +52,7 @@ def delete_many(request: S3Request) -> S3Response:
         except S3Error as error:
             outcomes[index] = error
     try:
-        results = delete_all(request.node, request.backend, request.bucket, list(ops.values()))
+        results = delete_all(request.node.ledger, request.backend, request.bucket, list(ops.values()))
         outcomes.update(zip(ops, results, strict=True))  # keeps what was committed before an error
     except errors.P2pfsError as error:
         if outcomes.keys().isdisjoint(ops):

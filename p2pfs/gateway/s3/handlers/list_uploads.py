@@ -27,7 +27,7 @@ def listing(request: S3Request) -> S3Response:
     marker = query.get("upload-id-marker", "")
 
     def fetch(start: Marker, limit: int, until: str | None) -> Listed:
-        page = request.node.rows_after(RowKey(UPLOAD, request.bucket, start.key, start.id or 0), limit, until)
+        page = request.node.ledger.rows_after(RowKey(UPLOAD, request.bucket, start.key, start.id or 0), limit, until)
         return Listed([(upload, False) for upload in to_objects(page)], len(page) == limit)
 
     listed, prefixes, last = list_entries(fetch, params, upload_number(marker) if marker else None)

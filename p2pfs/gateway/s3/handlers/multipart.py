@@ -71,10 +71,10 @@ def create(request: S3Request) -> S3Response:
     checks.check_lockable(request.backend.bucket(request.bucket), requested.lock)
     sums = part_checksums.declared(request.headers)
     key, conditions = new_key(request), _check_conditions(request)
-    last = request.node.rows(allow_stale=True, last_version=[rows.UPLOAD, request.bucket, request.key])
+    last = request.node.ledger.rows(allow_stale=True, last_version=[rows.UPLOAD, request.bucket, request.key])
     number = rows.next_upload_number(last.get("last_version", 0), secrets.randbelow)
     upload = requested.replace(
-        key=request.key, at=request.node.stamp_ms(), id=number, sums=sums, conditions=conditions,
+        key=request.key, at=request.node.ledger.stamp_ms(), id=number, sums=sums, conditions=conditions,
         encryption=sse.upload_metadata(request.node, key),
     )
     if request.principal.is_write_once:
@@ -82,7 +82,7 @@ def create(request: S3Request) -> S3Response:
     row_key = _upload_row_key(request, number)
     bucket = rows.bucket_row_key(request.bucket)
     change = Txn(((row_key, upload.value()),), ((bucket, EXISTS), (row_key, ABSENT)))
-    if (outcome := request.node.change(checks.check_size(change))) == bucket:
+    if (outcome := request.node.ledger.change(checks.check_size(change))) == bucket:
         raise S3Error("NoSuchBucket", BucketName=request.bucket)
     if isinstance(outcome, RowKey):
         raise errors.Busy("another upload drew the same ID; try again")
@@ -106,7 +106,7 @@ def _check_conditions(request: S3Request) -> dict[str, str]:
 
 def put_part(request: S3Request) -> S3Response:
     """Handle UploadPart and UploadPartCopy."""
-    part = Object("", 0, request.node.stamp_ms(), _part_number(request))
+    part = Object("", 0, request.node.ledger.stamp_ms(), _part_number(request))
     row_key, upload = _find_upload(request)
     _check_continuation(request, upload)
     key, declared = sse.part_key(request.node, upload, read_key(request.headers)), stored_algorithm(upload.sums)
@@ -150,7 +150,7 @@ def _copy_part(request: S3Request, row_key: RowKey, upload: Object, part: Object
         # the MD5 or the encryption differs from the source's
         part, sums = copy_range(request, origin, span, part, key, algorithm)
     else:
-        part = share_content(request.node, request.bucket, origin, part).replace(etag=origin.etag)
+        part = share_content(request.node.ledger, request.bucket, origin, part).replace(etag=origin.etag)
         sums = get_checksums(request, origin, None, [algorithm] if algorithm else [])
     _write_part(request, row_key, part_checksums.with_sums(part, sums, key))
     return xml_response("CopyPartResult", [
@@ -210,9 +210,12 @@ def _complete(request: S3Request, listed: list[CompletedPart]) -> Object:
     if upload.encryption and not sizes:
         raise S3Error("InvalidRequest", f"The size of an encrypted upload's parts may change at most "
                                         f"{rows.MAX_PLAIN_PARTS - 1} times: use parts of equal size")
-    composed = request.node.compose([(it.cid, it.size) for it in parts], [it.coding for it in parts], request.bucket)
+    composed = request.node.uploads.compose(
+        [(it.cid, it.size) for it in parts], [it.coding for it in parts], request.bucket
+    )
     new = upload.replace(
-        **composed._asdict(), at=request.node.stamp_ms(), etag=multipart_etag([bytes.fromhex(it.etag) for it in parts]),
+        **composed._asdict(), at=request.node.ledger.stamp_ms(),
+        etag=multipart_etag([bytes.fromhex(it.etag) for it in parts]),
         parts=sizes, sums=sums, part_sums=part_sums, upload=row_key.version, conditions={},
         encryption={**upload.encryption, "size": sum(it.length for it in parts)} if upload.encryption else {},
     )
@@ -314,8 +317,8 @@ def abort(request: S3Request) -> S3Response:
 def _delete_parts(request: S3Request, upload: RowKey) -> None:
     """Delete the parts of an upload whose row is gone, in batches."""
     after = _parts_of(upload)
-    for page in request.node.pages(after, 500, until=after.key + "\0"):
-        request.node.change(Txn(tuple((RowKey(*row[:4]), None) for row in page)))
+    for page in request.node.ledger.pages(after, 500, until=after.key + "\0"):
+        request.node.ledger.change(Txn(tuple((RowKey(*row[:4]), None) for row in page)))
 
 
 # --- listings ----------------------------------------------------------------------------------------
@@ -381,9 +384,9 @@ def _find_upload(request: S3Request) -> tuple[RowKey, Object]:
 def _read_parts(request: S3Request, upload: RowKey, after: int = 0, limit: int = MAX_PARTS) -> list[Object]:
     """Return the parts with numbers above `after`. Raises S3Error NoSuchUpload, as they are deleted after that row."""
     start = _parts_of(upload)._replace(version=after)
-    pages = request.node.pages(start, min(limit, 1001), until=start.key + "\0")
+    pages = request.node.ledger.pages(start, min(limit, 1001), until=start.key + "\0")
     found = list(islice((part for page in pages for part in to_objects(page)), limit))
-    if request.node.rows_at([upload], allow_stale=True)[0] is None:
+    if request.node.ledger.rows_at([upload], allow_stale=True)[0] is None:
         raise _no_such_upload(request)
     return found
 

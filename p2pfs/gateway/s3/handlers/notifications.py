@@ -24,7 +24,7 @@ def configuration(request: S3Request) -> S3Response:
     rules = read_rules(request.document())
     if rules:
         request.backend.require(Feature.NOTIFICATIONS)  # older members have no webhooks either
-        _check_targets(rules, request.node.rows(webhooks=True, allow_stale=True).get("webhooks", ()))
+        _check_targets(rules, request.node.ledger.rows(webhooks=True, allow_stale=True).get("webhooks", ()))
     request.backend.update_bucket(bucket, **bucket_fields(rules))
     return S3Response(status=200)
 

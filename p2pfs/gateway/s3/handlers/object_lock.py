@@ -45,9 +45,9 @@ def retention(request: S3Request) -> S3Response:
         return xml_response("Retention", [
             ("Mode", obj.lock["mode"]), ("RetainUntilDate", object_lock_xml.format_date(obj.lock["until"])),
         ])
-    now_ms = request.node.confirmed_ms()
+    now_ms = request.node.ledger.confirmed_ms()
     may_bypass = may_bypass_governance(request, request.key, request.query.get("versionId", ""))
-    requested = object_lock_xml.read_retention(request.document(), request.node.stamp_ms())
+    requested = object_lock_xml.read_retention(request.document(), request.node.ledger.stamp_ms())
 
     def update(current: Object) -> Object:
         if not object_lock.may_change_lock(current.lock, requested, now_ms, may_bypass):

@@ -78,7 +78,7 @@ def post(request: S3Request) -> S3Response:
     sums = {name: value for name, value in request.headers.items() if name.startswith((CHECKSUM, "content-md5"))}
     stored = store_body(request, Payload(_LimitedReader(request.form, limits), sums, None, ("MD5",)), template, key)
     written = request.backend.put(
-        request.bucket, stored.replace(key=request.key, at=request.node.stamp_ms()), lambda latest: None
+        request.bucket, stored.replace(key=request.key, at=request.node.ledger.stamp_ms()), lambda latest: None
     )
     return _respond(request, written, key, redirect, fields.get("success_action_status", ""))
 

@@ -58,7 +58,8 @@ def put(request: S3Request) -> S3Response:
                 obj = obj.replace(size=len(content))
         else:
             obj = store_body(request, payload, template, key)
-        written = backend.put(request.bucket, obj.replace(key=request.key, at=request.node.stamp_ms()), check, content)
+        obj = obj.replace(key=request.key, at=request.node.ledger.stamp_ms())
+        written = backend.put(request.bucket, obj, check, content)
     return S3Response(status=200, headers={
         "ETag": f'"{written.etag}"', **checksum_headers(written.sums), **version_header(written),
         **sse.response_headers(written.encryption, key, has_context=True), **expiration_header(request, written),
@@ -80,9 +81,9 @@ def _batched_size(payload: Payload, key: sse.Key | None) -> int:
 def store_body(request: S3Request, payload: Payload, template: Object, key: sse.Key | None) -> Object:
     """Store the body durably, without a pin or a row yet. Return `template` with the content's fields filled in."""
     body, node = request.body, request.node
-    if key is None and payload.is_whole(body) and body.can_hand_over and node.supports(Feature.SOCKET_UPLOADS):
+    if key is None and payload.is_whole(body) and body.can_hand_over and node.features.supports(Feature.SOCKET_UPLOADS):
         with body.handed_over() as raw:
-            content, digests = node.store_connection(raw, request.bucket, payload.algorithms)
+            content, digests = node.uploads.store_connection(raw, request.bucket, payload.algorithms)
         payload.verify(digests)
         return _with_checksums(template.replace(**content._asdict(), encryption={}), payload)
     stored = sse.store(node, request.bucket, Upload(body, content=payload).chunks, template, key)
@@ -113,7 +114,7 @@ def parse_metadata(request: S3Request, headers: Mapping[str, str]) -> Object:
         headers=stored_headers(headers),
         meta=user_metadata(headers),
         tags=_tags(headers),
-        lock=object_lock_xml.from_headers(headers, request.node.stamp_ms()),
+        lock=object_lock_xml.from_headers(headers, request.node.ledger.stamp_ms()),
         acl=acl,
         storage=_storage_class(headers),
     )

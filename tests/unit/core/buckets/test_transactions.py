@@ -21,14 +21,15 @@ from p2pfs.core.features import Feature
 from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, prefix_end
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.preconditions import DeleteConditions
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.s3_formats.error_codes import S3Error
+from tests.unit.gateway.fake_node import node_with
 
 NAME = "b-1"
 KEYS = ["a", "a/b"]
 
 
-class FakeLedger(NodeClient):
+class FakeLedger(LedgerClient):
     """An in-memory ledger with the interface that the gateway uses."""
 
     def __init__(self) -> None:
@@ -101,7 +102,7 @@ class FakeLedger(NodeClient):
 @example([("versioning", "Enabled"), ("put", "a"), ("versioning", "Suspended"), ("delete", "a"), ("put", "a")])
 def test_node_and_gateway_write_the_same_rows(steps: list[tuple[str, str]]) -> None:
     gateway, node = FakeLedger(), FakeLedger()
-    backend, time_ms = Backend(gateway), count(1000)
+    backend, time_ms = Backend(node_with(gateway)), count(1000)
     with pytest.MonkeyPatch.context() as patch:
         for table in (gateway, node):
             table.write([(RowKey(BUCKET, "", NAME), '{"at":1}')])
@@ -129,7 +130,7 @@ def test_node_and_gateway_write_the_same_rows(steps: list[tuple[str, str]]) -> N
 def test_a_write_costs_the_same_however_many_versions_there_are() -> None:
     table = FakeLedger()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
-    backend = Backend(table)
+    backend = Backend(node_with(table))
     versions = [backend.put(NAME, Object("a", 0, now, 0, cid="c"), lambda _: None) for now in range(1, 300)]
     table.rows_read = 0
     backend.put(NAME, Object("a", 0, 300, 0, cid="c"), lambda _: None)
@@ -142,7 +143,7 @@ def test_a_write_costs_the_same_however_many_versions_there_are() -> None:
 def test_deleting_current_version_promotes_the_next() -> None:
     table = FakeLedger()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
-    backend = Backend(table)
+    backend = Backend(node_with(table))
     first, second, third = (
         backend.put(NAME, Object("a", 0, now, 0, cid=f"c{now}"), None).version_id for now in (1, 2, 3)
     )
@@ -185,7 +186,7 @@ def test_concurrent_version_deletes(mine: int, other: int, left: int) -> None:
     """Version 4 is a delete marker, created only in the cases that use it."""
     table = FakeLedger()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
-    backend = Backend(table)
+    backend = Backend(node_with(table))
     versions = {
         now: backend.put(NAME, Object("a", 0, now, 0, cid=f"c{now}"), None).version_id for now in (1, 2, 3)
     }
@@ -202,7 +203,7 @@ def test_concurrent_version_deletes(mine: int, other: int, left: int) -> None:
 def test_a_version_that_becomes_the_newest_meanwhile_is_found() -> None:
     table = FakeLedger()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
-    backend = Backend(table)
+    backend = Backend(node_with(table))
     ids = [backend.put(NAME, Object("a", 0, now, 0, cid=f"c{now}"), None).version_id for now in (1, 2, 3)]
     table.early_rival = lambda: backend.delete_version(NAME, "a", ids[2])
     assert backend.object(NAME, "a", ids[1]).cid == "c2"
@@ -215,7 +216,7 @@ def test_a_version_that_becomes_the_newest_meanwhile_is_found() -> None:
 def test_deleting_both_markers_restores_the_object() -> None:
     table = FakeLedger()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
-    backend = Backend(table)
+    backend = Backend(node_with(table))
     backend.put(NAME, Object("a", 0, 1, 0, cid="c"), None)
     for first in (0, 1):
         markers = [
@@ -229,7 +230,7 @@ def test_deleting_both_markers_restores_the_object() -> None:
 def test_concurrent_bucket_updates() -> None:
     table = FakeLedger()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1}))])
-    backend = Backend(table)
+    backend = Backend(node_with(table))
     bucket = backend.bucket(NAME)
     table.rival = lambda: backend.update_bucket(bucket, versioning="Suspended")
     backend.update_bucket(bucket, tags={"a": "b"})
@@ -243,8 +244,9 @@ def test_concurrent_bucket_updates() -> None:
 def test_a_setting_in_the_feature_table_waits_for_old_members(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     table = FakeLedger()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1}))])
-    monkeypatch.setattr(table, "peers", lambda: [SimpleNamespace(name="old", state="alive", version="0.1.0")])
-    backend = Backend(table)
+    node = node_with(table)
+    monkeypatch.setattr(node, "peers", lambda: [SimpleNamespace(name="old", state="alive", version="0.1.0")])
+    backend = Backend(node)
     with pytest.raises(S3Error, match=r"NotImplemented.*upgrade old"):
         backend.update_bucket(backend.bucket(NAME), **{name: {"a": 1}})
     backend.update_bucket(backend.bucket(NAME), **{name: {}})

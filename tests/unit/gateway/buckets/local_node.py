@@ -13,7 +13,8 @@ from p2pfs.core.buckets.rows import BucketInfo, Object
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.common.node_client import NodeClient, ObjectContent
+from p2pfs.gateway.common.node_api.ledger import LedgerClient
+from p2pfs.gateway.common.node_api.uploads import ObjectContent
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.node.handlers.buckets.ledger_rows import run_queries
 from p2pfs.store.meta.ledger_reader import LedgerReader
@@ -22,11 +23,15 @@ from p2pfs.store.meta.ledger_writer import Ledger
 BUCKET = "bucket"
 
 
-class LocalNode(NodeClient):
+class LocalNode(LedgerClient):
     """It has one bucket. With `is_old`, it lacks the queries that came with version 0.4."""
 
+    origin = None
+    downloads = SimpleNamespace(send_leaves=None)
+
     def __init__(self, folder: Path, is_old: bool = False, **settings: Any) -> None:
-        self.ledger = Ledger(folder / "ledger.sqlite")
+        self.ledger = self.uploads = self
+        self.store = Ledger(folder / "ledger.sqlite")
         self.reader = CountingReader(self)
         self.backend = Backend(self)
         self.now_ms, self.version = 1000, "0.9.0"
@@ -38,7 +43,7 @@ class LocalNode(NodeClient):
 
     def close(self) -> None:
         self.reader.close()
-        self.ledger.close()
+        self.store.close()
 
     def step(self) -> None:
         if self.rival is not None:
@@ -57,24 +62,24 @@ class LocalNode(NodeClient):
     def change(self, change: Txn) -> int | RowKey:
         self.step()
         self._seq += 1
-        rows, [rejection] = self.ledger.decide([Txn.from_wire(json.loads(wire.dump_json(change.to_wire())))], self._seq)
-        with self.ledger.writing(is_synced=False):
-            self.ledger.write_rows(rows)
+        rows, [rejection] = self.store.decide([Txn.from_wire(json.loads(wire.dump_json(change.to_wire())))], self._seq)
+        with self.store.writing(is_synced=False):
+            self.store.write_rows(rows)
         return rejection or self._seq
 
     def replace_rows(self, rows: Iterable[tuple[RowKey, str]] = ()) -> None:
         """Make these the only rows in the bucket."""
         self._seq += 1
-        values = {it.row_key: None for it in self.ledger.all_rows() if it.row_key.bucket} | dict(rows)
-        with self.ledger.writing(is_synced=False):
-            self.ledger.write_rows(Row(row_key, self._seq, value) for row_key, value in values.items())
+        values = {it.row_key: None for it in self.store.all_rows() if it.row_key.bucket} | dict(rows)
+        with self.store.writing(is_synced=False):
+            self.store.write_rows(Row(row_key, self._seq, value) for row_key, value in values.items())
 
     def stamp_ms(self) -> int:
         return self.now_ms
 
     confirmed_ms = stamp_ms
 
-    def peers(self) -> list[Any]:  # type: ignore[override]
+    def peers(self) -> list[Any]:
         return [SimpleNamespace(name="n", state="alive", version=self.version)]
 
     def compose(self, parts: list[tuple[str, int]], codings: list[str], bucket: str) -> ObjectContent:
@@ -100,7 +105,7 @@ class CountingReader(LedgerReader):
     """Counts the rows that scans read."""
 
     def __init__(self, node: LocalNode) -> None:
-        super().__init__(node.ledger.path)
+        super().__init__(node.store.path)
         self.rows_read = 0
         self._node = node
 

@@ -187,7 +187,7 @@ class Upload:
 
     def expire(self) -> None:
         """Abort it as a lifecycle rule does."""
-        row = self._node.ledger.row(self.row_key)
+        row = self._node.store.row(self.row_key)
         if row is None or isinstance(self._node.change(Txn(((row.row_key, None),), ((row.row_key, row.seq),))), RowKey):
             raise S3Error("NoSuchUpload")
 
@@ -221,7 +221,7 @@ def test_equal_completions_make_one_version_even_if_it_is_overwritten(node: Loca
         [version] = node.history()
         node.put()
         assert upload.complete() == version.version_id
-        assert not node.ledger.usage(PART, BUCKET).rows
+        assert not node.store.usage(PART, BUCKET).rows
 
 
 def test_a_completion_survives_a_part_that_is_sent_again(node: LocalNode) -> None:

@@ -17,7 +17,8 @@ from p2pfs.core.buckets.rows import Object
 from p2pfs.core.ipld.cid import CID
 from p2pfs.crypt.segments import HEADER_BYTES, TAG_BYTES, ciphertext_size
 from p2pfs.gateway.buckets import encrypted_content, sse, sse_c
-from p2pfs.gateway.common.node_client import NodeClient, ObjectContent
+from p2pfs.gateway.common.node_api.uploads import ObjectContent
+from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.s3_formats.error_codes import S3Error
 
 MIB = 1024 * 1024
@@ -42,6 +43,7 @@ class FakeNode:
     """A fake node that appends everything it stores to one byte string."""
 
     def __init__(self) -> None:
+        self.uploads = self
         self.content = b""
 
     def store_object(self, source: Any, bucket: str, **options: Any) -> ObjectContent:

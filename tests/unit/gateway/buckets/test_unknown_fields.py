@@ -15,6 +15,7 @@ from p2pfs.gateway.s3.handlers import object_lock
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.s3_formats.error_codes import S3Error
 from tests.unit.core.buckets.test_transactions import NAME, FakeLedger
+from tests.unit.gateway.fake_node import node_with
 
 LATER = {"later": {"a": 1}, "is_later": False}
 BUCKET_ROW, CURRENT, NONCURRENT = bucket_row_key(NAME), RowKey(OBJECT, NAME, "k"), RowKey(VERSION, NAME, "k", -1000)
@@ -24,7 +25,7 @@ STORED = {"at": 1, "id": 1000, "cid": "c", "replicas": 1, **LATER}
 def ledger_with(settings: dict[str, Any], **fields: Any) -> tuple[FakeLedger, Backend]:
     ledger = FakeLedger()
     ledger.write([(BUCKET_ROW, json.dumps({"at": 1, **settings})), (CURRENT, json.dumps(STORED | fields))])
-    return ledger, Backend(ledger)
+    return ledger, Backend(node_with(ledger))
 
 
 def test_a_bucket_keeps_settings_that_another_gateway_adds_meanwhile() -> None:

@@ -23,6 +23,7 @@ class FakeNode:
     """A fake node that accepts one token."""
 
     def __init__(self) -> None:
+        self.access = self
         self.calls = 0
         self.good = "good"
 

@@ -41,6 +41,7 @@ class FakeNode:
     """A fake node with one file."""
 
     def __init__(self) -> None:
+        self.access = self
         self.calls = 0
         self.on_resolve: Callable[[], None] = lambda: None
 

@@ -8,7 +8,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.meta.ledger import RowKey
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.gateway.web import dashboard_endpoints, event_stream
 
 CID = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku"
@@ -18,8 +18,11 @@ class FakePin(NamedTuple):
     name: str
 
 
-class FakeNode:
+class FakeNode(LedgerClient):
     """A fake node whose `peers` fails and whose list of pins never ends."""
+
+    def __init__(self) -> None:
+        self.ledger = self
 
     def peers(self) -> None:
         raise errors.Unreachable("no")
@@ -29,8 +32,6 @@ class FakeNode:
         while True:
             yield FakePin(f"pin{number}")
             number += 1
-
-    pages, rows_after, local_buckets = NodeClient.pages, NodeClient.rows_after, NodeClient.local_buckets
 
     def rows(self, allow_stale: bool = False, after: RowKey | None = None, **_: Any) -> dict[str, Any]:
         """Return one bucket with an endless list of objects."""

@@ -23,16 +23,17 @@ from p2pfs.gateway.buckets import batch_deletion, batch_transaction
 from p2pfs.gateway.buckets.backend import Backend, version_row_keys
 from p2pfs.gateway.buckets.batch_deletion import DeleteOp, Outcome, delete_all
 from p2pfs.gateway.buckets.preconditions import NO_CONDITIONS, DeleteConditions
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.gateway.s3.handlers import list_versions as handlers_list_versions
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.node.meta.proposer import BATCH_BYTES
 from p2pfs.s3_formats.error_codes import S3Error
+from tests.unit.gateway.fake_node import node_with
 
 NS = "{http://s3.amazonaws.com/doc/2006-03-01/}"
 
 
-class FakeLedger(NodeClient):
+class FakeLedger(LedgerClient):
     """An in-memory ledger with the limits of a real one, and one bucket, `b`."""
 
     def __init__(self, versioning: str = "") -> None:
@@ -43,7 +44,7 @@ class FakeLedger(NodeClient):
 
     @property
     def backend(self) -> Backend:
-        return Backend(self)
+        return Backend(node_with(self))
 
     def set_versioning(self, versioning: str) -> None:
         self.change(Txn(((bucket_row_key("b"), json.dumps({"at": 1, "versioning": versioning, "lock": {"a": 1}})),)))

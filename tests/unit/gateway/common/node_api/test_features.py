@@ -8,6 +8,7 @@ from werkzeug.wrappers import Request
 from p2pfs import errors
 from p2pfs.core.features import Feature
 from p2pfs.gateway.anonymous_access import GuardedNode
+from p2pfs.gateway.common.node_api.features import NodeFeatures
 from p2pfs.gateway.common.node_client import NodeClient
 
 TRIED = (Feature.PARITY, Feature.SOCKET_UPLOADS, Feature.DECRYPTION)
@@ -21,12 +22,10 @@ TRIED = (Feature.PARITY, Feature.SOCKET_UPLOADS, Feature.DECRYPTION)
     ("0.2.0", [{"verbs": ["READPLAIN"]}], TRIED),
     ("0.3.0", [], TRIED),
 ])
-def test_a_trial_request_is_sent_once_and_only_to_old_nodes(monkeypatch, version, shown, supported):
-    node = NodeClient("/nowhere")
+def test_a_trial_request_is_sent_once_and_only_to_old_nodes(version, shown, supported):
     members = [SimpleNamespace(self=False, version="9.0"), SimpleNamespace(self=True, version=version)]
-    monkeypatch.setattr(node, "peers", lambda: members)
-    monkeypatch.setattr(node, "rows", lambda **_: shown.pop())
-    assert tuple(filter(node.supports, TRIED)) == supported
+    features = NodeFeatures(lambda: members, SimpleNamespace(rows=lambda **_: shown.pop()))
+    assert tuple(filter(features.supports, TRIED)) == supported
     assert not shown
 
 
@@ -35,16 +34,19 @@ def test_requests_share_what_was_found_out(monkeypatch):
     monkeypatch.setattr(NodeClient, "peers", lambda _: responses.pop())
     node = NodeClient("/nowhere")
     for _ in range(2):
-        assert GuardedNode(node, Request({})).supports(Feature.DECRYPTION)
+        assert GuardedNode(node, Request({})).features.supports(Feature.DECRYPTION)
 
 
-def test_a_node_whose_disk_has_failed_is_tried_instead(monkeypatch):
+def test_a_node_whose_disk_has_failed_is_tried_instead():
+    members = []
+
     def peers():
-        raise errors.Refused("cannot stat the disk")
+        if not members:
+            raise errors.Refused("cannot stat the disk")
+        return members
 
-    node = NodeClient("/nowhere")
-    monkeypatch.setattr(node, "peers", peers)
-    monkeypatch.setattr(node, "rows", lambda **_: {"policy": [1, 2], "records": ["SOCKET"], "verbs": ["READPLAIN"]})
-    assert all(map(node.supports, TRIED))
-    monkeypatch.setattr(node, "peers", lambda: [SimpleNamespace(self=True, version="0.3.0")])
-    assert node.supports(Feature.OBJECT_BATCHES)
+    shown = {"policy": [1, 2], "records": ["SOCKET"], "verbs": ["READPLAIN"]}
+    features = NodeFeatures(peers, SimpleNamespace(rows=lambda **_: shown))
+    assert all(map(features.supports, TRIED))
+    members.append(SimpleNamespace(self=True, version="0.3.0"))
+    assert features.supports(Feature.OBJECT_BATCHES)
