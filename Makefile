@@ -48,7 +48,7 @@ test-trouble: $(READY)  ## real nodes that fail, fill up, are attacked and heal;
 	$(PYTEST) -m 'released or (trouble and not slow)'
 
 # ARGS: make check ARGS='kills manual'; --help lists the steps
-check: $(READY)  ## all that CI does not run, as root: unattended, resumable, and one table at the end (docs/internals/TESTING.md)
+check: $(READY)  ## a sample of what CI does not run, or with ARGS=--all everything; as root, and resumable (docs/internals/TESTING.md)
 	$(BIN)/python -m devtools.check $(ARGS)
 
 # With PYTHONDONTWRITEBYTECODE set, every measured process would otherwise compile the source.

@@ -1,12 +1,15 @@
-"""Run everything that CI does not. What has passed on this commit is not run again.
+"""Run a sample of what CI does not, which changes with the commit. What has passed on it is not run again.
 
-Usage: check [--again | --table] [STEP...]
+Usage: check [--again | --table] [--all | STEP...]
+
+A step that is named runs in full.
 
 Options:
+  --all    run every step in full, as before a release
   --again  forget the results of these steps first
   --table  run nothing, and print the results so far
 
-Logs and results are in .check/COMMIT. Exit code 0: the steps, by default all, have passed on this commit.
+Logs and results are in .check/COMMIT. Exit code 0: the chosen steps have passed on this commit.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ from docopt import docopt
 
 from devtools.check.install import CannotInstall, install
 from devtools.check.outcomes import append_outcome, read_history, read_outcomes
-from devtools.check.steps import STEPS, Step
+from devtools.check.steps import STEPS, Step, sample_of
 from devtools.harness.cluster import ROOT, wait_until
 
 STOP_S = 60.0
@@ -50,6 +53,11 @@ def name_commit(root: Path) -> str:
         changes += name + (path.read_bytes() if path.is_file() else b"")
     commit = git("rev-parse", "HEAD").decode()[:10]
     return f"{commit}-changed-{hashlib.sha256(changes).hexdigest()[:6]}" if changes else commit
+
+
+def seed_of(commit: str) -> int:
+    """Return the number that decides the samples and the random choices for a commit."""
+    return zlib.crc32(commit.encode()) % 10**6
 
 
 class Results:
@@ -119,7 +127,7 @@ def run_step(results: Results, root: Path, commit: str, lock_fd: int) -> None:
 def run_command(command: str, results: Results, root: Path, commit: str, lock_fd: int) -> bool:
     """Return whether the command passes in time. Nothing in its process group outlives this call."""
     environment = {name: value for name, value in os.environ.items() if name != "MAKEFLAGS"} | {
-        "SEED": str(zlib.crc32(commit.encode()) % 10**6), "TESTS": str(results.tests), "PYTHONUNBUFFERED": "1",
+        "SEED": str(seed_of(commit)), "TESTS": str(results.tests), "PYTHONUNBUFFERED": "1",
         "AWS_EC2_METADATA_DISABLED": "true",
     }
     with deferred_interrupts() as interrupts, results.log.open("ab") as log:
@@ -175,9 +183,11 @@ def run_steps(chosen: list[Results], root: Path, commit: str, *, again: bool) ->
 
 
 def main(argv: Sequence[str], steps: Sequence[Step] = STEPS, root: Path = ROOT) -> int:
-    """Run the chosen steps, and print the table of all."""
+    """Run the chosen steps, and print the table."""
     options = docopt(f"{__doc__}\nSteps: {' '.join(step.name for step in steps)}", list(argv))
     commit = name_commit(root)
+    if not options["--all"] and not options["STEP"]:
+        steps = sample_of(steps, seed_of(commit))
     table = {step.name: Results(step, root / ".check" / commit) for step in steps}
     if unknown := set(options["STEP"]) - table.keys():
         sys.exit(f"no step is called {', '.join(sorted(unknown))}; there are: {' '.join(table)}")

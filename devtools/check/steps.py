@@ -12,6 +12,12 @@ STRICT = '-q --strict-skips --resume="$TESTS"'
 PYTEST = f"{PYTHON} pytest {STRICT}"
 SEEK = '--hypothesis-profile=seek --hypothesis-seed="$SEED" --numprocesses=2'
 DEB = '"$(ls -t dist/p2pfs_*.deb | head -n 1)"'
+PROPERTIES = f"{PYTEST} {SEEK} -m 'hypothesis and not slow'", f"{PYTEST} {SEEK} --greenlets tests/green"
+CHAOS = f'{PYTHON} devtools.chaos --netns --seed="$SEED"'
+KILLS = f'{PYTHON} devtools.kills --seed="$SEED"'
+ACCIDENTS = f"{PYTHON} devtools.accidents"
+DAMAGE = f"DAMAGE_CASES=all {PYTEST} --numprocesses=4 tests/cluster/trouble/damage"
+SLOW = f"{PYTEST} -m 'slow and not released'"
 BOOTING = ("debhelper", "debootstrap", "gcc", "iproute2", "libssl-dev", "python3-dev", "systemd-container")
 
 
@@ -28,37 +34,57 @@ class Step(NamedTuple):
     """
     timeout_s: float = 3600
     """For each command."""
+    sample: Sequence[str] | None = None
+    """What runs instead of `commands` unless the step was asked for by name. It changes with $SEED."""
+    takes_turns: bool = False
+    """Whether a sample has only one of the steps of this kind, which cannot be divided."""
+
+
+def sample_of(steps: Sequence[Step], seed: int) -> list[Step]:
+    """Return the steps of the check for one commit."""
+    turns = [it for it in steps if it.takes_turns]
+    chosen = (it for it in steps if not it.takes_turns or it is turns[seed % len(turns)])
+    return [it._replace(commands=it.sample or it.commands) for it in chosen]
 
 
 STEPS = (
-    Step("package", Needs(BOOTING, root=True), [f"make deb && devtools/systemd.sh {DEB}"]),
+    Step("package", Needs(BOOTING, root=True), [f"make deb && devtools/systemd.sh {DEB}"], takes_turns=True),
     Step("minio", Needs(programs=["minio"]), [f"{PYTHON} devtools.differential"]),
     Step("lowest", CI, [
         f"{PYTHON} devtools.dependencies lowest {STRICT} --numprocesses=4 {tests}"
         for tests in ("tests/unit tests/contract tests/wire tests/sim tests/fault", "--greenlets")
+    ], takes_turns=True),
+    Step("fuzz", Needs(extras=["fuzz"]), [f"{PYTHON} devtools.fuzz --minutes=10"], sample=[
+        f"{PYTHON} devtools.fuzz --minutes=3",
     ]),
-    Step("fuzz", Needs(extras=["fuzz"]), [f"{PYTHON} devtools.fuzz --minutes=5"]),
+    Step("sim", Needs(), [f'{PYTHON} devtools.sim --first="$SEED" {it}' for it in ("--minutes=30", "--prove")], sample=[
+        f'{PYTHON} devtools.sim --first="$SEED" --minutes=4',
+    ]),
     Step("image", Needs(
         ["buildah", "containernetworking-plugins", "debootstrap", "iproute2", "iptables", "openssl", "podman", "runc"],
         ["docker-compose", "etcd", "helm", "kube-apiserver", "kube-controller-manager"], root=True,
     ), [
         f'make image && {PYTHON} devtools.image_test "$(ls -t dist/p2pfs_*.oci.tar | head -n 1)"',
+    ], takes_turns=True),
+    Step("properties", Needs(), PROPERTIES, sample=[f'{it} --sample="$SEED/3"' for it in PROPERTIES]),
+    Step("chaos", CI, [CHAOS, f"{CHAOS} --parity=4+2"], sample=[
+        f"{CHAOS} $([ $((SEED % 2)) = 0 ] || echo --parity=4+2)",
     ]),
-    Step("properties", Needs(), [
-        f"{PYTEST} {SEEK} -m 'hypothesis and not slow'", f"{PYTEST} {SEEK} --greenlets tests/green",
+    Step("kills", Needs(), [f"{KILLS} --rounds=200", f"{KILLS} --rounds=50 --parity=2+1"], sample=[
+        f"{KILLS} --rounds=30", f"{KILLS} --rounds=15 --parity=2+1",
     ]),
-    Step("chaos", CI, [f'{PYTHON} devtools.chaos --netns --seed="$SEED"{more}' for more in ("", " --parity=4+2")]),
-    Step("kills", Needs(), [
-        f'{PYTHON} devtools.kills --seed="$SEED" {more}' for more in ("--rounds=200", "--rounds=50 --parity=2+1")
+    Step("accidents", Needs(root=True), [f"{ACCIDENTS} --first={it} --seeds=10" for it in (0, 10)], sample=[
+        f"{ACCIDENTS} --first=$((SEED % 18)) --seeds=3",
     ]),
-    Step("accidents", Needs(root=True), [f"{PYTHON} devtools.accidents --first={it} --seeds=10" for it in (0, 10)]),
-    Step("manual", Needs(BOOTING, ["node", "npm"], root=True), [f"make deb && {PYTHON} devtools.manual_test {DEB}"]),
-    Step("damage", Needs(), [f"DAMAGE_CASES=all {PYTEST} --numprocesses=4 tests/cluster/trouble/damage"], 3 * 3600),
+    Step("manual", Needs(BOOTING, ["node", "npm"], root=True), [
+        f"make deb && {PYTHON} devtools.manual_test {DEB}",
+    ], takes_turns=True),
+    Step("damage", Needs(), [DAMAGE], 3 * 3600, sample=[f'{DAMAGE} --sample="$SEED/10"']),
     # One test at a time, since several of them measure latency or use every core.
     Step("slow", Needs(
         (*CI.debian, "chromium", "chromium-driver", "ffmpeg", "fio", "restic", "rsync", "s3cmd", "s3fs", "wrk"),
         (*CI.programs, "aws", "caddy", "garage", "mc", "minio", "nginx", "node", "npm", "prometheus", "rclone",
          "s5cmd", "tofu", "weed"),
         ["api"], root=True, environments=["s3fs-2023"],
-    ), [f"{PYTEST} -m 'slow and not released'"], 3 * 3600),
+    ), [SLOW], 3 * 3600, sample=[f'{SLOW} --sample="$SEED/8"']),
 )

@@ -12,9 +12,11 @@ import pytest
 
 from devtools.check.__main__ import main
 from devtools.check.install import CannotInstall, Needs, install
-from devtools.check.steps import Step
+from devtools.check.steps import STEPS as CHECKS
+from devtools.check.steps import Step, sample_of
 from devtools.manual_test.__main__ import STEPS
 from devtools.manual_test.pages import Pages
+from tests.plugins import sample
 
 
 class Checkout:
@@ -70,6 +72,23 @@ def test_results_belong_to_one_state_of_the_checkout(checkout: Checkout) -> None
         assert checkout.check(steps, "b")[0] == 0
     checkout.check(steps, "--again", "b")
     assert checkout.trace() == 6 * ["b0"]
+
+
+def test_a_sample_does_not_count_for_the_whole_step(checkout: Checkout) -> None:
+    steps = [step("a", "true", "true")._replace(sample=["echo sample >> out/trace"])]
+    assert checkout.check(steps)[0] == 0 and checkout.trace() == ["sample"]
+    assert checkout.check(steps, "--table", "--all")[0] == 1
+    assert checkout.check(steps, "--all")[0] == 0 and checkout.trace() == ["sample", "a0", "a1"]
+
+
+def test_samples_rotate_through_all_steps_and_tests() -> None:
+    assert {it.name for seed in range(4) for it in sample_of(CHECKS, seed)} == {it.name for it in CHECKS}
+    assert sum(it.takes_turns for it in sample_of(CHECKS, 0)) == 1
+    tests, runs = [mock.Mock(nodeid=f"test_{number}") for number in range(30)], []
+    for seed in range(5, 8):
+        runs.append(list(tests))
+        sample.pytest_collection_modifyitems(mock.Mock(option=mock.Mock(sample=f"{seed}/3")), runs[-1])
+    assert all(runs) and sorted(it.nodeid for run in runs for it in run) == sorted(it.nodeid for it in tests)
 
 
 def test_a_step_does_not_count_if_the_checkout_changes_meanwhile(checkout: Checkout) -> None:
