@@ -159,8 +159,8 @@ def _keeps_apart(proposal: Proposal, stripe: Stripe, view: View, found: Found) -
     assessment = found.assessments[stripe]
     group = [block for block, id in zip(stripe.blocks, assessment.members, strict=False) if id == view.me.id]
     now = [found.disks[block] & view.writable_disks for block in group]
-    if assessment.absent or not assessment.members or not all(now):
-        return Hold.UNCONFIRMED
     after = [it & proposal.kept if block == proposal.block else it for block, it in zip(group, now, strict=True)]
+    if assessment.absent or not assessment.members or not all(after):
+        return Hold.UNCONFIRMED
     is_safe = all(fewest_fatal(after, lost) >= min(lost, fewest_fatal(now, lost)) for lost in range(1, len(group) + 1))
     return None if is_safe else Hold.NEEDED

@@ -178,6 +178,11 @@ def test_the_loss_of_disks_never_costs_a_stripe_more_than_before(others, hold):
     assert thin(ALONE, "ab", "b", others=others) is hold
 
 
+@pytest.mark.parametrize(("holders", "kept"), [("a", "b"), ("ax", "x")], ids=["pulled", "draining"])
+def test_a_block_of_a_stripe_stays_if_its_other_disk_no_longer_counts(holders, kept):
+    assert thin(ALONE, holders, kept, others="bc") is Hold.UNCONFIRMED
+
+
 def test_no_copy_leaves_a_disk_while_a_block_of_its_stripe_is_not_in_place():
     assert thin(ALONE, "ab", "b", others="ac", located=on("n0", "n0", "")) is Hold.UNCONFIRMED
     assert thin(ALONE, "ab", "b", others="ax") is Hold.UNCONFIRMED, "it is only on a draining disk"
