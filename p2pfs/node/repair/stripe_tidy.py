@@ -45,7 +45,7 @@ class StripeTidy:
     def hand_over(self, view: LocalView, members: list[str], locations: Locations) -> list[int]:
         """Remove the blocks that belong on other members."""
         blocks = [view.stripe.blocks[position] for position in view.local if members and members[position] != self._me]
-        return self._remove(view.stripe, [Proposal(it) for it in blocks], locations)
+        return _waiting(view.stripe, self._remove(view.stripe, [Proposal(it) for it in blocks], locations))
 
     def arrange(
         self, topology: Topology, view: LocalView, members: list[str], locations: Locations, is_in_place: bool
@@ -65,14 +65,27 @@ class StripeTidy:
             placed |= {it: assess(topology, it, located.of(it)).members for it in sharing}
         groups = [group_on(self._me, stripe, ids) for stripe, ids in (placed | {view.stripe: members}).items()]
         copies = {it: disk_copies(cluster.order(shard_of(it)), self._me, count) for it, count in replicas.items()}
-        arranged = run(disks.arrange, groups, copies, self._horizon.cutoff_ns if is_in_place else 0)
-        waiting = self._remove(view.stripe, arranged.surplus, locations)
-        self._throttle(arranged.written_bytes)
-        return waiting, arranged.is_final
+        while True:
+            arranged = run(disks.arrange, groups, copies, self._horizon.cutoff_ns if is_in_place else 0)
+            holds = self._remove(view.stripe, arranged.surplus, locations)
+            self._throttle(arranged.written_bytes)
+            # A draining disk must not wait for a member that may never get its replica. So keep one more here.
+            draining = {it.id for it in self._here.disks.readable() if not it.is_writable}
+            more = {
+                it.block: len(it.kept) + 1 for it, hold in holds.items()
+                if hold is Hold.UNCONFIRMED and it.disk in draining
+                and copies[it.block] <= len(it.kept) < replicas[it.block]
+            }
+            if not more:
+                return _waiting(view.stripe, holds), arranged.is_final
+            copies |= more
 
-    def _remove(self, stripe: Stripe, proposals: list[Proposal], locations: Locations) -> list[int]:
-        holds = self._remover.remove(proposals, {stripe: locations}, is_urgent=False).holds
-        return [stripe.sizes[stripe.blocks.index(it.block)] for it, hold in holds.items() if hold is not Hold.NEEDED]
+    def _remove(self, stripe: Stripe, proposals: list[Proposal], locations: Locations) -> dict[Proposal, Hold]:
+        return self._remover.remove(proposals, {stripe: locations}, is_urgent=False).holds
+
+
+def _waiting(stripe: Stripe, holds: dict[Proposal, Hold]) -> list[int]:
+    return [stripe.sizes[stripe.blocks.index(it.block)] for it, hold in holds.items() if hold is not Hold.NEEDED]
 
 
 def group_on(member: str, stripe: Stripe, members: list[str]) -> list[Multihash]:
