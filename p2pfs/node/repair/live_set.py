@@ -116,12 +116,14 @@ class LiveSet:
 
     def look_up(self, blocks: Iterable[Multihash]) -> dict[Multihash, LiveBlock]:
         """Return the records of those blocks that have one. Any native thread may call this. Raises OSError."""
-        if (live_blocks := self.blocks) is None:
-            raise LiveIndexLost("the live set is being built")
         partitions: dict[int, set[Multihash]] = collections.defaultdict(set)
         for block in blocks:
             partitions[digest_of(block)[0]].add(block)
-        return {block: live for it in partitions.items() for block, live in live_blocks.find(*it).items()}
+        while (live_blocks := self.blocks) is not None:
+            found = {block: live for it in partitions.items() for block, live in live_blocks.find(*it).items()}
+            if live_blocks is self.blocks:  # a table that a walk has replaced is empty
+                return found
+        raise LiveIndexLost("the live set is being built")
 
     def restore(self) -> dict[str, Any] | None:
         """Open the saved live set if it is that of the current pins, and return the state that was saved with it.
@@ -209,11 +211,12 @@ class LiveSet:
         if changed is not None and self.table is not None and table.size < MIN_INDEXED_BLOCKS:
             with contextlib.suppress(OSError):
                 self._changed = changed | self._local.run(table.differing_shards, self.table)
-        self._close_table()
-        self._has_uncounted_pins = False
+        replaced, self._has_uncounted_pins = self.table, False
         self.table, self._mark_cache, self._generation, self.low_replica_pins = (
             table, mark_cache, generation, self._next_low_replica_pins
         )
+        if replaced is not None:
+            self._local.run(replaced.close)
 
     def update_index(self, on_changed: Callable[[Iterable[int]], None], between_jobs: Callable[[], None]) -> None:
         """Copy the result of the walk to the index. `on_changed` gets the shards that may differ from before."""
@@ -294,13 +297,10 @@ class LiveSet:
         """Release the live set's memory and temporary files."""
         self._group.close()
         self._new_pins.close()
-        self._close_table()
+        table, self.table, self._mark_cache = self.table, None, None
+        if table is not None:
+            self._local.run(table.close)
         self._local.run(self._index.close)
-
-    def _close_table(self) -> None:
-        if self.table is not None:
-            self._local.run(self.table.close)
-            self.table = self._mark_cache = None
 
 
 def _copy(table: LiveTable, index: LiveIndex, shards: range) -> list[int]:

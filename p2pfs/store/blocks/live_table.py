@@ -51,7 +51,7 @@ class Excerpt(NamedTuple):
 
 
 class LiveTable:
-    """The live blocks found by one catalog walk. Calls block. One thread uses it, but any may call `shard`."""
+    """The live blocks of one catalog walk. Calls block. One thread uses it, but any may call `shard` and `find`."""
 
     def __init__(self, folder: str | os.PathLike[str], memory_bytes: int = 32 * 1024 * 1024) -> None:
         """`folder` is used exclusively and created on demand. Old bucket files in it are deleted. Raises OSError."""
@@ -213,8 +213,10 @@ class LiveTable:
 
     def find(self, number: int, blocks: Collection[Multihash]) -> dict[Multihash, LiveBlock]:
         """Like `partition`, but only for the given blocks, and much faster. Raises OSError."""
-        records = self._records(number) if len(blocks) > _MAX_SEARCHED else self._search(number, blocks)
-        return by_block(list(map(LiveBlock._make, {record for record in records if record[0] in blocks})))
+        with self._lock:
+            records = self._records(number) if len(blocks) > _MAX_SEARCHED else self._search(number, blocks)
+            found = {record for record in records if record[0] in blocks}
+        return by_block(list(map(LiveBlock._make, found)))
 
     def batches(self, max_records: int) -> Iterator[list[int]]:
         """Yield the non-empty buckets in groups of at most `max_records` records. A larger bucket forms its own group.

@@ -3,6 +3,7 @@
 import errno
 import os
 import tempfile
+import threading
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -163,3 +164,18 @@ def test_oversized_values_are_clamped(tmp_path: Path) -> None:
     assert table.partition(block[2]) == {block: LiveBlock(block, 2**16 - 1, 2**32 - 1, True)}
     with pytest.raises(ValueError, match="names no stored block"):
         table.add([LiveBlock(multihash(0, b"inline"), 1, 6, False)])
+
+
+def test_a_search_misses_no_record_that_another_thread_spills(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    table, (live,) = LiveTable(tmp_path, memory_bytes=RECORD_BYTES), make_blocks(1)
+    table.add([live, live, live._replace(replicas=3)])  # the last one is still in memory
+    adding, read = threading.Thread(target=table.add, args=([live],)), table._read
+
+    def read_slowly(*args: int) -> bytes:
+        adding.start()
+        adding.join(0.05)
+        return read(*args)
+
+    monkeypatch.setattr(table, "_read", read_slowly)
+    assert table.find(live.block[2], [live.block])[live.block].replicas == 3
+    adding.join()
