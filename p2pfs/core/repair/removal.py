@@ -59,6 +59,8 @@ class View(NamedTuple):
     live: Mapping[Multihash, LiveBlock]
     stripes: Mapping[Multihash, Sequence[Stripe]]
     """The live stripes of each block. It is empty while the index of stripes is incomplete."""
+    is_leaving: bool = False
+    """Whether this node drains, and `live` and `stripes` include the writes that ended before it began to."""
 
     def shard(self, block: Multihash) -> ShardView:
         """Return the placement of a block's replicas."""
@@ -101,7 +103,7 @@ def why_keep(proposal: Proposal, token: int, view: View, found: Found) -> Hold |
         holds.update(_members_have(live.block, it, view, found) for it in stripes)
     if any(holds):
         return Hold.NEEDED if Hold.NEEDED in holds else Hold.UNCONFIRMED
-    is_leaving = not proposal.disk and view.me.drains  # (7)
+    is_leaving = not proposal.disk and view.is_leaving  # (7)
     return Hold.WRITES if token > view.horizon_ns and not is_leaving else None  # (5)
 
 

@@ -48,8 +48,15 @@ class Horizon(Worker):
         """The horizon as an age token."""
         self.cutoff_at = -math.inf
         """The horizon on the monotonic clock."""
+        self._placement: object = None
+        """The placement when the last attempt to advance began."""
         self._wanted = green.Event()
         self._add_loop("worker", self._step)
+
+    @property
+    def covers_placement(self) -> bool:
+        """Whether the live set has the writes that ended before the placement changed, as far as members could tell."""
+        return self._placement is self._cluster.placement
 
     def request(self) -> None:
         """Have it advance soon. This does not block."""
@@ -69,19 +76,22 @@ class Horizon(Worker):
 
     def advance(self) -> bool:
         """Ask the members, and wait until the audit has seen the pins of their finished writes. Returns if it could."""
-        now_ns, now = age_clock.now_ns(), time.monotonic()
+        now_ns, now, placement = age_clock.now_ns(), time.monotonic(), self._cluster.placement
         age_s = max([self._replicator.relied_s(), *self._peers_relied_s()])
+        is_complete = True
         try:
             self._catch_up()
         except errors.P2pfsError as error:
             log.info("surplus copies have to wait: %s", error)
-            return False
+            is_complete = False
         caught_up_at = time.monotonic()
         while not self._schedule.covers_pins_up_to(caught_up_at):
             green.sleep(POLL_S)
-        self.cutoff_ns = max(self.cutoff_ns, now_ns - int(1e9 * age_s))
-        self.cutoff_at = max(self.cutoff_at, now - age_s)
-        return True
+        self._placement = placement  # even after a failure, or one broken member would hold up every drain
+        if is_complete:
+            self.cutoff_ns = max(self.cutoff_ns, now_ns - int(1e9 * age_s))
+            self.cutoff_at = max(self.cutoff_at, now - age_s)
+        return is_complete
 
     def _peers_relied_s(self) -> list[float]:
         """A member that does not say may only be frozen. It confirms its writes again if that lasts for a lease."""

@@ -90,7 +90,7 @@ class Remover:
             allowed = {it: token for it, token in allowed.items() if it not in holds}
             with self._discarding:
                 holds |= self._local.run(self._discard, view, allowed, confirmed)
-        if is_urgent and Hold.WRITES in holds.values():
+        if (is_urgent or view.me.drains) and Hold.WRITES in holds.values():
             self._horizon.request()
         waiting = [it.block for it, hold in holds.items() if hold is Hold.UNCONFIRMED and not it.disk]
         return Kept(holds, {block: _lacking(view, view.live[block], found) for block in waiting})
@@ -116,6 +116,7 @@ class Remover:
             self._generation(), cluster.membership.me, {it.id: it for it in cluster.members()},
             self._exchange.topology(), self._replicas(), {it.id for it in disks.readable() if it.is_writable},
             disks.active_count(), self._horizon.cutoff_ns, live={}, stripes={},
+            is_leaving=cluster.is_draining and self._horizon.covers_placement,
         )
         return self._local.run(look_up)
 

@@ -8,6 +8,21 @@ from devtools.sim.loop import in_background
 from tests.sim.nodes.clusters import leaves, promise, start, store
 
 
+def test_a_drain_keeps_the_replicas_of_a_pin_that_its_audit_has_not_seen_yet(folder):
+    cluster, content = start(folder, [0, 0, 0]), leaves(12)
+    store(cluster[0], content, "old", replicas=1)
+    cluster.settle()
+    with Gate(cluster[1].services.audit.resync, "_fetch"), Gate(cluster[2].services.audit.resync, "_fetch"):
+        with Gate(cluster[0].services.audit.passes, "run", is_after=True) as long_pass:
+            cluster[0].ask("audit", wait=False)
+            long_pass.wait()
+            promise(cluster, store(cluster[0], content, "new").cid)
+            cluster[0].ask("drain", wait=False)
+            gevent.sleep(2)
+        gevent.sleep(5)
+    until(lambda: cluster[0].ask("drain", wait=False).is_drained, "it is drained")
+
+
 def test_a_disk_with_replicas_in_stripes_is_drained_although_a_new_member_takes_nothing(folder):
     cluster, content = start(folder, [5]), leaves(8)
     store(cluster[0], content, "coded", parity="2+1")
@@ -33,3 +48,13 @@ def test_the_live_set_has_its_blocks_while_a_walk_replaces_it(folder):
         cluster[0].ask("audit", wait=False)
         closing.wait()
         assert block in live_set.look_up([block])
+
+
+def test_a_drain_ends_while_a_store_runs(folder):
+    cluster, content = start(folder, [0, 0, 0, 0]), leaves(6)
+    promise(cluster, store(cluster[1], content, "coded", parity="2+1").cid)
+    with Gate(cluster[1].services.replicated_catalog, "superseding") as pinning:
+        storing = in_background(lambda: store(cluster[1], content, "replicated"))
+        pinning.wait()
+        until(lambda: cluster[0].ask("drain", wait=False).is_drained, "it is drained", seconds=20)
+    promise(cluster, storing().cid)

@@ -198,7 +198,9 @@ def test_a_copy_that_was_renewed_after_the_horizon_stays():
 
 
 def test_a_drain_does_not_wait_for_the_horizon():
-    assert leave(view_of(REPLICA, changed={SPARE: {"drains": True}}), ORDER[:2], HORIZON + 1) is None
+    view = view_of(REPLICA, changed={SPARE: {"drains": True}})
+    assert leave(view, ORDER[:2], HORIZON + 1) is Hold.WRITES, "only for the records of earlier writes"
+    assert leave(view._replace(is_leaving=True), ORDER[:2], HORIZON + 1) is None
     for live in (REPLICA, STRIPED, None):
         assert thin(view_of(live), "xb", "b", fresh="b", token=HORIZON + 1) is None
 
