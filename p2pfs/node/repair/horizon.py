@@ -80,7 +80,7 @@ class Horizon(Worker):
         age_s = max([self._replicator.relied_s(), *self._peers_relied_s()])
         is_complete = True
         try:
-            self._catch_up()
+            age_s = max(age_s, self._catch_up())
         except errors.P2pfsError as error:
             log.info("surplus copies have to wait: %s", error)
             is_complete = False
@@ -99,11 +99,15 @@ class Horizon(Worker):
         others = (it.id for it in self._cluster.members() if it.id != self._cluster.id)
         return [answers.get(id, lease_s(self._grace_s())) for id in others]
 
-    def _catch_up(self) -> None:
+    def _catch_up(self) -> float:
+        """Return how far to stay behind for members whose disk takes no records. They count as dead."""
         dead = {it.name for it in self._cluster.dead_members()}
-        if failed := self._anti_entropy.sync_all().keys() - dead:
+        broken = {it.name for it in self._cluster.members() if it.fault}
+        unsynced = self._anti_entropy.sync_all().keys() - dead
+        if failed := unsynced - broken:
             raise errors.Unready(f"the catalog could not be compared with {', '.join(sorted(failed))}")
         self._refresh_ledger()
+        return lease_s(self._grace_s()) if unsynced else 0.0
 
 
 def _parse_relied_s(body: bytes) -> float:

@@ -2,9 +2,10 @@
 
 import gevent
 
-from devtools.sim.cluster import until
+from devtools.sim.cluster import MINUTE_S, pass_time, until
 from devtools.sim.gate import Gate
 from devtools.sim.loop import in_background
+from p2pfs import errors
 from tests.sim.nodes.clusters import leaves, promise, start, store
 
 
@@ -58,3 +59,21 @@ def test_a_drain_ends_while_a_store_runs(folder):
         pinning.wait()
         until(lambda: cluster[0].ask("drain", wait=False).is_drained, "it is drained", seconds=20)
     promise(cluster, storing().cid)
+
+
+def test_surplus_replicas_go_although_a_member_with_a_failed_disk_takes_no_pins(folder):
+    def refuse(records):
+        raise errors.NoSpace("the file system is read-only")
+
+    cluster = start(folder, [0, 0, 0])
+    promise(cluster, store(cluster[0], leaves(12)).cid)
+    cluster.settle()
+    cluster[2].services.local.store.fault = lambda: "the file system is read-only"
+    cluster[2].services.replicated_catalog.catalog.merge = refuse
+    until(lambda: any(it.fault for it in cluster[0].services.cluster.members()), "the fault is known")
+    store(cluster[0], b"a pin that it lacks", "small")
+    before = set(cluster[0].system.blocks)
+    cluster.add_machine()
+    gevent.sleep(5)
+    pass_time(21 * MINUTE_S)
+    until(lambda: before - cluster[0].system.blocks.keys(), "a surplus replica is gone", seconds=20)
