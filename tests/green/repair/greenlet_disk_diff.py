@@ -35,7 +35,7 @@ class DrainHarness:
         self.world.cluster.changed()
         stripes, self.table = self.world.stripe_store(folder), LiveTable(folder, 1 << 20)
         live_set = SimpleNamespace(look_up=lambda blocks: {it: self.table.shard(shard_of(it))[it] for it in blocks})
-        remover = Remover(stripes, live_set, SimpleNamespace(cutoff_ns=0), lambda: 2)
+        remover = Remover(stripes, live_set, SimpleNamespace(covers_placement=True, cutoff_ns=0), lambda: 2)
         self.diff = DiskDiff(self.world.local, self.world.cluster, ResyncQueue(), stripes.loader, remover)
 
     def add_live_block(self, is_branch: bool) -> Multihash:
