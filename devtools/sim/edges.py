@@ -51,7 +51,8 @@ EPOCH_S = 1_704_067_200
 PACKAGES = "node", "client", "gateway.s3"
 
 MODULE_STATE: list[tuple[dict[str, Any], str, Callable[[], object]]] = [
-    (vars(age_clock), "_BOOT_NS", lambda: time.time_ns() - age_clock._since_boot_ns()),
+    (vars(age_clock), "_BOOT_NS", lambda: time.time_ns() - age_clock.since_boot_ns()),
+    (vars(age_clock), "_floors", lambda: ((math.inf, time.time_ns() - age_clock.since_boot_ns()),)),
     (vars(age_clock), "_earliest_boot_ns", int),
     (vars(age_clock), "_latest_boot_ns", lambda: None),
     (vars(green), "_workers", set),

@@ -40,6 +40,8 @@ class Hold(enum.Enum):
     """The copies that were found elsewhere cannot take its place."""
     WRITES = enum.auto()
     """A write that is not committed may rely on it."""
+    CHANGED = enum.auto()
+    """It could have gone, but the view is outdated, the copy was renewed, or its disk did not remove it."""
 
 
 class View(NamedTuple):
@@ -164,5 +166,7 @@ def _keeps_apart(proposal: Proposal, stripe: Stripe, view: View, found: Found) -
     after = [it & proposal.kept if block == proposal.block else it for block, it in zip(group, now, strict=True)]
     if assessment.absent or not assessment.members or not all(after):
         return Hold.UNCONFIRMED
+    if len({min(it) for it in after}) == len(after):  # each has a disk of its own, which is quick to see
+        return None
     is_safe = all(fewest_fatal(after, lost) >= min(lost, fewest_fatal(now, lost)) for lost in range(1, len(group) + 1))
     return None if is_safe else Hold.NEEDED

@@ -44,14 +44,18 @@ class Horizon(Worker):
         self._schedule = schedule
         self._replicator = replicator
         self._grace_s = grace_s
-        self.cutoff_ns = 0
-        """The horizon as an age token."""
+        self._since_boot_ns: int | None = None
         self.cutoff_at = -math.inf
         """The horizon on the monotonic clock."""
         self._placement: object = None
         """The placement when the last attempt to advance began."""
         self._wanted = green.Event()
         self._add_loop("worker", self._step)
+
+    @property
+    def cutoff_ns(self) -> int:
+        """The horizon as an age token."""
+        return 0 if self._since_boot_ns is None else age_clock.earliest_stamp_ns(self._since_boot_ns)
 
     @property
     def covers_placement(self) -> bool:
@@ -76,7 +80,7 @@ class Horizon(Worker):
 
     def advance(self) -> bool:
         """Ask the members, and wait until the audit has seen the pins of their finished writes. Returns if it could."""
-        now_ns, now, placement = age_clock.now_ns(), time.monotonic(), self._cluster.placement
+        now_ns, now, placement = age_clock.since_boot_ns(), time.monotonic(), self._cluster.placement
         age_s = max([self._replicator.relied_s(), *self._peers_relied_s()])
         is_complete = True
         try:
@@ -88,9 +92,8 @@ class Horizon(Worker):
         while not self._schedule.covers_pins_up_to(caught_up_at):
             green.sleep(POLL_S)
         self._placement = placement  # even after a failure, or one broken member would hold up every drain
-        if is_complete:
-            self.cutoff_ns = max(self.cutoff_ns, now_ns - int(1e9 * age_s))
-            self.cutoff_at = max(self.cutoff_at, now - age_s)
+        if is_complete and now - age_s > self.cutoff_at:
+            self.cutoff_at, self._since_boot_ns = now - age_s, now_ns - int(1e9 * age_s)
         return is_complete
 
     def _peers_relied_s(self) -> list[float]:

@@ -171,11 +171,11 @@ class Remover:
             if hold := why_keep(it, token, view, confirmed._replace(disks=self._find_here(view, [it]))):
                 return hold
             if self._generation() != view.generation:
-                return Hold.UNKNOWN
+                return Hold.CHANGED
             if it.disk:
-                return None if self._several.discard_from(it.disk, it.block, token) else Hold.WRITES
+                return None if self._several.discard_from(it.disk, it.block, token) else Hold.CHANGED
             if not self._local.store.discard(it.block, token):
-                return Hold.WRITES
+                return Hold.CHANGED
             metrics.BLOCKS_RELEASED.inc()
             return None
 

@@ -88,7 +88,7 @@ class StripeAudit(Worker):
         self._last_shard = 0
         self._surplus_since = math.inf
         """Since when surplus copies have waited for the horizon to advance."""
-        self._checked_cutoff_ns = 0
+        self._checked_horizon = horizon.cutoff_at
         self._add_loop("worker", self._step)
         self._add_loop("free-space", self._free_space)
 
@@ -226,8 +226,8 @@ class StripeAudit(Worker):
 
     def _recheck(self) -> None:
         begin = time.monotonic()
-        if self._checked_cutoff_ns != self._horizon.cutoff_ns:
-            self._checked_cutoff_ns = self._horizon.cutoff_ns
+        if self._checked_horizon != self._horizon.cutoff_at:
+            self._checked_horizon = self._horizon.cutoff_at
             self.recheck_soon()
         if begin >= self._rechecked_at + max(self._recheck_s, self._pause_s):
             self._recheck_s = min(MAX_RECHECK_S, 2 * self._recheck_s)

@@ -66,7 +66,8 @@ class StripeTidy:
         groups = [group_on(self._me, stripe, ids) for stripe, ids in (placed | {view.stripe: members}).items()]
         copies = {it: disk_copies(cluster.order(shard_of(it)), self._me, count) for it, count in replicas.items()}
         while True:
-            arranged = run(disks.arrange, groups, copies, self._horizon.cutoff_ns if is_in_place else 0)
+            # The old copies of a removed pin's blocks would stay, so those move only if they have to.
+            arranged = run(disks.arrange, groups, copies, self._horizon.cutoff_ns if is_in_place else 0, view.is_live)
             holds = self._remove(view.stripe, arranged.surplus, locations)
             self._throttle(arranged.written_bytes)
             # A draining disk must not wait for a member that may never get its replica. So keep one more here.

@@ -136,18 +136,19 @@ class StripeDisks:
         )
 
     def arrange(
-        self, groups: Sequence[Sequence[Multihash]], copies: Mapping[Multihash, int], cutoff_ns: int
+        self, groups: Sequence[Sequence[Multihash]], copies: Mapping[Multihash, int], cutoff_ns: int,
+        is_balanced: bool = True,
     ) -> Arranged:
         """Copy the blocks of the groups to their disks, and propose to remove the other copies of those in `copies`.
 
         `groups` must include every group of those blocks, and `copies` says on how many disks each is needed as a
         replica. While space is short, a block moves for balance only if its old copy is not newer than `cutoff_ns`,
-        and so can be removed at once.
+        and so can be removed at once. Unless `is_balanced`, none does.
         """
         holders = {block: self.holders(block) for block in {*copies, *(it for group in groups for it in group)}}
         if not all(holders[block] for group in groups for block in group):
             cutoff_ns = 0
-        keep = final = self._needed(groups, copies, holders, is_balanced=True)
+        keep = final = self._needed(groups, copies, holders, is_balanced)
         if self._disks.is_short and not self._may_move(final, holders, cutoff_ns):
             keep = self._needed(groups, copies, holders, is_balanced=False)
         written = {

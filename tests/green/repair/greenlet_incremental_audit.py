@@ -72,7 +72,7 @@ class Site:
         audit = Audit(stripes, world.replicator, anti_entropy, roots, lambda: self.config)
         for worker in audit.parts:
             worker.start = lambda: None
-        audit._group.loop, audit.horizon.cutoff_ns = lambda *_: None, 2**63  # no write is running
+        audit._group.loop, audit.horizon._since_boot_ns = lambda *_: None, 2**62  # no write is running
         audit.start()
         return audit
 

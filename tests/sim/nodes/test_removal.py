@@ -129,4 +129,4 @@ def test_nothing_is_removed_by_a_view_of_an_older_generation(folder):
         removing = in_background(lambda: remove(cluster[0]))
         discarding.wait()
         cluster[0].services.cluster._placement = Placement([Candidate(cluster[0].services.cluster.id, 1, "")])
-    assert removing() is Hold.UNKNOWN and copies(cluster) == 2
+    assert removing() is Hold.CHANGED and copies(cluster) == 2

@@ -2,7 +2,7 @@
 
 import gevent
 
-from devtools.sim.cluster import MINUTE_S, pass_time, until
+from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, pass_time, until
 from devtools.sim.gate import Gate
 from devtools.sim.loop import in_background
 from p2pfs import errors
@@ -77,3 +77,42 @@ def test_surplus_replicas_go_although_a_member_with_a_failed_disk_takes_no_pins(
     gevent.sleep(5)
     pass_time(21 * MINUTE_S)
     until(lambda: before - cluster[0].system.blocks.keys(), "a surplus replica is gone", seconds=20)
+
+
+def test_copies_move_to_a_new_disk_after_the_clock_was_stepped_ahead(folder):
+    cluster = start(folder, [2])
+    cluster[0].host.skew_s = 30 * DAY_S
+    for _ in range(2):  # a single node distrusts such a step for a day
+        pass_time(DAY_S)
+    promise(cluster, store(cluster[0], leaves(12)).cid, 1, 0)
+    new = cluster.add_drive(cluster[0])
+    cluster[0].reload()
+    until(lambda: new.blocks, "blocks have moved")
+
+
+def test_a_running_store_keeps_its_replicas_on_a_node_that_has_started_with_a_fast_clock(folder):
+    cluster, content = start(folder, [0, 0, 0]), leaves(8)
+    store(cluster[0], content, "old", replicas=1)
+    cluster[1].stop()
+    cluster[1].host.skew_s = HOUR_S
+    cluster[1].start()
+    gevent.sleep(15)
+    with Gate(cluster[0].services.replicated_catalog, "superseding") as pinning:
+        in_background(lambda: store(cluster[0], content, "new"))
+        pinning.wait()
+        before = set(cluster[1].system.blocks)
+        cluster[1].ask("audit", wait=True)
+        assert set(cluster[1].system.blocks) == before
+
+
+def test_the_drain_of_a_disk_leaves_no_second_copy_of_a_removed_pin(folder):
+    cluster = start(folder, [4])
+    store(cluster[0], leaves(16), parity="2+1")
+    cluster[0].ask("remove", "file")
+    cluster[0].ask("gc")
+    cluster.add_drive(cluster[0])
+    cluster[0].reload()
+    gevent.sleep(5)
+    before = sum(len(it.blocks) for it in cluster.drives)
+    until(lambda: cluster[0].ask("drain_disk", str(next(iter(cluster[0].bays)))).mode == "drained", "it is drained")
+    assert sum(len(it.blocks) for it in cluster.drives) == before
