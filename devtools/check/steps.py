@@ -10,7 +10,8 @@ from devtools.check.install import CI, Needs
 PYTHON = ".venv/bin/python -m"
 STRICT = '-q --strict-skips --resume="$TESTS"'
 PYTEST = f"{PYTHON} pytest {STRICT}"
-SEEK = '--hypothesis-profile=seek --hypothesis-seed="$SEED" --numprocesses=2'
+SEEK = '--hypothesis-profile=seek --hypothesis-seed="$SEED" --numprocesses=2 --timeout=1500'
+"""Five times the examples get five times as long."""
 DEB = '"$(ls -t dist/p2pfs_*.deb | head -n 1)"'
 PROPERTIES = f"{PYTEST} {SEEK} -m 'hypothesis and not slow'", f"{PYTEST} {SEEK} --greenlets tests/green"
 CHAOS = f'{PYTHON} devtools.chaos --netns --seed="$SEED"'

@@ -62,7 +62,7 @@ class Cluster:
         self.machines: list[Machine] = []
         self.drives: list[Drive] = []
         """Those that were not destroyed, wherever they are."""
-        self.promises = Promises(self.drives)
+        self.promises = Promises(self.drives, self._has_one_disk)
         self.options = {"cluster.secret": os.urandom(32).hex()}
         self.options |= {name.replace("__", "."): value for name, value in options.items()}
         self._folder = folder
@@ -78,6 +78,11 @@ class Cluster:
     def running(self) -> list[Machine]:
         """The machines whose node is ready, though it may be paused."""
         return [it for it in self.machines if it.is_running and it.process.is_ready]
+
+    def _has_one_disk(self) -> bool:
+        if len(self.machines) > 1 or not self.running:
+            return False
+        return sum(it.is_writable and not it.queue.stalled_s for it in self[0].services.disk_manager.disks.disks) < 2
 
     # --- hardware ------------------------------------------------------------------------------------
 

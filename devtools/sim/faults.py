@@ -43,8 +43,6 @@ class Faults:
     def _taking(self, part: Machine | Drive, what: str) -> Iterator[None]:
         log.info("--- %s: %s", part.name, what)
         self._taken.append(part)
-        if len(self._cluster.machines) == 1:
-            self._promises.has_one_disk |= sum(it not in self._taken for it in self._cluster[0].bays.values()) < 2
         yield
         self._taken.remove(part)
         log.info("--- %s: end of %s", part.name, what)

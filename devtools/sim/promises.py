@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from devtools.sim.census import Census, Losses, short
@@ -29,8 +30,8 @@ class Promise:
 class Promises:
     """The promises of one cluster."""
 
-    def __init__(self, drives: list[Drive]) -> None:
-        """The caller keeps the list current."""
+    def __init__(self, drives: list[Drive], has_one_disk: Callable[[], bool]) -> None:
+        """The caller keeps the list current. A single machine with one working disk acknowledges a single copy."""
         self.census = Census(drives)
         self.all: dict[Promise, None] = {}
         self.lost: list[bool] = []
@@ -39,8 +40,7 @@ class Promises:
         """How many block files were written or removed."""
         self.most_nodes = 2
         """Replicas may survive more machines than the stripes that replace them."""
-        self.has_one_disk = False
-        """Whether a machine may be down to one working disk. If it is alone, it acknowledges a single copy."""
+        self._has_one_disk, self._had_one_disk = has_one_disk, False
         DRIVES.observers.append(self._on_change)
 
     def _on_change(self, drive: Drive, block: Multihash, is_added: bool) -> None:
@@ -49,6 +49,7 @@ class Promises:
             log.info("%s %s %s", drive.name, "gets" if is_added else "loses", short(block))
             if is_added:
                 self.census.add(drive, block)
+                self._had_one_disk |= self._has_one_disk()
             else:
                 self.check("kept", f"{short(block)} was removed from {drive.name}")
 
@@ -58,7 +59,8 @@ class Promises:
             losses = _after_loss(losses, is_machine)
         losses = losses._replace(nodes=min(losses.nodes, self.most_nodes))
         promise = Promise(name, self.census.blocks_of(root), losses, "its acknowledgement", with_parity)
-        if self.has_one_disk and self.census.survival(promise.blocks, with_parity).disks == 0:
+        self._had_one_disk |= self._has_one_disk()
+        if self._had_one_disk and self.census.survival(promise.blocks, with_parity).disks == 0:
             promise.losses = Losses(0)
         self.all[promise] = None
         self._check(promise, "acknowledged", "the write has returned")

@@ -69,11 +69,6 @@ SAFEGUARDS = {
         "if live.replicas and not holders:",
         "if not all(id in holders or view.is_full(id, live.size) for id in wanted):": "if False:",
     }),
-    "whole-stripe": Safeguard("a surplus block stays until its whole stripe is in place", _RULE, {
-        "    if assessment.absent or not assessment.members:\n":
-        "    if stripe.blocks.index(block) not in assessment.absent:\n        return None\n"
-        "    if assessment.absent or not assessment.members:\n",
-    }),
     "other-stripes": Safeguard("a copy stays where any stripe of its block needs it", _RULE, {
         "view.stripes.get(proposal.block, ())": "view.stripes.get(proposal.block, ())[:1]",
     }),

@@ -22,6 +22,8 @@ from p2pfs import errors
 log = logging.getLogger("sim")
 
 CLIENTS = 3
+STORM_S = 45
+"""Clients and slow workers stop after about this long, without jumps. A drain would never catch up with them."""
 MIRROR = "home"
 
 
@@ -89,9 +91,12 @@ class Scenario:
         return run
 
     def _repeat(self, step: Callable[[], None], pause_s: float) -> None:
-        while not self._is_calm:
+        for _ in range(round(STORM_S / pause_s)):
+            if self._is_calm:
+                return
             step()
             gevent.sleep(self._rng.uniform(0, 2 * pause_s))
+        DELAYS.slow_share, DELAYS.slow_worker = 0.0, ""
 
     def _watch_status(self) -> None:
         for machine in self._cluster.running[:1]:

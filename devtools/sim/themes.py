@@ -57,7 +57,7 @@ class Theme(NamedTuple):
     """The mean pause of a client."""
     delays: Sequence[tuple[float, float]] = ((0, 0), (0.3, 0.05), (0.1, 1), (0.05, 8))
     """Choices for `Delays.slow_share` and `Delays.slowest_s`."""
-    slow_workers: Sequence[str] = ("", "", "", "audit", "stripe-audit", "disks", "stripe-repair", "conversion")
+    slow_workers: Sequence[str] = ("", "", "audit", "stripe-audit", "disks", "repair", "stripe-repair", "conversion")
     """Choices for `Delays.slow_worker`."""
     is_thorough: bool = False
     """Whether the last check waits until all garbage is gone."""
@@ -105,13 +105,15 @@ THEMES = (
           [(3, {"wait_a_day": 1}), (2, {"partition": 3, "pause": 1, "pull_disk": 1, "crash": 1})], 12, 1, _RACY),
     Theme("disks", _ONE_MACHINE, _ACTIONS, [(3, _FAULTS), (3, _CHANGES | {"join": 0})], 12, 1.5),
     Theme("members", dict.fromkeys(_THREE, 2) | {Layout((0, 0, 0, 0), 2, 1): 1},
-          {"store": 5, "put": 2, "convert": 1, "remove": 1},
+          {"store": 5, "put": 1, "convert": 1, "remove": 1},
           [(2, {"join": 2, "drain": 2, "lose_machine": 1}), (2, {"partition": 2, "crash": 1, "pause": 1})], 8, 1.5),
+    Theme("moves", {Layout((0, 0, 0), 2, 1): 1}, {"store": 1}, [(1, {"join": 1}), (2, {"hurry": 1})], 2, 1,
+          ((0, 0),), ("repair", "stripe-repair")),
     Theme("buckets", _THREE, {"race": 20, "put": 1, "put_in_parts": 1, "copy": 1, "delete": 1},
           [(3, {"partition": 3, "crash": 2, "pause": 2, "wrong_clock": 1})], 5, 0.15),
     Theme("mirror", {Layout((3,), 2, 1): 1}, _ACTIONS, [(3, _FAULTS)], 12, 1.5, has_mirror=True),
 )
-_TURNS = (0, 1, 2, 3, 4, 2, 5, 1, 2, 3, 0, 1, 2, 6, 4, 7)
+_TURNS = (0, 1, 2, 3, 4, 6, 5, 1, 2, 3, 6, 1, 2, 7, 4, 8)
 
 
 def theme_of(seed: int) -> Theme:
