@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from devtools.sim.loop import Signal, wait_for
+from devtools.sim.loop import LOOP, Process, Signal, wait_for
 from devtools.sim.runner import fail
 
 
@@ -17,13 +17,14 @@ class Gate:
         self._name, self._changed = method, Signal()
         self._is_open = False
         self.arguments: tuple[Any, ...] | None = None
-        """Those of the last call that was held back."""
+        self.process: Process | None = None
+        """These two are those of the last call that was held back."""
         setattr(target, method, self._wrap(getattr(target, method), is_after))
 
     def _wrap(self, call: Callable[..., Any], is_after: bool) -> Callable[..., Any]:
         def held(*args: Any, **options: Any) -> Any:
             result = call(*args, **options) if is_after else None
-            self.arguments = args
+            self.arguments, self.process = args, LOOP.process
             self._changed.notify()
             wait_for([self._changed], lambda: self._is_open)
             return result if is_after else call(*args, **options)

@@ -2,11 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
+import itertools
 import os
+import random
+
+import gevent
 
 from devtools.sim.census import Losses
-from devtools.sim.cluster import Cluster, until
+from devtools.sim.cluster import MINUTE_S, Cluster, pass_time, until
+from devtools.sim.drives import DRIVES
+from devtools.sim.loop import in_background
+from p2pfs import metrics
+from p2pfs.core.ipld.multihash import shard_of
 
 LEAF_BYTES = 256 * 1024
 
@@ -39,3 +48,131 @@ def survival(cluster, cid):
 def promise(cluster, cid, disks=1, nodes=1):
     """End the run as soon as a removal makes this content survive less."""
     return cluster.promises.make(str(cid), cid, Losses(disks, nodes), len(cluster.promises.lost))
+
+
+def read(machine, ref):
+    return b"".join(machine.ask("read", ref))
+
+
+def blocks_of(cluster, cid):
+    """Return the blocks of some content, with its root first."""
+    return cluster.promises.census.blocks_of(cid)
+
+
+def stripes_of(cluster, cid):
+    """Return every stripe that was ever written for a leaf of some content."""
+    by_leaf = cluster.promises.census._stripes
+    return list(dict.fromkeys(it for block in blocks_of(cluster, cid) for it in by_leaf.get(block, ())))
+
+
+def layout(cluster):
+    """Return a machine's name and a block for each block file."""
+    return {(drive.machine, block) for drive in cluster.drives for block in drive.blocks}
+
+
+def planned(cluster, cid, replicas=2):
+    """Return the `layout` that a file should have, in the view of the first machine."""
+    view, (root, *rest) = cluster[0].services.cluster, blocks_of(cluster, cid)
+    name_of = {it.id: it.name for it in view.members()}
+    owned = {(name_of[id], it) for it in rest for id in view.placement.owners(shard_of(it), replicas)}
+    return owned | {(it.name, root) for it in cluster}
+
+
+class Moves:
+    """Lists the block files that are written and removed from now on, as in `layout`."""
+
+    def __init__(self):
+        self.written, self.removed = [], []
+        DRIVES.observers.append(
+            lambda drive, block, is_added: (self.written if is_added else self.removed).append((drive.machine, block))
+        )
+
+
+def state(observer, machine):
+    return next((it.state for it in observer.ask("peers") if it.name == machine.name), None)
+
+
+def kill(cluster, *machines):
+    """Return once all others take these machines for dead."""
+    for machine in machines:
+        machine.crash()
+    until(lambda: all(state(it, dead) == "dead" for it in cluster.running for dead in machines), "they count as dead")
+
+
+def pass_out_after():
+    """Let dead members lose their shards, and the others repair them."""
+    pass_time(11 * MINUTE_S)
+    gevent.sleep(5)
+
+
+def total(metric, *labels):
+    """Return a counter, which all nodes share, for the labels that begin with these."""
+    return sum(value for its, value in metric.samples() if its[: len(labels)] == labels)
+
+
+def requests(verb):
+    return total(metrics.REQUESTS, verb)
+
+
+def names(machine):
+    return {it.name for it in machine.ask("pins")}
+
+
+def verdict(machine):
+    return machine.ask("status").verdict
+
+
+def await_problem(machine, words):
+    def is_reported():
+        status = machine.ask("status")
+        return status.verdict != "healthy" and any(words in it for it in status.reasons)
+
+    until(is_reported, f"{machine} reports: {words}")
+
+
+def await_disk(machine, bay, state):
+    until(lambda: (str(bay), state) in ((it.path, it.state) for it in machine.ask("disks", cluster=False)), state)
+
+
+class PausingSource(io.BytesIO):
+    """Content that calls `on_pause` before it returns the bytes from `pause_at` on."""
+
+    def __init__(self, content, pause_at, on_pause):
+        super().__init__(content)
+        self._pause_at, self._on_pause = pause_at, on_pause
+
+    def read(self, size=-1):
+        if (left := self._pause_at - self.tell()) == 0:
+            self._on_pause()
+        return super().read(left if left > 0 and not 0 <= size < left else size)
+
+    read1 = read
+
+    def readinto(self, view):
+        data = self.read(len(view))
+        view[: len(data)] = data
+        return len(data)
+
+
+@contextlib.contextmanager
+def under_load(machine, files, may_fail=()):
+    """Store some more files, and keep reading all of them. `files` has the content by CID, and grows.
+
+    Only a store may fail, and only with one of these errors.
+    """
+    def use():
+        for number in itertools.count():
+            if number < 4:
+                with contextlib.suppress(*may_fail):
+                    content = leaves(4)
+                    files[store(machine, content, f"meanwhile-{number}").cid] = content
+            cid = random.choice(list(files))
+            assert read(machine, cid) == files[cid]
+            if is_over:
+                return
+            gevent.sleep(0.3 if number < 4 else 2)
+
+    is_over, using = False, in_background(use)
+    yield
+    is_over = True
+    using()

@@ -166,6 +166,21 @@ def test_a_copy_stays_while_it_makes_up_for_an_absent_disk(absent_disks, is_loca
     assert (leave_stripe(topology, locations) is None) == (not absent_disks)
 
 
+@pytest.mark.parametrize("full", [2, 3, 4])
+def test_full_members_never_cost_a_stripe_its_safety(full):
+    """A member joins while others are full. The stripe may stay as it is, but must not end up on fewer members."""
+    hosts, holds = hosts_with([1] * 7), set()
+    for filled, joining in itertools.product(itertools.combinations(hosts, full), hosts):
+        topology = topology_of(it._replace(is_full=it in filled) for it in hosts)
+        located = on(*place(topology_of(it for it in hosts if it != joining), STRIPE))
+        planned = assess(topology, STRIPE, located)
+        for position in planned.transfers:
+            located[position].add(Location(planned.members[position], "0"))
+        holds.add(hold := leave_stripe(topology, located))
+        assert hold or len(set(assess(topology, STRIPE, located).members)) == 6
+    assert None in holds
+
+
 SHORT = stripe_of(Redundancy(2, 1), 0)
 ALONE = view_of(STRIPED, topology_of(hosts_with([3])), "n0", [SHORT])
 

@@ -1,0 +1,80 @@
+"""Conversions between replicas and codes, whose node crashes at each step, or which interrupt each other."""
+
+import random
+
+import gevent
+import pytest
+
+from devtools.sim.cluster import DAY_S, HOUR_S, pass_time, until
+from devtools.sim.delays import DELAYS
+from devtools.sim.gate import Gate
+from p2pfs.node.conversion import convert_record, worker
+from tests.sim.nodes.clusters import leaves, promise, read, start, store, survival
+
+COPIES = {"2": 12, "3": 18, "2+1": 10, "3+1": 9, "2+2": 14, "3+2": 12, "4+2": 12}
+"""Of five leaves, their parity, and a sixth that is too small for a stripe."""
+STEPS = {
+    "begun": (worker, "convert_content"), "written": (convert_record, "renew_leases"),
+    "confirmed": (worker, "convert_content", True), "recorded": (worker.ConversionWorker, "_convert", True),
+}
+SLOW = [
+    pytest.param([2, 2, 2], old, new, step, marks=pytest.mark.slow) for step in STEPS
+    for old, new in [("3", "4+2"), ("4+2", "3+2"), ("4+2", "3"), ("2", "4+2"), ("2+1", "4+2"), ("2+1", "3"),
+                     ("3", "2+1"), ("4+2", "2+1"), ("4+2", "2")]
+]
+
+
+def policy(text):
+    return {"parity": text} if "+" in text else {"replicas": int(text)}
+
+
+def losses(text):
+    return int(text[-1]) - ("+" not in text)
+
+
+def check_converted(cluster, cid, content, new):
+    """The old layout is gone, and the new one complete."""
+    def count():
+        return sum(size > 65536 or drive.read(block) == content[-9999:]
+                   for drive in cluster.drives for block, size in drive.blocks.items())
+
+    cluster.settle()
+    pass_time(DAY_S + HOUR_S)
+    cluster.settle()
+    until(lambda: count() == COPIES[new], "only the new layout is left")
+    assert survival(cluster, cid).disks == losses(new) and read(cluster[0], "file") == content
+
+
+@pytest.mark.parametrize(("disks", "old", "new", "step"), [
+    *(([4], "2", "2+1", step) for step in STEPS), ([2, 2], "2+1", "3+1", "confirmed"), ([2, 2], "2+1", "2", "begun"),
+    *SLOW,
+], ids=str)
+def test_a_crash_at_each_step(folder, disks, old, new, step):
+    cluster, content = start(folder, disks), leaves(5) + random.randbytes(9999)
+    cid = store(cluster[0], content, **policy(old)).cid
+    cluster.settle()
+    promise(cluster, cid, min(losses(old), losses(new)), int(len(disks) > 2))
+    with Gate(*STEPS[step]) as gate:
+        cluster[0].ask("convert", "file", **policy(new))
+        gate.wait()
+        converting = next(it for it in cluster if it.process is gate.process)
+        for machine in cluster:
+            machine.ask("audit", wait=True)
+        converting.crash()
+    converting.start()
+    check_converted(cluster, cid, content, new)
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(it, marks=pytest.mark.slow) for it in range(1, 8))])
+def test_conversions_that_interrupt_each_other(folder, seed):
+    policies, rng = ["3", "4+2", "3+2", "2+2"], random.Random(seed)
+    cluster, content = start(folder, [2, 2, 2], cluster__replicas="3"), leaves(5) + rng.randbytes(9999)
+    cid = store(cluster[0], content, **policy(policies[seed % 4])).cid
+    cluster.settle()
+    promise(cluster, cid, 2, 1)
+    DELAYS.slow_worker = "conversion"
+    for new in [*rng.choices(policies, k=5), "4+2"]:
+        rng.choice(cluster.machines).ask("convert", "file", **policy(new))
+        gevent.sleep(rng.uniform(0.5, 6))
+    DELAYS.slow_worker = ""
+    check_converted(cluster, cid, content, "4+2")

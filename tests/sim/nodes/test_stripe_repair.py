@@ -1,0 +1,113 @@
+"""Stripes under losses, changes of membership, and members that disagree."""
+
+import random
+
+import gevent
+import pytest
+
+from devtools.sim.census import Losses
+from devtools.sim.cluster import pass_time, until
+from devtools.sim.gate import Gate
+from devtools.sim.loop import in_background
+from p2pfs.core.placement import Candidate, Placement
+from p2pfs.core.repair.removal import Proposal
+from tests.sim.nodes.clusters import (
+    Moves,
+    blocks_of,
+    kill,
+    layout,
+    leaves,
+    pass_out_after,
+    promise,
+    start,
+    store,
+    survival,
+)
+
+
+def coded(folder, disks, count, parity="2+1"):
+    cluster = start(folder, disks, cluster__parity=parity)
+    cid = store(cluster[0], leaves(count)).cid
+    cluster.settle()
+    return cluster, cid
+
+
+def believe(machine, owners):
+    """Give a node a view in which only these machines own blocks."""
+    machine.services.cluster._placement = Placement([Candidate(it.services.cluster.id, 1, "") for it in owners])
+
+
+def test_each_block_is_written_once_however_many_members_repair(folder):
+    cluster, cid = coded(folder, [0] * 4, 16)
+    before, moves, lost = layout(cluster), Moves(), cluster[3]
+    kill(cluster, lost)
+    cluster.remove_machine(lost)
+    cluster[0].ask("forget", lost.name)
+    cluster.settle()
+    assert sorted(moves.written) == sorted(layout(cluster) - before) != []
+    assert survival(cluster, cid) == Losses(1, 1) and len(layout(cluster)) == 24 + 2 * 3
+
+
+def test_two_lost_disks_are_rebuilt_on_their_replacements(folder):
+    cluster, cid = coded(folder, [2, 2, 2], 12, "4+2")
+    for machine in cluster.machines[:2]:
+        bay, drive = next(iter(machine.bays.items()))
+        cluster.remove_drive(machine, drive)
+        until(lambda machine=machine, bay=bay: machine.ask("forget_disk", str(bay)), "it is forgotten")
+        cluster.add_drive(machine)
+        machine.reload()
+    cluster.settle()
+    assert survival(cluster, cid) == Losses(2, 1) and len(layout(cluster)) == 18 + 2 * 3
+
+
+def test_nothing_is_dropped_from_a_stripe_that_cannot_be_read(folder):
+    cluster, _ = coded(folder, [0] * 4, 8)
+    moves = Moves()
+    kill(cluster, cluster[2], cluster[3])
+    pass_out_after()
+    pass_time(3600)
+    assert cluster[0].ask("status").stripes.survival.disks == -1
+    assert moves.written and not moves.removed
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(it, marks=pytest.mark.slow) for it in range(1, 8))])
+def test_members_with_different_views_keep_the_stripes_safe_and_converge(folder, seed):
+    (cluster, cid), rng = coded(folder, [0] * 4, 6), random.Random(seed)
+    before, moves = layout(cluster), Moves()
+    true = [it.services.cluster.placement for it in cluster]
+    promise(cluster, cid)
+    for _ in range(4):
+        for machine in rng.sample(cluster.machines, 3):
+            believe(machine, rng.sample(cluster.machines, 3))
+        for audit in [in_background(lambda it=it: it.ask("audit", wait=True)) for it in cluster]:
+            audit()
+        gevent.sleep(2)
+    assert moves.removed
+    for machine, placement in zip(cluster, true, strict=True):
+        machine.services.cluster._placement = placement
+    cluster.settle()
+    until(lambda: layout(cluster) == before, "each block is back")
+
+
+@pytest.mark.parametrize("step", ["_confirm", "_discard"])
+def test_of_two_holders_that_count_on_each_other_one_keeps_its_block(folder, step):
+    cluster, cid = coded(folder, [0] * 4, 2)
+    promise(cluster, cid)
+    (stripe,) = (it.stripe for it in cluster[0].services.stripes.here.index.containing(blocks_of(cluster, cid)[1]))
+    block = stripe.blocks[-1]
+    holder = next(it for it in cluster if block in it.system.blocks)
+    spare = next(it for it in cluster if it.system.blocks.keys().isdisjoint(stripe.blocks))
+    spare.call(lambda: spare.services.local.put(block, memoryview(holder.system.read(block))))
+    for machine in (holder, spare):
+        machine.call(machine.services.audit.horizon.advance)
+    for machine in (holder, spare):
+        believe(machine, [it for it in cluster if it is not machine])
+
+    def remove(machine):
+        return not machine.call(lambda: machine.services.audit.remover.remove([Proposal(block)])).holds
+
+    with Gate(holder.services.audit.remover, step) as first:
+        removing = in_background(lambda: remove(holder))
+        first.wait()
+        is_removed = remove(spare)
+    assert is_removed != removing()
