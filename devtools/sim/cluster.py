@@ -63,8 +63,7 @@ class Cluster:
         self.drives: list[Drive] = []
         """Those that were not destroyed, wherever they are."""
         self.promises = Promises(self.drives, self._has_one_disk)
-        self.options = {"cluster.secret": os.urandom(32).hex()}
-        self.options |= {name.replace("__", "."): value for name, value in options.items()}
+        self.options = {"cluster.secret": os.urandom(32).hex()} | _dotted(options)
         self._folder = folder
         self._names = (prefix + letter for letter in "abcdefghijklmnopqrstuvwxyz")
 
@@ -86,9 +85,9 @@ class Cluster:
 
     # --- hardware ------------------------------------------------------------------------------------
 
-    def add_machine(self, disks: int = 0, size_bytes: int = LARGE) -> Machine:
+    def add_machine(self, disks: int = 0, size_bytes: int = LARGE, **options: str) -> Machine:
         """Build a machine, and start its node. Without disks, its blocks are on its system drive."""
-        machine = Machine(self._folder, next(self._names), self.options)
+        machine = Machine(self._folder, next(self._names), self.options | _dotted(options))
         self.machines.append(machine)
         self.drives.append(machine.system)
         machine.system.size_bytes = LARGE if disks else size_bytes
@@ -165,6 +164,10 @@ class Cluster:
                     return
                 gevent.sleep(2 * POLL_S)
         fail("heals", reason)
+
+
+def _dotted(options: dict[str, str]) -> dict[str, str]:
+    return {name.replace("__", "."): value for name, value in options.items()}
 
 
 def _why_unsettled(status: Status, machines: int) -> str:

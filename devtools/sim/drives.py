@@ -54,6 +54,12 @@ class Drive:
         self.path.mkdir()
         self.path, DRIVES.by_path[str(path)] = path, self
 
+    def wipe(self) -> None:
+        """Make a new file system on it."""
+        self.blocks.clear()
+        shutil.rmtree(self.path)
+        self.path.mkdir()
+
     def read(self, block: Multihash) -> bytes:
         """Return the content of a block's file."""
         name = layout.block_name(block)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import concurrent.futures.thread
 import datetime
 import functools
 import gc
@@ -10,6 +11,7 @@ import itertools
 import math
 import os
 import pkgutil
+import queue
 import random
 import select
 import socket
@@ -185,6 +187,8 @@ def _replace_threads() -> None:
     _replace_default(threading.Lock, threads.Lock)
     threading.Thread, threading.RLock = threads.Thread, threads.RLock
     threading.Lock = threading._allocate_lock = threads.Lock
+    queue.SimpleQueue = queue._PySimpleQueue  # for the thread pools of clients: the one in C would block this process
+    concurrent.futures.thread._global_shutdown_lock = threads.Lock()
     gevent.Greenlet, gevent.spawn = threads.Greenlet, threads.Greenlet.spawn
     green.NativePool = threads.NativePool
     green.check_patched = lambda: None

@@ -1,11 +1,12 @@
 """Stream sockets in memory, with delays and partitions. They behave as TCP does towards a program.
 
 A partition loses nothing: the data arrives once it heals, as it would by retransmission. A paused process still
-acknowledges what it is sent. Sends never block, and descriptors cannot be passed.
+acknowledges what it is sent. Sends never block.
 """
 
 from __future__ import annotations
 
+import array
 import collections
 import errno
 import io
@@ -73,6 +74,7 @@ class Socket:
         self._backlog: collections.deque[Socket] | None = None
         self._received = bytearray()
         self._in_flight: collections.deque[bytes] = collections.deque()
+        self._passed: list[tuple[int, int, bytes]] = []
         self._acked_bytes = self._files = 0
         self._low_water = 1
         self._is_at_end = self._is_shut = self._is_reset = self._is_closed = False
@@ -191,6 +193,13 @@ class Socket:
 
     sendall = send
 
+    def sendmsg(self, pieces: list[bytes], ancillary: list[tuple[int, int, array.array[int]]]) -> int:
+        """Send everything, and pass descriptors."""
+        size = self.send(b"".join(pieces))
+        for level, kind, fds in ancillary:
+            self._peer._passed.append((level, kind, array.array("i", map(os.dup, fds)).tobytes()))
+        return size
+
     def _transmit(self, data: bytes) -> None:
         self._in_flight.append(data)
         if len(self._in_flight) == 1:
@@ -243,11 +252,15 @@ class Socket:
 
     def recvmsg(self, size: int, *ancillary: int) -> tuple[bytes, list[Any], int, None]:
         """See `recv`."""
-        return self.recv(size), [], 0, None
+        return self.recv(size), self._take_passed(), 0, None
 
     def recvmsg_into(self, views: list[memoryview], *ancillary: int) -> tuple[int, list[Any], int, None]:
         """See `recv`."""
-        return self.recv_into(views[0]), [], 0, None
+        return self.recv_into(views[0]), self._take_passed(), 0, None
+
+    def _take_passed(self) -> list[tuple[int, int, bytes]]:
+        passed, self._passed = self._passed, []
+        return passed
 
     def makefile(self, mode: str, buffering: int = -1) -> Any:
         """Return a reader, which keeps the socket open."""
