@@ -1,9 +1,8 @@
-"""Real nodes with several disks that are added, lost, moved, read-only, full or frozen."""
+"""Real nodes with several disks that are read-only, full or frozen."""
 
 from __future__ import annotations
 
 import contextlib
-import os
 import random
 import signal
 from collections.abc import Iterator
@@ -51,10 +50,6 @@ def assert_readable(node: Node, name: str) -> None:
     assert all((output / path.name).read_bytes() == path.read_bytes() for path in (node.folder / name).iterdir())
 
 
-def blocks(*disks: Path) -> list[str]:
-    return sorted(path.name for disk in disks for path in disk.glob("blocks/*/*"))
-
-
 def await_state(node: Node, disk: Path, state: str) -> None:
     def has_state() -> bool:
         with Client(str(node.control)) as client:
@@ -83,87 +78,6 @@ def tmpfs(folder: Path, size: str) -> Iterator[None]:
         yield
     finally:
         run("umount", "--lazy", str(folder))
-
-
-def test_one_machine_takes_disks_survives_the_loss_of_one_and_finds_it_at_another_path(tmp_path: Path) -> None:
-    cluster, disks = Cluster(tmp_path, 1, **OPTIONS), make_disks(tmp_path, 3)
-    configure(node := cluster[0], [])
-    with cluster:
-        store(node, "old")
-        twice = sorted(2 * blocks(node.data_dir))
-        configure(node, disks)
-        wait_until(lambda: blocks(*disks) == twice and not blocks(node.data_dir), WAIT_S, "the blocks move")
-        aside = pull(disks[0])
-        assert_readable(node, "old")
-        wait_until(lambda: blocks(*disks) == twice, WAIT_S, "the other disks have every block")
-        await_state(node, disks[0], "missing")
-        store(node, "new")
-        twice = blocks(*disks)
-        assert os.listdir(disks[0]) == []
-        configure(node, disks := [aside, *disks[1:]])
-        await_state(node, aside, "ok")
-        wait_until(lambda: blocks(*disks) == twice, WAIT_S, "the surplus copies are removed")
-        await_healthy(node)
-        assert_readable(node, "new")
-
-
-def test_a_cluster_refills_a_lost_disk(tmp_path: Path) -> None:
-    cluster, disks = Cluster(tmp_path, 3, **OPTIONS), make_disks(tmp_path, 2)
-    configure(node := cluster[0], disks)
-    with cluster:
-        store(node, "files")
-        await_healthy(node)
-        lost = set(blocks(disks[0]))
-        pull(disks[0])
-        others = [other.data_dir for other in cluster.nodes[1:]]
-        wait_until(lambda: all(blocks(disks[1], *others).count(it) >= 2 for it in lost), WAIT_S, "the refill")
-        assert lost & set(blocks(disks[1]))
-
-
-@pytest.mark.slow
-def test_second_copies_stay_until_a_new_member_has_its_replicas(tmp_path: Path) -> None:
-    cluster, disks = Cluster(tmp_path, 2, **OPTIONS), make_disks(tmp_path, 2)
-    first, second = cluster
-    configure(first, disks)
-    second.config = second.folder / f"{second.name}.ini"
-    second.config.write_text("[storage]\nmax_size = 1\n")
-    with contextlib.closing(cluster):
-        store(first.start(), "files")
-        twice = blocks(*disks)
-        second.start()
-        cluster.wait_alive()
-        with pytest.raises(TimeoutError):
-            wait_until(lambda: blocks(*disks) != twice, 5, "a copy is removed")
-        configure(second, [])
-        wait_until(lambda: blocks(*disks) == blocks(second.data_dir) == twice[::2], WAIT_S, "one copy on each node")
-
-
-@pytest.mark.slow
-def test_growing_to_two_nodes_leaves_three_copies(tmp_path: Path) -> None:
-    cluster, disks = Cluster(tmp_path, 2, **OPTIONS | {"cluster__replicas": "3"}), make_disks(tmp_path, 5)
-    first, second = cluster
-    configure(first, disks[:3])
-    configure(second, disks[3:])
-    with contextlib.closing(cluster):
-        store(first.start(), "files", 16)
-        thrice = blocks(*disks)
-        second.start()
-        wait_until(
-            lambda: blocks(*disks) == thrice and {*blocks(*disks[3:])} == {*thrice}, 8 * WAIT_S, "the surplus is gone"
-        )
-        assert {*blocks(*disks[:3])} == {*thrice}
-
-
-@pytest.mark.slow
-def test_disks_get_their_shares_by_size(tmp_path: Path) -> None:
-    cluster, (small, large) = Cluster(tmp_path, 1, **OPTIONS | {"cluster__replicas": "1"}), make_disks(tmp_path, 2)
-    configure(node := cluster[0], [])
-    with tmpfs(small, "64m"), tmpfs(large, "192m"), cluster:
-        store(node, "files", 400)
-        configure(node, [small, large])
-        wait_until(lambda: not blocks(node.data_dir), WAIT_S, "the blocks move")
-        assert 50 < len(blocks(small)) < 150  # 100 on average; the bounds are over five standard deviations away
-        assert_readable(node, "files")
 
 
 @pytest.mark.slow

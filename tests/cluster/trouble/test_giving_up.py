@@ -11,7 +11,6 @@ from devtools.harness.raft import await_voters, copy_data, is_healthy, reasons, 
 from tests.cluster.buckets import boto, serving
 from tests.cluster.trouble.disks import MIB, make_file, state
 from tests.cluster.trouble.test_disks import await_state, configure, make_disks, pull
-from tests.cluster.trouble.test_join_and_drain import add_node
 from tests.cluster.trouble.test_ledger_accidents import blocks, bucket, get, put, restart_without_grace
 
 WAIT_S = 90
@@ -55,8 +54,8 @@ def test_forgetting_most_voters_is_a_loss_until_it_is_accepted(tmp_path: Path) -
         stored = blocks(a)
 
         restart_without_grace(a)
-        late = add_node(cluster, "node-d")
-        late.options["s3.listen"] = ""
+        options = {name: value for name, value in a.options.items() if not name.startswith("node.")}
+        cluster.nodes.append(late := Node(tmp_path, "node-d", options | {"s3.listen": "", "cluster.seeds": a.address}))
         late.start()
         for node in (a, late):
             wait_until(lambda node=node: warning in reasons(node), WAIT_S, f"{node.name} reports the loss")

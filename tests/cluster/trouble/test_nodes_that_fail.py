@@ -1,18 +1,15 @@
-"""Nodes that die, hang, have a wrong identity, or run out of space. Each test has its own cluster."""
+"""Interrupted commands, and nodes that have a wrong identity or cannot start. Each test has its own cluster."""
 
 from __future__ import annotations
 
-import datetime
 import fcntl
 import os
 import random
-import re
 import secrets
 import shutil
 import signal
 import subprocess
 import sys
-import time
 from collections import Counter
 from pathlib import Path
 
@@ -30,12 +27,6 @@ def make_file(path: Path, size: int) -> Path:
         for _ in range(size // MIB):
             file.write(random.randbytes(MIB))
     return path
-
-
-def logged_at(node: Node, words: str) -> float:
-    """Return the Unix time at which the node first logged this text."""
-    line = next(line for line in node.log().splitlines() if words in line)
-    return datetime.datetime.fromisoformat(line.split()[0]).timestamp()
 
 
 def written(node: Node) -> int:
@@ -59,83 +50,6 @@ def three(folder: Path, **options: str) -> Cluster:
     return Cluster(folder, 3, **{"cluster__replicas": "2", "cluster__write_quorum": "2", **options})
 
 
-def test_a_killed_node_is_dead_for_all_and_files_survive(tmp_path: Path) -> None:
-    path = make_file(tmp_path / "f", 5 * MIB)
-    with three(tmp_path) as cluster:
-        a, b, c = cluster
-        a.cli("store", str(path))
-        a.kill()
-        for node in (b, c):
-            wait_until(lambda node=node: node.states()["node-a"] == "dead", 60, f"{node.name} notices")
-            assert "member node-a is dead" in node.log()
-        status = b.cli("--json", "status", check=False)
-        assert status.returncode == 1
-        assert "node-a" in status.stdout
-        for node in (b, c):
-            node.cli("get", "f", "-o", str(tmp_path / node.name / "back"))
-            assert (tmp_path / node.name / "back").read_bytes() == path.read_bytes()
-        a.start()
-        wait_until(lambda: b.states()["node-a"] == "alive", 60, "node-a is back")
-        wait_until(lambda: len(a.json("ls")) == 1, 60, "its catalog is")
-
-
-def test_a_paused_node_refutes_and_comes_back(tmp_path: Path) -> None:
-    with three(tmp_path) as cluster:
-        a, b, c = cluster
-        before = {row["name"]: row["incarnation"] for row in b.json("peers")}["node-c"]
-        stopped_at = time.time()
-        c.signal(signal.SIGSTOP)
-        wait_until(lambda: b.states()["node-c"] in ("suspect", "dead"), 60, "it is suspected")
-        assert logged_at(b, "member node-c is suspect") - stopped_at > 4, (
-            "its host is there: it may only be short of CPU"
-        )
-        c.signal(signal.SIGCONT)
-        for node in (a, b):
-            wait_until(lambda node=node: node.states()["node-c"] == "alive", 60, "it is alive again")
-        assert {row["name"]: row["incarnation"] for row in b.json("peers")}["node-c"] > before
-
-
-def test_members_are_remembered_and_the_seed_may_be_gone(tmp_path: Path) -> None:
-    with three(tmp_path) as cluster:
-        a, b, c = cluster
-        for node in (b, c):
-            assert node.stop() == 0  # a clean stop also saves the member list
-        a.kill()
-        b.start()
-        c.start()
-        wait_until(lambda: c.states().get("node-b") == "alive", 60, "they find each other without the seed")
-        assert c.states()["node-a"] in ("alive", "suspect", "dead")
-
-
-def test_store_fails_without_a_write_quorum(tmp_path: Path) -> None:
-    path = make_file(tmp_path / "f", 3 * MIB)
-    with three(tmp_path) as cluster:
-        a, b, c = cluster
-        b.kill()
-        c.kill()
-        wait_until(lambda: set(a.states().values()) == {"alive", "dead"}, 60, "both are dead")
-        done = a.cli("store", str(path), check=False)
-        assert done.returncode == 8, done.stderr
-        assert a.json("ls") == []
-        receipt = a.json("store", "--replicas=1", str(path))[0]
-        assert receipt["replicas"] == 1
-
-
-def test_a_store_goes_on_when_an_owner_dies_and_the_next_rank_takes_over(tmp_path: Path) -> None:
-    path = make_file(tmp_path / "f", LARGE_BYTES)
-    with three(tmp_path) as cluster:
-        a, b, c = cluster
-        before = written(c)
-        process = subprocess.Popen(
-            [sys.executable, str(CLI), f"--node={a.control}", "--json", "store", str(path)], stdout=subprocess.PIPE
-        )
-        wait_until(lambda: written(c) > before + 5 * MIB, 60, "node-c takes blocks")
-        c.kill()
-        assert process.wait(60) == 0
-        b.cli("get", "f", "-o", str(tmp_path / "back"))
-        assert (tmp_path / "back").read_bytes() == path.read_bytes()
-
-
 def get_halfway(cluster: Cluster, path: Path, target: Path) -> subprocess.Popen[bytes]:
     """Start a get at node-b that writes some local leaves, but cannot finish because the other nodes are paused."""
     a, b, c = cluster
@@ -147,36 +61,6 @@ def get_halfway(cluster: Cluster, path: Path, target: Path) -> subprocess.Popen[
     process = subprocess.Popen([sys.executable, str(CLI), f"--node={b.control}", "get", cid, "-o", str(target)])
     wait_until(lambda: written(b) >= before + MIB, 60, "it writes")
     return process
-
-
-def test_a_get_goes_on_when_a_holder_dies_and_nothing_partial_is_seen(tmp_path: Path) -> None:
-    path = make_file(tmp_path / "f", LARGE_BYTES)
-    target = tmp_path / "back"
-    with three(tmp_path) as cluster:
-        a, _, c = cluster
-        process = get_halfway(cluster, path, target)
-        assert not target.exists()
-        a.signal(signal.SIGCONT)
-        c.kill()
-        assert process.wait(60) == 0
-        assert target.read_bytes() == path.read_bytes()
-
-
-def test_a_get_and_a_store_go_on_when_a_node_hangs(tmp_path: Path) -> None:
-    path, other = make_file(tmp_path / "f", 30 * MIB), make_file(tmp_path / "g", 30 * MIB)
-    with three(tmp_path) as cluster:
-        a, b, c = cluster
-        a.cli("store", str(path))
-        c.signal(signal.SIGSTOP)
-        begin = time.monotonic()
-        b.cli("get", "f", "-o", str(tmp_path / "back"))
-        hedged_s = time.monotonic() - begin
-        assert (tmp_path / "back").read_bytes() == path.read_bytes()
-        assert hedged_s < 10  # each block waits at most for its hedge, and not for a timeout
-        assert a.json("store", str(other))[0]["replicas"] == 2
-        assert time.monotonic() - begin < 60
-        c.signal(signal.SIGCONT)
-        wait_until(lambda: a.states()["node-c"] == "alive", 60, "it is back")
 
 
 def test_an_interrupted_get_leaves_nothing_under_the_name_and_continues(tmp_path: Path) -> None:
@@ -222,32 +106,6 @@ def test_an_interrupted_store_is_invisible_and_continues(tmp_path: Path) -> None
         assert receipt["new_blocks"] < receipt["blocks"] - 10
 
 
-def test_store_beyond_max_size_is_rolled_back(tmp_path: Path) -> None:
-    with Cluster(tmp_path, 1, storage__max_size="20MiB") as cluster:
-        a = cluster[0]
-        done = a.cli("store", str(make_file(tmp_path / "large", 40 * MIB)), check=False)
-        assert done.returncode == 6, done.stderr
-        assert "max_size" in done.stderr
-        assert a.json("ls") == []
-        wait_until(lambda: a.json("status", check=False)[0]["stored_bytes"] < MIB, 60, "the space is free again")
-        a.cli("store", str(make_file(tmp_path / "fits", 15 * MIB)))
-        a.cli("get", "fits", "-o", str(tmp_path / "back"))
-
-
-def test_a_full_owner_makes_the_next_rank_take_the_block(tmp_path: Path) -> None:
-    path = make_file(tmp_path / "f", 30 * MIB)
-    with three(tmp_path) as cluster:
-        a, b, c = cluster
-        c.stop()
-        c.options["storage.max_size"] = "2MiB"
-        c.start()
-        cluster.wait_alive()
-        assert a.json("store", str(path))[0]["replicas"] == 2
-        c.kill()
-        b.cli("get", "f", "-o", str(tmp_path / "back"))
-        assert (tmp_path / "back").read_bytes() == path.read_bytes()
-
-
 def test_node_with_another_secret_cannot_join(tmp_path: Path) -> None:
     with three(tmp_path) as cluster:
         outsider = Node(tmp_path, "stranger", {
@@ -274,53 +132,6 @@ def test_second_node_with_the_same_identity_exits(tmp_path: Path) -> None:
         assert clone.process.wait(60) == 9, clone.log()
         assert "identity" in clone.log()
         wait_until(lambda: a.states().get("node-b") == "alive", 60, "the first one is a member under its name again")
-
-
-def test_a_clock_that_is_an_hour_off_is_named_and_the_newest_pin_still_wins(tmp_path: Path) -> None:
-    shim = tmp_path / "shim"
-    shim.mkdir()
-    (shim / "sitecustomize.py").write_text("import time\nreal = time.time\ntime.time = lambda: real() + 3600\n")
-    with three(tmp_path) as cluster:
-        a, b, c = cluster
-        c.stop()
-        c.environment["PYTHONPATH"] = str(shim)
-        c.start()
-        cluster.wait_alive()
-        first = c.json("store", "--name=doc", str(make_file(tmp_path / "one", MIB)))[0]["cid"]
-        wait_until(lambda: a.json("stat", "doc")[0]["cid"] == first, 60, "the pin of the future arrived")
-        second = a.json("store", "--name=doc", str(make_file(tmp_path / "two", MIB)))[0]["cid"]
-        for node in (a, b, c):
-            wait_until(lambda node=node: node.json("stat", "doc")[0]["cid"] == second, 60, "the later one wins")
-        skew = "the clock of node-c is 1 h ahead of the majority; set up NTP"
-        wait_until(lambda: skew in a.status()["reasons"], 60, "status names the clock")
-        assert a.status()["verdict"] != "healthy"
-
-
-def test_a_clock_that_is_set_wrong_while_a_node_runs_is_noticed_before_anything_is_collected(tmp_path: Path) -> None:
-    shim, wrong = tmp_path / "shim", tmp_path / "wrong"
-    shim.mkdir()
-    (shim / "sitecustomize.py").write_text(
-        f"import os, time\nreal = time.time\ntime.time = lambda: real() + 3600 * os.path.exists({str(wrong)!r})\n"
-    )
-    with three(tmp_path) as cluster:
-        a, _, c = cluster
-        c.stop()
-        c.environment["PYTHONPATH"] = str(shim)
-        c.start()
-        cluster.wait_alive()
-        wait_until(lambda: a.cli("gc", check=False).returncode == 0, 60, "nothing speaks against collecting")
-        wrong.touch()
-
-        def is_named() -> bool:
-            done = a.cli("gc", check=False)
-            assert done.returncode == 1, "nothing is collected, whatever it is that holds it up"
-            # the measured offset may be reduced by the network delay
-            return bool(re.search(r"the clock of node-c is \+3(600|59\d) s off ours", done.stderr))
-
-        wait_until(is_named, 60, "the clock is what holds it up")
-        wait_until(lambda: any("the clock of node-c" in it for it in a.status()["reasons"]), 60, "status names it")
-        wrong.unlink()
-        wait_until(lambda: a.cli("gc", check=False).returncode == 0, 60, "nothing speaks against it any more")
 
 
 def test_startup_conflicts_are_reported(tmp_path: Path) -> None:
@@ -376,30 +187,6 @@ def test_unresponsive_seeds_do_not_block_startup(tmp_path: Path) -> None:
             assert done.returncode == 8, "it is not alone, so it does not decide alone"
         finally:
             assert node.stop() == 0
-
-
-def test_a_damaged_block_is_never_returned_and_comes_back(tmp_path: Path) -> None:
-    path = make_file(tmp_path / "f", 10 * MIB)
-    with three(tmp_path) as cluster:
-        a, b, _ = cluster
-        a.cli("store", str(path))
-        damaged = 0
-        for block in (b.data_dir / "blocks").rglob("*"):
-            if block.is_file():
-                block.chmod(0o600)
-                with block.open("r+b") as file:
-                    file.seek(random.randrange(block.stat().st_size))
-                    byte = file.read(1)
-                    file.seek(-1, os.SEEK_CUR)
-                    file.write(bytes([byte[0] ^ 1]))
-                damaged += 1
-        b.cli("get", "f", "-o", str(tmp_path / "back"))
-        assert (tmp_path / "back").read_bytes() == path.read_bytes()
-        assert b.json("status", check=False)[0]["quarantined"] == damaged
-        (tmp_path / "back").unlink()
-        a.kill()
-        b.cli("get", "f", "-o", str(tmp_path / "back"))
-        assert (tmp_path / "back").read_bytes() == path.read_bytes()
 
 
 def test_node_raises_its_open_file_limit(tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ from devtools.sim.cluster import DAY_S, HOUR_S, pass_time, until
 from devtools.sim.delays import DELAYS
 from devtools.sim.gate import Gate
 from p2pfs.node.conversion import convert_record, worker
+from p2pfs.node.repair.resync import Resync
 from tests.sim.nodes.clusters import leaves, promise, read, start, store, survival
 
 COPIES = {"2": 12, "3": 18, "2+1": 10, "3+1": 9, "2+2": 14, "3+2": 12, "4+2": 12}
@@ -46,8 +47,8 @@ def check_converted(cluster, cid, content, new):
 
 
 @pytest.mark.parametrize(("disks", "old", "new", "step"), [
-    *(([4], "2", "2+1", step) for step in STEPS), ([2, 2], "2+1", "3+1", "confirmed"), ([2, 2], "2+1", "2", "begun"),
-    *SLOW,
+    ([2, 2], "2", "2+1", "begun"), ([4], "2", "2+1", "written"), ([2, 2], "2+1", "3+1", "confirmed"),
+    ([4], "2", "2+1", "recorded"), ([2, 2], "2+1", "2", "begun"), *SLOW,
 ], ids=str)
 def test_a_crash_at_each_step(folder, disks, old, new, step):
     cluster, content = start(folder, disks), leaves(5) + random.randbytes(9999)
@@ -63,6 +64,19 @@ def test_a_crash_at_each_step(folder, disks, old, new, step):
         converting.crash()
     converting.start()
     check_converted(cluster, cid, content, new)
+
+
+def test_the_stripes_stay_until_the_replicas_are_there(folder):
+    cluster, content = start(folder, [0, 0, 0]), leaves(5) + random.randbytes(9999)
+    promise(cluster, cid := store(cluster[0], content, parity="2+1").cid)
+    cluster.settle()
+    with Gate(Resync, "_fetch") as fetching:
+        cluster[0].ask("convert", "file", replicas=2)
+        fetching.wait()
+        gevent.sleep(5)
+        pass_time(DAY_S + HOUR_S)
+        assert cluster[0].ask("status").conversions.pending
+    check_converted(cluster, cid, content, "2")
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(it, marks=pytest.mark.slow) for it in range(1, 8))])

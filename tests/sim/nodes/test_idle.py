@@ -1,13 +1,15 @@
-"""A shard without blocks costs nothing."""
+"""Neither a shard without blocks nor an audit without news costs anything."""
 
 import collections
 
 import pytest
 
-from devtools.sim.cluster import DAY_S, pass_time
+from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, pass_time, until
+from devtools.sim.gate import Gate
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.disks.rebalance import Rebalancer
-from tests.sim.nodes.clusters import leaves, start, store
+from tests.sim.nodes.blocks import delete
+from tests.sim.nodes.clusters import LEAF_BYTES, leaves, requests, start, store
 
 
 @pytest.mark.parametrize("disks", [0, 2])
@@ -28,3 +30,18 @@ def test_starts_audits_and_scrubs_visit_only_the_shards_that_have_blocks(folder,
     pass_time(40 * DAY_S)
     cluster.settle()
     assert len(set().union(*visited.values())) == 4
+
+
+def test_idle_audits_ask_nothing_and_the_loss_of_a_peer_is_counted(folder):
+    watcher, loser = cluster = start(folder, [0, 0])
+    store(watcher, leaves(16))
+    cluster.settle()
+    pass_time(HOUR_S + MINUTE_S)
+    asked, end = requests("HAVE"), watcher.ask("status").audit.last_end
+    for _ in range(2):
+        pass_time(HOUR_S + MINUTE_S)
+    assert requests("HAVE") == asked and watcher.ask("status").audit.last_end > end
+    delete([loser.system], lambda _, size: size == LEAF_BYTES)
+    with Gate(loser.services.audit.resync, "_fetch"):
+        loser.ask("audit")
+        until(lambda: watcher.services.audit.diff.counts.below_blocks, "the other node counts the loss")

@@ -6,14 +6,15 @@ import gevent
 import pytest
 
 from devtools.sim.census import Losses
-from devtools.sim.cluster import pass_time, until
+from devtools.sim.cluster import until
+from devtools.sim.delays import DELAYS
 from devtools.sim.gate import Gate
 from devtools.sim.loop import in_background
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.core.repair.removal import Proposal
 from tests.sim.nodes.clusters import (
+    LEAF_BYTES,
     Moves,
-    blocks_of,
     kill,
     layout,
     leaves,
@@ -21,6 +22,7 @@ from tests.sim.nodes.clusters import (
     promise,
     start,
     store,
+    stripes_of,
     survival,
 )
 
@@ -61,13 +63,30 @@ def test_two_lost_disks_are_rebuilt_on_their_replacements(folder):
 
 
 def test_nothing_is_dropped_from_a_stripe_that_cannot_be_read(folder):
-    cluster, _ = coded(folder, [0] * 4, 8)
-    moves = Moves()
-    kill(cluster, cluster[2], cluster[3])
-    pass_out_after()
-    pass_time(3600)
+    cluster, _ = coded(folder, [0] * 3, 16)
+    last_blocks, moves = {it for it, size in cluster[0].system.blocks.items() if size == LEAF_BYTES}, Moves()
+    for lost in cluster.machines[1:]:
+        kill(cluster, lost)
+        cluster.remove_machine(lost)
+    for name in "bc":
+        cluster[0].ask("forget", name)
+    newcomer = cluster.add_machine()
+    for _ in range(2):
+        pass_out_after()
+        cluster[0].call(cluster[0].services.audit.horizon.advance)  # so that only the rule for stripes keeps them
+        cluster[0].ask("audit", wait=True)
     assert cluster[0].ask("status").stripes.survival.disks == -1
-    assert moves.written and not moves.removed
+    assert last_blocks & newcomer.system.blocks.keys() and not moves.removed
+
+
+@pytest.mark.xfail(strict=True, reason="without buckets, the horizon does not advance while a member is dead")
+def test_surplus_blocks_go_while_a_member_is_dead(folder):
+    cluster, cid = coded(folder, [0] * 4, 16)
+    kill(cluster, cluster[3])
+    for _ in range(5):
+        pass_out_after()
+    blocks = [block for it in stripes_of(cluster, cid) for block in (*it.leaves, *it.parity)]
+    assert {sum(block in it.system.blocks for it in cluster.running) for block in blocks} == {1}
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(it, marks=pytest.mark.slow) for it in range(1, 8))])
@@ -76,9 +95,10 @@ def test_members_with_different_views_keep_the_stripes_safe_and_converge(folder,
     before, moves = layout(cluster), Moves()
     true = [it.services.cluster.placement for it in cluster]
     promise(cluster, cid)
-    for _ in range(4):
-        for machine in rng.sample(cluster.machines, 3):
-            believe(machine, rng.sample(cluster.machines, 3))
+    DELAYS.slow_worker = "stripe-repair"
+    for number in range(4):  # at first each takes itself for the one that leaves
+        for machine in rng.sample(cluster.machines, 3) if number else cluster:
+            believe(machine, rng.sample([it for it in cluster if number or it is not machine], 3))
         for audit in [in_background(lambda it=it: it.ask("audit", wait=True)) for it in cluster]:
             audit()
         gevent.sleep(2)
@@ -93,10 +113,9 @@ def test_members_with_different_views_keep_the_stripes_safe_and_converge(folder,
 def test_of_two_holders_that_count_on_each_other_one_keeps_its_block(folder, step):
     cluster, cid = coded(folder, [0] * 4, 2)
     promise(cluster, cid)
-    (stripe,) = (it.stripe for it in cluster[0].services.stripes.here.index.containing(blocks_of(cluster, cid)[1]))
-    block = stripe.blocks[-1]
+    ((_, data, (block,)),) = stripes_of(cluster, cid)
     holder = next(it for it in cluster if block in it.system.blocks)
-    spare = next(it for it in cluster if it.system.blocks.keys().isdisjoint(stripe.blocks))
+    spare = next(it for it in cluster if it.system.blocks.keys().isdisjoint([*data, block]))
     spare.call(lambda: spare.services.local.put(block, memoryview(holder.system.read(block))))
     for machine in (holder, spare):
         machine.call(machine.services.audit.horizon.advance)

@@ -1,0 +1,75 @@
+"""Nodes with several disks that are added, lost or moved."""
+
+import os
+
+import gevent
+
+from devtools.sim.cluster import HOUR_S, pass_time, until
+from devtools.sim.machines import MIB
+from tests.sim.nodes.clusters import await_disk, read, start
+
+
+def store_files(machine, name, count=20):
+    """Store a directory of small files, and return a function that checks them."""
+    files = {str(number): os.urandom(2000) for number in range(count)}
+    (folder := machine.folder / name).mkdir()
+    for file, content in files.items():
+        (folder / file).write_bytes(content)
+    machine.ask("store", folder)
+    return lambda: all(read(machine, f"{name}/{file}") == content for file, content in files.items())
+
+
+def blocks(*drives):
+    return sorted(block for drive in drives for block in drive.blocks)
+
+
+def test_one_machine_takes_disks_survives_the_loss_of_one_and_finds_it_at_another_path(folder):
+    (a,) = cluster = start(folder, [0])
+    is_readable, twice = store_files(a, "old"), sorted(2 * blocks(a.system))
+    first, *others = drives = [cluster.add_drive(a) for _ in range(3)]
+    a.reload()
+    until(lambda: blocks(*drives) == twice and not blocks(a.system), "the blocks move")
+    bay = a.bay_of(first)
+    a.pull(first)
+    assert is_readable()
+    until(lambda: blocks(*others) == twice, "the other disks have every block")
+    await_disk(a, bay, "missing")
+    is_readable, twice = store_files(a, "new"), blocks(*others)
+    assert os.listdir(bay) == []
+    a.bays[first.path] = a.bays.pop(bay)
+    a.reload()
+    await_disk(a, first.path, "ok")
+    until(lambda: blocks(*drives) == twice, "the surplus copies are removed")
+    cluster.settle()
+    assert is_readable()
+
+
+def test_a_cluster_refills_a_lost_disk(folder):
+    a, b, c = cluster = start(folder, [2, 0, 0])
+    store_files(a, "files", 40)
+    cluster.settle()
+    lost, kept = a.bays.values()
+    a.pull(lost)
+    until(lambda: all(blocks(kept, b.system, c.system).count(it) >= 2 for it in lost.blocks), "the refill")
+    assert lost.blocks.keys() & kept.blocks.keys()
+
+
+def test_second_copies_stay_while_a_new_member_is_full(folder):
+    (a,) = cluster = start(folder, [2])
+    store_files(a, "files")
+    twice, b = blocks(*a.drives), cluster.add_machine(storage__max_size="1")
+    gevent.sleep(5)
+    pass_time(HOUR_S)
+    assert blocks(*a.drives) == twice
+    del b.options["storage.max_size"]
+    b.reload()
+    until(lambda: blocks(*a.drives) == blocks(b.system) == twice[::2], "there is one copy on each node", 90)
+
+
+def test_disks_get_their_shares_by_size(folder):
+    (a,) = cluster = start(folder, [0], cluster__replicas="1")
+    store_files(a, "files", 400)
+    before, small, large = blocks(a.system), cluster.add_drive(a, 64 * MIB), cluster.add_drive(a, 192 * MIB)
+    a.reload()
+    until(lambda: not a.system.blocks, "the blocks move")
+    assert 50 < len(small.blocks) < 150 and blocks(small, large) == before
