@@ -50,6 +50,7 @@ def check_converted(cluster, cid, content, new):
     ([2, 2], "2", "2+1", "begun"), ([4], "2", "2+1", "written"), ([2, 2], "2+1", "3+1", "confirmed"),
     ([4], "2", "2+1", "recorded"), ([2, 2], "2+1", "2", "begun"), *SLOW,
 ], ids=str)
+@pytest.mark.trouble
 def test_a_crash_at_each_step(folder, disks, old, new, step):
     cluster, content = start(folder, disks), leaves(5) + random.randbytes(9999)
     cid = store(cluster[0], content, **policy(old)).cid
@@ -80,6 +81,7 @@ def test_the_stripes_stay_until_the_replicas_are_there(folder):
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(it, marks=pytest.mark.slow) for it in range(1, 8))])
+@pytest.mark.trouble
 def test_conversions_that_interrupt_each_other(folder, seed):
     policies, rng = ["3", "4+2", "3+2", "2+2"], random.Random(seed)
     cluster, content = start(folder, [2, 2, 2], cluster__replicas="3"), leaves(5) + rng.randbytes(9999)

@@ -199,6 +199,7 @@ class Program:
 
 
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(it, marks=pytest.mark.slow) for it in range(2, 42))])
+@pytest.mark.trouble
 def test_live_data_is_never_collected(folder, seed):
     program = Program(folder, seed)
     program.store("ab")

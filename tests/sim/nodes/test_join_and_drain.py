@@ -68,6 +68,7 @@ def test_a_full_joining_node_does_not_fetch_what_it_has_to_refuse(folder):
     assert total(metrics.BLOCKS_FETCHED) <= fetched + 1 and is_displaced()
 
 
+@pytest.mark.trouble
 def test_a_drain_under_load_hands_over_all_blocks_although_a_member_is_full(folder):
     cluster = start(folder, [0, 0, 0])
     cluster.add_machine(storage__max_size="2100KiB")  # eight leaves, and the branches
@@ -126,6 +127,7 @@ def test_forget_removes_only_dead_members(folder):
     until(lambda: state(a, gone) == "alive", "it is a member again")
 
 
+@pytest.mark.trouble
 def test_a_replaced_node_costs_no_data(folder):
     a, _, broken = cluster = start(folder, [0, 0, 0])
     files = populate(cluster)

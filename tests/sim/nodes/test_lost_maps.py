@@ -86,6 +86,7 @@ def test_a_lost_map_of_an_uploaded_part_is_replaced(folder):
 
 
 @pytest.mark.parametrize("smallest_lost", [0, LEAF_BYTES], ids=["maps too", "only stripes"])
+@pytest.mark.trouble
 def test_an_import_restores_retagged_objects_and_their_copies_on_three_nodes(folder, smallest_lost):
     a, _, _ = cluster = start(folder, [0, 0, 0], cluster__parity="2+1")
     cluster.create_bucket("bkt")

@@ -73,6 +73,7 @@ def assert_readable(machine, files):
     assert [cid for cid, content in files.items() if read(machine, cid) != content] == []
 
 
+@pytest.mark.trouble
 def test_one_machine_heals_two_lost_disks_and_names_the_pin_after_one_loss_too_many(folder):
     def holders(block):
         return [it for it in working(cluster) if block in it.blocks]

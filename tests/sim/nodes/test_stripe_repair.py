@@ -50,6 +50,7 @@ def test_each_block_is_written_once_however_many_members_repair(folder):
     assert survival(cluster, cid) == Losses(1, 1) and len(layout(cluster)) == 24 + 2 * 3
 
 
+@pytest.mark.trouble
 def test_two_lost_disks_are_rebuilt_on_their_replacements(folder):
     cluster, cid = coded(folder, [2, 2, 2], 12, "4+2")
     for machine in cluster.machines[:2]:
@@ -90,6 +91,7 @@ def test_surplus_blocks_go_while_a_member_is_dead(folder):
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(it, marks=pytest.mark.slow) for it in range(1, 8))])
+@pytest.mark.trouble
 def test_members_with_different_views_keep_the_stripes_safe_and_converge(folder, seed):
     (cluster, cid), rng = coded(folder, [0] * 4, 6), random.Random(seed)
     before, moves = layout(cluster), Moves()
