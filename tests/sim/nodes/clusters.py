@@ -99,6 +99,12 @@ def kill(cluster, *machines):
     until(lambda: all(state(it, dead) == "dead" for it in cluster.running for dead in machines), "they count as dead")
 
 
+def audit_all(cluster):
+    """Have all nodes examine everything, at the same time."""
+    for wait in [in_background(lambda it=it: it.ask("audit", wait=True)) for it in cluster]:
+        wait()
+
+
 def pass_out_after():
     """Let dead members lose their shards, and the others repair them."""
     pass_time(11 * MINUTE_S)

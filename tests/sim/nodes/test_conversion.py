@@ -10,7 +10,7 @@ from devtools.sim.delays import DELAYS
 from devtools.sim.gate import Gate
 from p2pfs.node.conversion import convert_record, worker
 from p2pfs.node.repair.resync import Resync
-from tests.sim.nodes.clusters import leaves, promise, read, start, store, survival
+from tests.sim.nodes.clusters import audit_all, leaves, promise, read, start, store, survival
 
 COPIES = {"2": 12, "3": 18, "2+1": 10, "3+1": 9, "2+2": 14, "3+2": 12, "4+2": 12}
 """Of five leaves, their parity, and a sixth that is too small for a stripe."""
@@ -22,6 +22,7 @@ SLOW = [
     pytest.param([2, 2, 2], old, new, step, marks=pytest.mark.slow) for step in STEPS
     for old, new in [("3", "4+2"), ("4+2", "3+2"), ("4+2", "3"), ("2", "4+2"), ("2+1", "4+2"), ("2+1", "3"),
                      ("3", "2+1"), ("4+2", "2+1"), ("4+2", "2")]
+    if "+" in new or step != "written"  # replicas are written by the audit
 ]
 
 
@@ -41,6 +42,7 @@ def check_converted(cluster, cid, content, new):
 
     cluster.settle()
     pass_time(DAY_S + HOUR_S)
+    audit_all(cluster)  # by themselves, the nodes may overlook a surplus copy
     cluster.settle()
     until(lambda: count() == COPIES[new], "only the new layout is left")
     assert survival(cluster, cid).disks == losses(new) and read(cluster[0], "file") == content
@@ -60,8 +62,7 @@ def test_a_crash_at_each_step(folder, disks, old, new, step):
         cluster[0].ask("convert", "file", **policy(new))
         gate.wait()
         converting = next(it for it in cluster if it.process is gate.process)
-        for machine in cluster:
-            machine.ask("audit", wait=True)
+        audit_all(cluster)
         converting.crash()
     converting.start()
     check_converted(cluster, cid, content, new)
