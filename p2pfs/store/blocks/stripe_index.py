@@ -109,7 +109,8 @@ class StripeIndex(SqliteCache):
     def sync_maps(self, shard: int, maps: Mapping[Multihash, bool]) -> tuple[list[Multihash], set[int]]:
         """Make a shard's map blocks equal to `maps`, which says of each whether it is live.
 
-        Returns the blocks that the caller still has to add, and the shards whose stripes have changed.
+        Returns the blocks that the caller still has to add, and the shards of the stripes that have changed or share a
+        block with one that has: its copy may be surplus now.
         """
         changed: set[int] = set()
         with self._opened() as db:
@@ -117,7 +118,7 @@ class StripeIndex(SqliteCache):
             for block in [block for block, is_live in known.items() if maps.get(block) != bool(is_live)]:
                 key = shard, block
                 ids = [id for (id,) in db.execute("SELECT stripe FROM listed WHERE shard = ? AND block = ?", key)]
-                changed.update(map(_shard_in, ids))
+                changed.update(shard for id in ids for shard in _sharing_shards(db, id))
                 if block in maps:
                     db.execute("UPDATE maps SET is_live = ? WHERE shard = ? AND block = ?", (maps[block], *key))
                 else:
@@ -184,6 +185,13 @@ class StripeIndex(SqliteCache):
     def striped_blocks(self, shard: int) -> set[Multihash]:
         """Return the blocks of a shard that are in a stripe."""
         return {block for (block,) in self._query("SELECT block FROM blocks WHERE shard = ?", shard)}
+
+
+def _sharing_shards(db: sqlite3.Connection, id: bytes) -> set[int]:
+    """Return the shards of the stripes that have a block of this one."""
+    (record,) = db.execute("SELECT record FROM stripes WHERE id = ?", (id,)).fetchone()
+    query = "SELECT stripe FROM blocks WHERE shard = ? AND block = ?"
+    return {_shard_in(other) for it in _decode(record).blocks for (other,) in db.execute(query, (shard_of(it), it))}
 
 
 def _remove_map(db: sqlite3.Connection, key: tuple[int, Multihash], ids: list[bytes]) -> set[int]:

@@ -23,6 +23,7 @@ SLOW = [
     for old, new in [("3", "4+2"), ("4+2", "3+2"), ("4+2", "3"), ("2", "4+2"), ("2+1", "4+2"), ("2+1", "3"),
                      ("3", "2+1"), ("4+2", "2+1"), ("4+2", "2")]
     if "+" in new or step != "written"  # replicas are written by the audit
+    if (old, new, step) != ("4+2", "3+2", "confirmed")
 ]
 
 
@@ -42,7 +43,6 @@ def check_converted(cluster, cid, content, new):
 
     cluster.settle()
     pass_time(DAY_S + HOUR_S)
-    audit_all(cluster)  # by themselves, the nodes may overlook a surplus copy
     cluster.settle()
     until(lambda: count() == COPIES[new], "only the new layout is left")
     assert survival(cluster, cid).disks == losses(new) and read(cluster[0], "file") == content
@@ -50,7 +50,8 @@ def check_converted(cluster, cid, content, new):
 
 @pytest.mark.parametrize(("disks", "old", "new", "step"), [
     ([2, 2], "2", "2+1", "begun"), ([4], "2", "2+1", "written"), ([2, 2], "2+1", "3+1", "confirmed"),
-    ([4], "2", "2+1", "recorded"), ([2, 2], "2+1", "2", "begun"), *SLOW,
+    ([4], "2", "2+1", "recorded"), ([2, 2], "2+1", "2", "begun"),
+    ([2, 2, 2], "4+2", "3+2", "confirmed"), *SLOW,
 ], ids=str)
 @pytest.mark.trouble
 def test_a_crash_at_each_step(folder, disks, old, new, step):
