@@ -6,6 +6,7 @@ import importlib
 import inspect
 import os
 import pickle
+import signal
 import subprocess
 import sys
 from collections.abc import Mapping
@@ -19,20 +20,27 @@ class Simulator:
     """A process that has imported everything, and forks for each test."""
 
     def __init__(self) -> None:
-        self._process = subprocess.Popen(
-            [sys.executable, "-m", __name__], cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE
-        )
+        self._process: subprocess.Popen[bytes] | None = None
 
     def run(self, module: str, name: str, arguments: Mapping[str, Any]) -> str:
         """Call a function in a new simulation, whose seed is its argument `seed`, or 0. Return why it has failed."""
-        pickle.dump((module, name, arguments), self._process.stdin)
-        self._process.stdin.flush()
-        return pickle.load(self._process.stdout)
+        process = self._process = self._process or subprocess.Popen(
+            [sys.executable, "-m", __name__], cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, process_group=0
+        )
+        try:
+            pickle.dump((module, name, arguments), process.stdin)
+            process.stdin.flush()
+            return pickle.load(process.stdout)
+        except BaseException:  # such as a timeout, after which the next test would get this one's answer
+            self.close()
+            raise
 
     def close(self) -> None:
-        """End the process. A simulation that is still running ends by its limit of CPU time."""
-        self._process.kill()
-        self._process.communicate()
+        """End the process, and the simulation that it runs."""
+        if process := self._process:
+            self._process = None
+            os.killpg(process.pid, signal.SIGKILL)
+            process.communicate()
 
 
 def main() -> None:
