@@ -243,7 +243,7 @@ class Node:
 
         gc_roots = GcRoots(
             replicated_catalog, ledger.raft_node, check_collectable, self._replicas, ledger.checks.check_complete,
-            ledger.proposer.refresh,
+            ledger.catch_up,
         )
         fetcher = Fetcher(local, cluster, own, self._replicas)
         replicator = Replicator(local, cluster, self._data_dir / TEMP)

@@ -153,6 +153,11 @@ class ReplicatedLedger(Worker):
         pending = [id for id in others if id not in responses or responses[id].get("is_pending")]
         return [self._cluster.name_of(id) for id in pending + [self._cluster.id] * self._reporter.is_pending]
 
+    def catch_up(self) -> None:
+        """Like `Proposer.refresh`, but buckets that only dead members know of are ignored, as their pins are."""
+        if self.raft_node.raft.voters or self.raft_cluster.find_ledger(ignores_dead=True):
+            self.proposer.refresh()
+
     def check_collectable(self) -> None:
         """Raise P2pfsError unless the local table references all content that any member's ledger references."""
         if reason := self.proposer.loss_reason or self._no_leader_reason():

@@ -285,7 +285,7 @@ class RaftCluster:
 
     # --- bootstrap -----------------------------------------------------------------------------------
 
-    def find_ledger(self) -> bool:
+    def find_ledger(self, ignores_dead: bool = False) -> bool:
         """Ask the members whether a ledger exists. Raises Unready if none is found and not all could be asked."""
         cluster = self._raft_node.cluster
         silent = [it.name for it in cluster.members() if it.id != cluster.id]
@@ -296,7 +296,7 @@ class RaftCluster:
             if self._raft_node.raft.voters:
                 self._wake.set()
                 return True
-        if silent:
+        if set(silent).difference(it.name for it in cluster.dead_members() if ignores_dead):
             raise errors.Unready(
                 f"this node does not know whether there are buckets, and {', '.join(silent)} cannot be asked; bring "
                 "back dead members, or `p2pfs-cli forget` those that are gone for good"

@@ -81,7 +81,6 @@ def test_nothing_is_dropped_from_a_stripe_that_cannot_be_read(folder):
     assert last_blocks & newcomer.system.blocks.keys() and not moves.removed
 
 
-@pytest.mark.xfail(strict=True, reason="without buckets, the horizon does not advance while a member is dead")
 def test_surplus_blocks_go_while_a_member_is_dead(folder):
     cluster, cid = coded(folder, [0] * 4, 16)
     kill(cluster, cluster[3])
@@ -112,7 +111,7 @@ def test_members_with_different_views_keep_the_stripes_safe_and_converge(folder,
     for machine, placement in zip(cluster, true, strict=True):
         machine.services.cluster._placement = placement
     gevent.sleep(3)
-    audit_all(cluster)  # by itself, a node may overlook a copy that it was sent by mistake
+    audit_all(cluster)  # no change of the members has told the nodes to look again
     cluster.settle()
     until(lambda: layout(cluster) == before, "each block is back")
 
