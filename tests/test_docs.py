@@ -24,26 +24,11 @@ from p2pfs.net.framed_socket import TimeLimits
 from p2pfs.store.meta.catalog import Catalog
 from p2pfs.store.meta.ledger_writer import Ledger
 from p2pfs.version import VERSION
+from tests.doc_pages import DOCS, PAGES, ROOT, cells, read_page, section
 
-ROOT = Path(__file__).parents[1]
-DOCS = ROOT / "docs"
 RIGHTS = {str(right.name).lower(): right for right in Right}
-PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md")])
 GENERATED = ("CONFIGURATION.md", "METRICS.md")
 MAX_USER_WORDS = 28_000
-
-
-def read_page(name: str) -> str:
-    """Returns the page with this file name, in whichever folder it is."""
-    (page,) = (it for it in PAGES if it.name == name)
-    return page.read_text()
-
-
-def section(document: str, title: str) -> str:
-    """Returns the text under the `##` heading that starts with `title`."""
-    _, heading, text = read_page(document).partition(f"\n## {title}")
-    assert heading, f"{document} has no section {title}"
-    return text.partition("\n## ")[0]
 
 
 def first_cells(table: str) -> list[str]:
@@ -219,13 +204,6 @@ def test_the_page_on_encryption_names_the_options_of_store() -> None:
 
 
 # --- metrics, exit codes, log lines and database columns ---------------------------------------------
-
-def cells(table: str) -> list[list[str]]:
-    """Returns the rows of all tables in a text, without their headers."""
-    rows = [re.split(r"(?<!\\)\|", line)[1:-1] for line in table.splitlines() if line.startswith("|")]
-    rows = [[cell.strip() for cell in row] for row in rows]
-    heads = {number - 1 for number, row in enumerate(rows) if set("".join(row)) == {"-"}}
-    return [row for number, row in enumerate(rows) if number not in heads and number - 1 not in heads]
 
 
 def test_every_metric_is_documented() -> None:

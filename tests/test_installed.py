@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.setup.test_install import SHARED
+from tests.unit.setup.shared_files import SHARED
 
 ROOT = Path(__file__).parents[1]
 WAIT_S = 240.0

@@ -220,6 +220,12 @@ def test_only_the_remover_and_rollbacks_discard_blocks() -> None:
     assert not [it for it in planners if re.search(r"\.(discard|delete)", it.read_text())]
 
 
+def test_no_test_file_imports_another() -> None:
+    pattern = re.compile(r"^from tests[\w.]*(\.| import .*\b)(test|greenlet)_", re.MULTILINE)
+    importing = [str(it) for it in Path(__file__).parent.rglob("*.py") if pattern.search(it.read_text())]
+    assert not importing, "move what they share into a module without tests"
+
+
 def test_core_is_pure() -> None:
     violations = [
         f"{location} imports {module}: core takes time, chance and bytes as arguments"

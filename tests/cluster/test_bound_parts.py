@@ -22,8 +22,9 @@ from p2pfs.crypt.part_binding import FIELDS
 from p2pfs.gateway.anonymous_access import GuardedNode
 from p2pfs.gateway.common.node_client import NodeClient
 from tests.cluster import buckets
-from tests.cluster.test_http_access import http_request
-from tests.cluster.test_s3_encryption import MIB, MODES, SSE_KMS, begin, crc32
+from tests.cluster.http_client import http_request
+from tests.cluster.sse_requests import MODES, SSE_KMS, begin, crc32
+from tests.unit.gateway.buckets.sse_c_headers import MIB
 
 PARTS = {number: random.Random(number).randbytes(size) for number, size in ((2, 5 * MIB), (7, 5 * MIB), (10_000, 9))}
 WHOLE = b"".join(PARTS.values())

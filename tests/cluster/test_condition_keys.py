@@ -16,7 +16,8 @@ import pytest
 from devtools.harness.cluster import Cluster, free_port
 from devtools.harness.s3 import SECRET, S3Response, make_key, send
 from devtools.harness.sessions import Caller, policy, statement
-from tests.cluster.test_oidc import BROWSER, FORM, jar
+from tests.cluster.login_requests import BROWSER, FORM, jar
+from tests.cluster.user_ids import user_id
 from tests.identity_provider import CLIENT, MockProvider, providing
 
 IAM = "arn:aws:iam::p2pfs:"
@@ -73,10 +74,6 @@ class Site(NamedTuple):
             responses[name] = send(self.http, "GET", f"/api/v1/content?path=s3://{bucket}/{key}", b"", cookie | SENT)
         assert {it.status for it in responses.values()} <= {200, 403}
         return {name for name, it in responses.items() if it.status == 403}
-
-
-def user_id(caller: Caller) -> str:
-    return caller.sts(Action="GetCallerIdentity").texts("UserId")[0]
 
 
 @pytest.fixture(scope="module")

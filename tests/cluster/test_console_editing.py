@@ -14,7 +14,7 @@ import pytest
 pytest.importorskip("selenium")
 
 from tests.cluster import buckets
-from tests.cluster.test_console_administration import DIALOG, MARKUP, Page, driver, node, page, pytestmark, s3  # noqa: F401
+from tests.cluster.console_page import DIALOG, MARKUP, Page, driver, node, page, pytestmark, s3  # noqa: F401
 
 # ruff: noqa: F811 - the fixtures are imported
 

@@ -10,8 +10,8 @@ pytest.importorskip("selenium")
 
 from devtools.harness.browser import Browser
 from devtools.harness.s3 import ACCESS, SECRET
-from tests.cluster.test_console_administration import Page, driver, pytestmark  # noqa: F401 - a fixture and marks
-from tests.cluster.test_key_login import Site, site  # noqa: F401 - a fixture
+from tests.cluster.console_page import Page, driver, pytestmark  # noqa: F401 - a fixture and marks
+from tests.cluster.key_site import Site, site  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - the fixtures are imported
 

@@ -16,8 +16,8 @@ from devtools.harness import browser
 from devtools.harness.browser import Browser
 from devtools.harness.cluster import wait_until
 from devtools.harness.mirror import NAME, Site
-from tests.cluster.test_console_administration import MARKUP, WAIT_S, Page
-from tests.cluster.test_http_access import http_request
+from tests.cluster.console_page import MARKUP, WAIT_S, Page
+from tests.cluster.http_client import http_request
 
 READ_ONLY = "bucket photos belongs to a mirror, and is read-only"
 OBJECTS = [f"/photos/{number}" for number in range(12)]

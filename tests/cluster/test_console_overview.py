@@ -17,8 +17,8 @@ from devtools.harness.s3 import S3Client, send
 from p2pfs.core.status.capacity_trend import DAY_S, SpaceSample
 from p2pfs.store.capacity_file import save_samples
 from tests.cluster import buckets
-from tests.cluster.test_console_administration import DIALOG, Page, s3_port
-from tests.cluster.test_http_api import Api
+from tests.cluster.api_client import Api
+from tests.cluster.console_page import DIALOG, Page, s3_port
 
 pytestmark = [
     pytest.mark.slow,

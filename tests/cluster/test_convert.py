@@ -18,7 +18,7 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.redundancy import Coding
 from p2pfs.store.meta.catalog_dump import read_snapshot
 from tests.cluster.buckets import boto, read
-from tests.cluster.test_s3_parity import MIB, is_striped, node_with_disks, values
+from tests.cluster.parity_node import MIB, is_striped, node_with_disks, values
 
 PATIENCE_S = 300.0
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import random
 import re
 import shutil
@@ -17,33 +16,13 @@ import pytest
 
 from devtools.harness.cluster import CLI, ROOT, Cluster, free_port, wait_until
 from p2pfs.core.protocol.declarations import SETTINGS
-from tests.test_docs import cells, read_page, section
+from tests.cluster.documented_commands import clean_environment, code_blocks, shell
+from tests.doc_pages import cells, read_page, section
 
 RECOVER = ROOT / "docs" / "recover.py"
 ONE_MIB = 1024 * 1024
 
 pytestmark = pytest.mark.trouble
-
-
-def shell(command: str, folder: Path, **environment: str) -> str:
-    """Run a shell command and return its output. A failure fails the test and shows all output."""
-    done = subprocess.run(["sh", "-ec", command], cwd=folder, env=clean_environment(**environment),
-                          capture_output=True, text=True, check=False, timeout=60)
-    assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
-    return done.stdout
-
-
-def clean_environment(**extra: str) -> dict[str, str]:
-    """Return the environment without P2PFS_ variables, with this interpreter first on the PATH."""
-    inherited = {key: value for key, value in os.environ.items() if not key.startswith("P2PFS_")}
-    return {
-        **inherited, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "PYTHONPATH": str(ROOT), **extra
-    }
-
-
-def code_blocks(text: str, language: str) -> list[str]:
-    """The code blocks of a page."""
-    return re.findall(rf"^```{language}\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
 
 
 # --- README.md ---------------------------------------------------------------------------------------

@@ -24,8 +24,8 @@ from p2pfs.client.download import decrypt
 from p2pfs.core.protocol import wire
 from p2pfs.gateway.common.node_client import NodeClient
 from tests.cluster import buckets
-from tests.cluster.test_http_access import http_request as get
-from tests.cluster.test_share_links import archived
+from tests.cluster.http_client import http_request as get
+from tests.cluster.share_fixtures import archived
 
 MIB = 2**20
 MARK = b"this text must reach no disk"

@@ -35,10 +35,10 @@ from p2pfs.core.ipld import unixfs
 from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CBOR, CID, JSON
 from tests.cluster.gateway import ASCII, MULTIBLOCK, PIECES, TRICKY, FixtureTree, folder, pack, tree, unpack
-from tests.cluster.test_http_access import HttpResponse, http_request
+from tests.cluster.http_client import HttpResponse, http_request
 from tests.unit.core.dags import file_node, node, raw
-from tests.unit.core.ipld.test_dag_cbor_json import block, dag_cbor, dag_json
-from tests.unit.core.ipld.test_dag_cbor_json import link as link_in_cbor
+from tests.unit.core.ipld.linked_blocks import block, dag_cbor, dag_json
+from tests.unit.core.ipld.linked_blocks import link as link_in_cbor
 
 ABSENT = "QmYzfKSE55XCjD1MW128RfciAf2DViABhEiXfgVFMabSjN"
 IMMUTABLE = "public, max-age=29030400, immutable"

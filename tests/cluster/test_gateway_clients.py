@@ -16,8 +16,8 @@ from typing import NamedTuple
 import pytest
 
 from devtools.harness.cluster import Cluster
+from tests.cluster.npm_packages import TIMEOUT_S, fetch, install
 
-TIMEOUT_S = 280.0
 CONTENT = b"0123456789" * 300_000
 PROGRAM = Path(__file__).parent / "fetch.mjs"
 
@@ -45,22 +45,6 @@ def run(*command: str, **options: object) -> bytes:
     done = subprocess.run(command, capture_output=True, check=False, timeout=TIMEOUT_S, **options)  # type: ignore[call-overload]
     assert done.returncode == 0, done.stderr.decode(errors="replace")[-3000:]
     return bytes(done.stdout)
-
-
-def fetch(*command: str, cwd: Path) -> None:
-    """Run an npm or pip install. Skip the test if the registry is unavailable or too slow."""
-    try:
-        done = subprocess.run(command, cwd=cwd, capture_output=True, check=False, timeout=TIMEOUT_S)
-    except (FileNotFoundError, subprocess.TimeoutExpired) as error:
-        pytest.skip(str(error))
-    if done.returncode:
-        pytest.skip(f"{command[0]} gives nothing: {done.stderr.decode(errors='replace')[-300:]}")
-
-
-def install(folder: Path, *packages: str) -> None:
-    """Install packages from npm's configured registry."""
-    (folder / "package.json").write_text("{}")
-    fetch("npm", "install", "--no-audit", "--no-fund", *packages, cwd=folder)
 
 
 def test_helia_and_verified_fetch(served: ServedTree, tmp_path: Path) -> None:

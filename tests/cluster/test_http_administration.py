@@ -17,9 +17,9 @@ from p2pfs.core.meta.ledger import RowKey
 from p2pfs.gateway.api import bucket_routes, cluster_disks, cluster_routes, key_routes
 from p2pfs.gateway.api.route_types import Route
 from p2pfs.gateway.api.routes import ROUTES
+from tests.cluster.api_client import Api
 from tests.cluster.buckets import boto, change, listed_keys, rows, serving
-from tests.cluster.test_http_access import http_request
-from tests.cluster.test_http_api import Api
+from tests.cluster.http_client import http_request
 
 OPEN = {
     "GET buckets": "read", "GET buckets/{bucket}": "read", "POST buckets": "store", "GET status": "read",

@@ -24,8 +24,8 @@ from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.web.assets import FOLDER
 from p2pfs.gateway.web.html_pages import PAGES, console_address
-from tests.cluster.test_http_access import http_request
-from tests.cluster.test_http_api import Api
+from tests.cluster.api_client import Api
+from tests.cluster.http_client import http_request
 
 MAX_BYTES = 150 * 1024
 """The limit for the transfer size of all pages together."""

@@ -6,8 +6,13 @@ import json
 from typing import Any
 
 from p2pfs.gateway.buckets.backend import Backend
-from tests.cluster.test_http_move import s3  # noqa: F401 - a fixture
-from tests.cluster.test_key_login import Site, policy, pytestmark, site  # noqa: F401 - a fixture and a mark
+from tests.cluster.key_site import (  # noqa: F401 - a fixture and a mark
+    Site,
+    policy,
+    pytestmark,
+    s3,
+    site,
+)
 
 # ruff: noqa: F811 - the fixtures are imported
 

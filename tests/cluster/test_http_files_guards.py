@@ -15,8 +15,8 @@ from p2pfs import Client
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.files.cursors import decode_cursor
 from p2pfs.gateway.files.file_rows import pin_row
-from tests.cluster.test_http_access import HttpResponse, http_request
-from tests.cluster.test_http_files import Files, files, tar_of, unpacked  # noqa: F401 - files is a fixture
+from tests.cluster.files_client import Files, files, tar_of, unpacked  # noqa: F401 - files is a fixture
+from tests.cluster.http_client import HttpResponse, http_request
 
 # ruff: noqa: F811 - the fixture is imported
 

@@ -18,8 +18,14 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files.move import FILES_PER_REQUEST
 from p2pfs.s3_formats.access.public_access import public_policy
 from tests.cluster import buckets
-from tests.cluster.test_http_files import tar_of, top  # noqa: F401 - a fixture
-from tests.cluster.test_key_login import Site, policy, pytestmark, site  # noqa: F401 - a fixture and a mark
+from tests.cluster.files_client import tar_of, top  # noqa: F401 - a fixture
+from tests.cluster.key_site import (  # noqa: F401 - a fixture and a mark
+    Site,
+    policy,
+    pytestmark,
+    s3,
+    site,
+)
 
 # ruff: noqa: F811 - the fixtures are imported
 
@@ -27,11 +33,6 @@ from tests.cluster.test_key_login import Site, policy, pytestmark, site  # noqa:
 @pytest.fixture
 def files(site: Site) -> Site:
     return site
-
-
-@pytest.fixture(scope="module")
-def s3(site: Site) -> Any:
-    return buckets.boto(site.node)
 
 
 def reasons(moved: dict[str, Any]) -> str:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from devtools.harness.cluster import Cluster
-from tests.cluster.test_http_access import http_request
+from tests.cluster.http_client import http_request
 
 CONFIG = """
 hooks = "hooks.py"

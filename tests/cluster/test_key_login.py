@@ -8,29 +8,34 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlencode
 
 import pytest
 
 from devtools.harness.cluster import Cluster, wait_until
 from devtools.harness.raft import await_voters
-from devtools.harness.s3 import ACCESS, SECRET, S3Client
-from devtools.harness.webhook import Receiver, receiving, rules_document
+from devtools.harness.s3 import ACCESS, SECRET
+from devtools.harness.webhook import rules_document
 from p2pfs.core.auth import sessions
 from p2pfs.core.auth.rights import KEY_ROLES
 from p2pfs.gateway.api.routes import ROUTES
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files.cursors import encode_cursor
 from p2pfs.gateway.router import MOUNTS
 from tests.cluster import buckets
-from tests.cluster.test_http_access import HttpResponse, http_request
-from tests.cluster.test_http_files import Files, tar_of, unpacked
+from tests.cluster.files_client import tar_of, unpacked
+from tests.cluster.http_client import HttpResponse, http_request
+from tests.cluster.key_site import (
+    Login,
+    Site,
+    policy,
+    pytestmark,  # noqa: F401
+    site,  # noqa: F401
+)
 
-pytestmark = pytest.mark.trouble
+# ruff: noqa: F811 - fixtures are imported
+
 
 ANY_CID = re.compile(r"\bbaf[a-z2-7]{20,}")
-FORM = "application/x-www-form-urlencoded"
 POLICIES: dict[str, list[tuple[str, str, str, dict[str, Any]]]] = {
     "none": [],
     "allow": [("Allow", "GetObject PutObject DeleteObject", "/out/*", {}), ("Allow", "ListBucket", "", {})],
@@ -45,68 +50,6 @@ POLICIES: dict[str, list[tuple[str, str, str, dict[str, Any]]]] = {
         ("Deny", "GetLifecycleConfiguration", "", {"Bool": {"aws:SecureTransport": "false"}}),
     ],
 }
-
-
-def policy(bucket: str, *statements: tuple[str, str, str, dict[str, Any]]) -> str:
-    return json.dumps({"Statement": [
-        {"Effect": effect, "Principal": "*", "Action": [f"s3:{it}" for it in actions.split()],
-         "Resource": f"arn:aws:s3:::{bucket}{keys}", **({"Condition": condition} if condition else {})}
-        for effect, actions, keys, condition in statements
-    ]}) if statements else ""
-
-
-class Site(Files):
-    """A node's console, used with tokens."""
-
-    receiver: Receiver
-    _numbers = itertools.count()
-
-    @property
-    def origin(self) -> str:
-        return self.url.removesuffix("/api/v1/")
-
-    def log_in(self, access_key: str, secret: str = SECRET, **headers: str) -> HttpResponse:
-        form = urlencode({"access_key": access_key, "secret_key": secret}).encode()
-        return http_request(f"{self.origin}/login", "POST", form, Content_Type=FORM, **headers)
-
-    def key(self, role: str, **limits: Any) -> Login:
-        name = f"{role}-{next(self._numbers)}"
-        fields = {"role": role, "access_key": name, "secret_key": SECRET, **limits}
-        self.json("POST", "keys", json.dumps(fields).encode(), 201)
-        return Login(self, name)
-
-    def s3(self, access_key: str = ACCESS, secret: str = SECRET) -> S3Client:
-        return S3Client([int(self.node.options["s3.listen"].partition(":")[2])], secret, access_key)
-
-
-class Login:
-    """A browser that is logged in with an access key."""
-
-    def __init__(self, site: Site, name: str) -> None:
-        self.site, self.name = site, name
-        cookie = site.log_in(name).headers["Set-Cookie"].partition(";")[0]
-        self.token = cookie.partition("=")[2]
-        self.headers = {"Cookie": cookie, "Origin": site.origin}
-
-    def __call__(self, method: str, route: str, body: Any = None, **query: Any) -> HttpResponse:
-        url = f"{self.site.origin if route.startswith('/') else self.site.url}{route}?{urlencode(query)}"
-        return http_request(url, method, json.dumps(body).encode() if isinstance(body, dict) else body, **self.headers)
-
-    def rows(self, path: str, **query: Any) -> list[dict[str, Any]]:
-        return list(json.loads(self("GET", "folder", path=path, **query).body).get("rows", []))
-
-
-@pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    folder = tmp_path_factory.mktemp("login")
-    with receiving() as receiver, buckets.serving(
-        folder, gateway__listen="127.0.0.1:0", gateway__anonymous="read", gateway__trusted_proxies="127.0.0.1",
-        log__access=str(folder / "access.log"), s3__webhooks=f"main {receiver.url}",
-    ) as (node,):
-        site = Site(node)
-        site.receiver = receiver
-        with NodeClient(str(node.control)) as site.client:
-            yield site
 
 
 def check_confined(site: Site, key: Login) -> None:
@@ -350,8 +293,8 @@ def test_a_login_on_other_nodes(tmp_path: Path) -> None:
         kept, removed = first.key("read"), first.key("read")
         check_confined(first, kept)  # here without anonymous reads
         first.json("DELETE", f"keys/{removed.name}")
-        for site, key, status in ((second, kept, 200), (second, removed, 401), (keyless, kept, 401)):
-            assert http_request(f"{site.url}folder", Authorization=f"Bearer {key.token}").status == status
+        for at, key, status in ((second, kept, 200), (second, removed, 401), (keyless, kept, 401)):
+            assert http_request(f"{at.url}folder", Authorization=f"Bearer {key.token}").status == status
         refused = keyless.log_in(kept.name, Accept="text/html")
         assert refused.status == 403 and re.search(rb'(?s)id="key-login"[^>]* hidden.*<details open', refused.body)
 

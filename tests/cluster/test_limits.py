@@ -22,6 +22,7 @@ from p2pfs.net.framed_socket import TimeLimits
 from p2pfs.node.content.store_records import MAX_DEPTH
 from p2pfs.node.handlers.peers.blocks import MAX_HAVE_CIDS
 from p2pfs.node.handlers.requests import MAX_REPLICAS
+from tests.cluster.refusals import message
 
 CIDS = [CID(RAW, multihash(SHA2_256, b"%d" % number)) for number in range(MAX_HAVE_CIDS + 1)]
 ME = Member("", "evil", ("127.0.0.1:9",), incarnation=1)
@@ -36,10 +37,6 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 @pytest.fixture(scope="module")
 def target(node: Node, tmp_path_factory: pytest.TempPathFactory) -> Target:
     return Target(node.address, node.options["cluster.secret"], tmp_path_factory.mktemp("member"))
-
-
-def message(verb: str, body: bytes) -> bytes:
-    return b"%s %d\r\n%s" % (verb.encode(), len(body), body)
 
 
 def gossip_body(target: Target, rows: int) -> bytes:

@@ -39,9 +39,9 @@ from p2pfs.node.handlers.peers.blocks import MAX_HAVE_CIDS
 from p2pfs.node.members import invitations
 from tests.cluster import buckets
 from tests.cluster.gateway import folder, pack
-from tests.cluster.test_limits import message
+from tests.cluster.refusals import message
 from tests.unit.core import dags
-from tests.unit.core.ipld.test_dag_cbor_json import block
+from tests.unit.core.ipld.linked_blocks import block
 
 pytestmark = pytest.mark.slow
 

@@ -20,28 +20,7 @@ from p2pfs.core.meta.ledger import RowKey, value_of
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.store import master_key_file
 from tests.cluster.buckets import boto, change, contents, read, rows, serving
-
-WAIT_S = 60
-SSE = {"ServerSideEncryption": "AES256"}
-
-
-def kms(name: str) -> dict[str, str]:
-    return {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": name}
-
-
-def saved(node: Node) -> set[str]:
-    return set(master_key_file.load(node.data_dir / "master-keys"))
-
-
-def lose_keys(node: Node) -> None:
-    node.kill()
-    for path in node.data_dir.glob("master-keys*"):
-        path.unlink()
-
-
-def states(node: Node, name: str) -> dict[int, str]:
-    with Client(node.control) as client:
-        return {it.version: it.state for it in client.list_master_keys().versions if it.name == name}
+from tests.cluster.kms_commands import SSE, WAIT_S, kms, lose_keys, saved, states
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,7 @@ pytest.importorskip("selenium")
 from devtools.harness import browser
 from p2pfs import Client
 from tests.cluster import buckets
-from tests.cluster.test_dashboard_in_chromium import DashboardPage
+from tests.cluster.dashboard_page import DashboardPage
 
 pytestmark = [
     pytest.mark.slow,

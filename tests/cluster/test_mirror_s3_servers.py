@@ -26,7 +26,7 @@ from devtools.harness.s3 import ACCESS, SECRET
 from devtools.harness.s3_source import follow_s3
 from p2pfs import errors
 from p2pfs.core.mirror.reports import MirrorState
-from tests.cluster.test_documents import code_blocks
+from tests.cluster.documented_commands import code_blocks
 
 pytestmark = pytest.mark.slow
 FIELDS = (

@@ -13,21 +13,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 from prometheus_client.parser import text_string_to_metric_families as families
 
 from devtools.harness.cluster import ROOT, Cluster, wait_until
 from p2pfs import Client, metrics
+from tests.cluster.alert_rules import DASHBOARD, RULES, rules
 
-RULES = ROOT / "conf" / "prometheus-rules.yml"
-DASHBOARD = ROOT / "conf" / "grafana-dashboard.json"
 METRIC = r"\b(?:p2pfs_\w+|up)\b"
 
 Samples = dict[tuple[str, tuple[tuple[str, str], ...]], float]
-
-
-def rules() -> dict[str, dict[str, Any]]:
-    return {rule["alert"]: rule for group in yaml.safe_load(RULES.read_text())["groups"] for rule in group["rules"]}
 
 
 def expressions() -> Iterator[str]:

@@ -20,12 +20,12 @@ import pytest
 from devtools.harness.cluster import Cluster, free_port, wait_until
 from devtools.harness.s3 import ACCESS, SECRET, S3Client, S3Response, make_key, send
 from devtools.harness.webhook import Receiver, receiving, rules_document
-from tests.cluster import s3_clients, test_s3_clients
+from tests.cluster import s3_clients
+from tests.cluster.client_packages import install
+from tests.cluster.login_requests import BROWSER, FORM, jar
 from tests.identity_provider import CLIENT, CLIENT_SECRET, MockProvider, providing
 
 ROLE = "arn:aws:iam::p2pfs:role/"
-FORM = {"Content-Type": "application/x-www-form-urlencoded"}
-BROWSER = {"Host": "localhost:8080", "Accept": "text/html"}
 CONFIG = """
 [oidc]
 providers = corp issuer={idp} client_id={client} secret_file={folder}/secret
@@ -72,10 +72,6 @@ class Site(NamedTuple):
     def author(self, key: str) -> Any:
         found = wait_until(lambda: [it for it in self.events.messages if it["Key"] == f"photos/{key}"], 30, "an event")
         return found[0]["Records"][0]["userIdentity"]
-
-
-def jar(response: S3Response) -> dict[str, str]:
-    return BROWSER | {"Cookie": response.headers["Set-Cookie"].partition(";")[0]}
 
 
 @pytest.fixture(scope="module")
@@ -150,7 +146,7 @@ def test_boto3_gets_and_refreshes_credentials(site: Site, token_file: Path) -> N
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_the_aws_cli_gets_and_refreshes_credentials(site: Site, token_file: Path) -> None:
-    test_s3_clients.install()
+    install()
     token_file.write_text(site.idp.token(sub="pod:cli"))
     command = [f"{s3_clients.HOME}/aws/bin/aws", "s3", "cp", "-", "s3://photos/cli"]
     subprocess.run(command, input=bytes(9 * s3_clients.MIB), check=True, timeout=60)

@@ -16,7 +16,7 @@ from selenium.webdriver.common.by import By
 from devtools.harness import browser
 from devtools.harness.browser import Browser
 from devtools.harness.cluster import Cluster, free_port, wait_until
-from tests.cluster.test_gateway_clients import install
+from tests.cluster.npm_packages import install
 from tests.identity_provider import CLIENT, CLIENT_SECRET
 
 pytestmark = [

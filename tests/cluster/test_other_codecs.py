@@ -12,7 +12,7 @@ from p2pfs.core.ipld import car
 from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CBOR, CID, DAG_JSON, JSON, RAW
 from p2pfs.core.ipld.multihash import SHA2_512
-from tests.unit.core.ipld.test_dag_cbor_json import block, dag_cbor, dag_json, link
+from tests.unit.core.ipld.linked_blocks import block, dag_cbor, dag_json, link
 
 pytestmark = pytest.mark.trouble
 

@@ -17,7 +17,7 @@ import pytest
 from devtools.harness.certificates import self_signed
 from devtools.harness.cluster import Cluster, free_port, wait_until
 from devtools.harness.s3 import S3Client, make_key, send
-from tests.cluster.test_monitoring import DASHBOARD, RULES, rules
+from tests.cluster.alert_rules import DASHBOARD, RULES, rules
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("prometheus"), reason="prometheus is missing")]
 

@@ -19,7 +19,7 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.stripe import Stripe
-from tests.unit.node.stripes.test_codec import encode
+from tests.unit.node.stripes.encoding import encode
 from tests.vectors.reed_solomon import leaves_of
 
 CONTENT = random.Random(0).randbytes(6 * 256 * 1024 + 100_001)

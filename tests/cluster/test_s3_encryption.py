@@ -9,8 +9,7 @@ import http.client
 import itertools
 import json
 import random
-import zlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -23,17 +22,22 @@ from p2pfs.core.buckets.rows import MAX_PLAIN_PARTS, PART
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.s3_formats.encryption_config import ALGORITHM, BUCKET_KEY, CONTEXT, KEY_ID, ROOT
+from p2pfs.s3_formats.encryption_config import ALGORITHM, BUCKET_KEY, CONTEXT, KEY_ID
 from p2pfs.s3_formats.error_codes import S3Error
-from tests.unit.gateway.buckets.test_sse_c import FULL, MIB
-from tests.unit.gateway.buckets.test_sse_c import headers as customer_headers
-
-SSE_S3 = {ALGORITHM: "AES256"}
-SSE_KMS = {ALGORITHM: "aws:kms", KEY_ID: "named"}
-SSE_C = customer_headers(b"k" * 32)
-MODES = {"plain": {}, "sse-c": SSE_C, "sse-s3": SSE_S3, "kms": SSE_KMS}
-MARK = b"this text must reach no disk"
-ENCRYPTION = {"encryption": ""}
+from tests.cluster.sse_requests import (
+    ENCRYPTION,
+    MARK,
+    MODES,
+    SSE_C,
+    SSE_KMS,
+    SSE_S3,
+    begin,
+    complete,
+    crc32,
+    marked,
+    rule,
+)
+from tests.unit.gateway.buckets.sse_c_headers import FULL, MIB
 
 
 class Served(NamedTuple):
@@ -66,37 +70,13 @@ def send(served: Served) -> S3Client:
     return client
 
 
-def marked(size: int) -> bytes:
-    return (MARK * (size // len(MARK) + 1))[:size]
-
-
 def etag(content: bytes) -> str:
     return f'"{hashlib.md5(content).hexdigest()}"'
-
-
-def crc32(content: bytes) -> str:
-    return base64.b64encode(zlib.crc32(content).to_bytes(4)).decode()
 
 
 def reported(response: S3Response) -> dict[str, str]:
     assert response.status < 300, response.body
     return {name: value for name, value in response.headers.items() if name in (ALGORITHM, KEY_ID, CONTEXT, BUCKET_KEY)}
-
-
-def rule(default: str, rest: str = "") -> bytes:
-    default = default and f"<ApplyServerSideEncryptionByDefault>{default}</ApplyServerSideEncryptionByDefault>"
-    return f"<{ROOT}><Rule>{default}{rest}</Rule></{ROOT}>".encode()
-
-
-def begin(send: S3Client, path: str, headers: Mapping[str, str]) -> dict[str, str]:
-    return {"uploadId": send("POST", path, query={"uploads": ""}, headers=headers).texts("UploadId")[0]}
-
-
-def complete(
-    send: S3Client, path: str, upload: dict[str, str], count: int, headers: Mapping[str, str] = {}
-) -> S3Response:
-    parts = "".join(f"<Part><PartNumber>{number + 1}</PartNumber></Part>" for number in range(count))
-    return send("POST", path, f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>".encode(), upload, headers)
 
 
 @pytest.mark.parametrize("size", [0, 1, 70_000, FULL, FULL + 1, 2 * MIB + 5])

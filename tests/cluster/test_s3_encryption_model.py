@@ -15,7 +15,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.crypt import segments
 from p2pfs.gateway.s3.handlers.multipart import MIN_PART_BYTES
 from tests.cluster import buckets
-from tests.cluster.test_s3_encryption import MODES, SSE_C, begin, complete
+from tests.cluster.sse_requests import MODES, SSE_C, begin, complete
 
 Headers = Mapping[str, str]
 SEGMENT_ENDS = list(itertools.accumulate(map(segments.capacity, range(6))))

@@ -16,7 +16,7 @@ from devtools.harness.cluster import CONFIG, Cluster, Node, free_port, wait_unti
 from devtools.harness.s3 import ACCESS, SECRET, make_key, post_form
 from devtools.harness.webhook import Receiver, names_by_key, object_of, receiving
 from tests.cluster import buckets
-from tests.cluster.test_http_api import Api
+from tests.cluster.api_client import Api
 
 TOKEN = "the-token-of-the-receiver"
 PUT, DELETE, MARKER = "ObjectCreated:Put", "ObjectRemoved:Delete", "ObjectRemoved:DeleteMarkerCreated"

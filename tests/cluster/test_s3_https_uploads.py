@@ -17,7 +17,7 @@ from devtools.harness.certificates import self_signed
 from devtools.harness.cluster import Node
 from p2pfs.gateway.http.threads import THREADS
 from tests.cluster.buckets import serving
-from tests.cluster.test_s3_socket_uploads import Uploader, checksum
+from tests.cluster.socket_uploader import Uploader, checksum
 
 MIB = 2**20
 SIZES = (256 * 1024, 3 * MIB + 1)

@@ -22,7 +22,7 @@ from p2pfs.core.buckets.rows import object_of
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.gateway.s3 import routing, signing
 from tests.cluster import buckets
-from tests.unit.gateway.buckets.test_sse_c import headers as customer_headers
+from tests.unit.gateway.buckets.sse_c_headers import headers as customer_headers
 
 UNTIL = "2100-01-01T00:00:00.000Z"
 INPUTS = {

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from devtools.harness import s3
+from tests.cluster.npm_packages import install
 from tests.cluster.s3_clients import S3Cluster
-from tests.cluster.test_gateway_clients import install
 
 PROGRAM = Path(__file__).with_name("s3_sdk.mjs")
 PACKAGES = ("client-s3", "lib-storage", "s3-presigned-post", "s3-request-presigner")

@@ -17,7 +17,7 @@ from devtools.harness import minio
 from devtools.harness.cluster import ROOT
 from devtools.harness.s3 import ACCESS, SECRET, S3Client
 from tests.cluster.buckets import serving
-from tests.cluster.test_documents import clean_environment
+from tests.cluster.documented_commands import clean_environment
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("minio"), reason=minio.MISSING)]
 

@@ -12,30 +12,17 @@ from typing import Any
 
 import pytest
 
-from devtools.harness.cluster import Cluster, Node, free_port, wait_until
-from devtools.harness.s3 import make_key
+from devtools.harness.cluster import Node, wait_until
 from p2pfs import Client, errors
 from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import RowKey, value_of
 from p2pfs.core.redundancy import Coding, Redundancy
 from tests.cluster.buckets import boto, change, read, rows, serving
+from tests.cluster.parity_node import MIB, is_striped, node_with_disks, values
 
-MIB = 2**20
 SSE_C = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}
 
 pytestmark = pytest.mark.trouble
-
-
-@contextlib.contextmanager
-def node_with_disks(folder: Path, disks: int, **options: str) -> Iterator[Node]:
-    cluster = Cluster(folder, 1, storage__disk_timeout="60s", **options)
-    paths = [folder / f"disk{index}" for index in range(disks)]
-    for path in paths:
-        path.mkdir(parents=True)
-    cluster[0].options |= {"s3.listen": f"127.0.0.1:{free_port()}", "storage.disks": ",".join(map(str, paths))}
-    with cluster:
-        make_key(cluster[0].control)
-        yield cluster[0]
 
 
 @pytest.fixture(scope="module")
@@ -56,19 +43,11 @@ def content(seed: str, size: int) -> bytes:
     return random.Random(seed).randbytes(size)
 
 
-def values(node: Node, bucket: str, kind: str = "object") -> dict[str, dict[str, Any]]:
-    return {row.row_key.key: value_of(row) for row in rows(node, kind, bucket)}
-
-
 def coding(node: Node, bucket: str, key: str) -> Coding:
     value = values(node, bucket)[key]
     parsed = Coding.parse(value["coding"])
     assert value["replicas"] == parsed.policy.replicas
     return parsed
-
-
-def is_striped(coding: Coding, policy: str = "4+2") -> bool:
-    return coding.policy == Redundancy.parse(policy) and coding.map is not None and not coding.is_pending
 
 
 def upload(s3: Any, bucket: str, key: str, parts: list[bytes | str]) -> dict[str, Any]:

@@ -24,8 +24,8 @@ from p2pfs.core.protocol.share_transfer import PIECE_BYTES, Entry, Head, encode_
 from p2pfs.gateway.files.cursors import encode_cursor
 from p2pfs.gateway.share.folder_listing import ROWS_PER_PAGE
 from tests.cluster import buckets
-from tests.cluster.test_http_access import http_request
-from tests.cluster.test_share_links import ODD, put
+from tests.cluster.http_client import http_request
+from tests.cluster.share_fixtures import ODD, put
 
 BIG = random.Random(1).randbytes(3 * PIECE_BYTES + 5)
 FILES = {"big": BIG, "empty": b"", f"sub/{ODD}": b"odd"}

@@ -8,7 +8,6 @@ import json
 import re
 import secrets
 import signal
-import tarfile
 import time
 import zipfile
 from collections.abc import Iterator
@@ -26,9 +25,9 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files.cursors import decode_cursor, encode_cursor
 from p2pfs.gateway.share.folder_listing import ROWS_PER_PAGE
 from tests.cluster import buckets
-from tests.cluster.test_http_access import http_request as get
+from tests.cluster.http_client import http_request as get
+from tests.cluster.share_fixtures import ODD, archived, put
 
-ODD = "<b> é#?%.txt"
 HIDDEN = b"not shared"
 OPTIONS: dict[str, Any] = {"gateway__listen": "127.0.0.1:0", "log__level": "debug"}
 
@@ -54,15 +53,6 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 def client(node: Node) -> Iterator[Client]:
     with Client(node.control) as client:
         yield client
-
-
-def put(client: Client, name: str, data: bytes) -> Any:
-    return client.store(io.BytesIO(data), name=name)
-
-
-def archived(url: str) -> dict[str, bytes]:
-    with tarfile.open(fileobj=io.BytesIO(get(f"{url}?archive").body)) as tar:
-        return {it.name.rpartition("/")[2]: file.read() for it in tar if it.isfile() and (file := tar.extractfile(it))}
 
 
 def zipped(url: str) -> dict[str, bytes]:

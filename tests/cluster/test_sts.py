@@ -24,8 +24,8 @@ from p2pfs import Client
 from p2pfs.core.auth import sessions
 from p2pfs.gateway.common.node_client import NodeClient
 from tests.cluster.buckets import read
+from tests.cluster.client_packages import install
 from tests.cluster.s3_clients import HOME, S3Cluster
-from tests.cluster.test_s3_clients import install
 
 ROLE = f"arn:aws:iam::p2pfs:role/{ACCESS}"
 OK, DENIED, INVALID, UNKNOWN = (200, ""), (403, "AccessDenied"), (400, "InvalidToken"), (403, "InvalidAccessKeyId")

@@ -13,7 +13,7 @@ from selenium.webdriver.support.ui import WebDriverWait
 
 from devtools.harness import browser
 from devtools.harness.browser import Browser
-from tests.cluster.test_websites import INDEX, Sites, sites  # noqa: F401
+from tests.cluster.sites import INDEX, Sites, sites  # noqa: F401
 
 pytestmark = [
     pytest.mark.slow,

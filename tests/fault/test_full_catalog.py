@@ -13,7 +13,7 @@ import os, sys
 from pathlib import Path
 from p2pfs.store.meta.catalog import Catalog
 from p2pfs.store.meta.catalog_reserve import reserve_of
-from tests.unit.store.meta.test_catalog import pin
+from tests.unit.store.meta.catalog_records import pin
 
 folder, left = Path(sys.argv[1]), int(sys.argv[2])
 

@@ -14,7 +14,7 @@ from p2pfs.node.services import Services
 from p2pfs.node.status import capacity, usage
 from p2pfs.node.status.health import node_health
 from p2pfs.node.transfer.traffic_samples import TrafficLog
-from tests.green.greenlet_workers import new_node, until
+from tests.green.own_node import new_node, until
 
 
 def settled_node(folder: Path) -> Node:

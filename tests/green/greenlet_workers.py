@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.config import load
 from p2pfs.core.problems import Problem
 from p2pfs.net.server import Server
 from p2pfs.node.gateway_process import GatewaySupervisor
@@ -18,18 +17,7 @@ from p2pfs.node.node import Node
 from p2pfs.node.status.local_problems import own_problems
 from p2pfs.node.status.report import status_report
 from p2pfs.node.worker import Worker
-
-
-def until(condition: Callable[[], object]) -> None:
-    with green.deadline(30.0, "the condition"):
-        while not condition():
-            green.sleep(0.005)
-
-
-def new_node(folder: Path) -> Node:
-    node = Node(load(None, [f"node.data_dir={folder}", "node.listen=127.0.0.1:0"], {}))
-    node.start()
-    return node
+from tests.green.own_node import new_node, until
 
 
 @pytest.fixture

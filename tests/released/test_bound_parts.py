@@ -19,7 +19,7 @@ from p2pfs.core.buckets.rows import OBJECT
 from p2pfs.core.features import Feature, lacking
 from p2pfs.core.meta.ledger import RowKey
 from tests.cluster import buckets
-from tests.cluster.test_s3_encryption import MARK, MIB, SSE_C, SSE_S3, begin, complete, marked
+from tests.cluster.sse_requests import MARK, MIB, SSE_C, SSE_S3, begin, complete, marked
 from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import WAIT_S, MixedCluster, s3, use
 

@@ -11,10 +11,10 @@ import pytest
 
 from devtools.harness.cluster import wait_until
 from devtools.harness.s3 import make_key
-from tests.cluster.test_s3_encryption import ENCRYPTION, MARK, SSE_C, SSE_S3, begin, complete, crc32, marked, rule
+from tests.cluster.sse_requests import ENCRYPTION, MARK, SSE_C, SSE_S3, begin, complete, crc32, marked, rule
 from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import WAIT_S, MixedCluster, s3, use
-from tests.unit.gateway.buckets.test_sse_c import FULL, MIB
+from tests.unit.gateway.buckets.sse_c_headers import FULL, MIB
 
 RELEASE = "0f0efe92"
 CONTENTS = {f"/bucket/{size}": random.Random(size).randbytes(size) for size in (0, 1, FULL, FULL + 1, 5 * MIB + 1)}

@@ -14,8 +14,8 @@ from devtools.harness.parity import StripeWatch
 from devtools.harness.processes import run
 from p2pfs import Client
 from p2pfs.core.ipld.cid import CID
+from tests.cluster.trouble.disk_folders import await_state, make_disks
 from tests.cluster.trouble.disks import content
-from tests.cluster.trouble.test_disks import await_state, make_disks
 from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import use
 

@@ -17,6 +17,7 @@ from p2pfs.net.framed_socket import Stream, TimeLimits
 from p2pfs.net.server import Server, Session
 from p2pfs.net.tls import PeerIdentity
 from tests.sockets import read_all, spawn
+from tests.wire.verb_groups import ALL, BETWEEN_MEMBERS, READING, STORING
 
 PEERS = {
     "member": PeerIdentity("a" * 32, "member", "a test", rights.MEMBER_RIGHTS),
@@ -128,24 +129,6 @@ def test_unread_body_does_not_desync_next_request() -> None:
 def test_unread_records_are_not_parsed_as_requests() -> None:
     sent = request("IMPORT", body=b"{}") + request("PART", body=b"STATUS\r\n") + request("END") + request("STATUS")
     assert replies(serve(PEERS["local"], sent)) == ["NOT_FOUND"]
-
-
-READING = (
-    "HELLO READ READS LIST PINS PAGE VERSIONS TRANSFERS STAT RESOLVE BLOCK EXPLAIN EXPORT PEERS STATUS METRICS SHARDS "
-    "TRAFFIC ROOM DISKS FACTS TOKEN SHARED LISTOBJECTS OBJECTKEY STATOBJECT FOLDER"
-)
-STORING = (
-    f"{READING} STORE IMPORT RESTORE RAISE COMPOSE OBJECT SNAPSHOT SHARES CREATEBUCKET DELETEBUCKET PUTOBJECTS "
-    "OBJECTWITHKEY ENCRYPTS"
-)
-ALL = (
-    f"{STORING} UNPIN REMOVE AUDIT SCRUB GC CANSTOP DRAIN FORGET REVOKE GRANT KEYS INVITE DUMP LOAD CONFLICTS LEADER "
-    "KMS ACCEPTLOSS CONVERT PARITY DISK IMPACT RECOVER MIRRORS ALERTS APPLY"
-)
-BETWEEN_MEMBERS = (
-    "PING PINGREQ MEMBERS LEND HAVE PUT GET TAKE PUTS GETS DISCARD PIN DIGESTS BUCKET KEEP LEARN ENTER NEWEST FOUND "
-    "RAFT HEALTH CATALOG PLACE PLACES LOCATE KEYRING"
-)
 
 
 @pytest.mark.parametrize(("kind", "allowed"), [

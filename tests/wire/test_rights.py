@@ -23,7 +23,7 @@ from p2pfs.net import connection_limits, tls
 from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.server import Server, Session
 from tests.sockets import RunningServer, issue_tls_files, running, spawn
-from tests.wire.test_any_bytes import ALL, BETWEEN_MEMBERS, READING, STORING
+from tests.wire.verb_groups import ALL, BETWEEN_MEMBERS, READING, STORING
 
 ALLOWED_VERBS = {"read": READING, "store": STORING, "admin": ALL, "": f"{ALL} {BETWEEN_MEMBERS}"}
 """The allowed verbs by role, with "" for a member. They are listed explicitly, so that a change to the table shows."""

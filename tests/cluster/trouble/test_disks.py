@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import random
-import signal
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,26 +13,10 @@ from devtools.chaos.drives import fill
 from devtools.harness import loop_disk
 from devtools.harness.cluster import Cluster, Node, wait_until
 from devtools.harness.processes import run
-from p2pfs import Client
+from tests.cluster.trouble.disk_folders import WAIT_S, await_state, configure, make_disks
 
-WAIT_S = 90
 FILES = 40
 OPTIONS = {"cluster__replicas": "2", "storage__disk_timeout": "60s"}
-
-
-def make_disks(folder: Path, count: int) -> list[Path]:
-    disks = [folder / f"disk-{number}" for number in range(count)]
-    for disk in disks:
-        disk.mkdir()
-    return disks
-
-
-def configure(node: Node, disks: list[Path]) -> None:
-    """List the disks in the node's configuration, and reload the node if it runs."""
-    node.config = node.folder / f"{node.name}.ini"
-    node.config.write_text(f"[storage]\ndisks = {', '.join(map(str, disks))}\n")
-    if node.process is not None:
-        node.signal(signal.SIGHUP)
 
 
 def store(node: Node, name: str, count: int = FILES) -> None:
@@ -50,22 +33,8 @@ def assert_readable(node: Node, name: str) -> None:
     assert all((output / path.name).read_bytes() == path.read_bytes() for path in (node.folder / name).iterdir())
 
 
-def await_state(node: Node, disk: Path, state: str) -> None:
-    def has_state() -> bool:
-        with Client(str(node.control)) as client:
-            return any((row.path, row.state) == (str(disk), state) for row in client.disks(cluster=False))
-
-    wait_until(has_state, WAIT_S, f"{disk} is {state}")
-
-
 def await_healthy(node: Node) -> None:
     wait_until(lambda: node.cli("status", check=False).returncode == 0, WAIT_S, "the node is healthy")
-
-
-def pull(disk: Path) -> Path:
-    aside = disk.rename(disk.with_suffix(".pulled"))
-    disk.mkdir()
-    return aside
 
 
 @contextlib.contextmanager

@@ -14,7 +14,7 @@ import pytest
 
 from devtools.harness.cluster import NODE, Cluster, Node, clean_environment, free_port, run, wait_until
 from p2pfs import Client, errors
-from tests.cluster.trouble.test_lost_data_dir import WAIT_S, add_disks, lose_data_dir, pins, store
+from tests.cluster.trouble.lost_data_dir import WAIT_S, add_disks, lose_data_dir, pins, store
 
 
 def files(disks: list[Path]) -> dict[Path, tuple[int, int]]:

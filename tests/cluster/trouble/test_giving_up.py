@@ -9,9 +9,9 @@ from pathlib import Path
 from devtools.harness.cluster import Cluster, Node, wait_until
 from devtools.harness.raft import await_voters, copy_data, is_healthy, reasons, with_s3
 from tests.cluster.buckets import boto, serving
+from tests.cluster.trouble.disk_folders import await_state, configure, make_disks, pull
 from tests.cluster.trouble.disks import MIB, make_file, state
-from tests.cluster.trouble.test_disks import await_state, configure, make_disks, pull
-from tests.cluster.trouble.test_ledger_accidents import blocks, bucket, get, put, restart_without_grace
+from tests.cluster.trouble.ledger_objects import blocks, bucket, get, put, restart_without_grace
 
 WAIT_S = 90
 

@@ -8,7 +8,6 @@ import os
 import shutil
 import signal
 import sqlite3
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -20,55 +19,14 @@ from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.meta.ledger_dump import DIGEST_MASK, checksum
 from p2pfs.gateway.common.node_client import NodeClient as Gateway
 from p2pfs.store.meta.ledger_schema import with_checksum
-from tests.cluster.trouble.test_full_disks import fill, small_disk
+from tests.cluster.trouble.ledger_objects import blocks, body, bucket, get, put, restart_without_grace
+from tests.cluster.trouble.small_disks import fill, small_disk
 
 PAGE = 4096
 
 
-@contextlib.contextmanager
-def bucket(cluster: Cluster, objects: int = 20) -> Iterator[Cluster]:
-    with cluster:
-        make_key(cluster[0].control)
-        assert s3(cluster[0])("PUT", "/bkt").status == 200
-        put(cluster[0], {f"key{number}": body(number) for number in range(objects)})
-        await_voters(cluster, min(3, len(cluster.nodes)))
-        yield cluster
-
-
-def body(number: int) -> bytes:
-    return b"%03d" % number * 1000
-
-
-def put(node: Node, objects: dict[str, bytes]) -> None:
-    for key, content in objects.items():
-        response = s3(node)("PUT", f"/bkt/{key}", content)
-        assert response.status == 200, response.body
-
-
-def get(node: Node, key: str) -> bytes | int:
-    """Return the object's content or the error status, retrying after 503 as a client would."""
-    def attempt() -> bytes | int | None:
-        response = s3(node)("GET", f"/bkt/{key}")
-        return response.body if response.status == 200 else None if response.status == 503 else response.status
-
-    return wait_until(attempt, 60, f"{node.name} answers for {key}")
-
-
 def assert_readable(node: Node, objects: int = 20) -> None:
     assert [get(node, f"key{number}") for number in range(objects)] == list(map(body, range(objects)))
-
-
-def blocks(node: Node) -> set[str]:
-    return {path.name for path in (node.data_dir / "blocks").glob("*/*")}
-
-
-def restart_without_grace(*nodes: Node) -> None:
-    """Restart the nodes with no grace period, so that whatever they consider garbage is deleted immediately."""
-    for node in nodes:
-        node.stop()
-        node.options["storage.gc_grace"] = "0s"
-    for node in nodes:
-        node.start()
 
 
 def zero_page(node: Node, name: str) -> None:

@@ -9,8 +9,8 @@ from urllib.parse import urlencode
 from devtools.harness.cluster import free_port, short_path
 from devtools.harness.s3 import send
 from p2pfs.config import load
-from tests.cluster.test_oidc import BROWSER, FORM, jar
-from tests.cluster.trouble.test_recovery_kit import Machine
+from tests.cluster.login_requests import BROWSER, FORM, jar
+from tests.cluster.trouble.kit_machine import Machine
 
 
 def test_the_root_key_logs_in_and_the_kit_has_the_files_of_providers(tmp_path: Path) -> None:

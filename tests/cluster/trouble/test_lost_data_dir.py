@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import io
 import os
 import shutil
 import subprocess
@@ -13,57 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from devtools.harness.cluster import NODE, ROOT, Cluster, Node, clean_environment, free_port, run, wait_until
+from devtools.harness.cluster import ROOT, Cluster, wait_until
 from devtools.harness.raft import await_voters
 from devtools.harness.s3 import make_key
-from p2pfs import Client, errors
+from p2pfs import errors
 from p2pfs.store.disks.metadata_copy import FOLDER
 from tests.cluster.trouble.damage.content import s3_client
 from tests.cluster.trouble.damage.template import is_copied
-
-WAIT_S = 90.0
-
-
-def add_disks(node: Node, count: int) -> list[Path]:
-    disks = [node.folder / f"{node.name}-disk{number}" for number in range(count)]
-    for disk in disks:
-        disk.mkdir()
-    node.options |= {
-        "storage.disks": ",".join(map(str, disks)), "storage.disk_timeout": "60s",
-        "s3.listen": f"127.0.0.1:{free_port()}",
-    }
-    return disks
-
-
-def command(node: Node, *argv: str) -> subprocess.CompletedProcess[str]:
-    options = [word for key, value in node.options.items() for word in ("-o", f"{key}={value}")]
-    return run(NODE, *argv, "-c", str(node.config), *options, env=clean_environment(), timeout=WAIT_S)
-
-
-def store(node: Node, name: str) -> str:
-    with Client(str(node.control)) as client:
-        return str(client.store(io.BytesIO(name.encode() * 1000), name=name).cid)
-
-
-def pins(node: Node) -> set[str]:
-    with Client(str(node.control)) as client:
-        names = {row.name for row in client.pins()}
-        assert all(b"".join(client.read(name)) == name.encode() * 1000 for name in names)
-    return names
-
-
-def lose_data_dir(node: Node) -> None:
-    shutil.rmtree(node.data_dir)
-    node.data_dir.mkdir()
-
-
-def blocks(disks: list[Path]) -> set[str]:
-    return {path.name for disk in disks for path in disk.glob("blocks/*/*")}
-
-
-def collect(node: Node) -> None:
-    with Client(str(node.control)) as client, contextlib.suppress(errors.Unready):  # while the ledger is rebuilt
-        client.gc()
+from tests.cluster.trouble.lost_data_dir import WAIT_S, add_disks, blocks, collect, command, lose_data_dir, pins, store
 
 
 def test_single_machine_gets_back_files_buckets_and_keys(tmp_path: Path) -> None:

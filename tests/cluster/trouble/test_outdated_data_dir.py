@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import io
 import random
-import re
-import shlex
-import shutil
 import time
 from pathlib import Path
 
 import pytest
 
-from devtools.harness.cluster import NODE, Cluster, Node, clean_environment, run, wait_until
+from devtools.harness.cluster import Cluster, Node, wait_until
 from devtools.harness.raft import await_voters
 from devtools.harness.s3 import make_key
 from p2pfs import Client, errors
@@ -20,30 +17,12 @@ from p2pfs.store.disks.metadata_copy import FOLDER
 from p2pfs.store.disks.metadata_position import STARTS_FILE
 from tests.cluster.trouble.damage.content import s3_client
 from tests.cluster.trouble.damage.template import is_copied
-from tests.cluster.trouble.test_lost_data_dir import WAIT_S, add_disks, blocks, collect, command, pins, store
-
-
-def back_up(cluster: Cluster, node: Node) -> Path:
-    with cluster.frozen():
-        return Path(shutil.copytree(node.data_dir, f"{node.data_dir}.backup", ignore=shutil.ignore_patterns("*.sock")))
-
-
-def put_back(node: Node, backup: Path, in_place: bool = False) -> None:
-    if not in_place:
-        shutil.rmtree(node.data_dir)
-    shutil.copytree(backup, node.data_dir, dirs_exist_ok=True)
+from tests.cluster.trouble.lost_data_dir import WAIT_S, add_disks, blocks, collect, command, pins, store
+from tests.cluster.trouble.old_data_dir import back_up, put_back, run_as_printed
 
 
 def metadata(disks: list[Path]) -> dict[Path, bytes]:
     return {path: path.read_bytes() for disk in disks for path in disk.glob(f"{FOLDER}/*")}
-
-
-def run_as_printed(message: str) -> str:
-    """Run the first `p2pfs-node` command that a message quotes, and return its output."""
-    words = shlex.split(re.findall(r"`(p2pfs-node [^`]+)`", message)[0])
-    done = run(NODE, *words[1:], env=clean_environment(), timeout=WAIT_S)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
 
 
 def collect_aged(node: Node) -> None:

@@ -13,8 +13,8 @@ import pytest
 from devtools.harness.cluster import Cluster, free_port
 from devtools.harness.s3 import S3Client, make_key, send
 from p2pfs import Client
+from tests.cluster.trouble.disk_folders import configure, make_disks, pull
 from tests.cluster.trouble.disks import MIB
-from tests.cluster.trouble.test_disks import configure, make_disks, pull
 
 SLOW_INDEX = """
 import sys

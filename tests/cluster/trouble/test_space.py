@@ -17,8 +17,8 @@ from devtools.harness.parity import pin_maps
 from devtools.harness.processes import run
 from p2pfs import Client, errors
 from p2pfs.core.ipld.cid import CID
+from tests.cluster.trouble.disk_folders import await_state, configure
 from tests.cluster.trouble.disks import content
-from tests.cluster.trouble.test_disks import await_state, configure
 
 MIB = 1024 * 1024
 WAIT_S = 180

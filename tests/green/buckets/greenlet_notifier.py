@@ -20,7 +20,7 @@ from p2pfs.node.buckets import notifier
 from p2pfs.node.buckets.notifier import Notifier, prepare_senders
 from p2pfs.store.datadir import prepare_data_dir
 from p2pfs.store.meta import event_outbox
-from tests.unit.store.meta.test_event_outbox import Table, put, settings
+from tests.unit.store.meta.outbox_table import Table, put, settings
 
 T = TypeVar("T")
 

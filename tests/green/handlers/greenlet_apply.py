@@ -7,7 +7,7 @@ from p2pfs.core.buckets.read_only import claim_key
 from p2pfs.core.meta.ledger import Txn
 from p2pfs.core.protocol.declarations import Declaration
 from p2pfs.node.handlers.buckets.apply import _Planner
-from tests.green.greenlet_workers import new_node
+from tests.green.own_node import new_node
 
 
 def test_a_mirrored_bucket_keeps_its_settings_but_for_parity(tmp_path, request):

@@ -28,8 +28,8 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.node.conversion import convert_record
 from p2pfs.node.node import Node
 from p2pfs.store import age_clock
-from tests.green.greenlet_workers import until
-from tests.green.repair.greenlet_late_disks import start
+from tests.green.own_node import until
+from tests.green.repair.node_with_disks import start
 
 DATA = random.Random(0).randbytes(2 << 20)
 KEY = RowKey(OBJECT, "bkt", "late")

@@ -11,21 +11,12 @@ from types import SimpleNamespace
 import pytest
 
 from p2pfs import Client
-from p2pfs.config import load
 from p2pfs.node.conversion.map_renewal import renew_maps
 from p2pfs.node.node import Node
 from p2pfs.node.repair.lost_pins import DamagedPin
 from p2pfs.node.status.report import status_report
-from tests.green.greenlet_workers import until
-
-
-def start(folder: Path, disks: list[Path]) -> Node:
-    node = Node(load(None, [
-        f"node.data_dir={folder / 'data'}", "node.listen=127.0.0.1:0", "gateway.listen=", "s3.listen=",
-        "cluster.parity=2+2", f"storage.disks={','.join(map(str, disks))}", "storage.reserve_free=0",
-    ], {}))
-    node.start()
-    return node
+from tests.green.own_node import until
+from tests.green.repair.node_with_disks import start
 
 
 @pytest.fixture

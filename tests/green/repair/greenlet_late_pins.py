@@ -12,7 +12,7 @@ from devtools.harness.cluster import Cluster
 from p2pfs import Client, errors
 from p2pfs.config import load
 from p2pfs.node.node import Node
-from tests.green.greenlet_workers import until
+from tests.green.own_node import until
 
 
 def test_a_member_that_drains_before_the_pin_arrives_takes_no_block_with_it(tmp_path: Path) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any, cast
 
@@ -22,46 +21,8 @@ from p2pfs.node.repair.live_set import LiveSet, LiveSetUpdate
 from p2pfs.node.repair.mark import Marker
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.store.blocks.live_table import LiveTable
+from tests.green.repair.empty_roots import EmptyStore, FakeCatalog
 from tests.green.world import gc_roots_of
-
-
-class FakeCatalog:
-    """A fake local store and catalog that run jobs inline."""
-
-    def __init__(self) -> None:
-        self.catalog = self
-        self.live: list[Pin] = []
-        self.quarantined: Path | None = None
-        self.is_damaged = False
-
-    def run(self, job: Callable[..., Any], *args: Any) -> Any:
-        return job(*args)
-
-    def pins(self, after: Pin | None, limit: int) -> list[Pin]:
-        return [] if after else self.live
-
-    def removed_since(self, ms: int, after: Pin | None, limit: int) -> list[Pin]:
-        return []
-
-    def check(self) -> None:
-        if self.is_damaged:
-            self.quarantined, self.is_damaged = Path("quarantine/catalog.sqlite.1"), False
-
-
-class EmptyStore:
-    """A fake local store and fetcher that have no blocks."""
-
-    def __init__(self) -> None:
-        self.store = self
-
-    def run(self, job: Callable[..., Any], *args: Any) -> Any:
-        return job(*args)
-
-    def read(self, block: bytes, view: memoryview) -> int:
-        raise errors.NotFound("not here")
-
-    def branch(self, cid: CID) -> bytes:
-        raise errors.NotFound("nowhere")
 
 
 def pin(number: int) -> Pin:

@@ -21,7 +21,7 @@ from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.live_set import LiveSet
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.store.meta.ledger_writer import Ledger
-from tests.green.repair.greenlet_live_set import EmptyStore, FakeCatalog
+from tests.green.repair.empty_roots import EmptyStore, FakeCatalog
 
 NEVER_MS = 2**62
 

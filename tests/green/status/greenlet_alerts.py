@@ -13,7 +13,7 @@ from p2pfs.net import webhook_client
 from p2pfs.node.alerts import delivery, worker
 from p2pfs.node.node import Node
 from p2pfs.store.meta.catalog import Catalog
-from tests.green.greenlet_workers import until
+from tests.green.own_node import until
 
 
 @contextlib.contextmanager

@@ -29,7 +29,7 @@ from p2pfs.node.transfer.chunking import add_stream
 from p2pfs.node.transfer.intake import BytesSource
 from p2pfs.node.transfer.leaf_ingest import FileIngest
 from p2pfs.pacing.spool import SpoolLimits
-from tests.green.stripes.greenlet_coded_ingest import LEAF_BYTES, Site, cid_of
+from tests.green.stripes.ingest_site import LEAF_BYTES, Site, cid_of
 from tests.green.trickle import Trickle
 from tests.green.world import MIB
 

@@ -18,56 +18,16 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import Placement
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.repair.block_decisions import LiveBlock
-from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.repair.mark import Marker
 from p2pfs.node.repair.parity_check import ParityCheck
 from p2pfs.node.stripes import block_exchange, reader
-from p2pfs.node.stripes.coded_ingest import CodedIngest
 from p2pfs.node.stripes.converting_ingest import ConvertingIngest
-from p2pfs.node.transfer.reader import Reader
 from p2pfs.store.blocks.direct_io import new_buffer
 from p2pfs.store.blocks.live_table import by_block
 from p2pfs.store.datadir import WITH_PARITY, has_feature
-from tests.green.world import ScriptedCluster
-
-POLICY = Redundancy(4, 2)
-LEAF_BYTES = 70_000
-
-
-class Site(ScriptedCluster):
-    def __init__(self, folder: Path, size: int) -> None:
-        super().__init__(size)
-        self.stripes = self.stripe_store(folder)
-
-    def ingest(self, policy: Redundancy = POLICY, renew_s: float = 600.0) -> CodedIngest:
-        return CodedIngest(
-            self.stripes, policy, 2, True, local=self.local, replicator=self.replicator, buffers=self.buffers,
-            profile=profile(), replicas=3, quorum=lambda: 2, renew_s=lambda: renew_s,
-        )
-
-    def store(self, leaves: list[bytes]) -> CodedIngest:
-        with closing(self.ingest()) as ingest:
-            for data in leaves:
-                ingest.spawn("leaf", ingest.add_block, cid_of(data), memoryview(data))
-            ingest.renew(lambda cid: None)
-        return ingest
-
-    def stream(self, leaves: list[bytes]) -> list[bytes]:
-        with closing(Reader(self.local, self.fetcher, self.buffers, self.paced)) as streams:
-            return [bytes(block) for _, block in streams.in_order(map(cid_of, leaves))]
-
-    def stripes_of(self, ingest: CodedIngest) -> list[Stripe]:
-        blocks = stripe_map.walk(self.fetcher.branch, [ingest.coding.map] if ingest.coding.map else [])
-        return [stripe for _, content in blocks for stripe in content.stripes]
-
-    def holders(self, block: bytes) -> list[str]:
-        return ["me"] * self.local.store.has(block) + [id for id, it in self.peers.items() if block in it.blocks]
-
-
-def cid_of(data: bytes) -> CID:
-    return CID(RAW, multihash(SHA2_256, data))
+from tests.green.stripes.ingest_site import LEAF_BYTES, POLICY, Site, cid_of
 
 
 def new_leaves(count: int, seed: int = 0) -> list[bytes]:

@@ -18,7 +18,7 @@ from p2pfs.core.repair.block_decisions import CodedBlocks
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.store import age_clock
-from tests.green.repair.greenlet_incremental_audit import Site
+from tests.green.repair.audit_site import Site
 
 POLICY = Redundancy(2, 1)
 

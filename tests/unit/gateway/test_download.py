@@ -9,7 +9,7 @@ from werkzeug.wrappers import Request
 
 from p2pfs.gateway.files.download import file_response
 from p2pfs.gateway.files.file_rows import FileRow
-from tests.unit.gateway.test_share_zip import ONE
+from tests.unit.gateway.zip_entries import ONE
 
 
 @pytest.mark.parametrize(("ranges", "is_download", "status", "encoding"), [

@@ -18,8 +18,8 @@ from p2pfs.gateway.http.streaming import CompositeBody
 from p2pfs.gateway.share import folder_walk, zip_download
 from p2pfs.gateway.share.folder_walk import Found
 from p2pfs.gateway.share.zip_format import MAX_32
+from tests.unit.gateway.zip_entries import ONE
 
-ONE = CID.parse("QmUNLLsPACCz1vLxQVkXqqLX5R1X345qqfHbsf67hvA3Nn")
 OTHER = CID.parse("QmbFMke1KXqnYyBBWxB74N4c5SBnJMVAiMNRcGu6x1AwQH")
 ZEROS = bytes(1 << 20)
 

@@ -6,8 +6,7 @@ import _socket
 import os
 import socket
 import threading
-from collections.abc import Callable, Iterator
-from typing import Any
+from collections.abc import Iterator
 
 import pytest
 
@@ -15,31 +14,7 @@ from p2pfs import errors
 from p2pfs.net import dns
 from p2pfs.net.client_connection import _connect_tcp
 from tests.sockets import Task
-
-WAIT_S = 60.0
-KNOWN = {"one": ["127.0.0.1"], "two": ["127.0.0.2", "127.0.0.1"]}
-
-
-class FakeResolver:
-    """Knows some names, and hangs for all others until `release`."""
-
-    def __init__(self) -> None:
-        self.queried: list[str] = []
-        self._getaddrinfo: Callable[..., Any] = _socket.getaddrinfo
-        self._released = threading.Event()
-
-    def __call__(self, host: Any, port: Any, family: int = 0, kind: int = 0, proto: int = 0, flags: int = 0) -> Any:
-        host = host if isinstance(host, str) else host.decode()
-        if flags & socket.AI_NUMERICHOST or host[0].isdigit():
-            return self._getaddrinfo(host, port, family, kind, proto, flags)
-        self.queried.append(host)
-        if host not in KNOWN:
-            self._released.wait(WAIT_S)
-            raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
-        return [row for known in KNOWN[host] for row in self._getaddrinfo(known, port, family, kind, proto, flags)]
-
-    def release(self) -> None:
-        self._released.set()
+from tests.unit.net.fake_resolver import WAIT_S, FakeResolver
 
 
 @pytest.fixture

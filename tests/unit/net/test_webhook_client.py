@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from devtools.harness.webhook import receiving
 from p2pfs import errors
 from p2pfs.net.webhook_client import WebhookClient, tls_context
-from tests.unit.net.test_dns import FakeResolver
+from tests.unit.net.fake_resolver import FakeResolver
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
 CHUNKED = b"HTTP/1.1 202 OK\r\nTransfer-Encoding: chunked\r\n\r\n"

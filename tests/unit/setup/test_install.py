@@ -13,14 +13,9 @@ import pytest
 
 from p2pfs import daemon, errors
 from p2pfs.setup import command, install, system_files
+from tests.unit.setup.shared_files import SHARED
 
 PROGRAMS = Path("/opt/p2pfs/bin")
-SHARED = (
-    "bash-completion/completions/p2pfs-cli", "bash-completion/completions/p2pfs-node",
-    "fish/vendor_completions.d/p2pfs-cli.fish", "fish/vendor_completions.d/p2pfs-node.fish",
-    "man/man1/p2pfs-cli.1", "man/man1/p2pfs-node.1", "man/man5/client.ini.5", "man/man5/node.ini.5",
-    "zsh/site-functions/_p2pfs",
-)
 
 
 @pytest.fixture

@@ -26,7 +26,7 @@ from p2pfs import Client, errors
 from p2pfs.store.disks.metadata_copy import read_entry, read_manifests
 from tests.cluster.trouble.damage.faults import KINDS, damage
 from tests.cluster.trouble.damage.template import STOPS, WAIT_S, Template, is_copied
-from tests.cluster.trouble.test_lost_data_dir import command, lose_data_dir
+from tests.cluster.trouble.lost_data_dir import command, lose_data_dir
 
 SCOPES = ("lone", "one-of-three", "all-three")
 DISK_SCOPES = ("one-disk", "all-disks")

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from dataclasses import replace
 from itertools import count
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 from hypothesis import example, given
@@ -15,80 +13,17 @@ from hypothesis import strategies as st
 
 from p2pfs import errors
 from p2pfs.core.buckets.names import is_bucket_name, split_name
-from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION, Object, bucket_of
+from p2pfs.core.buckets.rows import BUCKET, OBJECT, Object, bucket_of
 from p2pfs.core.buckets.transactions import KeyState, delete, put
 from p2pfs.core.features import Feature
-from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, prefix_end
+from p2pfs.core.meta.ledger import RowKey, prefix_end
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.preconditions import DeleteConditions
-from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.s3_formats.error_codes import S3Error
+from tests.unit.core.buckets.fake_ledger import NAME, FakeLedger
 from tests.unit.gateway.fake_node import node_with
 
-NAME = "b-1"
 KEYS = ["a", "a/b"]
-
-
-class FakeLedger(LedgerClient):
-    """An in-memory ledger with the interface that the gateway uses."""
-
-    def __init__(self) -> None:
-        self.table: dict[RowKey, Row] = {}
-        self.rows_read = 0
-        """Number of rows returned by scans."""
-        self._seqs = count(1)
-        self.rival: Callable[[], object] | None = None
-        """A concurrent operation to run before the next change."""
-        self.early_rival: Callable[[], object] | None = None
-        """A concurrent operation to run before the next lookup of an older version."""
-
-    def stamp_ms(self) -> int:
-        return 1000
-
-    def rows(self, allow_stale: bool = False, **query: Any) -> dict[str, Any]:
-        if "places" in query:
-            if self.early_rival is not None and query["places"][-1][0] == VERSION:
-                rival, self.early_rival = self.early_rival, None
-                rival()
-            return {"places": [self._wire(self.table.get(RowKey(*row_key))) for row_key in query["places"]]}
-        if "after" not in query:
-            return {}
-        after = [row.to_wire() for row in self.after(RowKey(*query["after"]), query.get("until"))][: query["limit"]]
-        self.rows_read += len(after)
-        return {"rows": after}
-
-    @staticmethod
-    def _wire(row: Row | None) -> list[Any] | None:
-        return None if row is None else row.to_wire()
-
-    def after(self, row_key: RowKey, until: str | None = None) -> list[Row]:
-        return [
-            self.table[it] for it in sorted(self.table) if it[:2] == row_key[:2] and it > row_key
-            and (until is None or it.key < until)
-        ]
-
-    def change(self, change: Txn) -> int | RowKey:
-        rival, self.rival = self.rival, None
-        if rival is not None:
-            rival()
-        for row_key, seq in change.seen:
-            actual = self.table[row_key].seq if row_key in self.table else ABSENT
-            if actual != seq and not (seq == -1 and actual):
-                assert rival is not None
-                return row_key
-        self.write(change.rows)
-        return 1
-
-    def write(self, changed: Any) -> None:
-        seq = next(self._seqs)
-        for row_key, value in changed:
-            self.table.pop(row_key, None)
-            if value is not None:
-                self.table[row_key] = Row(row_key, seq, value)
-
-    @property
-    def values(self) -> dict[RowKey, Any]:
-        return {row_key: json.loads(row.value or "") for row_key, row in self.table.items()}
 
 
 @given(st.lists(st.one_of(

@@ -2,35 +2,16 @@
 
 from __future__ import annotations
 
-import json
-
-import cbor2
 import pytest
 
 from p2pfs import errors
 from p2pfs.core.ipld import dag, dag_cbor_json
-from p2pfs.core.ipld.balanced import Block
-from p2pfs.core.ipld.cid import CBOR, CID, DAG_CBOR, DAG_JSON, JSON
-from p2pfs.core.ipld.multihash import SHA2_256, SHA2_512, multihash
+from p2pfs.core.ipld.cid import CBOR, DAG_CBOR, DAG_JSON, JSON
+from p2pfs.core.ipld.multihash import SHA2_512
 from tests.unit.core.dags import BlockDict, node, raw
+from tests.unit.core.ipld.linked_blocks import block, dag_cbor, dag_json, link
 
 LEAF = raw(b"leaf")
-
-
-def block(codec: int, data: bytes, hash_code: int = SHA2_256) -> Block:
-    return Block(CID(codec, multihash(hash_code, data)), data)
-
-
-def dag_cbor(value: object) -> Block:
-    return block(DAG_CBOR, cbor2.dumps(value))
-
-
-def link(cid: CID) -> cbor2.CBORTag:
-    return cbor2.CBORTag(42, b"\0" + cid.encode())
-
-
-def dag_json(value: object) -> Block:
-    return block(DAG_JSON, json.dumps(value).encode())
 
 
 def test_walk_and_resolve_through_documents() -> None:

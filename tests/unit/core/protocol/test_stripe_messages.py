@@ -6,7 +6,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.protocol import block_batch, stripe_messages
-from tests.unit.core.meta.test_pins import cid
+from tests.unit.core.meta.sample_pins import cid
 
 
 @pytest.mark.parametrize("count", [0, 1, 11])

@@ -16,7 +16,7 @@ from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.stripe_map import MapBlock, MapBuilder
-from tests.unit.core.meta.test_pins import cid
+from tests.unit.core.meta.sample_pins import cid
 from tests.unit.core.stripes.layouts import stripe_of
 
 A, B, C, P = ({"/": str(cid(number))} for number in range(4))

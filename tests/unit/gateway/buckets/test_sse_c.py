@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import base64
-import hashlib
 import random
 from collections.abc import Iterator
 from typing import Any, cast
@@ -15,22 +13,14 @@ from hypothesis import strategies as st
 from p2pfs import errors
 from p2pfs.core.buckets.rows import Object
 from p2pfs.core.ipld.cid import CID
-from p2pfs.crypt.segments import HEADER_BYTES, TAG_BYTES, ciphertext_size
+from p2pfs.crypt.segments import ciphertext_size
 from p2pfs.gateway.buckets import encrypted_content, sse, sse_c
 from p2pfs.gateway.common.node_api.uploads import ObjectContent
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.s3_formats.error_codes import S3Error
+from tests.unit.gateway.buckets.sse_c_headers import FULL, MIB, headers
 
-MIB = 1024 * 1024
 ANY = CID.parse("bafkqaaa")
-FULL = MIB - HEADER_BYTES - TAG_BYTES
-"""The plaintext capacity of the first segment, in bytes."""
-
-
-def headers(secret: bytes, **other: str) -> dict[str, str]:
-    md5 = base64.b64encode(hashlib.md5(secret).digest()).decode()
-    values = {"algorithm": "AES256", "key": base64.b64encode(secret).decode(), "key-md5": md5, **other}
-    return {sse_c.HEADER_PREFIX + name.replace("_", "-"): value for name, value in values.items()}
 
 
 def make_key(byte: bytes) -> sse_c.CustomerKey:

@@ -14,7 +14,7 @@ from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.s3.handlers import object_lock
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.s3_formats.error_codes import S3Error
-from tests.unit.core.buckets.test_transactions import NAME, FakeLedger
+from tests.unit.core.buckets.fake_ledger import NAME, FakeLedger
 from tests.unit.gateway.fake_node import node_with
 
 LATER = {"later": {"a": 1}, "is_later": False}

@@ -21,7 +21,7 @@ from p2pfs.node.mirror import expiry, promotion
 from p2pfs.node.mirror.copy import Copy
 from p2pfs.store.datadir import prepare_data_dir
 from p2pfs.store.meta.ledger_reserve import RESERVE_BYTES
-from tests.unit.store.meta.test_event_outbox import Table, delete, put
+from tests.unit.store.meta.outbox_table import Table, delete, put
 
 BUCKET = Row(bucket_row_key("b"), 0, '{"at":1}')
 

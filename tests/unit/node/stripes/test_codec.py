@@ -16,11 +16,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes import reed_solomon
-from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.stripes import codec, isal
+from tests.unit.node.stripes.encoding import encode
 from tests.vectors import reed_solomon as reference
 
 CASES = json.loads(Path(reference.__file__).with_suffix(".json").read_text())
@@ -30,16 +29,6 @@ CASES = json.loads(Path(reference.__file__).with_suffix(".json").read_text())
 def _implementation(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     if request.param == "portable":
         monkeypatch.setattr(codec, "fastest_multiply_add", lambda: reed_solomon.multiply_add)
-
-
-def encode(policy: Redundancy, leaves: list[bytes]) -> tuple[Stripe, list[bytes]]:
-    """Return the stripe and its blocks. The leaves are added in any order."""
-    accumulator = codec.ParityAccumulator(policy)
-    for position in random.Random(len(leaves)).sample(range(len(leaves)), len(leaves)):
-        accumulator.add(position, memoryview(leaves[position]))
-    blocks = [*leaves, *map(bytes, accumulator.blocks())]
-    accumulator.recycle()  # so that later stripes get used buffers
-    return Stripe(policy, tuple(multihash(SHA2_256, it) for it in blocks), tuple(map(len, leaves))), blocks
 
 
 @pytest.mark.usefixtures("_implementation")

@@ -21,8 +21,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.hlc import stamp_of
 from p2pfs.core.meta.pins import Pin, partition_of, record_digest, supersedes
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY, SYNCED_PREFIX, Catalog
@@ -30,15 +29,7 @@ from p2pfs.store.meta.catalog_dump import CatalogJournal, read_snapshot, write_s
 from p2pfs.store.meta.catalog_reader import COLUMNS
 from p2pfs.store.meta.catalog_reserve import RESERVE_BYTES, RESERVE_PAGES
 from p2pfs.store.meta.catalog_schema import quarantine
-
-
-def cid(number: int) -> CID:
-    return CID(RAW if number % 2 else DAG_PB, multihash(SHA2_256, b"%d" % number))
-
-
-def pin(number: int, name: str = "", stamp: int = 1, **fields: object) -> Pin:
-    made = Pin(cid(number), name, 10, f"{number:064x}", 3, 1, 1_790_000_000, stamp, "node")
-    return made._replace(**fields)  # type: ignore[arg-type]
+from tests.unit.store.meta.catalog_records import all_lines, all_records, cid, delete_database, pin
 
 
 @pytest.fixture
@@ -58,10 +49,6 @@ def expected_digests(pins: list[Pin]) -> int:
     for record in pins:
         total ^= record_digest(record)
     return total
-
-
-def all_records(catalog: Catalog) -> list[Pin]:
-    return [record for number in range(256) for record in catalog.bucket(number)]
 
 
 def test_merge_returns_what_changed_and_keeps_the_newest(catalog: Catalog) -> None:
@@ -462,18 +449,6 @@ def readable_lines(journal: Path) -> list[Pin]:
     pins = list(read_snapshot(journal, problems.append))
     assert len(problems) == 1 and "could not be added" in problems[0]
     return pins
-
-
-def delete_database(path: Path) -> None:
-    for part in path.parent.glob(path.name + "*"):
-        part.unlink()
-
-
-def all_lines(journal: Path) -> list[Pin]:
-    problems: list[str] = []
-    found = list(read_snapshot(journal, problems.append))
-    assert problems == []
-    return found
 
 
 def test_differences_of_partition(path: Path, journal: Path) -> None:

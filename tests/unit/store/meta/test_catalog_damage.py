@@ -16,7 +16,7 @@ from p2pfs.core.meta.hlc import stamp_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.store.meta.catalog import ACCEPT_LOSS, INCOMPLETE_KEY, SYNCED_PREFIX, Catalog
 from p2pfs.store.meta.catalog_dump import read_snapshot
-from tests.unit.store.meta.test_catalog import all_lines, all_records, delete_database, pin
+from tests.unit.store.meta.catalog_records import all_lines, all_records, delete_database, pin
 
 PINS = [
     *(pin(number, f"name-{number % 5}", stamp_of(1000 + number), removed=not number % 4) for number in range(10)),
