@@ -7,7 +7,7 @@ import re
 from devtools.harness.cluster import ROOT
 
 TESTED_ELSEWHERE = ("CONTAINERS", "MIRROR")
-"""By the step `image` of `make check`, and by tests/cluster/test_documents.py."""
+"""By the step `image` of `make check`, and by tests/cluster/operations/test_documents.py."""
 PAGES = (*(it.stem for it in (ROOT / "docs").glob("*.md") if it.stem not in TESTED_ELSEWHERE),
          *(f"internals/{it}" for it in ("API", "CIPHERS", "GATEWAY", "STORE")))
 FENCE = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)

@@ -19,9 +19,10 @@ from p2pfs.core.buckets.rows import OBJECT
 from p2pfs.core.features import Feature, lacking
 from p2pfs.core.meta.ledger import RowKey
 from tests.cluster import buckets
-from tests.cluster.sse_requests import MARK, MIB, SSE_C, SSE_S3, begin, complete, marked
+from tests.cluster.encryption.sse_requests import MARK, SSE_C, SSE_S3, begin, complete, marked
 from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import WAIT_S, MixedCluster, s3, use
+from tests.unit.gateway.buckets.sse_c_headers import MIB
 
 RELEASE = "5897b279"
 FIRST = marked(5 * MIB)

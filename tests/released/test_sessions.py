@@ -11,8 +11,8 @@ from devtools.harness.cluster import free_port
 from devtools.harness.s3 import make_key, send
 from devtools.harness.sessions import Caller, policy, statement
 from p2pfs.gateway.common.node_client import NodeClient
-from tests.cluster.login_requests import FORM
-from tests.cluster.user_ids import user_id
+from tests.cluster.access.login_requests import FORM
+from tests.cluster.access.user_ids import user_id
 from tests.identity_provider import providing
 from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import MixedCluster, s3, use

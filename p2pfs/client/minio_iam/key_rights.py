@@ -1,7 +1,7 @@
 """Finds the greatest role, buckets and prefix with which a key can do nothing that its MinIO policies forbade.
 
 The tables say what MinIO requires for the requests that each role permits (`gateway/s3/operations.py` and
-`gateway/s3/auth/key_limits.py`). `tests/cluster/test_key_import_minio.py` compares the two servers.
+`gateway/s3/auth/key_limits.py`). `tests/cluster/access/test_key_import_minio.py` compares the two servers.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 from devtools.harness.cluster import free_port, short_path
 from devtools.harness.s3 import send
 from p2pfs.config import load
-from tests.cluster.login_requests import BROWSER, FORM, jar
+from tests.cluster.access.login_requests import BROWSER, FORM, jar
 from tests.cluster.trouble.kit_machine import Machine
 
 

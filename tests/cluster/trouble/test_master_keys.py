@@ -13,7 +13,7 @@ from p2pfs import Client
 from p2pfs.core.master_keys import key_text, registry
 from p2pfs.core.meta.ledger import RowKey, value_of
 from tests.cluster.buckets import boto, change, read, rows, serving
-from tests.cluster.kms_commands import SSE, WAIT_S, kms, lose_keys, saved, states
+from tests.cluster.encryption.kms_commands import SSE, WAIT_S, kms, lose_keys, saved, states
 from tests.sockets import issue_tls_files
 
 

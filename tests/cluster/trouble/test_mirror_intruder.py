@@ -17,7 +17,7 @@ from devtools.harness.s3 import SECRET, S3Client
 from p2pfs import errors
 from p2pfs.core.meta.ledger import MIN_VERSION, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
-from tests.cluster.http_client import http_request
+from tests.cluster.http.http_client import http_request
 from tests.cluster.trouble.intruder import FAR, RETENTION, SETTINGS, TAGS, Intruder, lifecycle, open_policy
 
 DAY_MS = 24 * 3600 * 1000

@@ -1,0 +1,227 @@
+"""Tests `get LINK` against a real node, through a proxy that damages, cuts and replaces responses."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import itertools
+import os
+import random
+import threading
+from collections.abc import Callable, Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+
+from devtools.harness.cluster import CLI, Node, run
+from p2pfs import Client, errors
+from p2pfs.client.share import listing, remote
+from p2pfs.core.file_selection import SkippedEntry
+from p2pfs.core.ipld import car, dagpb
+from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
+from p2pfs.core.protocol.share_transfer import PIECE_BYTES, Entry, Head, encode_head
+from p2pfs.gateway.files.cursors import encode_cursor
+from p2pfs.gateway.share.folder_listing import ROWS_PER_PAGE
+from tests.cluster import buckets
+from tests.cluster.http.http_client import http_request
+from tests.cluster.http.share_fixtures import ODD, put
+
+BIG = random.Random(1).randbytes(3 * PIECE_BYTES + 5)
+FILES = {"big": BIG, "empty": b"", f"sub/{ODD}": b"odd"}
+
+
+class Proxy(ThreadingHTTPServer):
+    origin = ""
+    connections = sent = 0
+    is_old = False
+    alter: Callable[[bytes], bytes] = bytes
+
+    def to(self, url: str) -> str:
+        self.origin = url.partition("/share/")[0]
+        return url.replace(self.origin, f"http://127.0.0.1:{self.server_port}")
+
+
+class Forwarder(BaseHTTPRequestHandler):
+    server: Proxy
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
+    def handle(self) -> None:
+        self.server.connections += 1
+        with contextlib.suppress(ConnectionError):
+            super().handle()
+
+    def do_GET(self) -> None:
+        response = http_request(self.server.origin + (self.path.partition("?")[0] if self.server.is_old else self.path))
+        body = self.server.alter(response.body)
+        self.server.sent += len(body)
+        self.close_connection = len(body) < len(response.body)
+        self.send_response_only(response.status)
+        self.send_header("Content-Type", response.headers["Content-Type"])
+        self.send_header("Content-Length", str(max(len(body), len(response.body))))
+        self.end_headers()
+        self.wfile.write(body)
+
+
+@pytest.fixture
+def proxy(monkeypatch: pytest.MonkeyPatch) -> Iterator[Proxy]:
+    monkeypatch.setattr(remote, "RETRY_PAUSES_S", (0.0,))
+    with Proxy(("127.0.0.1", 0), Forwarder) as proxy:
+        threading.Thread(target=proxy.serve_forever, args=(0.01,), daemon=True).start()
+        yield proxy
+        proxy.shutdown()
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    folder = tmp_path_factory.mktemp("share")
+    with buckets.serving(folder, gateway__listen="127.0.0.1:0") as cluster, Client(cluster[0].control) as client:
+        s3 = buckets.boto(cluster[0])
+        s3.create_bucket(Bucket="bucket")
+        (folder / "tree/pub/sub").mkdir(parents=True)
+        for name, data in FILES.items():
+            (folder / "tree/pub" / name).write_bytes(data)
+            os.utime(folder / "tree/pub" / name, (1000, 1000))
+            put(client, f"names/pub/{name}", data)
+            s3.put_object(Bucket="bucket", Key=f"pub/{name}", Body=data, ServerSideEncryption="AES256")
+        for key in ("../up", "/abs", "a", "a/b", "marker/", "\x1b[2J//x"):
+            s3.put_object(Bucket="bucket", Key=f"odd/{key}", Body=b"")
+        client.store(folder / "tree", preserve=True)
+        yield cluster[0]
+
+
+@pytest.fixture
+def client(node: Node) -> Iterator[Client]:
+    with Client(node.control, timeout_s=60) as client:
+        yield client
+
+
+def files_in(folder: Path) -> dict[str, bytes]:
+    return {str(it.relative_to(folder)): it.read_bytes() for it in folder.rglob("*") if it.is_file()}
+
+
+def flip(body: bytes) -> bytes:
+    return body[:-1] + bytes([body[-1] ^ 1])
+
+
+@pytest.mark.parametrize("root", ["tree", "names", "s3://bucket"])
+def test_folders_files_and_ranges(client: Client, proxy: Proxy, tmp_path: Path, root: str) -> None:
+    url, visitor = client.share(f"{root}/pub").url, Client(tmp_path / "no-node")
+    assert files_in(visitor.get(proxy.to(url), tmp_path)) == FILES
+    assert (os.listdir(tmp_path), proxy.connections) == (["pub"], 1)
+    modified = (tmp_path / "pub/big").stat().st_mtime
+    assert modified == 1000 if root == "tree" else modified.is_integer()
+    assert files_in(visitor.get(url + "sub", tmp_path)) == {ODD: b"odd"}
+    assert visitor.get(client.share(f"{root}/pub/sub/{ODD}").url, tmp_path) == tmp_path / ODD
+    assert (tmp_path / ODD).stat().st_mtime == (tmp_path / "pub/sub" / ODD).stat().st_mtime
+    assert b"".join(visitor.read(url + "big", 7, PIECE_BYTES + 1)) == BIG[7 : PIECE_BYTES + 8]
+    seen = http_request(url + "?transfer").body + http_request(f"{url}big?transfer&have={len(BIG)}").body
+    for hidden in (b"bafk", b"bafy", root.encode(), hashlib.sha256(BIG[:PIECE_BYTES]).digest()):
+        assert hidden not in seen
+
+
+def test_damage_and_cuts_are_retried(client: Client, proxy: Proxy, tmp_path: Path) -> None:
+    url, turns = proxy.to(client.share("tree/pub").url), itertools.cycle([True, False])
+    proxy.alter = lambda body: flip(body) if next(turns) else body
+    assert files_in(client.get(url, tmp_path / "damaged")) == FILES
+    proxy.alter = lambda body: body[: PIECE_BYTES + 1000]
+    assert files_in(client.get(url, tmp_path / "cut")) == FILES
+    proxy.alter = lambda body: body.replace(b"empty", b"emptx")
+    with pytest.raises(errors.Corrupt):
+        client.get(url, tmp_path)
+
+
+def test_outages(client: Client, proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
+    url, lengths = proxy.to(client.share("tree/pub/big").url), iter([PIECE_BYTES + 1000, 0, 0, 0, None])
+    proxy.alter = lambda body: body[: next(lengths, 0)]
+    assert b"".join(client.read(url)) == BIG
+    monkeypatch.setattr(remote, "OUTAGE_S", 0.1)
+    with pytest.raises(errors.Unreachable):
+        list(client.read(url))
+
+
+@pytest.mark.parametrize("event", ["nothing", "damaged", "changed"])
+def test_resuming_keeps_only_what_is_right(client: Client, proxy: Proxy, tmp_path: Path, event: str) -> None:
+    put(client, f"{event}/a/gone", b"gone")
+    put(client, f"{event}/big", data := BIG)
+    url = proxy.to(client.share(f"{event}/").url)
+    proxy.alter = lambda body: flip(body) if body.endswith(BIG[-5:]) else body
+    with pytest.raises(errors.Corrupt):
+        client.get(url, tmp_path)
+    assert not (tmp_path / event).exists()
+    client.remove(f"{event}/a/gone")
+    if event == "damaged":
+        next(tmp_path.rglob("big")).write_bytes(flip(BIG[:-5]))
+    elif event == "changed":
+        put(client, f"{event}/big", data := BIG[:PIECE_BYTES] + bytes(100))
+    proxy.alter, proxy.sent = bytes, 0
+    assert files_in(client.get(url, tmp_path)) == {"big": data}
+    assert proxy.sent < 2000 + PIECE_BYTES * (event == "damaged")
+    assert os.listdir(tmp_path) == [event]
+
+
+def test_versions_are_never_mixed(client: Client, proxy: Proxy) -> None:
+    put(client, "moving", BIG)
+    proxy.alter = lambda body: body[: PIECE_BYTES + 1000]
+    next(pieces := client.read(proxy.to(client.share("moving").url)))
+    put(client, "moving", flip(BIG))
+    with pytest.raises(errors.Refused, match="changed"):
+        list(pieces)
+
+
+def test_pages_and_a_directory_among_pins(client: Client, tmp_path: Path) -> None:
+    for number in range(ROWS_PER_PAGE):
+        (tmp_path / str(number)).symlink_to("z")
+    (tmp_path / "z").write_bytes(b"last")
+    client.store(tmp_path, name="mixed/dir")
+    put(client, "mixed/dir/pin", b"pin")
+    left_out: list[SkippedEntry] = []
+    target = client.get(client.share("mixed/").url, tmp_path, on_left_out=left_out.append)
+    assert (files_in(target), len(left_out)) == ({"dir/z": b"last", "dir/pin": b"pin"}, ROWS_PER_PAGE)
+
+
+def test_an_imported_directory_that_states_no_sizes(client: Client, tmp_path: Path) -> None:
+    leaf = CID(RAW, b"\x12\x20" + hashlib.sha256(b"data").digest())
+    block = dagpb.encode([(leaf.encode(), b"a", 0)], b"\x08\x01")
+    root = CID(DAG_PB, b"\x12\x20" + hashlib.sha256(block).digest())
+    frames = car.frame(root, block) + block + car.frame(leaf, b"data") + b"data"
+    (tmp_path / "car").write_bytes(car.header([root]) + frames)
+    client.import_car(tmp_path / "car", name="imported")
+    assert files_in(client.get(client.share("imported").url, tmp_path)) == {"a": b"data"}
+
+
+def test_bad_servers(client: Client, proxy: Proxy, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(listing, "MAX_LISTING_BYTES", 5000)
+    url, numbers = proxy.to(client.share("tree/pub").url), itertools.count()
+    cases: dict[str, Callable[[bytes], bytes]] = {
+        "the limit is": lambda _: b"\xff" * 100,
+        "repeats": lambda _: encode_head(Head("a", next=encode_cursor("", "a"))),
+        "too many": lambda _: encode_head(Head("a", next=encode_cursor("", str(next(numbers))))),
+        "are needed": lambda _: encode_head(Head("a", 1 << 53)),
+        "no safe path": lambda _: encode_head(Head("../a", entries=(Entry("../../b/", "folder"),))),
+    }
+    for message, proxy.alter in cases.items():
+        with pytest.raises(errors.P2pfsError, match=message):
+            client.get(url, tmp_path)
+    assert os.listdir(tmp_path) == ["shared"]
+    proxy.is_old = True
+    with pytest.raises(errors.Unsupported, match="older"):
+        client.get(url, tmp_path)
+
+
+def test_command_line(client: Client, tmp_path: Path) -> None:
+    share = client.share("s3://bucket/odd/")
+
+    def check(code: int, text: str, *args: str) -> None:
+        done = run(CLI, f"--node={tmp_path}/no-node", "--json", *args, cwd=tmp_path, timeout=60)
+        assert (done.returncode, text in done.stderr) == (code, True), done.stderr
+        assert not any(it in done.stdout + done.stderr for it in (share.url[-33:-1], "\x1b"))
+
+    check(10, "4 left out", "get", share.url)
+    assert (files_in(tmp_path), (tmp_path / "odd/marker").is_dir()) == ({"odd/a/b": b""}, True)
+    check(2, "is a folder", "cat", share.url)
+    check(2, "cannot be updated", "get", "--update", share.url)
+    check(3, "expired", "get", share.url[:-2])
+    put(client, name := "http://127.0.0.1/share/notes", b"pin")
+    assert client.get(name, tmp_path).read_bytes() == b"pin"
