@@ -296,7 +296,7 @@ class RaftCluster:
             if self._raft_node.raft.voters:
                 self._wake.set()
                 return True
-        if set(silent).difference(it.name for it in cluster.dead_members() if ignores_dead):
+        if set(silent) - {it.name for it in (cluster.dead_members() if ignores_dead else ())}:
             raise errors.Unready(
                 f"this node does not know whether there are buckets, and {', '.join(silent)} cannot be asked; bring "
                 "back dead members, or `p2pfs-cli forget` those that are gone for good"

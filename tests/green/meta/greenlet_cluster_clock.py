@@ -40,6 +40,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> FakeTime:
     machine = FakeTime()
     monkeypatch.setattr(clock_module, "time", machine)
     monkeypatch.setattr(age_clock, "_earliest_boot_ns", 0)
+    monkeypatch.setattr(age_clock, "_floors", age_clock._floors)
     monkeypatch.setattr(age_clock, "_latest_boot_ns", None)
     return machine
 

@@ -93,6 +93,7 @@ def test_the_clocks_are_those_of_the_machine() -> None:
 
 def test_cluster_time_bounds_stamps(monkeypatch: pytest.MonkeyPatch) -> None:
     clocks = FakeClocks()
+    monkeypatch.setattr(age_clock, "_floors", age_clock._floors)
     for name, value in (("time", clocks), ("_earliest_boot_ns", 0), ("_latest_boot_ns", None)):
         monkeypatch.setattr(age_clock, name, value)
     age_clock.set_cluster_time(right := clocks.wall)
