@@ -89,6 +89,13 @@ class Faults:
             self._linger()
             self._linger()
 
+    def _isolate(self, machine: Machine) -> None:
+        """Like `_partition`, for one machine, and until it takes all others for dead."""
+        with self._taking(machine, "isolation"), self._cluster.partition([machine]):
+            until(lambda: not machine.services.cluster.live_peers(), f"{machine} is alone", PATIENCE_S)
+            gevent.sleep(3)
+            self._linger()
+
     def _wrong_clock(self, machine: Machine) -> None:
         if not machine.host.skew_s:
             machine.host.skew_s = self._rng.choice(SKEWS_S) * self._rng.choice([-1, 1])

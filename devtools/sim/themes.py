@@ -89,8 +89,8 @@ _ANY = _ONE_MACHINE | {Layout((2, 2), 2, 1): 2, Layout((2, 0, 1), 2, 1, size_byt
                        Layout((2, 2, 2), 4, 2): 1, Layout((0, 0, 0, 0), 2, 1): 1} | dict.fromkeys(_THREE, 2)
 _ACTIONS = {"store": 10, "remove": 4, "restore": 1, "put": 6, "put_in_parts": 2, "copy": 1, "delete": 3, "convert": 4,
             "read": 3, "collect": 1, "race": 6, "recode": 1, "overtake": 1}
-_FAULTS = {"wait": 2, "crash": 3, "restart": 1, "pause": 2, "partition": 3, "fill_disk": 3, "pull_disk": 3,
-           "hang_disk": 1, "wrong_clock": 1, "hurry": 1}
+_FAULTS = {"wait": 2, "crash": 3, "restart": 1, "pause": 2, "partition": 3, "isolate": 1, "fill_disk": 3,
+           "pull_disk": 3, "hang_disk": 1, "wrong_clock": 1, "hurry": 1}
 _CHANGES = {"add_disk": 2, "join": 3, "drain": 2, "lose_machine": 1, "drain_disk": 2, "lose_disk": 2}
 _RACY = (0.1, 3), (0.2, 1), (0.05, 8)
 
@@ -106,7 +106,8 @@ THEMES = (
     Theme("disks", _ONE_MACHINE, _ACTIONS, [(3, _FAULTS), (3, _CHANGES | {"join": 0})], 12, 1.5),
     Theme("members", dict.fromkeys(_THREE, 2) | {Layout((0, 0, 0, 0), 2, 1): 1},
           {"store": 5, "put": 1, "convert": 1, "remove": 1},
-          [(2, {"join": 2, "drain": 2, "lose_machine": 1}), (2, {"partition": 2, "crash": 1, "pause": 1})], 8, 1.5),
+          [(2, {"join": 2, "drain": 2, "lose_machine": 1}),
+           (2, {"isolate": 3, "partition": 2, "crash": 1, "pause": 1})], 8, 1.5),
     Theme("moves", {Layout((0, 0, 0), 2, 1): 2, Layout((0, 0, 0, 0), 2, 1): 1}, {"store": 1},
           [(1, {"join": 1}), (1, {"drain": 1}), (2, {"hurry": 1})], 3, 1, ((0, 0),), ("repair", "stripe-repair")),
     Theme("buckets", _THREE, {"race": 20, "put": 1, "put_in_parts": 1, "copy": 1, "delete": 1},
