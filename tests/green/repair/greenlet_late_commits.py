@@ -93,6 +93,7 @@ WRITES = {
 }
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("verb", WRITES)
 def test_the_horizon_stays_before_a_write_whose_commit_waits(site: SimpleNamespace, verb: str) -> None:
     gate = freeze_commits(site)
@@ -116,6 +117,7 @@ def test_it_stays_before_a_commit_that_may_still_be_applied(site: SimpleNamespac
     assert not may_drop(site, written_ns)
 
 
+@pytest.mark.trouble
 def test_it_stays_before_a_conversion_whose_record_waits(site: SimpleNamespace) -> None:
     reached, proceed, change = green.Event(), green.Event(), site.services.conversions.change
 
@@ -132,6 +134,7 @@ def test_it_stays_before_a_conversion_whose_record_waits(site: SimpleNamespace) 
     proceed.set()
 
 
+@pytest.mark.trouble
 def test_a_long_conversion_holds_it_only_since_its_last_renewal(
     site: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -181,6 +184,7 @@ def test_a_lease_runs_from_the_start_of_the_store_not_from_its_end(site: SimpleN
 def test_the_stripes_of_a_late_pin_are_checked_again(site: SimpleNamespace) -> None:
     services, stripes = site.services, []
     publish = services.replicated_catalog.publish
+    until(lambda: services.audit.has_compared)  # a rebuild waits for that, and the audit is going to be stopped
 
     def publish_late(pins, quorum):
         (renewal,) = (it for it in services.replicator._renewals if not it.is_closed)
@@ -216,6 +220,7 @@ def lapse(site: SimpleNamespace) -> None:
         it.active_at -= 60
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("lost", [1, 2, 4])
 def test_a_gateway_that_comes_back_late_has_its_content_confirmed(site: SimpleNamespace, lost: int) -> None:
     content, written_ns = upload(site.client), age_clock.now_ns()
@@ -235,6 +240,7 @@ def test_a_gateway_that_comes_back_late_has_its_content_confirmed(site: SimpleNa
     assert [len(it) >= 2 for it in copies] == [lost == 2] * 2
 
 
+@pytest.mark.trouble
 def test_with_a_frozen_leader(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, 2, cluster__parity="2+1", cluster__replicas="2")
     for it in cluster:
