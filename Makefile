@@ -27,11 +27,12 @@ venv: $(READY)  ## the environment in .venv, with all that the other targets nee
 demo: $(READY)  ## three nodes on this machine: store, kill one, get everything back
 	$(BIN)/python -m devtools.demo
 
-# Two for each of two cores: half of the tests wait for disks and timers.
+# More than the two cores: half of the tests with nodes wait for disks and timers.
 WORKERS = 4
 ROOM_GIB = 3
 PYTEST = $(BIN)/pytest -q --numprocesses=$(WORKERS) --dist=worksteal $(ARGS)
 FAST = -m 'not slow and not trouble'
+test: WORKERS = 3
 test: $(READY)  ## lint and the fast tests: first those on greenlets, then the others
 	@test "$$(df -Pk "$${TMPDIR:-/tmp}" | awk 'NR == 2 {print int($$4 / 1048576)}')" -ge $(ROOM_GIB) || { \
 		echo "less than $(ROOM_GIB) GiB are free in $${TMPDIR:-/tmp} for the disks of the tests: make room, or set TMPDIR" >&2; exit 1; }
@@ -40,11 +41,12 @@ test: $(READY)  ## lint and the fast tests: first those on greenlets, then the o
 	$(MAKE) --no-print-directory lint & \
 	test -d tests/__pycache__ || $(BIN)/pytest -q --collect-only >/dev/null; \
 	$(PYTEST) $(FAST) --greenlets; failed=$$?; wait $$! && exit $$failed
-	$(PYTEST) $(FAST) --ignore=tests/cluster/trouble
+	$(PYTEST) $(FAST)
 
-test-trouble: $(READY)  ## real nodes that fail, fill up, are attacked and heal; released versions and rolling upgrades
+test-trouble: $(READY)  ## the other tests of CI: real and simulated nodes, failing disks, released versions
 	@test "$$(git rev-parse --is-shallow-repository)" = false || { \
 		echo "the released versions are in git's history: use a full clone, or git fetch --unshallow" >&2; exit 1; }
+	$(PYTEST) -m 'trouble and not slow' --greenlets
 	$(PYTEST) -m 'released or (trouble and not slow)'
 
 # ARGS: make check ARGS='kills manual'; --help lists the steps

@@ -40,7 +40,7 @@ def lowest(arguments: list[str]) -> int:
         "lowest", *(line.replace(">=", "==") for line in read_requirements() + read_requirements("test"))
     )
     subprocess.run([python, "-m", "pip", "--disable-pip-version-check", "list"], check=True)
-    command = [python, "-m", "pytest", "-m", "not slow and not trouble", *arguments]
+    command = [python, "-m", "pytest", "-m", "not slow", *arguments]
     return subprocess.run(command, cwd=ROOT, check=False).returncode
 
 

@@ -37,6 +37,13 @@ sys.dont_write_bytecode = False
 os.environ["XDG_CACHE_HOME"] = tempfile.mkdtemp(prefix="p2pfs-tests-cache-")
 atexit.register(shutil.rmtree, os.environ["XDG_CACHE_HOME"], ignore_errors=True)
 
+HEAVY = "tests/cluster/", "tests/fault/", "tests/released/", "tests/sim/nodes/"
+"""These have whole nodes or real disks, and get the mark `trouble`."""
+SMOKE = (
+    "tests/cluster/files/test_store_and_get.py", "tests/cluster/http/test_http_api.py", "tests/cluster/s3/test_s3.py",
+    "tests/cluster/http/test_gateway.py", "tests/released/test_surface.py", "tests/sim/nodes/test_idle.py",
+)
+"""The files in them that `make test` runs."""
 MAX_BASETEMP_BYTES = 50
 """The longest base directory, in bytes, that leaves space for `/popen-gw0/NAME-OF-TEST/control.sock` within 107."""
 
@@ -65,11 +72,12 @@ def pytest_collection() -> Generator[None, object, object]:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark the tests of two directories, before `-m` selects."""
+    """Mark the tests of some directories, before `-m` selects."""
     for item in items:
-        for directory, mark in (("tests/cluster/trouble/", "trouble"), ("tests/released/", "released")):
-            if item.nodeid.startswith(directory):
-                item.add_marker(mark)
+        if item.nodeid.startswith("tests/released/"):
+            item.add_marker("released")
+        if item.nodeid.startswith(HEAVY) and not item.nodeid.startswith(SMOKE):
+            item.add_marker("trouble")
 
 
 @pytest.fixture

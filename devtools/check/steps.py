@@ -53,7 +53,7 @@ STEPS = (
     Step("minio", Needs(programs=["minio"]), [f"{PYTHON} devtools.differential"]),
     Step("lowest", CI, [
         f"{PYTHON} devtools.dependencies lowest {STRICT} --numprocesses=4 {tests}"
-        for tests in ("tests/unit tests/contract tests/wire tests/sim tests/fault", "--greenlets")
+        for tests in ("tests/unit tests/contract tests/wire tests/sim/test_*.py tests/fault", "--greenlets")
     ], takes_turns=True),
     Step("fuzz", Needs(extras=["fuzz"]), [f"{PYTHON} devtools.fuzz --minutes=10"], sample=[
         f"{PYTHON} devtools.fuzz --minutes=3",

@@ -160,7 +160,7 @@ EVENT_FIELDS = {
     "requestParameters.region": "MinIO's own.",
     "source.": "MinIO's own: the client's address again, and its User-Agent.",
 }
-"""The fields in which events may differ, by their prefix. tests/cluster/s3_tools/test_s3_events_minio.py compares the rest."""
+"""The fields in which events may differ, by their prefix. test_s3_events_minio.py compares the rest."""
 
 SESSIONS = (
     Known("STS, ", "status", "400 (ValidationError|InvalidAction|MalformedPolicyDocument|PackedPolicyTooLarge)",

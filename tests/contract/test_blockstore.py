@@ -62,6 +62,7 @@ def in_one_shard(count: int) -> list[tuple[bytes, memoryview]]:
     raise AssertionError
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("code", [SHA2_256, BLAKE3])
 @pytest.mark.parametrize("length", [0, 1, 4096, 1_000_001, MAX_BLOCK])
 def test_put_read_round_trip(store: BlockStore, code: int, length: int) -> None:
@@ -179,6 +180,7 @@ def test_discard_removes_unrenewed_block(store: BlockStore) -> None:
     assert not store.has(block) and store.usage() == (0, 0, True)
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("renew", [
     lambda store, block, data: store.has(block, renew=True),
     lambda store, block, data: store.put(block, data) is None,
@@ -208,6 +210,7 @@ def test_stat_returns_size_and_token(store: BlockStore) -> None:
     assert store.stat_block(block) is None
 
 
+@pytest.mark.trouble
 def test_discard_needs_current_token(store: BlockStore) -> None:
     for number in range(50):
         block, data = make_block(b"seen %d" % number)
@@ -346,6 +349,7 @@ def in_threads(count: int, run: Callable[[int], None]) -> None:
         raise failures[0]
 
 
+@pytest.mark.trouble
 def test_many_threads_put_one_block(store: BlockStore) -> None:
     def put_at_once(block: bytes, data: memoryview) -> list[int | None]:
         tokens: list[int | None] = []
@@ -390,6 +394,7 @@ def test_limits_hold_against_many_threads(open_store: OpenStore) -> None:
     assert store.usage() == store.recount()
 
 
+@pytest.mark.trouble
 def test_successful_renewal_prevents_concurrent_discard(store: BlockStore) -> None:
     """One thread puts and discards a block while others renew it. If `has` returned True, the block must remain."""
     block, data = make_block(b"contended" * 100)
@@ -410,6 +415,7 @@ def test_successful_renewal_prevents_concurrent_discard(store: BlockStore) -> No
         store.delete(block)
 
 
+@pytest.mark.trouble
 def test_recount_is_exact_under_concurrent_changes(store: BlockStore) -> None:
     done = threading.Event()
 
@@ -534,10 +540,12 @@ class MemoryModel(Model):
         self.store = MemoryStore()
 
 
+@pytest.mark.trouble
 def test_memory_against_a_dict() -> None:
     run_state_machine_as_test(MemoryModel, settings=settings(max_examples=50))
 
 
+@pytest.mark.trouble
 def test_disk_against_a_dict(tmp_path: Path) -> None:
     class DiskModel(Model):
         @initialize()

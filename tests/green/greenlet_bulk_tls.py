@@ -213,6 +213,7 @@ def damage(link: Link, records: list[bytes], rng: random.Random) -> list[bytes]:
     return [*records[:index], *damaged, *records[index + 2 :]]
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("job_s", [0.0, LONG_S])
 def test_damaged_ciphertext_breaks_the_connection(connect, threads, monkeypatch, job_s):
     monkeypatch.setattr(bulk_tls, "MAX_JOB_S", job_s)

@@ -26,16 +26,19 @@ def detection_s(count: int, seed: int, refuses: bool = True) -> float:
     return max(node.when(victim, "dead", start) or world.now for node in others) - start
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("count", [2, 3, 4, 5, 7, 10])
 def test_a_killed_member_is_dead_everywhere_within_five_seconds(count: int) -> None:
     assert max(detection_s(count, seed) for seed in range(12)) < 5.0
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("count", [3, 10])
 def test_a_host_that_vanished_is_dead_everywhere_within_seven_seconds(count: int) -> None:
     assert max(detection_s(count, seed, refuses=False) for seed in range(8)) < 7.0
 
 
+@pytest.mark.trouble
 def test_fifty_members_find_a_killed_one() -> None:
     assert max(detection_s(50, seed) for seed in range(2)) < 10.0
 
@@ -51,6 +54,7 @@ def test_a_thousand_members_find_a_killed_one_and_no_other() -> None:
     assert {target for _, _, target in world.deaths()} == {nodes[500].id}
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("count", [2, 3, 5, 10])
 def test_late_responses_cause_no_suspicion(count: int) -> None:
     """Every member delays one message in five by up to 2 s, which must not make it suspect."""
@@ -83,6 +87,7 @@ def test_short_pauses_cause_no_deaths(count: int) -> None:
     assert sum(node.membership.stalls for node in world.nodes.values()) > 0
 
 
+@pytest.mark.trouble
 def test_loss_and_doubling_of_messages_kill_nobody() -> None:
     world = SwimWorld(20, seed=5)
     world.loss, world.duplication = 0.03, 0.1
@@ -107,6 +112,7 @@ def test_a_paused_member_dies_refutes_and_comes_back(count: int) -> None:
     assert {target for _, _, target in world.deaths()} == {victim.id}, "who stood still must not blame the others"
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("halves", [(1, 1), (1, 2), (3, 3), (10, 15)])
 def test_two_halves_of_a_split_cluster_find_each_other(halves: tuple[int, int]) -> None:
     world = SwimWorld(sum(halves), seed=11)
@@ -260,6 +266,7 @@ def test_member_that_restarts_behind_its_firewall_stays() -> None:
         assert [member.id for member in node.membership.unreached()] == [inside.id]
 
 
+@pytest.mark.trouble
 def test_busy_mass_start_causes_no_deaths() -> None:
     """For half a minute every node handles events up to 1.5 s late. Soon afterward all agree."""
     world = SwimWorld(60, seed=43)

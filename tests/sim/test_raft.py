@@ -389,11 +389,13 @@ def batches(seeds: int) -> list[object]:
     return [pytest.param(first, marks=pytest.mark.trouble if first else ()) for first in range(0, seeds, 40)]
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("first", batches(160))
 def test_nodes_converge_after_voters_were_rolled_back(first: int) -> None:
     assert sum(map(run_rollback, range(first, first + 40))) > 5, "many histories fork"
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("first", batches(400))
 def test_history_is_linearizable_and_tables_converge(first: int) -> None:
     """These seeds catch a lease that starts at the response, reads without a lease, and two votes in one term."""
@@ -401,6 +403,7 @@ def test_history_is_linearizable_and_tables_converge(first: int) -> None:
         run_faults(seed)
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("first", batches(200))
 def test_survivors_recover_all_synced_entries(first: int) -> None:
     """These seeds catch survivors that do not ask every member, and forgotten voters that return and carry on."""

@@ -104,6 +104,7 @@ def test_fixed_chunks_leave_at_most_one_short_stripe() -> None:
     assert [it.needed for it in stripes] == [4] * 50 + [3]
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize(("mib", "places", "limit"), [
     (256, 1, 1.7), (256, 3, 1.8), (256, 10, 2.05),
     *(pytest.param(1024, places, 1.7, marks=pytest.mark.slow) for places in (1, 10)),

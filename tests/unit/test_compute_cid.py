@@ -31,6 +31,7 @@ class ShortReader(io.RawIOBase):
         return self._source.readinto(memoryview(buffer)[:70_001])
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("hash", ["sha2-256", "blake3"])
 @pytest.mark.parametrize("chunker", CHUNKERS)
 @pytest.mark.parametrize("size", [0, 1, 65536, 65537, MIB, MIB + 1, len(NOISE)])
@@ -117,6 +118,7 @@ print(found.size, int(peak.split()[1]) // 1024, *banned)
 """
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("chunker", CHUNKERS)
 def test_memory_is_a_few_leaves_and_imports_are_few(tmp_path: Path, chunker: str) -> None:
     path = tmp_path / "big"

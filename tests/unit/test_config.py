@@ -471,6 +471,7 @@ def test_any_value_round_trips_or_is_rejected(name: str, text: str) -> None:
         assert row.kind.parse(row.kind.show(value)) == value
 
 
+@pytest.mark.trouble
 def test_every_option_is_read_by_the_program() -> None:
     sources = "".join(
         path.read_text() for path in (ROOT / "p2pfs").rglob("*.py")

@@ -23,6 +23,7 @@ def read(request, tmp_path):
     return read
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("text", [
     "/m/d1, /m/d2", "/m/d1 /m/d2", "/m/d1\t /m/d2", "/m/d1;/m/d2", "/m/d1; /m/d2;", "/m/d1,\n/m/d2,",
     '"/m/d1", "/m/d2"',
@@ -34,6 +35,7 @@ def test_spellings_of_two_disks(read, text):
     assert read("storage.disks", text) == (Path("/m/d1"), Path("/m/d2"))
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize(("text", "paths"), [
     ("[]", []), ("/a\\", ["/a\\"]),
     ('""', []), ("/d{08...10}/p", ["/d08/p", "/d09/p", "/d10/p"]),
@@ -44,6 +46,7 @@ def test_ranges_and_the_odd_names_of_absent_disks(read, text, paths):
     assert read("storage.disks", text) == tuple(map(Path, paths))
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("name", ["a ", "a;", "d{1...2}", "d{1-2}", "*", "a #1", "a ;b", "c:", "a 'b'", "[ab]"])
 def test_a_mount_point_that_exists_keeps_its_odd_name(read, tmp_path, name):
     (tmp_path / name).mkdir()
@@ -51,6 +54,7 @@ def test_a_mount_point_that_exists_keeps_its_odd_name(read, tmp_path, name):
     assert read("storage.disks", f"{tmp_path}/{name}/p, /m") == (tmp_path / name / "p", Path("/m"))
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize(("text", "cause"), [
     ("TMP/d*", "is a pattern.*matches TMP/d1, TMP/d2$"), ("TMP/d[1-2]", "is a pattern"), ("TMP/d?", "is a pattern"),
     ("/m/*/p", "matches nothing"), ("/d{1-4}", "{1-4} in .* is not a range"), ("/d{4...1}", "is not a range"),
@@ -67,6 +71,7 @@ def test_what_is_not_understood_is_refused_with_its_cause(read, tmp_path, text, 
         read("storage.disks", text.replace("TMP", str(tmp_path)))
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("form", ["A B", "A, B", "A;B", "A; B", "A\nB", '"A", "B"', "'A B'", '["A","B"]', "- A\n- B"])
 @pytest.mark.parametrize(("name", "first", "second"), [
     ("cluster.seeds", "[::1]:1", "b:2"), ("gateway.trusted_proxies", "10.0.0.0/8", "::1/128"),

@@ -41,6 +41,7 @@ def test_print_config_shows_what_is_effective() -> None:
     assert "\ncapacity = 2.0\n" in done.stdout
 
 
+@pytest.mark.trouble
 def test_check_config() -> None:
     assert run("-c", "conf/node.ini", "--check-config").stdout == "conf/node.ini: good\n"
     done = run("-c", "conf/node.ini", "--check-config", P2PFS_STORAGE_MAX_SIZE="1GB")
@@ -56,6 +57,7 @@ def test_check_config_names_absent_disks_but_lets_a_reload_go_on() -> None:
     assert re.findall("(/.*): it does not exist", done.stderr) == ["/absent1", "/absent2"]
 
 
+@pytest.mark.trouble
 def test_new_secret_is_new_and_alone_on_standard_output() -> None:
     first, second = run("--new-secret"), run("--new-secret")
     assert re.fullmatch("[0-9a-f]{64}\n", first.stdout)
@@ -63,11 +65,13 @@ def test_new_secret_is_new_and_alone_on_standard_output() -> None:
     assert "umask 077" in first.stderr
 
 
+@pytest.mark.trouble
 def test_version_and_help() -> None:
     assert re.fullmatch(r"p2pfs-node \d+\.\d+\.\d+\n", run("--version").stdout)
     assert "Signals:" in run("--help").stdout
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("option", ["--help", "--version", "--new-secret", "--print-config"])
 def test_output_errors_and_broken_pipe(option: str) -> None:
     for target, code, message in (
@@ -82,6 +86,7 @@ def test_output_errors_and_broken_pipe(option: str) -> None:
         assert done.stderr == (f"p2pfs-node: error: {message}\n" if message else "")
 
 
+@pytest.mark.trouble
 def test_node_does_not_start_on_unmounted_disk(tmp_path: Path) -> None:
     file, data = tmp_path / "node.ini", tmp_path / "data"
     run("init", "-c", str(file), "--listen=127.0.0.1:0", "-o", f"node.data_dir={data}")
@@ -97,6 +102,7 @@ def test_node_does_not_start_on_unmounted_disk(tmp_path: Path) -> None:
     assert not data.exists()
 
 
+@pytest.mark.trouble
 def test_a_node_does_not_start_with_the_disk_of_another_one(tmp_path: Path) -> None:
     for name in ("a", "b"):
         folder = tmp_path / name
@@ -201,6 +207,7 @@ class Process:
         return self._process.returncode, output.splitlines()
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("name", ["SIGTERM", "SIGINT"])
 def test_signal_drains_then_stops(tmp_path: Path, name: str) -> None:
     process = Process(tmp_path)

@@ -114,6 +114,7 @@ def test_each_line_in_the_journal_has_its_priority(tmp_path: Path, format: str) 
     assert len(lines) > 2 if format == "text" else json.loads(lines[0][3:])["message"] == "failed"
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize(("program", "words"), [("p2pfs-node", ["-c", "none"]), ("p2pfs-cli", ["--json", "put"])])
 def test_startup_error_has_journal_priority(
     tmp_path: Path, program: str, words: list[str]

@@ -102,6 +102,7 @@ STORES = st.just(
 GARBAGE = st.binary(max_size=40) | st.binary(max_size=20).map(lambda raw: raw + b"\r\n")
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("kind", PEERS)
 @given(pieces=st.lists(REQUESTS | STORES | GARBAGE, max_size=6))
 def test_any_input_gets_well_formed_responses(kind: str, pieces: list[bytes]) -> None:

@@ -45,6 +45,7 @@ def test_there_are_cases() -> None:
     assert len(INVALID) > 20
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("path", VALID, ids=lambda path: path.stem)
 def test_valid(path: Path) -> None:
     data = path.read_bytes()
@@ -53,6 +54,7 @@ def test_valid(path: Path) -> None:
         assert list(parse_requests(data, cuts)) == expected
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("path", INVALID, ids=lambda path: path.stem)
 def test_invalid(path: Path) -> None:
     data = path.read_bytes()

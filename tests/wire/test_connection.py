@@ -229,6 +229,7 @@ def test_drain_finishes_current_request_only(tmp_path: Path) -> None:
         drained.result()
 
 
+@pytest.mark.trouble
 def test_half_open_connections_time_out(tmp_path: Path) -> None:
     # Long enough for a legitimate handshake on any machine.
     with running(tmp_path, {"STATUS": status}, SHORT._replace(handshake_s=2.0), max_connections=1) as node:

@@ -118,6 +118,7 @@ def test_admission_bug_costs_only_one_connection(
     open_checked(node, issue_tls_files(tmp_path / "friend")).close()
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("option", [0, ssl.OP_IGNORE_UNEXPECTED_EOF])
 def test_rate_limited_client_retries(
     node: RunningServer, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, option: int
@@ -191,6 +192,7 @@ def test_rejection_log_is_rate_limited(
     assert len([record for record in caplog.records if "connections a second" in record.message]) == 1
 
 
+@pytest.mark.trouble
 def test_message_rate_limit_is_per_member(
     node: RunningServer, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -306,6 +308,7 @@ def test_total_unauthenticated_limit_evicts_oldest(sock: socket.socket) -> None:
     assert next(iter(limiter._unauthenticated)).host == "10.0.0.50"
 
 
+@pytest.mark.trouble
 def test_tracked_addresses_are_bounded(sock: socket.socket) -> None:
     limiter = ConnectionLimiter(100, Clock())
     for number in range(3 * connection_limits.MAX_TRACKED_HOSTS):

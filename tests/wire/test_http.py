@@ -122,6 +122,7 @@ def test_100_continue_is_sent_for_an_empty_body_but_not_to_http_1_0(port: int) -
     assert exchange(port, old).startswith(b"HTTP/1.1 200")
 
 
+@pytest.mark.trouble
 def test_incomplete_head_times_out(port: int) -> None:
     began = time.monotonic()
     assert exchange(port, b"GET /echo HTTP/1.1\r\nHost: ") == b""
@@ -220,6 +221,7 @@ def test_failed_response_resets_connection(port: int, request_line: bytes) -> No
     assert response.endswith(b"reset"), "in HTTP/1.0 the end of the connection is the end of the file"
 
 
+@pytest.mark.trouble
 def test_slow_clients_cost_no_memory_and_hold_up_nobody(port: int) -> None:
     before = int(exchange(port, NEXT.replace(b"/echo", b"/memory")).split(b"\r\n\r\n")[1])
     request = b"GET /pour/1000000000 HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -237,6 +239,7 @@ def test_slow_clients_cost_no_memory_and_hold_up_nobody(port: int) -> None:
             sock.close()
 
 
+@pytest.mark.trouble
 def test_documents_for_slow_clients_wait_in_the_spool(port: int) -> None:
     before = int(exchange(port, NEXT.replace(b"/echo", b"/memory")).split(b"\r\n\r\n")[1])
     with contextlib.ExitStack() as stack:

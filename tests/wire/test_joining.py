@@ -120,6 +120,7 @@ def test_secrets_are_not_shown_or_logged(host: InvitingNode, caplog: pytest.LogC
     assert text not in caplog.text
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("name", sorted(set(wire.VERBS) - {"JOIN"}))
 def test_a_guest_may_join_and_nothing_else(host: InvitingNode, name: str) -> None:
     verb = wire.VERBS[name]

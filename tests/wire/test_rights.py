@@ -75,6 +75,7 @@ def call(connection: Connection, verb: wire.Verb) -> bytes:
     return stream.result
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("name", wire.VERBS)
 def test_a_role_allows_what_it_should_and_nothing_else(name: str, caller: Any) -> None:
     role, opened = caller

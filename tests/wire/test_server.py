@@ -244,6 +244,7 @@ def test_disconnect_within_request(node: RunningServer, sent: bytes) -> None:
         assert read_all(sock) == b""
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize(("sent", "heard"), [
     (b"", b""),
     (b"STA", b""),

@@ -116,6 +116,7 @@ def play(path: Path) -> None:
         connection.close()
 
 
+@pytest.mark.trouble
 def test_transcript_matches_real_node(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, cluster__replicas="1", cluster__write_quorum="1") as cluster:
         play(cluster[0].control)

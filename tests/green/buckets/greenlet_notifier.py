@@ -153,6 +153,7 @@ def test_receiver_that_is_down_gets_few_requests(leader: Leader, receiver: Recei
     assert receiver.requests <= 2 * 6 * 4, "two scans with six growing pauses, on four connections"
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("seed", range(2))
 def test_order_holds_and_nothing_is_lost_while_the_ring_wraps_around_a_refused_event(
     leader: Leader, receiver: Receiver, monkeypatch: pytest.MonkeyPatch, seed: int

@@ -287,6 +287,7 @@ def check_history(factory: pytest.TempPathFactory, generator: HistoryGenerator, 
     pytest.fail(f"{failure(steps)}: {generator.size} nodes, write_quorum {generator.quorum}, {steps}")
 
 
+@pytest.mark.trouble
 def test_random_histories_keep_acknowledged_writes_and_converge(
     tmp_path_factory: pytest.TempPathFactory
 ) -> None:
@@ -295,6 +296,7 @@ def test_random_histories_keep_acknowledged_writes_and_converge(
         check_history(tmp_path_factory, generator, generator.steps(30))
 
 
+@pytest.mark.trouble
 def test_partition_beyond_tombstone_ttl_loses_no_writes(
     tmp_path_factory: pytest.TempPathFactory
 ) -> None:

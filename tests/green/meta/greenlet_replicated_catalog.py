@@ -661,6 +661,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.trouble
 @given(STEPS)
 @settings(max_examples=40)
 def test_catalogs_converge_on_the_latest_write(
@@ -755,6 +756,7 @@ FORGET_STEPS = st.lists(
 )
 
 
+@pytest.mark.trouble
 @given(FORGET_STEPS)
 @settings(max_examples=40)
 def test_forgotten_members_return_without_losing_pins(
@@ -854,6 +856,7 @@ def named_pins(count: int, start: int = 0, **fields: Any) -> list[Pin]:
     ]
 
 
+@pytest.mark.trouble
 def test_large_publish_is_split_into_batches(world: World) -> None:
     records = [pin._replace(name=f"{'n' * 1000}-{pin.name}") for pin in named_pins(1000)]
     assert sorted(world.nodes["n0"].publish(records)) == ["n0", "n1", "n2"]

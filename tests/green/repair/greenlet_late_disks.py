@@ -37,6 +37,7 @@ def pin_of(node: Node):
     return catalog.run(catalog.catalog.find_name, "film")
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("late", [4, 3], ids=["the map and the root", "a stripe"])
 def test_a_loss_that_was_counted_without_a_disk_ends_with_its_return(site: SimpleNamespace, late: int) -> None:
     pin = pin_of(site.node)
@@ -61,6 +62,7 @@ def test_a_loss_that_was_counted_without_a_disk_ends_with_its_return(site: Simpl
     assert status["verdict"] == "at-risk" and not status["lost_pins"]
 
 
+@pytest.mark.trouble
 def test_a_map_is_replaced_only_if_it_is_lost_now(site: SimpleNamespace) -> None:
     services, pin = site.node.services, pin_of(site.node)
     services.audit._lost_pin_finder.pins = [DamagedPin(pin, 1, 1)]

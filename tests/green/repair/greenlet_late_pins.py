@@ -15,6 +15,7 @@ from p2pfs.node.node import Node
 from tests.green.own_node import until
 
 
+@pytest.mark.trouble
 def test_a_member_that_drains_before_the_pin_arrives_takes_no_block_with_it(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, 1, cluster__replicas="1", cluster__write_quorum="1")
     data, leaving = random.Random(0).randbytes(16 << 20), cluster[0]

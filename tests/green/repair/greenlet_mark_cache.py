@@ -103,6 +103,7 @@ def test_only_changed_segments_are_reread(buckets: LedgerHarness) -> None:
     assert buckets.walk() == 9 + 2
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("seed", range(3))
 def test_any_history_with_shared_contents(buckets: LedgerHarness, seed: int) -> None:
     rng = random.Random(seed)

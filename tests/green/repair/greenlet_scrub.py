@@ -167,6 +167,7 @@ def test_unmovable_corrupt_replica_fails_run(
     assert (scrub.oldest_s() or 0) > 9 * DAY_S
 
 
+@pytest.mark.trouble
 def test_stop_ends_run_and_saves_progress(world: ScrubHarness) -> None:
     world.make_old()
     world.set_rate(64 * 1024)  # one block per second

@@ -129,6 +129,7 @@ def test_duplicates_zeros_and_a_leaf_that_equals_parity(site: BatchSite) -> None
     site.assert_survives_any_member(leaves)
 
 
+@pytest.mark.trouble
 def test_content_defined_leaves(site: BatchSite) -> None:
     site.profile = profile("fastcdc-1MiB")
     content = io.BytesIO(random.Random(1).randbytes(6 * MIB))
@@ -163,6 +164,7 @@ def test_parity_buffers_are_reused_only_after_a_slow_member_has_read_them(three:
     three.verified_stripes(ingest)
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("failure", ["dies", "hangs", "is full", "wrong block", "has disks", "is older"])
 def test_a_batch_that_fails_midway_is_written_block_by_block(tmp_path: Path, monkeypatch, failure: str) -> None:
     monkeypatch.setattr(block_exchange, "PATIENCE_S", 0.2 if failure == "hangs" else 60.0)

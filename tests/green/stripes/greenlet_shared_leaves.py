@@ -57,6 +57,7 @@ def test_no_replica_is_dropped_before_the_index_of_stripes_has_its_count(site: S
     assert site.audit.stripes.counts.stripes and not site.audit.stripes.surplus.blocks
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("is_assessed_before", [False, True])
 def test_no_replica_is_dropped_while_its_stripe_leaves_the_index(
     site: Site, monkeypatch: pytest.MonkeyPatch, is_assessed_before: bool

@@ -72,6 +72,7 @@ def test_abort_wakes_buffer_waiter(world: ScriptedCluster, work: Ingest) -> None
     assert world.buffers.in_use == 0
 
 
+@pytest.mark.trouble
 def test_wide_directory_uses_bounded_greenlets(work: Ingest) -> None:
     roots: list[DagLink] = []
     peak, spawn = 0, work.spawn

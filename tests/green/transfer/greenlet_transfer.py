@@ -136,6 +136,7 @@ def test_a_stream_becomes_leaves_in_order_on_two_nodes_each(world: ScriptedClust
     work.close()
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("size", [0, 1, 4096, 4097, 300_000, 2 * MIB, 5 * MIB + 1])
 def test_fastcdc_cid_is_same_for_descriptor_and_stream(
     world: ScriptedCluster, tmp_path: Path, size: int

@@ -64,6 +64,7 @@ def test_tilde_in_options_is_expanded(run: Runner, node: FakeNode, tmp_path: Pat
     assert run("get", "f", "--output=~/here").stdout == b"~/here\n"
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize(("mode", "before"), [("wb", b""), ("ab", b"old ")])
 @pytest.mark.parametrize("verb", ["get", "export"])
 def test_symlink_to_stdout_is_written_not_replaced(
@@ -117,6 +118,7 @@ def test_version(run: Runner) -> None:
     assert run("--version").stdout.startswith(b"p2pfs-cli ")
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize(
     ("args", "says"),
     [
@@ -319,6 +321,7 @@ def test_the_deadline_is_exit_4(run: Runner, node: FakeNode) -> None:
     assert several.stderr.decode() == f"p2pfs-cli: error: a: {late}p2pfs-cli: error: b: {late}"
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("broken", ["full disk", "pipe"])
 def test_unwritable_stderr_does_not_change_exit_code(run: Runner, node: FakeNode, broken: str) -> None:
     (run.folder / "there").write_bytes(b"x")
@@ -337,6 +340,7 @@ def test_unwritable_stderr_does_not_change_exit_code(run: Runner, node: FakeNode
     os.close(theirs)
 
 
+@pytest.mark.trouble
 def test_transfer_survives_closed_terminal(run: Runner, node: FakeNode) -> None:
     (run.folder / "f").write_bytes(b"x")
     ours, theirs = pty.openpty()
@@ -362,6 +366,7 @@ def test_transfer_survives_closed_terminal(run: Runner, node: FakeNode) -> None:
 # --- pipes, terminals, interrupts ----------------------------------------------------------------------
 
 
+@pytest.mark.trouble
 def test_closed_pipe_exits_quietly(run: Runner, node: FakeNode) -> None:
     for index in range(3000):
         node.pinned[f"pin {index}"] = node.put(b"x")
@@ -376,6 +381,7 @@ def test_closed_pipe_exits_quietly(run: Runner, node: FakeNode) -> None:
             assert process.wait(WAIT_S) == 128 + signal.SIGPIPE
 
 
+@pytest.mark.trouble
 def test_output_that_cannot_be_written_is_an_error(run: Runner, node: FakeNode) -> None:
     node.put(b"123456789", "f")
     for verb in (["ls"], ["cat", "f"], ["--help"], ["--version"]):
@@ -385,6 +391,7 @@ def test_output_that_cannot_be_written_is_an_error(run: Runner, node: FakeNode) 
             assert process.wait(WAIT_S) == errors.NoSpace.exit_code
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize(
     ("command", "code", "says"),
     [
@@ -420,6 +427,7 @@ def slow_fetch(node: FakeNode) -> None:
     node.hooks["FETCH"] = fetch
 
 
+@pytest.mark.trouble
 def test_progress_on_a_terminal_only(run: Runner, node: FakeNode) -> None:
     node.put(b"123456789", "f")
     slow_fetch(node)
@@ -442,6 +450,7 @@ def test_control_characters_in_errors_are_escaped(run: Runner, node: FakeNode) -
     assert "\x07" not in seen
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_interrupted_in_mid_get(run: Runner, node: FakeNode, number: signal.Signals) -> None:
     node.put(b"123456789", "f")

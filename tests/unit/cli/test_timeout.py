@@ -19,6 +19,7 @@ from tests.unit.client.fake_node import ClientClosed, FakeConnection, FakeNode, 
 TIMEOUT_MESSAGE = b"p2pfs-cli: error: not done within 0.5 s; increase --timeout\n"
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("words", [("id", "-"), ("store", "-"), ("stat", "-"), ("import", "fifo"), ("id", "-", "-")])
 def test_timeout_on_stalled_input(run: Runner, words: tuple[str, ...]) -> None:
     os.mkfifo(run.folder / "fifo")
@@ -30,6 +31,7 @@ def test_timeout_on_stalled_input(run: Runner, words: tuple[str, ...]) -> None:
     assert done.stderr.replace(b"-: not", b"not") == TIMEOUT_MESSAGE * (len(words) - 1)
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("words", [("cat", "f"), ("ls",), ("export", "f", "-o", "-")])
 def test_timeout_on_blocked_output(run: Runner, node: FakeNode, words: tuple[str, ...]) -> None:
     node.put(random_bytes(3_000_000), "f")
@@ -70,6 +72,7 @@ def test_eof_at_passphrase_prompt(run: Runner) -> None:
     os.close(ours)
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("encrypt", [False, "link"])
 def test_timeout_when_node_stops_reading(node: FakeNode, encrypt: bool | str) -> None:
     release = threading.Event()

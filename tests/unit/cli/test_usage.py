@@ -54,6 +54,7 @@ def test_partial_grammar_is_small() -> None:
         assert len(grammar([verb])) < len(usage.USAGE) / 2
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("verb", COMMANDS)
 def test_help_page_has_options_and_valid_examples(verb: str) -> None:
     page = help_pages.page(verb)
@@ -77,6 +78,7 @@ def test_help_is_about_the_verb_that_was_named() -> None:
         help_pages.help_for(["add", "--help"])
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("words", [
     "s3 key new", "s3 key ls", "s3 key rm KEY", "s3 quota BUCKET 1GiB", "s3 import DIR s3://b", "ledger restore",
     "s3 parity BUCKET 4+2",

@@ -26,6 +26,7 @@ def arguments() -> Iterator[tuple[str, str, str]]:
                     yield name, parameter.name, parameter.annotation
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize(("method", "name", "hint"), list(arguments()))
 def test_wrong_type_error_names_the_argument(method: str, name: str, hint: str) -> None:
     function = getattr(Client, method)

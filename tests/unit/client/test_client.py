@@ -149,6 +149,7 @@ def test_timeout_covers_whole_operation(node: FakeNode) -> None:
             pass
 
 
+@pytest.mark.trouble
 def test_timeout_in_mid_body(node: FakeNode) -> None:
     release = threading.Event()
 
@@ -221,6 +222,7 @@ def test_local_connections_do_not_expire(
     assert node.connections == 1
 
 
+@pytest.mark.trouble
 def test_remote_error_in_mid_stream_is_raised(remote: tuple[FakeNode, Client]) -> None:
     node, client = remote
     node.refuse_store_after = 0

@@ -51,6 +51,7 @@ def test_existing_directory_is_refused(node: FakeNode, client: Client, tmp_path:
     assert not node.requests or node.requests[-1][0] != "GRANT"
 
 
+@pytest.mark.trouble
 def test_command_prints_name_role_and_expiry(node: FakeNode, run: Runner) -> None:
     done = run("grant", "--role=read", "--expires=12h", "-o", "alice", "alice")
     assert done.returncode == 0, done.stderr

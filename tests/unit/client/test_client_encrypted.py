@@ -87,6 +87,7 @@ def tamper(node: FakeNode, link: str, change: Callable[[bytes], bytes]) -> None:
 
 # --- round trips -------------------------------------------------------------------------------------
 
+@pytest.mark.trouble
 @pytest.mark.parametrize(
     "size",
     [
@@ -111,6 +112,7 @@ def test_round_trip_at_segment_boundaries(node: FakeNode, client: Client, here: 
         assert node.trees[str(EncryptedLink.parse(link).cid)] not in (data, b"")
 
 
+@pytest.mark.trouble
 @given(st.integers(0, FIRST_CAPACITY + 2 * CAPACITY), st.integers(0, FIRST_CAPACITY + 2 * CAPACITY))
 @settings(max_examples=30, deadline=None)
 def test_ranges_equal_slices(one: int, other: int) -> None:
@@ -168,6 +170,7 @@ def read_tree(path: Path) -> dict[str, object]:
     return {"": path.read_bytes()}
 
 
+@pytest.mark.trouble
 def test_directory_round_trip(
     node: FakeNode, client: Client, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -194,6 +197,7 @@ def test_directory_round_trip(
     assert client.get(sublink(link, "docs/größe.txt")).read_bytes() == b"marker of a small file"
 
 
+@pytest.mark.trouble
 def test_missing_path_is_not_found(client: Client, here: Path) -> None:
     link = store_link(client, make_tree(here))
     for path in ("missing", "docs/old/big/x", "index", "0", "0/0"):
@@ -210,6 +214,7 @@ def test_missing_path_is_not_found(client: Client, here: Path) -> None:
 
 # --- no plaintext reaches a node ---------------------------------------------------------------------
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("encrypt", ["link", "key-file", "passphrase", "convergent"])
 def test_a_node_gets_neither_names_nor_content_nor_keys(
     node: FakeNode, keyed: Client, key_file: Path, here: Path, encrypt: str
@@ -268,6 +273,7 @@ def test_keys_outside_of_the_link(
     assert os.listdir() == ["f"]
 
 
+@pytest.mark.trouble
 def test_convergent_dedup_is_per_secret(node: FakeNode, keyed: Client, here: Path) -> None:
     for size in (0, 100, 2 * CAPACITY):
         write_random(here / "f", size)
@@ -289,6 +295,7 @@ def test_convergent_dedup_is_per_secret(node: FakeNode, keyed: Client, here: Pat
         assert isinstance(ciphertext, bytes) and ciphertext[:40] != node.trees[str(EncryptedLink.parse(one).cid)][:40]  # type: ignore[index]
 
 
+@pytest.mark.trouble
 def test_equal_files_in_directories_are_stored_once(node: FakeNode, keyed: Client, here: Path) -> None:
     tree = make_tree(here)
     write_random(tree / "again", 2 * CAPACITY)
@@ -408,6 +415,7 @@ def test_a_client_ini_as_any_editor_saves_it(no_settings: Path, encoding: str, e
 
 # --- tampering ---------------------------------------------------------------------------------------
 
+@pytest.mark.trouble
 def test_flipped_byte_is_detected(node: FakeNode, client: Client, here: Path) -> None:
     (here / "f").write_bytes(b"small")
     link = store_link(client, here / "f")
@@ -437,6 +445,7 @@ SEGMENT_CHANGES = {
 }
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("change", SEGMENT_CHANGES.values(), ids=SEGMENT_CHANGES)
 def test_segment_tampering_is_detected(
     node: FakeNode, client: Client, here: Path, change: Callable[[bytes], bytes]
@@ -472,6 +481,7 @@ def test_substituted_file_is_detected(node: FakeNode, keyed: Client, here: Path)
             list(keyed.read(one))
 
 
+@pytest.mark.trouble
 def test_swapped_directory_files_are_detected(node: FakeNode, client: Client, here: Path) -> None:
     link = store_link(client, make_tree(here))
     root = node.trees[str(EncryptedLink.parse(link).cid)]
@@ -594,6 +604,7 @@ def test_abandoned_jobs_stop_their_threads() -> None:
     assert threading.active_count() == before
 
 
+@pytest.mark.trouble
 def test_an_index_longer_than_a_segment_comes_back(tmp_path: Path) -> None:
     cipher = directory_index.IndexCipher(bytes(32), segments.new_header(bytes(39)))
     rows = [IndexRow("file", f"{number}-" + "x" * 200, number, bytes(32), number=number) for number in range(9000)]
@@ -610,6 +621,7 @@ def test_an_index_longer_than_a_segment_comes_back(tmp_path: Path) -> None:
 
 # --- the command line --------------------------------------------------------------------------------
 
+@pytest.mark.trouble
 def test_cat_writes_the_segments_before_a_bad_one_and_exits_5(node: FakeNode, run: Runner) -> None:
     data = write_random(run.folder / "f", FIRST_CAPACITY + 2 * CAPACITY)
     link = run.json("store", "--encrypt", "f")[0]["link"]
@@ -632,6 +644,7 @@ def test_links_on_the_command_line_and_on_standard_input(node: FakeNode, run: Ru
     assert link.partition("=")[2].encode() not in failed.stderr
 
 
+@pytest.mark.trouble
 def test_passphrases_come_from_a_file_or_the_environment(node: FakeNode, run: Runner) -> None:
     data = write_random(run.folder / "f", 100)
     (run.folder / "words").write_text(SECRET + "\n")
@@ -648,6 +661,7 @@ def test_passphrases_come_from_a_file_or_the_environment(node: FakeNode, run: Ru
     assert run("--passphrase-file=words", "cat", link).returncode == 9
 
 
+@pytest.mark.trouble
 def test_passphrase_file_implies_encrypt(run: Runner, key_file: Path) -> None:
     write_random(run.folder / "f", 100)
     (run.folder / "words").write_text(SECRET)
@@ -659,6 +673,7 @@ def test_passphrase_file_implies_encrypt(run: Runner, key_file: Path) -> None:
         assert run("--passphrase-file=words", "store", *other, "f").returncode == 2
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("lost", ["p2pfs:", "p2p", "p2pfs"])
 def test_link_without_scheme_is_never_sent_to_node(node: FakeNode, run: Runner, lost: str) -> None:
     write_random(run.folder / "f", 100)

@@ -266,6 +266,7 @@ def test_entry_cannot_escape_through_symlink(node: FakeNode, client: Client, her
     assert not os.path.lexists("t")
 
 
+@pytest.mark.trouble
 def test_directory_gets_reuse_connections(
     remote: tuple[FakeNode, Client], here: Path
 ) -> None:
@@ -277,6 +278,7 @@ def test_directory_gets_reuse_connections(
     assert node.connections <= 3 + 4, "one that lists, one for each file, and one each time to learn its age"
 
 
+@pytest.mark.trouble
 def test_a_directory_continues_from_its_part(node: FakeNode, client: Client, here: Path) -> None:
     tree = {b"%d" % i: random_bytes(70_000 + i) for i in range(20)}
     cid = node.put(tree)
@@ -432,6 +434,7 @@ def test_default_name_cannot_escape_directory(ref: str, pins: list[str]) -> None
     assert len(os.fsencode(os.path.basename(part))) <= 255
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("far", [False, True])
 def test_sha256_mismatch_is_detected(
     node: FakeNode, client: Client, remote: tuple[FakeNode, Client], here: Path, far: bool

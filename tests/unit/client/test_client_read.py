@@ -59,6 +59,7 @@ def test_a_remote_file_reads_what_a_file_in_memory_does(data: bytes, reads: list
     assert ours.read() == data
 
 
+@pytest.mark.trouble
 def test_sequential_reads_grow_read_ahead(node: FakeNode, client: Client) -> None:
     node.put(random_bytes(20 * MIB), "big")
     with client.open("big") as file:
@@ -130,6 +131,7 @@ def test_export_does_not_replace_file_created_meanwhile(node: FakeNode, client: 
     assert Path(str(refused.value).split()[-1]).read_bytes() == b"CAR of data"
 
 
+@pytest.mark.trouble
 @given(st.recursive(
     st.none() | st.booleans() | st.integers() | st.text(max_size=5) | st.just(fake_cid(b"")),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(

@@ -245,6 +245,7 @@ def test_node_error_is_raised_while_pipe_is_idle(node: FakeNode, client: Client)
             client.store(pipe)
 
 
+@pytest.mark.trouble
 def test_node_progress_extends_send_timeout(
     node: FakeNode, client: Client, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -319,6 +320,7 @@ def test_unstorable_path_is_named_in_error(
     assert not node.pinned
 
 
+@pytest.mark.trouble
 def test_a_tree_is_sent_with_small_files_in_line_and_large_ones_by_descriptor(
     node: FakeNode, client: Client, here: Path
 ) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from itertools import islice
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -46,6 +47,7 @@ def test_pages_list_each_file_and_subfolder_once(names: list[str], folder: str, 
     assert Names(names).all_pages(Scan(folder, limit, is_recursive=True)) == sorted(inside)
 
 
+@pytest.mark.trouble
 def test_work_does_not_grow_with_the_names() -> None:
     names = Names([f"{number % 3}/{number:06}" for number in range(90_000)])
     assert names.page(Scan("", 100)) == (["0/", "1/", "2/"], None) and names.read < 100

@@ -38,6 +38,7 @@ def make_random_tree(rng: random.Random, folder: Path, depth: int = 0) -> None:
             (folder / name).touch()
 
 
+@pytest.mark.trouble
 @pytest.mark.skipif(shutil.which("git") is None, reason="git is what this is compared with")
 def test_matches_git(tmp_path: Path) -> None:
     rng = random.Random(17)

@@ -32,6 +32,7 @@ def worst_error(candidates: list[Candidate], n: int) -> float:
     return max(abs(found[c.id] / (SHARDS * n * c.weight / total) - 1) for c in candidates)
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("count", range(3, 21))
 def test_share_of_equal_members_is_within_a_tenth(count: int) -> None:
     for seed in range(2):
@@ -44,11 +45,13 @@ def test_share_of_the_first_owner_is_within_a_tenth(count: int) -> None:
     assert worst_error(equal(count), 1) < 0.10
 
 
+@pytest.mark.trouble
 def test_share_of_a_hundred_is_within_a_quarter() -> None:
     assert worst_error(equal(100), 3) < 0.25
     assert worst_error(equal(100), 2) < 0.25
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize(
     ("weights", "n"), [([1, 2, 4], 1), ([1, 2] * 5, 1), ([1, 2] * 5, 3), ([1, 2] * 10, 3), ([0.5, 3, 7], 1)]
 )
@@ -63,6 +66,7 @@ def test_share_in_zones_of_one_size_is_within_a_tenth(zones: int) -> None:
     assert worst_error(candidates, 3) < 0.10
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize(
     ("count", "n"), [(3, 1), (3, 2), (3, 3), (4, 2), (7, 1), (7, 3), (10, 1), (10, 2), (20, 2), (20, 3)]
 )

@@ -66,6 +66,7 @@ def sample_data(size: int) -> bytes:
 
 # --- the format --------------------------------------------------------------------------------------
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case['size']}-{case['context']}")
 def test_matches_tink(case: dict[str, str]) -> None:
     key, header, context = bytes.fromhex(case["key"]), bytes.fromhex(case["header"]), case["context"].encode()
@@ -112,6 +113,7 @@ def test_a_key_file_as_any_editor_saves_it(form: str) -> None:
     assert keys.parse_key_file(form.format("0F" * 32).encode()) == b"\x0f" * 32
 
 
+@pytest.mark.trouble
 @given(
     st.binary(min_size=32, max_size=32), st.binary(min_size=39, max_size=39), st.binary(max_size=40),
     st.sampled_from([0, 1, 1000, SEGMENT_BYTES - 57, SEGMENT_BYTES - 56, SEGMENT_BYTES - 55, 2 * SEGMENT_BYTES + 3]),
@@ -215,6 +217,7 @@ def test_failed_decryption_clears_buffer() -> None:
     assert bytes(out) == bytes(100)
 
 
+@pytest.mark.trouble
 @given(SIZES, st.data())
 def test_ranges_equal_slices(size: int, data: st.DataObject) -> None:
     plain = sample_data(size)
@@ -391,6 +394,7 @@ LINES = st.recursive(
 )
 
 
+@pytest.mark.trouble
 @given(st.lists(st.one_of(st.binary(max_size=80), LINES.map(lambda row: json.dumps(row).encode())), max_size=8),
        st.booleans())
 def test_any_bytes_are_an_index_or_malformed(lines: list[bytes], has_head: bool) -> None:

@@ -44,6 +44,7 @@ def reader(stored: bytes, chunk_bytes: int, asked: list[tuple[int, int]]) -> Rea
     return read
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("parts", [[0], [FIRST], [FIRST + 1, 0], [[5, 3], 0, FIRST + 9], [[FIRST + 2, 2]]], ids=str)
 def test_every_range_around_a_boundary(parts: list[int | list[int]]) -> None:
     content, plain, stored = encrypted(parts)

@@ -59,6 +59,7 @@ def test_a_backup_key_may_repeat_an_upload() -> None:
     assert write_once._compared(one) == write_once._compared(other)
 
 
+@pytest.mark.trouble
 def test_the_most_parts_need_no_larger_row() -> None:
     stored = b"".join(Encryptor(KEY, binding=OTHER).encrypt(b"x", is_last=True) for _ in range(MAX_STREAMS))
     upload = Object("", 0, 0, 0, encryption={"binding": OTHER, "size": MAX_STREAMS})

@@ -57,6 +57,7 @@ def test_failing_command_raises() -> None:
         measure([sys.executable, "-c", "raise SystemExit(3)"])
 
 
+@pytest.mark.trouble
 def test_the_memory_of_a_command_is_its_own() -> None:
     mine = bytearray(256 * MIB)
     small = measure([sys.executable, "-c", "import time; time.sleep(0.1)"]).client_mib
@@ -64,10 +65,12 @@ def test_the_memory_of_a_command_is_its_own() -> None:
     assert len(mine) / MIB > 200 > large > 64 > small > 1
 
 
+@pytest.mark.trouble
 def test_the_cpu_of_a_command_counts_its_children() -> None:
     assert 0.5 <= measure([sys.executable, "-c", BURN_IN_A_CHILD]).cpu_s < 2
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("what_follows", ["print(flush=True); input()", "pass"], ids=["alive", "ended"])
 def test_the_cpu_of_a_daemon_counts_its_children(what_follows: str) -> None:
     child = f"{shlex.quote(sys.executable)} -c {shlex.quote(f'{BURN}{chr(10)}{what_follows}')}"

@@ -62,6 +62,7 @@ def test_it_goes_on_after_a_failure_and_repeats_only_that(checkout: Checkout) ->
     assert checkout.trace() == ["a0", "a1", "b0", "a0"]
 
 
+@pytest.mark.trouble
 def test_results_belong_to_one_state_of_the_checkout(checkout: Checkout) -> None:
     steps = [step("a", "true"), step("b", "true")]
     assert checkout.check(steps, "b") == (0, {"a": "not run 0 0 0", "b": "passed 1 0 0"})

@@ -23,6 +23,7 @@ def versions(name: str, folder: Path, seed: int) -> Iterator[bytes]:
         assert list(folder.iterdir()) == [path]  # only one exists at a time, since they are large
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("name", GENERATORS)
 def test_a_seed_gives_the_same_versions_and_each_differs_from_the_one_before(name: str, tmp_path: Path) -> None:
     generated = list(versions(name, tmp_path / "a", 1))
@@ -31,6 +32,7 @@ def test_a_seed_gives_the_same_versions_and_each_differs_from_the_one_before(nam
     assert len(generated) == len(set(generated)) == series.VERSIONS
 
 
+@pytest.mark.trouble
 def test_pages_of_a_machine_change_in_place_and_rows_of_a_dump_stay_whole(tmp_path: Path) -> None:
     assert {len(content) for content in versions("machine", tmp_path / "a", 1)} == {SIZE}
     rows = [content.splitlines(keepends=True) for content in versions("dump", tmp_path / "b", 1)]

@@ -41,6 +41,7 @@ def test_every_target_has_a_corpus_and_it_is_small() -> None:
     assert sum(path.stat().st_size for path in CORPUS.rglob("*") if path.is_file()) < CORPUS_BYTES
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("name", TARGETS)
 def test_corpus(name: str) -> None:
     target = TARGETS[name]
@@ -48,6 +49,7 @@ def test_corpus(name: str) -> None:
     assert any(outcomes.values()), "nothing in the corpus is parsed: it shows nothing"
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("name", TARGETS)
 def test_mutations(name: str) -> None:
     target = TARGETS[name]

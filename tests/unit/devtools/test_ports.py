@@ -18,6 +18,7 @@ def test_no_port_is_given_twice() -> None:
     assert len(cluster._reserved) <= cluster.RESERVED
 
 
+@pytest.mark.trouble
 def test_port_is_reserved_and_not_ephemeral() -> None:
     port = free_port()
     with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()) as one:

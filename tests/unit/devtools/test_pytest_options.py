@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from devtools.check.outcomes import read_outcomes
 from devtools.harness.cluster import ROOT
 
@@ -52,6 +54,7 @@ def run(folder: Path, *arguments: str) -> tuple[int, str]:
     return done.returncode, done.stdout.strip().rpartition("\n")[2].partition(" in ")[0]
 
 
+@pytest.mark.trouble
 def test_only_listed_skips_pass(tmp_path: Path) -> None:
     (tmp_path / "test_skips.py").write_text(SKIPS)
     (tmp_path / "test_module.py").write_text("import pytest; pytest.importorskip('not_installed')")
@@ -59,6 +62,7 @@ def test_only_listed_skips_pass(tmp_path: Path) -> None:
     assert run(tmp_path, "--strict-skips", "--continue-on-collection-errors") == (1, "1 failed, 2 skipped, 3 errors")
 
 
+@pytest.mark.trouble
 def test_a_killed_run_resumes_with_what_has_not_passed(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text(INTERRUPTED)
     assert run(tmp_path, "--resume=outcomes")[0] == 9
@@ -67,6 +71,7 @@ def test_a_killed_run_resumes_with_what_has_not_passed(tmp_path: Path) -> None:
     assert run(tmp_path, "--resume=outcomes") == (0, "4 deselected")
 
 
+@pytest.mark.trouble
 def test_greenlet_files_run_patched_and_alone(tmp_path: Path) -> None:
     (tmp_path / "greenlet_it.py").write_text("import socket\ndef test(): assert 'gevent' in socket.socket.__module__")
     (tmp_path / "test_it.py").write_text("def test(): assert False")

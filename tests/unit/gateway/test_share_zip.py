@@ -69,6 +69,7 @@ def test_work_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert folder_walk.total(mock.Mock(), mock.Mock()) == (5, 15, 0, False)
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("sizes", [[3, MAX_32, 3], pytest.param([0] * 70_000 + [3], marks=pytest.mark.slow)])
 def test_zip64(sizes: list[int], tmp_path: Path) -> None:
     length, chunks = download(*[[file(str(number), size) for number, size in enumerate(sizes)]] * 3)
@@ -81,6 +82,7 @@ def test_zip64(sizes: list[int], tmp_path: Path) -> None:
             assert (archive.filelist[1].extract_version, archive.read(archive.filelist[-1])) == (20, bytes(3))
 
 
+@pytest.mark.trouble
 def test_a_reader_of_a_stream_finds_every_end(tmp_path: Path) -> None:
     sizes = [0, 1, 65534, 65535, 65536, 2 * 65535, 3_000_000]
     length, chunks = download(*[[file(str(it), it) for it in sizes]] * 3)

@@ -155,6 +155,7 @@ def test_unterminated_line_is_bounded() -> None:
 
 # --- deadlines ---------------------------------------------------------------------------------------
 
+@pytest.mark.trouble
 def test_silent_peer_times_out(short_pair: tuple[Stream, Stream]) -> None:
     left, right = short_pair
     with pytest.raises(errors.DeadlinePassed, match=r"right did not send a line within 0\.01 s"):
@@ -192,6 +193,7 @@ def test_trickling_body_hits_total_deadline() -> None:
         task.result()
 
 
+@pytest.mark.trouble
 def test_send_times_out_if_peer_does_not_read(short_pair: tuple[Stream, Stream]) -> None:
     left, _ = short_pair
     with pytest.raises(errors.DeadlinePassed, match="did not read"):
@@ -199,6 +201,7 @@ def test_send_times_out_if_peer_does_not_read(short_pair: tuple[Stream, Stream])
     assert left.is_gone
 
 
+@pytest.mark.trouble
 def test_send_waits_for_slow_reader(pair: tuple[Stream, Stream]) -> None:
     left, right = pair
     left.limits = SLOW
@@ -217,6 +220,7 @@ def test_send_waits_for_slow_reader(pair: tuple[Stream, Stream]) -> None:
     assert time.monotonic() - started > 2 * SLOW.send_stall_s
 
 
+@pytest.mark.trouble
 def test_send_waits_while_peer_sends_messages(pair: tuple[Stream, Stream]) -> None:
     left, right = pair
     left.limits = SLOW._replace(send_stall_s=1.0)
@@ -233,6 +237,7 @@ def test_send_waits_while_peer_sends_messages(pair: tuple[Stream, Stream]) -> No
     task[0].result()
 
 
+@pytest.mark.trouble
 def test_response_timeout_starts_after_ack(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stream_module, "PROGRESS_CHECK_S", 0.1)
     with raw_pair(SHORT._replace(send_stall_s=WAIT_S)) as (raw, stream):
@@ -266,6 +271,7 @@ def test_await_ack_detects_unacknowledged_data() -> None:
         stream.await_ack(WAIT_S)
 
 
+@pytest.mark.trouble
 def test_peer_that_reads_but_never_responds_times_out() -> None:
     with raw_pair() as (raw, stream):
         def talk() -> None:

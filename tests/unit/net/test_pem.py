@@ -33,6 +33,7 @@ FORMS: dict[str, Callable[[str], bytes]] = {
 }
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("form", FORMS)
 def test_forms(tmp_path: Path, form: str) -> None:
     (tmp_path / "other").mkdir()

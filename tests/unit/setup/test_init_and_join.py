@@ -173,6 +173,7 @@ JSON = st.recursive(
 )
 
 
+@pytest.mark.trouble
 @given(st.binary() | st.fixed_dictionaries(dict.fromkeys(GOOD, JSON)).map(lambda row: json.dumps(row).encode()))
 def test_any_join_response_is_parsed_or_rejected(body: bytes) -> None:
     with contextlib.suppress(errors.ProtocolError):

@@ -119,6 +119,7 @@ def test_help_after_a_verb_is_about_that_verb(verb: str, capsys: pytest.CaptureF
     assert command.main([verb, "--", "--help"], daemon.USAGE, len) == 3, "behind -- it is no option"
 
 
+@pytest.mark.trouble
 def test_closed_pipe_is_not_an_error() -> None:
     program = Path(__file__).parents[3] / "bin/p2pfs-node"
     words = f"{sys.executable} {program} install --help | true"

@@ -175,6 +175,7 @@ def test_node_error_sets_exit_code(node: FakeNode, cli: Any, cls: type[errors.P2
         assert messages == "p2pfs-cli: error: it would become too small\n"
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("args", [["drain", "--wait", "--cancel"], ["gc", "--wait"], ["forget"], ["audit", "x"]])
 def test_misuse_is_explained(cli: Any, args: list[str]) -> None:
     code, _, messages = cli(*args)
@@ -296,6 +297,7 @@ def test_each_phase_has_its_bar(monkeypatch: pytest.MonkeyPatch, capfd: pytest.C
     assert "/4.00M [" in seen.partition("repair")[2]
 
 
+@pytest.mark.trouble
 def test_progress_on_a_terminal_only(run: Runner, node: FakeNode) -> None:
     def slow(conn: FakeConnection, line: wire.Line) -> None:
         conn.body(line.length)

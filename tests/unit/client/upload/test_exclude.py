@@ -108,6 +108,7 @@ def test_client_warns_of_a_mistaken_pattern(client: Client, home: Path) -> None:
     assert (result.excluded, result.excluded_paths, caught[0].filename) == (3, None, __file__)
 
 
+@pytest.mark.trouble
 def test_commands_name_patterns_and_a_dry_run_lists_what_is_excluded(run: Runner) -> None:
     (run.folder / "proj" / "cache").mkdir(parents=True)
     (run.folder / "proj" / "secret").touch()

@@ -91,6 +91,7 @@ class ConcurrentWriter:
         return data
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("encrypt", [False, True])
 @pytest.mark.parametrize("size", [1000, LARGE])
 def test_files_that_are_written_to(
@@ -168,6 +169,7 @@ def test_name_clash_is_reported(run: Runner, node: FakeNode) -> None:
     assert (done.returncode, done.stdout) == (2, b"")
 
 
+@pytest.mark.trouble
 def test_lost_modes_warning_is_shown_once(run: Runner, node: FakeNode) -> None:
     for name, mode in (("tool", 0o755), ("diary", 0o600), ("notes", 0o644)):
         (run.folder / name).write_text(name)

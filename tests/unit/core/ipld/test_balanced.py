@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -24,6 +25,7 @@ def lay_out(count: int, max_links: int) -> tuple[DagLink, list[Block]]:
     return root, blocks + rest
 
 
+@pytest.mark.trouble
 @given(st.integers(1, 200), st.integers(2, 6))
 def test_every_level_is_filled_from_the_left(count: int, max_links: int) -> None:
     root, blocks = lay_out(count, max_links)
@@ -37,6 +39,7 @@ def test_every_level_is_filled_from_the_left(count: int, max_links: int) -> None
     assert root.tsize == root.size + sum(len(block.data) for block in blocks)
 
 
+@pytest.mark.trouble
 @given(st.integers(2, 200), st.integers(2, 6))
 def test_children_come_before_their_parents(count: int, max_links: int) -> None:
     root, blocks = lay_out(count, max_links)

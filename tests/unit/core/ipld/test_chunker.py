@@ -36,6 +36,7 @@ def test_fixed_cuts_cover_the_file(size: int, chunk_bytes: int) -> None:
     assert all(length == chunk_bytes for _, length in found[:-1])
 
 
+@pytest.mark.trouble
 @settings(max_examples=30)
 @given(st.integers(0, len(NOISE)), st.lists(st.integers(1, 20_000), min_size=1, max_size=10))
 def test_cuts_do_not_depend_on_how_the_bytes_arrive(size: int, steps: list[int]) -> None:
@@ -58,6 +59,7 @@ def test_cuts_do_not_depend_on_how_the_bytes_arrive(size: int, steps: list[int])
 FIXED = SMALL_CDC._replace(is_fixed=True).with_chunk(4096)
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("made", [FIXED, SMALL_CDC, SMALL_CDC._replace(max_leaf_bytes=4097)])
 @settings(max_examples=50)
 @given(st.data(), st.sampled_from([NOISE, bytes(len(NOISE)), NOISE[:3000] * 60]))
@@ -82,6 +84,7 @@ def test_an_insertion_moves_few_cuts() -> None:
     assert len(before - after) <= 3
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize(("chunker", "cid", "lengths"), [
     ("fastcdc-1MiB", "bafybeie4whvyqpaodxo2vdfgetyeusghvy6w4qujzbc6gxegt5ms2fleqy", [
         1343788, 1133810, 1534685, 276870, 810356, 997632, 194315,
@@ -104,6 +107,7 @@ def test_short_window_before_end_is_rejected() -> None:
     assert Chunker(SMALL_CDC).split(b"", True) == []
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("chunker", CHUNKERS)
 def test_no_leaf_is_over_two_mebibytes(chunker: str) -> None:
     made = profile(chunker)

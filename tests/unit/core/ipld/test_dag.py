@@ -277,6 +277,7 @@ messages = st.one_of(
 )
 
 
+@pytest.mark.trouble
 @settings(max_examples=150)
 @given(st.lists(st.tuples(messages, st.lists(st.tuples(st.integers(0, 9), st.sampled_from([b"", b"00", b"00a", b"b"]))
                                              , max_size=4)), min_size=1, max_size=8))

@@ -18,6 +18,7 @@ names = st.text(min_size=1, max_size=60).map(lambda text: text.encode("utf-8", "
 )
 
 
+@pytest.mark.trouble
 @given(st.dictionaries(names, st.integers(0, 2**60), max_size=20), st.randoms())
 def test_entries_come_back_sorted_whatever_their_order(sizes: dict[bytes, int], random) -> None:  # type: ignore[no-untyped-def]
     entries = [DirEntry(name, LEAF, size) for name, size in sizes.items()]

@@ -52,6 +52,7 @@ def build(recipe: dict[str, Any], made: Profile, store: BlockDict, keeps: bool) 
     return link
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize(
     "case",
     [
@@ -73,6 +74,7 @@ def test_cid_matches_other_implementations(case: dict[str, Any]) -> None:
     assert store.sizes[link.cid.multihash] == expect["root_block_bytes"]
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("case", [c for c in ALL["cases"] if c["profile"] in CHUNKERS and not c.get("heavy")],
                          ids=lambda case: case["id"])
 def test_a_walk_finds_every_block_of_what_was_built(case: dict[str, Any]) -> None:
@@ -123,6 +125,7 @@ def is_complete(store: BlockDict, root: CID) -> bool:
     return all(visit.cid.multihash in store.data for visit in dag.walk(store.load, root))
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("name", [name for name, entry in CARS.items() if entry["expect"] == "accept"])
 def test_an_accepted_car_is_read_whole(name: str) -> None:
     expected = CARS[name]

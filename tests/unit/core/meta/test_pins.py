@@ -29,6 +29,7 @@ from p2pfs.core.meta.pins import (
 from tests.unit.core.meta.sample_pins import GOOD, PINS, cid, merged
 
 
+@pytest.mark.trouble
 @given(PINS)
 def test_wire_round_trip(pin: Pin) -> None:
     assert Pin.from_wire(json.loads(json.dumps(pin.to_wire()))) == pin
@@ -37,6 +38,7 @@ def test_wire_round_trip(pin: Pin) -> None:
     assert pin.to_bytes() == json.dumps(pin.to_wire(), sort_keys=True, separators=(",", ":")).encode()
 
 
+@pytest.mark.trouble
 @given(st.lists(PINS, min_size=3, max_size=3))
 def test_merging_is_commutative_associative_and_idempotent(pins: list[Pin]) -> None:
     assert len({reduce(merged, order) for order in permutations(pins)}) == 1
@@ -93,6 +95,7 @@ JSON = st.recursive(
 )
 
 
+@pytest.mark.trouble
 @given(JSON, st.dictionaries(st.sampled_from(Pin._fields), JSON, max_size=3))
 def test_anything_parses_or_is_refused(value: object, fields: dict[str, object]) -> None:
     for candidate in (value, GOOD.to_wire() | fields):

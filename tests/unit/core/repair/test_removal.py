@@ -166,6 +166,7 @@ def test_a_copy_stays_while_it_makes_up_for_an_absent_disk(absent_disks, is_loca
     assert (leave_stripe(topology, locations) is None) == (not absent_disks)
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("full", [2, 3, 4])
 def test_full_members_never_cost_a_stripe_its_safety(full):
     """A member joins while others are full. The stripe may stay as it is, but must not end up on fewer members."""

@@ -85,6 +85,7 @@ def at_rate(share: float) -> tuple[int, int]:
     return int(share * PERIOD_S * max_rate / SHARDS), max_rate
 
 
+@pytest.mark.trouble
 @given(st.integers(0, 2**32), st.floats(0.0001, 0.04))
 def test_each_shard_is_verified_within_the_period_for_any_restarts_and_clock_steps(seed: int, share: float) -> None:
     sim = ScrubSim(seed, *at_rate(share))
@@ -105,6 +106,7 @@ def test_each_shard_is_verified_within_the_period_for_any_restarts_and_clock_ste
     assert sim.worst_s <= PERIOD_S
 
 
+@pytest.mark.trouble
 @given(st.integers(0, 2**32), st.floats(0.05, 0.08))
 def test_after_downtime_it_catches_up_and_never_reads_faster_than_it_may(seed: int, downtime: float) -> None:
     sim = ScrubSim(seed, *at_rate(0.02))

@@ -38,6 +38,7 @@ def test_usable_space(sizes: list[list[int]], policy: tuple[int, int], per_node:
     assert usable / GIB == pytest.approx(fits, abs=0.1, rel=0.02 * (len(sizes) > 100))
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("seed", range(12))
 def test_the_estimate_is_close_to_what_placement_by_weight_stores(seed: int) -> None:
     rng = random.Random(seed)

@@ -159,6 +159,7 @@ def test_no_eta_for_lost_or_unavailable_blocks(counts: AuditCounts) -> None:
 DOWN = st.lists(st.builds(DownMember, st.sampled_from(["node-x", "node-y"]), st.floats(-1e6, 1e6)), max_size=3)
 
 
+@pytest.mark.trouble
 @given(st.dictionaries(st.sampled_from(["a", "b", "c"]), COUNTS), DOWN, st.lists(st.just("node-z"), max_size=1),
        st.integers(1, 5), st.integers(1, 2**30), st.booleans())
 def test_verdict_invariants(

@@ -72,6 +72,7 @@ def without_a_disk(disks: list[int]) -> Topology:
     return topology_of([first._replace(absent_disks=1), *others])
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("seed", range(30))
 @pytest.mark.parametrize(("others", "left"), [((2, 3), (2, 0, 0)), ((4, 2), (2, 0, 0)), ((2, 2), (1, 1, 1))])
 def test_the_repair_of_a_pulled_disk_keeps_what_the_stripe_survives_with_that_disk(seed: int, others, left) -> None:

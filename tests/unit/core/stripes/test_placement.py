@@ -65,6 +65,7 @@ def test_healing_after_any_two_nodes(layout, healed):
         assert survived(topology, stripe, assessment.members).nodes == healed
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize(("members", "limit"), [(7, 1.95), (9, 1.6), (21, 1.25)])
 def test_a_member_that_leaves_or_joins_moves_little_more_than_its_blocks(members, limit):
     larger, smaller = (topology_of(hosts_with([1] * members), out) for out in ([], ["n0"]))

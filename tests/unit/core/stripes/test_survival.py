@@ -27,6 +27,7 @@ def by_brute_force(locations: Locations, parity: int, domain: Callable[[Location
     return parity
 
 
+@pytest.mark.trouble
 @settings(max_examples=max(150, settings().max_examples))
 @given(st.integers(1, 3), st.lists(COPIES, min_size=4, max_size=9))
 def test_survival_equals_brute_force(parity: int, locations: Locations) -> None:

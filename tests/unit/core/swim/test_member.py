@@ -93,6 +93,7 @@ JSON = st.recursive(
 )
 
 
+@pytest.mark.trouble
 @given(JSON, st.dictionaries(st.sampled_from(Member._fields), JSON, max_size=3))
 def test_anything_parses_or_is_refused(value: object, fields: dict[str, object]) -> None:
     for parse, candidate in (

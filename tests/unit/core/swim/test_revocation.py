@@ -46,6 +46,7 @@ def test_merge_is_union(
     assert one.merge(other.all()) == []
 
 
+@pytest.mark.trouble
 @given(st.lists(st.tuples(st.integers(0, 2 * MAX_IDS), st.integers(0, MAX_IDS)), max_size=4))
 def test_list_is_bounded_and_never_evicts(floods: list[tuple[int, int]]) -> None:
     revoked = Revocations(make_ids(3, 100_000))

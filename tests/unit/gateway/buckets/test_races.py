@@ -57,6 +57,7 @@ def rounds(node: LocalNode) -> Iterator[Callable[[Callable[[], object], Callable
         yield race
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("is_null", [False, True])
 @pytest.mark.parametrize("is_promoted", [False, True])
 def test_a_version_can_be_used_while_it_moves(node: LocalNode, is_promoted: bool, is_null: bool) -> None:
@@ -96,6 +97,7 @@ def test_tags_go_to_the_version_that_is_current(tmp_path: Path) -> None:
             assert [it.cid for it in node.history()] == ["new"]
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("has_marker", [False, True])
 @pytest.mark.parametrize("action", ["put", "delete", "batch"])
 def test_a_write_does_not_overlook_a_new_delete_marker(node: LocalNode, action: str, has_marker: bool) -> None:
@@ -198,6 +200,7 @@ class Upload:
         self.put_part(1, TWO)
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("is_first", [True, False])
 @pytest.mark.parametrize(("other", "error", "leaves"), [
     ("abort", "NoSuchUpload", []), ("expire", "NoSuchUpload", []), ("complete_other", "NoSuchUpload", [TWO]),

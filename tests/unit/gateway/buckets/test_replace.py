@@ -12,6 +12,7 @@ from p2pfs import errors
 from tests.unit.gateway.buckets.local_node import BUCKET, LocalNode
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("versioning", ["", "Enabled", "Suspended"])
 @pytest.mark.parametrize("contested", ["source", "target"])
 def test_a_write_during_a_move_is_kept(tmp_path: Path, versioning: str, contested: str) -> None:

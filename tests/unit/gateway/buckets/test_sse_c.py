@@ -67,6 +67,7 @@ def read(node: FakeNode, obj: Object, key: sse_c.CustomerKey, start: int, length
     return map(bytes, content.decrypt(lambda *span: node.read(ANY, *span), start, start + length))
 
 
+@pytest.mark.trouble
 @settings(max_examples=30)
 @given(st.lists(st.sampled_from([1, 100, FULL - 1, FULL, FULL + 1, 2 * MIB]), min_size=1, max_size=3),
        st.floats(0, 1), st.floats(0, 1))

@@ -5,9 +5,12 @@ from __future__ import annotations
 import io
 import tracemalloc
 
+import pytest
+
 from p2pfs.gateway.http.gather import gather
 
 
+@pytest.mark.trouble
 def test_tiny_pieces_take_no_more_memory_than_the_content() -> None:
     content = bytes(range(256)) * 256
     source = io.BytesIO(content)

@@ -96,6 +96,7 @@ def test_large_common_prefix_costs_one_query() -> None:
     assert catalog.queries == 4
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize(
     "wish",
     [ListRequest(delimiter="/"), ListRequest("07/0001"), ListRequest("07/", "/"), ListRequest("none"), ListRequest()],

@@ -205,6 +205,7 @@ PLAIN = [
 ]
 
 
+@pytest.mark.trouble
 def test_signed_chunks() -> None:
     said, key = signed_head(SIGNED, "4f232c4386841ef735655705268965c44a0e4690baa4adea153f7db9fa80a0a9",
                             {"content-length": "66824"})
@@ -221,6 +222,7 @@ def test_signed_chunks() -> None:
     assert error_code(body.replace(b";chunk-signature=" + PLAIN[1].encode(), b""), said, key) == "InvalidRequest"
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("end", [
     "x-amz-checksum-crc32c:sOO8/Q==\r\nx-amz-trailer-signature:{}\r\n\r\n",
     "x-amz-checksum-crc32c:sOO8/Q==\n\r\nx-amz-trailer-signature:{}\r\n\r\n",  # minio-go

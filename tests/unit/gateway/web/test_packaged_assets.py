@@ -13,6 +13,7 @@ from p2pfs.gateway.web.assets import CONTENT_TYPES, FOLDER
 ROOT = Path(__file__).parents[4]
 
 
+@pytest.mark.trouble
 def test_an_installed_copy_has_the_pages(tmp_path: Path) -> None:
     pytest.importorskip("setuptools")
     command = [sys.executable, "setup.py", "-q", "build_py", "--build-lib", str(tmp_path)]

@@ -196,6 +196,7 @@ def test_deleting_the_file_revokes_invitation(data_dir: Path, clock: Clock) -> N
     assert node.context(other) is not None
 
 
+@pytest.mark.trouble
 def test_open_invitations_are_limited(data_dir: Path, clock: Clock) -> None:
     node = open_invitations(data_dir, clock)
     invite(node, lasts_s=60)

@@ -82,6 +82,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
         yield site
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("seed", range(3))
 def test_every_state_outlasts_batches_that_change_rows_repeatedly(site: Site, seed: int) -> None:
     def change(key: str) -> Txn:
@@ -111,6 +112,7 @@ def promote_and_adopt(site: Site, times: int, padding: int) -> list[str]:
     return keys
 
 
+@pytest.mark.trouble
 def test_a_mirror_that_adopted_a_promoted_bucket_can_be_removed(site: Site) -> None:
     keys = promote_and_adopt(site, 1, 3000)
     site.open("next").stop(state="removing")
@@ -119,6 +121,7 @@ def test_a_mirror_that_adopted_a_promoted_bucket_can_be_removed(site: Site) -> N
     assert site.state("home", site.open("home").mirror.promoted_epoch).keys() == set(keys)
 
 
+@pytest.mark.trouble
 def test_a_mirror_copies_deletions_after_several_takeovers(site: Site) -> None:
     site.copy("next", map(delete, promote_and_adopt(site, 3, 500)))
     assert not site.table.usage(OBJECT, "b").rows

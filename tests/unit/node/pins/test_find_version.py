@@ -63,6 +63,7 @@ def test_a_removal_needs_a_prefix_that_does_not_match_by_chance(catalog: Any) ->
         assert find_version(catalog, short, is_exact=True) == (cid, None, "")
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("is_removed", [False, True])
 @pytest.mark.parametrize("name", ["a@1969-12-31", "a@1970-01-01/log", "a@1969-12-31T10:15:00Z"])
 def test_a_date_is_no_version_where_names_have_dates(catalog: Any, name: str, is_removed: bool) -> None:
@@ -81,6 +82,7 @@ def test_a_long_search_is_refused(catalog: Any, monkeypatch: pytest.MonkeyPatch)
             find_version(catalog, ref)
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize(("ref", "number"), [
     ("a@1970-01-01Z", 0), ("a@1970-01-02Z", 2), ("a@1970-01-02T00:01Z", 1), ("a@1970-01-02T00:01:39Z", 0),
     ("a@1970-01-01-01:00", 1), ("a@1970-01-02 02:30+01:00", 1), ("b@1999-01-01Z", 3),

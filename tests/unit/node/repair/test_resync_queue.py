@@ -116,6 +116,7 @@ def failed_attempts(queue: ResyncQueue, reason: str, limit: int) -> Iterator[Liv
         yield taken
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("why", ["failed", "displaced"])
 @pytest.mark.parametrize("most", [1, 2, 100])
 @pytest.mark.parametrize("parts", [[0, 1, 2, 3], [0, 1, 2, 3, 4, 5, 6], [0] * 10, [0, 9, 9, 9, 9, 9], [*range(11)] * 3])

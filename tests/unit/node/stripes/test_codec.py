@@ -45,6 +45,7 @@ def test_parity_equals_that_of_isal_and_pyeclib(k: int, m: int, leaves: list[byt
     assert parity == reference.by_isal(k, m, leaves[:k]) == reference.by_pyeclib(k, m, leaves[:k])
 
 
+@pytest.mark.trouble
 @pytest.mark.usefixtures("_implementation")
 @pytest.mark.parametrize(("k", "m", "count"), [(2, 1, 2), (4, 2, 4), (4, 2, 1), (4, 2, 3), (2, 3, 2), (8, 3, 8)])
 def test_any_k_blocks_give_all_others(k: int, m: int, count: int) -> None:

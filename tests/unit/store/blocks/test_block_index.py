@@ -75,6 +75,7 @@ def test_sample_notices_that_many_files_are_gone(store, tmp_path, monkeypatch):
     assert store.check_index() and not indexed(store)
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("accident", ["lost", "garbage", "truncated", "last week's", "crash"])
 def test_accident_loses_no_block_and_no_lease(store, open_store, tmp_path, accident):
     index = tmp_path / "index"

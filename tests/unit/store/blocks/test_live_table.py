@@ -55,6 +55,7 @@ def test_small_set_stays_in_memory(tmp_path: Path) -> None:
     assert all_blocks(table) == merged(make_blocks(1000))
 
 
+@pytest.mark.trouble
 @settings(max_examples=60)
 @given(LIVE_BLOCKS, st.sets(st.sampled_from(FEW_BLOCKS)))
 def test_find_agrees_with_partition(entered: list[LiveBlock], wanted: set[bytes]) -> None:
@@ -87,6 +88,7 @@ def test_large_set_spills_and_close_removes_files(tmp_path: Path) -> None:
     assert not folder.exists() and not all_blocks(table)
 
 
+@pytest.mark.trouble
 @settings(max_examples=60)
 @given(batches=st.lists(LIVE_BLOCKS, max_size=6), memory=st.integers(0, 30))
 def test_duplicates_are_merged_wherever_they_are(

@@ -39,6 +39,7 @@ def test_without_a_data_directory_nothing_is_known(tmp_path: Path) -> None:
     assert scrub_state.load(tmp_path / "none") == ((0,) * 4096, 0, "")
 
 
+@pytest.mark.trouble
 def test_each_kind_of_damage_is_noticed(data_dir: Path) -> None:
     scrub_state.save(data_dir, VERIFIED_AT, CREATED + 9000)
     path = data_dir / scrub_state.FILE

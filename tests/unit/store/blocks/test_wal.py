@@ -118,6 +118,7 @@ def test_without_a_log_each_file_is_synced(tmp_path: Path, monkeypatch: pytest.M
     assert len(synced) == len(BLOCKS)
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("step", ["write", "fdatasync", "rename"])
 @pytest.mark.parametrize("call", [1, 2, 9])
 def test_a_crash_in_a_batch_leaves_whole_blocks_only(tmp_path: Path, step: str, call: int) -> None:

@@ -118,6 +118,7 @@ def test_a_disk_can_be_mounted_where_a_plain_directory_was_used_but_not_the_reve
         assert machine.states() == [state, "ok"]
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("damage", ["old", *(pytest.param(it, marks=pytest.mark.slow) for it in ("lost", "garbled"))])
 @pytest.mark.parametrize("pattern", [f"data/{LIST_FILE}", "data/index/*", "disk0/disk.json", "disk0/disk.copy"])
 def test_damaged_metadata_loses_no_block_and_no_disk(start, tmp_path, pattern, damage):

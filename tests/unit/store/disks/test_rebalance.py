@@ -31,6 +31,7 @@ def once_before(monkeypatch, target, name, action):
     monkeypatch.setattr(target, name, call)
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("lookup", ["has", "stat_block", "read"])
 def test_a_block_that_moves_during_a_lookup_is_found(draining, monkeypatch, lookup):
     machine, block, _ = draining

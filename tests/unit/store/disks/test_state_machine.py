@@ -108,6 +108,7 @@ class Model:
         self.restart("index")
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 20))])
 def test_no_acknowledged_block_is_lost(tmp_path, seed):
     model = Model(tmp_path, seed)

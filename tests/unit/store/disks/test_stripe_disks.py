@@ -80,6 +80,7 @@ def test_a_full_disk_gets_no_block(start, monkeypatch):
         put_group(disks, 1, 1)
 
 
+@pytest.mark.trouble
 def test_a_lost_block_is_rebuilt_on_the_spare_disk_and_no_other_moves(start):
     machine = start(5)
     disks = StripeDisks(machine.disks, machine.store)
@@ -93,6 +94,7 @@ def test_a_lost_block_is_rebuilt_on_the_spare_disk_and_no_other_moves(start):
         assert disks.is_arranged(list(blocks), [])
 
 
+@pytest.mark.trouble
 def test_a_new_disk_takes_at_most_one_block_of_a_stripe_and_nothing_else_moves(start):
     machine = start(4)
     disks = StripeDisks(machine.disks, machine.store)
@@ -141,6 +143,7 @@ def test_a_second_copy_stays_while_two_blocks_have_to_share_a_disk(start):
     assert all(sum(disks.holders(it) == [disk] for it in blocks) <= 1 for disk in machine.disks.disks)
 
 
+@pytest.mark.trouble
 def test_from_any_state_blocks_settle_on_no_fewer_disks(start, monkeypatch):
     machine = start(5)
     disks, all_disks = StripeDisks(machine.disks, machine.store), machine.disks.disks[1:]

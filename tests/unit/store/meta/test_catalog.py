@@ -62,6 +62,7 @@ def test_merge_returns_what_changed_and_keeps_the_newest(catalog: Catalog) -> No
 ROWS = st.tuples(st.integers(0, 3), st.sampled_from("ab"), st.integers(0, 5), st.booleans())
 
 
+@pytest.mark.trouble
 @given(st.lists(ROWS, max_size=15), st.randoms(use_true_random=False))
 @settings(max_examples=25)
 def test_merge_order_does_not_matter(
@@ -300,6 +301,7 @@ def test_listing_and_finding_use_an_index(catalog: Catalog) -> None:
         assert all(step.startswith(("SEARCH", "USE TEMP B-TREE FOR", "CORRELATED")) for step in plan), (query, plan)
 
 
+@pytest.mark.trouble
 def test_many_pins(path: Path) -> None:
     base = pin(1)
     pins = [base._replace(name=f"file-{number}", stamp=number) for number in range(12_000)]
@@ -342,6 +344,7 @@ def test_a_second_process_is_refused(catalog: Catalog, path: Path) -> None:
         Catalog(path)
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("damage", ["garbage", "header", "middle", "truncated"])
 def test_damaged_file_is_quarantined_and_replaced(path: Path, damage: str) -> None:
     catalog = Catalog(path)
@@ -525,6 +528,7 @@ def test_stale_journal_is_rewritten_at_start(path: Path, journal: Path, change: 
     catalog.close()
 
 
+@pytest.mark.trouble
 def test_mostly_obsolete_journal_is_compacted(path: Path, journal: Path) -> None:
     catalog = open_catalog(path, journal)
     catalog.compact_journal()
@@ -538,6 +542,7 @@ def test_mostly_obsolete_journal_is_compacted(path: Path, journal: Path) -> None
     assert set(all_records(open_catalog(path, journal))) == {pin(number, stamp=39) for number in range(100)}
 
 
+@pytest.mark.trouble
 def test_rewrite_includes_concurrent_merges(path: Path, journal: Path) -> None:
     catalog = open_catalog(path, journal)
     catalog.compact_journal()
@@ -555,6 +560,7 @@ def test_rewrite_includes_concurrent_merges(path: Path, journal: Path) -> None:
     assert open_catalog(path, journal).digests() == expected
 
 
+@pytest.mark.trouble
 def test_rewrite_can_restart(path: Path, journal: Path) -> None:
     catalog = open_catalog(path, journal)
     catalog.merge([pin(number) for number in range(1500)])
@@ -569,6 +575,7 @@ def test_rewrite_can_restart(path: Path, journal: Path) -> None:
     assert sorted(found.name for found in path.parent.glob("catalog.jsonl*")) == ["catalog.jsonl"]
 
 
+@pytest.mark.trouble
 def test_purge_cancels_rewrite(path: Path, journal: Path) -> None:
     catalog = open_catalog(path, journal)
     catalog.merge([*(pin(number) for number in range(1500)), pin(2000, stamp=stamp_of(5), removed=True)])
@@ -744,6 +751,7 @@ def test_a_new_database_counts_as_new_until_it_was_filled(path: Path, journal: P
     catalog.close()
 
 
+@pytest.mark.trouble
 def test_runtime_damage_is_repaired_from_journal(path: Path, journal: Path) -> None:
     catalog = open_catalog(path, journal)
     catalog.merge([pin(number, f"name-{number}" * 20) for number in range(500)])
@@ -793,6 +801,7 @@ def test_failed_rebuild_marks_catalog_incomplete(
     reopened.close()
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("step", ["to open the new one", "to note that records lack", "to end the filling"])
 def test_failed_rebuild_resumes_on_next_call(
     path: Path, journal: Path, monkeypatch: pytest.MonkeyPatch, step: str
@@ -1060,6 +1069,7 @@ def test_a_bad_header_is_malformed(tmp_path: Path, header: str) -> None:
         all_lines(snapshot)
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("is_removed", [False, True])
 def test_a_flipped_byte_hides_no_pin(
     path: Path, journal: Path, is_removed: bool, monkeypatch: pytest.MonkeyPatch

@@ -80,6 +80,7 @@ def query_results(catalog: Catalog) -> list[object]:
     ]
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("count", [20, pytest.param(500, marks=pytest.mark.slow)])
 def test_a_flipped_bit_in_the_database_changes_no_answer(files: CatalogFiles, count: int) -> None:
     repaired = 0
@@ -96,6 +97,7 @@ def test_a_flipped_bit_in_the_database_changes_no_answer(files: CatalogFiles, co
     assert repaired > count // 2
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("change", [
     "size = 11", "name = 'name-x'", "cid = substr(cid, 1, 35) || x'00'", "removed = 1", "stamp = stamp + 1",
     "expires = 5", "replicas = 1", "sha256 = CAST(sha256 AS BLOB)", "digest = zeroblob(16)",
@@ -121,6 +123,7 @@ def test_a_flipped_removed_flag_of_a_pin_that_expires_is_noticed(files: CatalogF
         assert catalog.quarantined and query_results(catalog) == files.query_results
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("where", [b"compared.other", b"1790000000000"])
 def test_damaged_metadata_is_not_returned(files: CatalogFiles, where: bytes) -> None:
     offsets = [found.start() for found in re.finditer(where, files.saved[files.database])]
@@ -140,6 +143,7 @@ def test_metadata_from_older_version_is_not_damage(files: CatalogFiles) -> None:
         assert (catalog.quarantined, catalog.get_meta_prefix("")) == (None, {"journal": "1 2 3"})
 
 
+@pytest.mark.trouble
 def test_no_flipped_bit_in_the_journal_yields_a_wrong_record_or_hides_one(files: CatalogFiles) -> None:
     expected = all_lines(files.journal)
     data = files.saved[files.journal]
@@ -165,6 +169,7 @@ def test_check_triggers_rewrite_of_damaged_journal(files: CatalogFiles, where: b
         assert files.journal.read_bytes() == files.saved[files.journal]
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("older", ["database", "journal"])
 def test_an_older_copy_of_one_file_loses_nothing(files: CatalogFiles, older: str) -> None:
     with files.opened() as catalog:

@@ -119,6 +119,7 @@ def test_events_leave_half_of_a_full_disks_reserve_for_deletions(table: Table, m
     assert (table.backlogs["t"].pending, table.backlogs["t"].dropped) == (3, 3)
 
 
+@pytest.mark.trouble
 def test_the_largest_events_take_several_entries(table: Table) -> None:
     table.commit(settings(*(f"p2pfs:sqs::t{number}" for number in range(MAX_TARGETS))))
     origin = Origin("PutObject", "k" * 128, "a" * 128, "r" * 128)

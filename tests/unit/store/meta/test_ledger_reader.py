@@ -55,6 +55,7 @@ def all_rows(reader: LedgerReader) -> dict[RowKey, Row]:
     return {row.row_key: row for row in reader.written(0, 2**62, 10_000)}
 
 
+@pytest.mark.trouble
 @given(st.lists(st.tuples(st.integers(0, 5), st.one_of(st.none(), st.integers(0, 9))), max_size=30), st.data())
 def test_snapshot_chunks_bring_replica_in_sync(changes: list[tuple[int, int | None]], data: st.DataObject) -> None:
     with tempfile.TemporaryDirectory() as folder, pytest.MonkeyPatch.context() as patch:
@@ -189,6 +190,7 @@ def test_nothing_is_written_where_the_disk_is_not_mounted(tmp_path: Path) -> Non
     kept.close()
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("key", ["я" * 500, "\x01" * 1000, "😀" * 250], ids=["cyrillic", "control", "emoji"])
 def test_chunk_size_counts_wire_bytes(kept: RaftStorage, key: str) -> None:
     for seq in range(1, 200):

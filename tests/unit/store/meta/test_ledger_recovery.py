@@ -109,6 +109,7 @@ def test_a_flipped_bit_is_an_error_and_never_a_wrong_answer(node: LedgerDir, tex
     node.assert_fully_rebuilt()
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("name", ["rows", "rows_by_seq", "gone", "usage", "meta", "log"])
 def test_a_zeroed_page_loses_nothing(node: LedgerDir, name: str) -> None:
     overwrite(node.path, node.first_page(name) * PAGE, bytes(PAGE))
@@ -116,6 +117,7 @@ def test_a_zeroed_page_loses_nothing(node: LedgerDir, name: str) -> None:
     assert (node.path.parent / "quarantine" / "ledger.sqlite.1").exists()
 
 
+@pytest.mark.trouble
 def test_seeded_damage_anywhere_loses_nothing(node: LedgerDir) -> None:
     rng, files = random.Random(28), {path: path.read_bytes() for path in (node.path, node.journal)}
     used = [offset for offset, byte in enumerate(files[node.path]) if byte and offset >= 100]
@@ -138,6 +140,7 @@ def test_an_index_that_hides_a_row_is_noticed_before_garbage_is_collected(node: 
             reader.check_complete()
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("damage", ["missing", "empty", "truncated", "older"])
 def test_journal_replaces_database(node: LedgerDir, damage: str) -> None:
     older = node.path.read_bytes()
@@ -194,6 +197,7 @@ def test_a_node_that_never_had_buckets_has_lost_none(tmp_path: Path) -> None:
         assert ledger.saved() == PersistentState()
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("damage", ["none", "missing", "truncated"])
 def test_a_crash_between_the_renames_of_a_rebuild_loses_nothing(
     node: LedgerDir, monkeypatch: pytest.MonkeyPatch, damage: str

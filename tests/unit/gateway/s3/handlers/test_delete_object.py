@@ -114,6 +114,7 @@ def build_ledger(steps: list[tuple[str, str]]) -> tuple[FakeLedger, list[tuple[s
     return ledger, names
 
 
+@pytest.mark.trouble
 @given(STEPS, st.data())
 def test_a_transaction_does_what_single_deletions_do(steps: list[tuple[str, str]], data: st.DataObject) -> None:
     ledger, names = build_ledger(steps)
@@ -128,6 +129,7 @@ def test_a_transaction_does_what_single_deletions_do(steps: list[tuple[str, str]
     assert ledger.seq <= seq + 1
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize(("versioning", "stem", "count", "meta", "changes"), [
     ("", "k" * 100, 1000, "", 1), ("Enabled", "k", 400, "", 2), ("", "é" * 500, 100, "", 2),
     ("Enabled", "k", 40, "x" * 15000, 3),

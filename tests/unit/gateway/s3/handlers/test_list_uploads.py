@@ -48,6 +48,7 @@ def fill(node: LocalNode, uploads: list[tuple[str, int]]) -> None:
     node.replace_rows((RowKey(UPLOAD, BUCKET, key, id), Object(key, 1, 0, id).value()) for key, id in uploads)
 
 
+@pytest.mark.trouble
 @given(st.dictionaries(st.text("ab", min_size=1, max_size=3), st.integers(1, 7), max_size=8), st.integers(1, 5))
 def test_pages_cover_all_uploads(node: LocalNode, counts: dict[str, int], most: int) -> None:
     uploads = [(key, id) for key in sorted(counts) for id in range(1, counts[key] + 1)]

@@ -52,6 +52,7 @@ def page_entries(page: ElementTree.Element) -> list[tuple[str, ...]]:
 KEYS = st.dictionaries(st.text("a/b", min_size=1, max_size=3), st.integers(1, 7), max_size=8)
 
 
+@pytest.mark.trouble
 @given(KEYS, st.integers(1, 5), st.sampled_from(["", "/"]), st.sampled_from(["", "a", "a/"]))
 def test_pages_cover_all_versions(
     node: LocalNode, counts: dict[str, int], most: int, delimiter: str, prefix: str
@@ -89,6 +90,7 @@ def test_resume_after_null_version_or_key_marker(node: LocalNode) -> None:
     assert [it[0] for it in page_entries(list_page(node, key_marker="a"))] == ["b"]
 
 
+@pytest.mark.trouble
 def test_a_page_costs_a_page(node: LocalNode) -> None:
     fill(node, {f"{number:02}/k": 40 for number in range(60)})
     for query, most in (

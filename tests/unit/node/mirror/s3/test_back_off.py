@@ -21,6 +21,7 @@ from p2pfs.node.mirror.s3.server import MAX_THROTTLED, Failed, Server
 DATE = "Wed, 30 Dec 2026 10:00:00 GMT"
 
 
+@pytest.mark.trouble
 @pytest.mark.parametrize("asked_s", [0, 1])
 @pytest.mark.parametrize("limit", [5, 50, 500])
 def test_many_requests_settle_below_the_limit_of_a_server(limit: int, asked_s: int) -> None:
