@@ -85,12 +85,12 @@ def report(results: Iterable[tuple[int, Outcome]], without: str | None) -> bool:
 
 
 def prove(name: str, options: dict[str, Any], jobs: int) -> bool:
-    """Print a row of the table. A seed counts only if it passes with the safeguard."""
+    """Print a row of the table. A seed counts only if a promise fails, and holds with the safeguard."""
     begin, row = time.monotonic(), functools.partial(print, f"{name:<16}", flush=True)
     with contextlib.closing(run_seeds(choose_seeds(options), jobs, name)) as results:
         for seed, outcome in results:
             found_s = time.monotonic() - begin
-            if outcome.check and not start(seed).wait().check:
+            if outcome.check not in ("", "ends", "logs", "error") and not start(seed).wait().check:
                 row(f"{found_s:4.0f} s  seed {seed:<5} {outcome.check:<13} {SAFEGUARDS[name].title}")
                 return True
     row(f"NOT FOUND{'':<23} {SAFEGUARDS[name].title}")

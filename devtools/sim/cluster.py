@@ -28,7 +28,7 @@ log = logging.getLogger("sim")
 T = TypeVar("T")
 
 MINUTE_S, HOUR_S, DAY_S = 60.0, 3600.0, 86400.0
-POLL_S = 1.0
+POLL_S, MAX_POLLED_S = 1.0, 300.0
 AWAKE_S = 4.0
 """How long the machines run after each jump of the clock."""
 
@@ -42,9 +42,14 @@ def pass_time(seconds: float) -> None:
 
 
 def until(condition: Callable[[], T], what: str, seconds: float = 60.0) -> T:
-    """Return the condition's value once it is true. An error of p2pfs counts as false. Ends the run after `seconds`."""
+    """Return the condition's value once it is true. An error of p2pfs counts as false. Ends the run after `seconds`.
+
+    Of more than five minutes, most pass in jumps.
+    """
     reason: object = ""
-    for _ in range(round(seconds / POLL_S)):
+    for poll in range(1, 1 + round(min(seconds, MAX_POLLED_S) / POLL_S)):
+        if seconds > MAX_POLLED_S and not poll % 30:
+            pass_time((seconds - MAX_POLLED_S) * 30 * POLL_S / MAX_POLLED_S)
         try:
             if value := condition():
                 return value

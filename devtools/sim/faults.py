@@ -23,7 +23,8 @@ MAX_MACHINES, MAX_DISKS = 4, 5
 WAITS_S = MINUTE_S, 11 * MINUTE_S, 11 * MINUTE_S, 21 * MINUTE_S, HOUR_S, 25 * HOUR_S, 20 * DAY_S
 """Beyond `out_after`, a lease, `audit_interval` and `gc_grace`, and weeks."""
 SKEWS_S = 5, 10 * MINUTE_S, 3 * HOUR_S, 2 * DAY_S
-PATIENCE_S = 600
+PATIENCE_S = 3 * HOUR_S
+"""A node takes a jump of the clock for a long pass, and then pauses for up to ten minutes."""
 
 
 class Faults:
