@@ -23,6 +23,7 @@ MAX_MACHINES, MAX_DISKS = 4, 5
 WAITS_S = MINUTE_S, 11 * MINUTE_S, 11 * MINUTE_S, 21 * MINUTE_S, HOUR_S, 25 * HOUR_S, 20 * DAY_S
 """Beyond `out_after`, a lease, `audit_interval` and `gc_grace`, and weeks."""
 SKEWS_S = 5, 10 * MINUTE_S, 3 * HOUR_S, 2 * DAY_S
+ISOLATION_S = 30
 PATIENCE_S = 3 * HOUR_S
 """A node takes a jump of the clock for a long pass, and then pauses for up to ten minutes."""
 
@@ -93,7 +94,8 @@ class Faults:
     def _isolate(self, machine: Machine) -> None:
         """Like `_partition`, for one machine, and until it takes all others for dead."""
         with self._taking(machine, "isolation"), self._cluster.partition([machine]):
-            until(lambda: not machine.services.cluster.live_peers(), f"{machine} is alone", PATIENCE_S)
+            end = LOOP.time + ISOLATION_S  # a machine that joins, or the end of another partition, may connect it
+            until(lambda: not machine.services.cluster.live_peers() or LOOP.time > end, f"{machine} is alone")
             gevent.sleep(3)
             self._linger()
 
