@@ -40,6 +40,9 @@ class Network:
         self.sockets: dict[int, Socket] = {}
         self.cut: set[frozenset[str]] = set()
         """Pairs of hosts, by name, between which no packet passes."""
+        self.lost_requests: set[tuple[str, str]] = set()
+        self.lost_answers: set[tuple[str, str]] = set()
+        """These two cut one direction of the connections that the first host opens to the second."""
         self.numbers = itertools.count(FIRST_FD)
 
     def add_host(self, name: str) -> Host:
@@ -48,9 +51,11 @@ class Network:
         self.hosts[host.ip] = host
         return host
 
-    def is_cut(self, one: Host, other: Host) -> bool:
-        """Return whether packets between two hosts are lost now."""
-        return bool(self.cut) and frozenset((one.name, other.name)) in self.cut
+    def is_cut(self, source: Host, target: Host, is_answer: bool = False) -> bool:
+        """Return whether packets are lost now. An answer comes from the host that has accepted the connection."""
+        link = source.name, target.name
+        is_lost = link[::-1] in self.lost_answers if is_answer else link in self.lost_requests
+        return is_lost or (bool(self.cut) and frozenset(link) in self.cut)
 
 
 NETWORK = Network()
@@ -64,6 +69,7 @@ class Socket:
     """`socket.socket`, for TCP and Unix streams."""
 
     certificate = b""
+    _is_accepted = False
 
     def __init__(self, family: int = socket.AF_INET, type: int = socket.SOCK_STREAM, proto: int = 0) -> None:
         self.family, self.host, self.changed = family, LOOP.process.host, Signal()
@@ -173,7 +179,7 @@ class Socket:
             self._is_reset = True
         else:
             self._peer = peer = Socket(self.family)
-            peer._peer, peer.host, peer._name = self, host, address
+            peer._peer, peer.host, peer._name, peer._is_accepted = self, host, address, True
             listener._backlog.append(peer)
             listener.changed.notify()
         self.changed.notify()
@@ -207,7 +213,7 @@ class Socket:
 
     def _deliver(self) -> None:
         peer = self._peer
-        if NETWORK.is_cut(self.host, peer.host):
+        if NETWORK.is_cut(self.host, peer.host, self._is_accepted):
             if not (self._is_closed and peer._is_closed):
                 LOOP.call_later(RETRANSMIT_S, LOOP.kernel, self._deliver)
             return
