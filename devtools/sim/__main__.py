@@ -34,7 +34,7 @@ from docopt import docopt
 
 from devtools.sim.runner import Outcome, Run, fix_hash_seed
 from devtools.sim.safeguards import SAFEGUARDS
-from devtools.sim.scenario import Scenario
+from devtools.sim.scenario import run_seed
 from devtools.sim.themes import THEMES, theme_of
 
 
@@ -43,7 +43,7 @@ def start(seed: int, without: str | None = None, is_logged: bool = False) -> Run
     def play(folder: Path) -> None:
         if without:
             SAFEGUARDS[without].remove()
-        Scenario(folder, seed).run()
+        run_seed(folder, seed)
 
     return Run(play, seed, is_logged)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from devtools.sim.loop import LOOP, Process, Signal, wait_for
+from devtools.sim.loop import LOOP, Process, Signal, in_background, wait_for
 from devtools.sim.runner import fail
 
 
@@ -46,3 +46,14 @@ class Gate:
     def __exit__(self, *exception: object) -> None:
         self._is_open = True
         self._changed.notify()
+
+
+def before(target: object, method: str, action: Callable[[], object]) -> None:
+    """Hold back the next call of a method while `action` runs in a process of its own."""
+    def delayed(*args: Any, **options: Any) -> Any:
+        setattr(target, method, call)
+        in_background(action)()
+        return call(*args, **options)
+
+    call = getattr(target, method)
+    setattr(target, method, delayed)

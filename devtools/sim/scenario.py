@@ -14,8 +14,9 @@ from devtools.sim.checks import Checks
 from devtools.sim.cluster import Cluster, until
 from devtools.sim.delays import DELAYS
 from devtools.sim.faults import Faults
+from devtools.sim.histories import History
 from devtools.sim.loop import LOOP, Process, in_background
-from devtools.sim.themes import choose, some_of, theme_of
+from devtools.sim.themes import CATALOG, choose, some_of, theme_of
 from devtools.sim.workload import Workload
 from p2pfs import errors
 
@@ -25,6 +26,11 @@ CLIENTS = 3
 STORM_S = 45
 """Clients and slow workers stop after about this long, without jumps. A drain would never catch up with them."""
 MIRROR = "home"
+
+
+def run_seed(folder: Path, seed: int) -> None:
+    """Take all steps of a seed."""
+    (History if theme_of(seed) is CATALOG else Scenario)(folder, seed).run()
 
 
 class Scenario:

@@ -94,6 +94,8 @@ _FAULTS = {"wait": 2, "crash": 3, "restart": 1, "pause": 2, "partition": 3, "iso
 _CHANGES = {"add_disk": 2, "join": 3, "drain": 2, "lose_machine": 1, "drain_disk": 2, "lose_disk": 2}
 _RACY = (0.1, 3), (0.2, 1), (0.05, 8)
 
+CATALOG = Theme("catalog", {}, {}, [], 0, 0)
+"""Its seeds are not scenarios, but the histories of `histories.py`."""
 THEMES = (
     Theme("anything", _ANY, _ACTIONS, [(4, _FAULTS), (2, _FAULTS), (2, _CHANGES)], 20, 2, is_thorough=True),
     Theme("growth", {Layout((2,), 2, 1): 2, Layout((3,), 2, 1): 1}, {"store": 5, "collect": 2, "convert": 1, "read": 1},
@@ -113,8 +115,9 @@ THEMES = (
     Theme("buckets", _THREE, {"race": 20, "put": 1, "put_in_parts": 1, "copy": 1, "delete": 1},
           [(3, {"partition": 3, "crash": 2, "pause": 2, "wrong_clock": 1})], 5, 0.15),
     Theme("mirror", {Layout((3,), 2, 1): 1}, _ACTIONS, [(3, _FAULTS)], 12, 1.5, has_mirror=True),
+    CATALOG,
 )
-_TURNS = (0, 1, 2, 3, 4, 6, 5, 1, 2, 3, 6, 1, 2, 7, 4, 8)
+_TURNS = (0, 1, 2, 3, 4, 6, 5, 1, 2, 3, 6, 9, 2, 7, 4, 8)
 
 
 def theme_of(seed: int) -> Theme:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from devtools.sim.scenario import Scenario
+from devtools.sim.scenario import run_seed
 from devtools.sim.themes import THEMES, theme_of
 
 
@@ -10,4 +10,4 @@ from devtools.sim.themes import THEMES, theme_of
     pytest.param(next(seed for seed in range(16) if theme_of(seed) is theme), id=theme.name) for theme in THEMES
 ])
 def test_every_promise_holds(folder, seed):
-    Scenario(folder, seed).run()
+    run_seed(folder, seed)
