@@ -1,10 +1,13 @@
 """A stripe map is lost with the disks. Whichever way the content comes back, `status` must stop saying `lost`."""
 
+import dataclasses
 import io
+from types import SimpleNamespace
 
 import pytest
 
 from devtools.sim.cluster import until
+from p2pfs.node.conversion.map_renewal import renew_maps
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.clusters import LEAF_BYTES, await_disk, leaves, read, start, store, stripes_of, verdict
 
@@ -102,3 +105,29 @@ def test_an_import_restores_retagged_objects_and_their_copies_on_three_nodes(fol
     assert a.ask("import_buckets", folder / "backup").kept == 1
     assert a.s3("GET", "/bkt/film").body == a.s3("GET", "/bkt/copy").body == content
     await_healthy(a)
+
+
+@pytest.mark.parametrize("late", [4, 3], ids=["the map and the root", "a stripe"])
+def test_a_loss_that_was_counted_without_some_disks_ends_with_their_return(folder, late):
+    """However late the audit counts again, and no map is replaced on the strength of its old count."""
+    (a,) = cluster = start(folder, [4], cluster__parity="2+2")
+    store(a, leaves(2))
+    cluster.settle()
+    (pin,), drives = a.ask("pins"), a.drives[1 : 1 + late]
+    a.stop()
+    for drive in drives:
+        a.pull(drive)
+    a.start()
+    services, disks = a.services, a.services.disk_manager.disks
+    until(lambda: services.audit.lost_pins and services.audit.is_current and verdict(a) == "lost", "it is reported")
+    lost = services.audit.lost_pins
+    for worker in (it for it in services.workers if it.name in ("audit", "stripe-audit", "disks", "conversion")):
+        a.call(worker._group.close)
+    for drive in drives:
+        a.insert(drive)
+    until(lambda: a.call(disks.check) or not disks.unavailable(), "the disks are back")
+    a.call(lambda: renew_maps(services))
+    status = a.ask("status")
+    assert a.ask("pins")[0].coding == pin.coding and status.verdict == "at-risk" and not status.lost_pins
+    a.call(lambda: renew_maps(dataclasses.replace(services, audit=SimpleNamespace(lost_pins=lost, is_current=True))))
+    assert a.ask("pins")[0].coding == pin.coding

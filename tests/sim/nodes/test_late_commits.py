@@ -1,0 +1,184 @@
+"""A copy on which a write counts stays until its row or pin is committed, however long that takes."""
+
+import contextlib
+import json
+import time
+
+import gevent
+import pytest
+
+from devtools.sim.cluster import until
+from devtools.sim.drives import DRIVES
+from devtools.sim.gate import Gate, before
+from devtools.sim.loop import in_background
+from p2pfs import errors
+from p2pfs.core.buckets.rows import OBJECT
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.core.meta.ledger import RowKey, Txn
+from p2pfs.core.protocol import object_batch
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.node.conversion import convert_record
+from p2pfs.node.transfer.uncommitted import IDLE_S
+from tests.sim.nodes.blocks import delete
+from tests.sim.nodes.clusters import LEAF_BYTES, leaves, read, start, store, stripes_of
+
+KEY, DATA = RowKey(OBJECT, "bkt", "late"), leaves(2)
+SHORT = {"storage__gc_grace": "8s"}
+"""Leases are renewed every two seconds, and last for four."""
+
+
+def one_machine(folder, **options):
+    """Return the cluster, its machine, and a client like that of its gateway. DATA makes one stripe."""
+    (a,) = cluster = start(folder, [4], cluster__parity="2+2", **options)
+    cluster.create_bucket("bkt")
+    return cluster, a, NodeClient(str(a.control))
+
+
+def upload(client, pause_s=0):
+    """Store DATA, and return the change that would commit it."""
+    content = client.uploads.store_object(lambda _: (gevent.sleep(pause_s) or it for it in [DATA]), "bkt")
+    return Txn(((KEY, json.dumps({name: it for name, it in content._asdict().items() if it != ""})),))
+
+
+def may_drop(machine, written_at):
+    assert machine.call(machine.services.audit.horizon.advance)
+    return machine.services.audit.horizon.cutoff_at >= written_at
+
+
+def stripe_copies(machine, blocks):
+    return [sum(block in it.blocks for it in machine.drives) for block in blocks]
+
+
+def lose_blocks(cluster, count):
+    """Remove the first blocks of the only stripe, which no audit repairs. Return its leaves."""
+    cluster[0].call(cluster[0].services.audit.stop)
+    (stripe,) = stripes_of(cluster, CID(RAW, multihash(SHA2_256, DATA[:LEAF_BYTES])))
+    delete(cluster.drives, lambda block, _: block in [*stripe.leaves, *stripe.parity][:count])
+    return stripe.leaves
+
+
+WRITES = {
+    "CHANGE": lambda client: client.ledger.change(upload(client)),
+    "WRITE": lambda it: it.transport.call("WRITE", object_batch.pack([(Txn(((KEY, "{}"),)).to_wire(), DATA[:99999])])),
+    "PUTOBJECTS": lambda client: client._calls.request(
+        client._deadline(), "PUTOBJECTS", "bkt", body=object_batch.pack([("late", DATA[:999])])
+    ),
+}
+
+
+@pytest.mark.parametrize("verb", WRITES)
+def test_the_horizon_stays_before_a_write_whose_commit_waits(folder, verb):
+    (_, a, client), written_at = one_machine(folder), []
+    DRIVES.observers.append(lambda *_: written_at.append(time.monotonic()))
+    with Gate(a.services.proposer._forward_batcher, "submit") as committing:
+        writing = in_background(lambda: WRITES[verb](client))
+        committing.wait()
+        gevent.sleep(IDLE_S + 1)
+        assert not may_drop(a, last := written_at[-1])
+    writing()
+    assert may_drop(a, last)
+
+
+def test_it_stays_before_a_commit_that_may_still_be_applied(folder):
+    def submit(*args):
+        raise errors.Unreachable("the change may or may not have been applied")
+
+    _, a, client = one_machine(folder)
+    change, written_at, a.services.proposer._forward_batcher.submit = upload(client), time.monotonic(), submit
+    with pytest.raises(errors.Unreachable):
+        client.ledger.change(change)
+    gevent.sleep(IDLE_S + 1)
+    assert not may_drop(a, written_at)
+
+
+def test_it_stays_before_a_commit_that_waits_for_a_frozen_leader(folder):
+    def commit():
+        with contextlib.suppress(errors.Unreachable):  # its outcome may be unknown
+            client.ledger.change(change)
+        ended.append(True)
+
+    cluster, ended = start(folder, [0, 0, 0], cluster__parity="2+1"), []
+    cluster.create_bucket("bkt")
+    a, _, leader = sorted(cluster, key=lambda it: it.services.ledger.status().leader == it.services.cluster.id)
+    change, stored_at = upload(client := NodeClient(str(a.control))), time.monotonic()
+    leader.pause()
+    in_background(commit)
+    while not ended:
+        gevent.sleep(0.1)
+        is_protected = time.monotonic() - a.services.replicator.oldest_store_s() < stored_at
+        assert is_protected or NodeClient(str(a.control)).ledger.rows_at([KEY]) != [None]
+
+
+def test_it_stays_before_a_conversion_but_only_since_its_last_renewal(folder):
+    """Otherwise no member would drop a surplus copy for days."""
+    _, a, _ = one_machine(folder, **SHORT)
+    store(a, DATA, replicas=2)
+    with Gate(convert_record, "renew_leases") as converting:
+        a.ask("convert", ["file"], parity="2+2")
+        converting.wait()
+        written_at, recording = time.monotonic(), Gate(a.services.conversions, "change")
+        gevent.sleep(3)
+        assert may_drop(a, written_at)
+    recording.wait()
+    assert not may_drop(a, time.monotonic())
+
+
+def test_a_lease_runs_from_the_start_of_the_store_not_from_its_end(folder):
+    cluster, a, client = one_machine(folder, **SHORT)
+    change = upload(client, pause_s=1.8)
+    before(a.services.proposer._forward_batcher, "submit", lambda: gevent.sleep(3) or lose_blocks(cluster, 4))
+    with pytest.raises(errors.TooFewNodes, match="store it again"):
+        client.ledger.change(change)
+
+
+def test_the_stripes_of_a_late_pin_are_checked_again(folder):
+    (cluster, a, _), lost = one_machine(folder, **SHORT), []
+    cluster.settle()
+    before(a.services.replicated_catalog, "publish", lambda: gevent.sleep(5) or lost.extend(lose_blocks(cluster, 2)))
+    store(a, DATA)
+    assert min(stripe_copies(a, lost)) >= 2
+
+
+def test_each_upload_of_the_same_content_counts_until_its_own_commit(folder):
+    cluster, a, client = one_machine(folder)
+    store(a, DATA, "s3://bkt/late")
+    assert not a.services.replicator.uncommitted, "or it would be checked again at its next change"
+    change = upload(client)
+    assert upload(client) == change
+    client.ledger.change(change)
+    client.ledger.change(Txn(((KEY, None),)))
+    gevent.sleep(IDLE_S + 1)
+    lose_blocks(cluster, 4)
+    with pytest.raises(errors.TooFewNodes, match="store it again"):
+        client.ledger.change(change)
+    assert client.ledger.rows_at([KEY]) == [None]
+    assert not a.services.replicator.uncommitted, "or a damaged object with this content could never be changed"
+
+
+@pytest.mark.parametrize("lost", [1, 2])
+def test_a_gateway_that_comes_back_late_has_its_content_confirmed(folder, lost):
+    cluster, a, client = one_machine(folder)
+    change, written_at = upload(client), time.monotonic()
+    gevent.sleep(IDLE_S + 1)
+    assert may_drop(a, written_at), "an upload that was abandoned holds nothing up"
+    blocks = lose_blocks(cluster, lost)
+    client.ledger.change(change)
+    # The write quorum asks for the loss of one disk to be survived, which the stripe does unless two blocks are gone.
+    assert [it >= 2 for it in stripe_copies(a, blocks)] == [lost == 2] * 2
+
+
+def test_a_member_that_drains_before_the_pin_arrives_takes_no_block_with_it(folder):
+    def drain():
+        assert len(b.system.blocks) > 1
+        b.ask("drain", wait=True)  # no pin names its blocks yet, so it has none to hand over
+        until(lambda: len(a.services.cluster.order(0)) == 1, "the other knows")
+        a.call(a.services.audit.stop)
+
+    (a, b), content = start(folder, [0, 0], cluster__replicas="1"), leaves(16)
+    before(a.services.replicated_catalog, "publish", drain)
+    with pytest.raises(errors.TooFewNodes, match="store it again"):
+        store(a, content)
+    store(a, content)
+    b.crash()
+    assert read(a, "file") == content
