@@ -377,7 +377,7 @@ class CodedIngest(Ingest):
         if not self._is_finished:
             self._finish()
         elif self.is_outdated:
-            self._replicate_weak_stripes()
+            self._replicate_weak_stripes(self.coding.map if self.coding else None)
         super().renew(repair)
 
     def _finish(self) -> None:
@@ -402,7 +402,7 @@ class CodedIngest(Ingest):
         self._store_map(blocks)
         self._send_held()
         if self._renewal.is_long or self._exchange.topology() != self._first_topology:
-            self._replicate_weak_stripes()
+            self._replicate_weak_stripes(root)
         self.coding = Coding(self._policy, root, self.is_pending)
 
     # --- leases --------------------------------------------------------------------------------------
@@ -428,12 +428,15 @@ class CodedIngest(Ingest):
     def confirm_map(self, root: CID) -> None:
         """Check the stripes of an earlier store as at its end, instead of adding leaves. Raises NotFound."""
         self._map.link(root)
-        self._replicate_weak_stripes()
+        self._replicate_weak_stripes(root)
 
-    def _replicate_weak_stripes(self) -> None:
+    def _replicate_weak_stripes(self, root: CID | None) -> None:
         """Check all stripes again, because members may have failed since. Raises NotFound if one cannot be read."""
         for topology, stripe, locations in self._renewed_stripes():
             if not self._is_durable(topology, stripe, locations):
+                if root:  # a lost leaf is rebuilt by the index, from which a walk removes maps without a pin
+                    self._stripes.preload(root)
+                    root = None
                 for leaf in stripe.leaves:
                     self._replicate_leaf(leaf, self._read(leaf))
 

@@ -82,5 +82,5 @@ class ConvertingIngest(CodedIngest):
                 super()._add_stripe(stripe)
         super()._finish_map()
 
-    def _replicate_weak_stripes(self) -> None:
+    def _replicate_weak_stripes(self, root: CID | None) -> None:
         """Do nothing: the conversion confirms every new stripe."""

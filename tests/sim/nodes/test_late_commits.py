@@ -133,8 +133,8 @@ def test_a_lease_runs_from_the_start_of_the_store_not_from_its_end(folder):
 
 
 def test_the_stripes_of_a_late_pin_are_checked_again(folder):
+    """Meanwhile, the first walk has made the node forget them."""
     (cluster, a, _), lost = one_machine(folder, **SHORT), []
-    cluster.settle()
     before(a.services.replicated_catalog, "publish", lambda: gevent.sleep(5) or lost.extend(lose_blocks(cluster, 2)))
     store(a, DATA)
     assert min(stripe_copies(a, lost)) >= 2
