@@ -1,0 +1,85 @@
+"""The audit collects no garbage until it has accounted for all pins, and then tries again soon."""
+
+import gevent
+import pytest
+
+from devtools.sim.cluster import HOUR_S, until
+from devtools.sim.gate import Gate, before
+from devtools.sim.histories import start_cluster
+from p2pfs import errors, metrics
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.repair.audit_schedule import RETRY_S
+from p2pfs.node.status.gauges import refresh_gauges
+from tests.sim.nodes.blocks import delete, flip_bit, path_of, plant_garbage
+from tests.sim.nodes.catalogs import catalog_of, plant, record
+from tests.sim.nodes.clusters import LEAF_BYTES, leaves, read, start, store, verdict
+
+
+@pytest.mark.parametrize("reason", ["could not be walked", "the catalog was damaged"])
+def test_pins_that_the_walk_has_missed_hold_gc_up_until_the_next_walk(folder, reason):
+    def miss_pins():
+        if "damaged" in reason:
+            catalog_of(a).is_damaged = True
+        else:
+            root = store(a, leaves(2)).cid.multihash
+            a.services.fetcher._branches.clear()
+            hidden.append(path_of(a.system, root).rename(folder / "root") and root)
+
+    (a,), hidden = (cluster := start(folder, [0])), []
+    cluster.settle()
+    (garbage,) = plant_garbage(a.system, 1)
+    before(a.services.audit.passes._sweep, "run", miss_pins)
+    assert reason in a.ask("gc").held_up and garbage in a.system.blocks
+    assert not (hidden and a.services.audit.is_current)
+    for root in hidden:
+        (folder / "root").rename(path_of(a.system, root))
+    until(lambda: a.services.audit.is_current and garbage not in a.system.blocks, "it has walked", RETRY_S + 5)
+
+
+@pytest.mark.parametrize("removed_h", [23, 25])
+def test_a_removal_that_is_learned_after_the_walk_keeps_its_blocks_for_the_grace_period(folder, removed_h):
+    a, b = cluster = start_cluster(folder, 2, 2)
+    cluster.settle()
+    (block,) = plant_garbage(a.system, 1)
+    tombstone = record("file", -removed_h * HOUR_S, cid=CID(RAW, block), removed=True)
+    before(a.services.audit.passes._sweep, "run", lambda: plant(b, [tombstone]))
+    assert not a.ask("gc").held_up and (block in a.system.blocks) == (removed_h < 24)
+
+
+def test_a_walk_that_began_without_a_confirmed_time_collects_nothing(folder):
+    def unconfirmed_once():
+        del a.services.clock.require_ms
+        raise errors.Unready("the clock jumped")
+
+    (a,) = cluster = start(folder, [0])
+    cluster.settle()
+    a.services.clock.require_ms = unconfirmed_once
+    assert [a.ask("gc").held_up for _ in range(2)] == ["the clock jumped", ""]
+
+
+def test_the_gauge_of_the_backlog_follows_the_repair(folder):
+    def shows(size):
+        a.call(lambda: refresh_gauges(a.services))
+        return b"\np2pfs_left_bytes %d.0\n" % size in metrics.render()
+
+    a, _ = cluster = start(folder, [0, 0])
+    store(a, leaves(1))
+    cluster.settle()
+    delete([a.system])
+    with Gate(a.services.audit.resync, "_fetch") as fetching:
+        a.ask("audit")
+        fetching.wait()
+        gevent.sleep(1)
+        assert shows(LEAF_BYTES)
+    gevent.sleep(1)
+    assert shows(0)
+
+
+def test_a_damaged_copy_that_a_read_cannot_replace_is_counted_at_once(folder):
+    (a,) = cluster = start(folder, [0])
+    block = store(a, leaves(1)).cid.multihash
+    cluster.settle()
+    flip_bit(a.system, block)
+    with pytest.raises((errors.Corrupt, errors.NotFound)):
+        read(a, "file")
+    until(lambda: verdict(a) == "lost", "it is reported")
