@@ -72,6 +72,7 @@ class AuditSchedule:
         self._was_compared = False
         self._needs_walk = False
         """Some new pins were not recorded individually, so only a walk covers them."""
+        self._has_missed_pins = False
 
     # --- triggers --------------------------------------------------------------------------------------
 
@@ -171,7 +172,7 @@ class AuditSchedule:
         if work is AuditWork.WALK:
             self._due[AuditWork.WALK] = self._due[AuditWork.RECENT] = math.inf
             self._needs_walk, self._removed_at, self._is_walk_open = False, math.inf, True
-            self._has_replaced_replicas = False
+            self._has_replaced_replicas = self._has_missed_pins = False
         if work in (AuditWork.WALK, AuditWork.COMPARE):
             self._due[AuditWork.COMPARE] = math.inf
         if work is not AuditWork.RECENT:
@@ -188,6 +189,12 @@ class AuditSchedule:
         self._needs_walk |= is_walk
         self.schedule(AuditWork.WALK if is_walk else AuditWork.COMPARE, self._started_at + RETRY_S)
 
+    def pins_missed(self) -> None:
+        """Record that the running walk may have missed some pins. Nothing is current until another has seen them."""
+        self._has_missed_pins = True
+        self._changes += 1
+        self.fail(AuditWork.WALK)
+
     def end(self, work: AuditWork, now: float, is_unsettled: bool, interval_s: float) -> None:
         """Record a completed pass. `is_unsettled` means that discrepancies remain; `interval_s` is the longest time
         between walks.
@@ -200,7 +207,8 @@ class AuditSchedule:
         if work in (AuditWork.WALK, AuditWork.COMPARE):
             self._full_pause_end = now + pause_after(elapsed_s, 1)
             # A comparison does not cover earlier pins that still await their first check.
-            covers_all = work is AuditWork.WALK or (math.isinf(self._due[AuditWork.RECENT]) and not self._needs_walk)
+            is_whole_walk = work is AuditWork.WALK and not self._has_missed_pins
+            covers_all = is_whole_walk or (math.isinf(self._due[AuditWork.RECENT]) and not self._needs_walk)
             self._covered = self._changes_at_start if covers_all else self._covered
             self._compared_at = self._started_at
             self._pins_checked_at = self._started_at if covers_all else self._pins_checked_at

@@ -70,7 +70,7 @@ class Sweep:
         # This check costs more than the walk. With nothing to collect, once after startup is enough.
         needs_check, self._has_checked_catalog = gc_result.candidates or not self._has_checked_catalog, True
         if needs_check and not live_set.walked_all_pins():
-            self._schedule.fail(AuditWork.WALK)
+            self._schedule.pins_missed()
             return "the catalog was damaged, and is rebuilt from its journal: its pins are walked again in a moment"
         # Check again after the sync, because a member may have gone down during it.
         collector = self._gc

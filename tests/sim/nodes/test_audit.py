@@ -1,5 +1,7 @@
 """The audit collects no garbage until it has accounted for all pins, and then tries again soon."""
 
+import time
+
 import gevent
 import pytest
 
@@ -29,8 +31,9 @@ def test_pins_that_the_walk_has_missed_hold_gc_up_until_the_next_walk(folder, re
     cluster.settle()
     (garbage,) = plant_garbage(a.system, 1)
     before(a.services.audit.passes._sweep, "run", miss_pins)
-    assert reason in a.ask("gc").held_up and garbage in a.system.blocks
-    assert not (hidden and a.services.audit.is_current)
+    began = time.monotonic()
+    assert reason in a.ask("gc").held_up and garbage in a.system.blocks and not a.services.audit.is_current
+    assert hidden or not a.services.audit._schedule.covers_pins_up_to(began), "or the horizon would advance"
     for root in hidden:
         (folder / "root").rename(path_of(a.system, root))
     until(lambda: a.services.audit.is_current and garbage not in a.system.blocks, "it has walked", RETRY_S + 5)
