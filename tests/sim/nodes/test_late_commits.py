@@ -120,8 +120,9 @@ def test_it_stays_before_a_conversion_but_only_since_its_last_renewal(folder):
         written_at, recording = time.monotonic(), Gate(a.services.conversions, "change")
         gevent.sleep(3)
         assert may_drop(a, written_at)
+        ended_at = time.monotonic()
     recording.wait()
-    assert not may_drop(a, time.monotonic())
+    assert not may_drop(a, ended_at)
 
 
 def test_a_lease_runs_from_the_start_of_the_store_not_from_its_end(folder):
