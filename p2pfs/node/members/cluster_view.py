@@ -57,7 +57,7 @@ class Cluster:
         self.id = membership.me.id
         self._placement: Placement | None = None
         self._ranks: dict[int, tuple[str, ...]] = {}
-        self._inputs: tuple[tuple[Candidate, ...], tuple[str, ...], bool] = ((), (), False)
+        self._inputs: tuple[tuple[Candidate, ...], tuple[str, ...], bool, dict[str, int]] = ((), (), False, {})
         self.unreached: dict[str, Member] = {}
         """Members that can reach this node but that it cannot reach, keyed by ID."""
         self._unreached_by: dict[str, float] = {}
@@ -71,14 +71,16 @@ class Cluster:
         self.is_drain_resumed = membership.me.drains
         """Whether this node was draining when it started, and has had no request about that since."""
         self.on_change: Callable[[], None] | None = None
-        """Called when shard ownership or reachability changes, and when this node's disk fails or recovers."""
+        """Called when shard ownership, reachability or a peer's disks change, and when this disk fails or recovers."""
 
     def changed(self) -> None:
         """Recompute the state derived from the membership table, where it has changed."""
         candidates = tuple(sorted(self.membership.placement_candidates(time.monotonic(), self.out_after_s)))
         self.unreached = {member.id: member for member in self.membership.unreached()}
         reachable = tuple(sorted(member.id for member in self.members() if self.is_reachable(member)))
-        inputs = (candidates, reachable, self.has_disk_fault)
+        # A peer's disk may have had replicas that stood in for a full owner. That peer does not miss them.
+        disks = {member.id: member.disks for member in self.members() if member.id != self.id}
+        inputs = (candidates, reachable, self.has_disk_fault, disks)
         if inputs != self._inputs:
             self._inputs = inputs
             self._placement = Placement(candidates)

@@ -73,3 +73,14 @@ def test_disks_get_their_shares_by_size(folder):
     a.reload()
     until(lambda: not a.system.blocks, "the blocks move")
     assert 50 < len(small.blocks) < 150 and blocks(small, large) == before
+
+
+def test_replicas_that_stood_in_for_a_full_member_are_replaced_soon_after_their_disk_is_lost(folder):
+    """Their holder does not miss them, because they are not its own."""
+    a, b, c = start(folder, [2, 0, 0])
+    b.system.ballast_bytes = b.system.size_bytes
+    store_files(a, "files")
+    gevent.sleep(20)
+    lost, kept = a.bays.values()
+    a.pull(lost)
+    until(lambda: all(blocks(kept, c.system).count(it) == 2 for it in lost.blocks), "the refill", 30)
