@@ -7,7 +7,7 @@ import gc
 import itertools
 import logging
 import os
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TypeVar
 
@@ -90,14 +90,17 @@ class Cluster:
 
     # --- hardware ------------------------------------------------------------------------------------
 
-    def add_machine(self, disks: int = 0, size_bytes: int = LARGE, **options: str) -> Machine:
-        """Build a machine, and start its node. Without disks, its blocks are on its system drive."""
+    def add_machine(self, disks: int | Sequence[int] = 0, size_bytes: int = LARGE, **options: str) -> Machine:
+        """Build a machine with a number of disks, or disks of these sizes, and start its node.
+
+        Without disks, its blocks are on its system drive.
+        """
         machine = Machine(self._folder, next(self._names), self.options | _dotted(options))
         self.machines.append(machine)
         self.drives.append(machine.system)
         machine.system.size_bytes = LARGE if disks else size_bytes
-        for _ in range(disks):
-            self.add_drive(machine, size_bytes)
+        for size in [size_bytes] * disks if isinstance(disks, int) else disks:
+            self.add_drive(machine, size)
         self._set_seeds()
         machine.start()
         return machine
@@ -106,9 +109,9 @@ class Cluster:
         for machine in self.machines:
             machine.options["cluster.seeds"] = ", ".join(it.address for it in self.machines if it is not machine)
 
-    def add_drive(self, machine: Machine, size_bytes: int = LARGE) -> Drive:
+    def add_drive(self, machine: Machine, size_bytes: int = LARGE, bay: Path | None = None) -> Drive:
         """See `Machine.add_drive`."""
-        self.drives.append(drive := machine.add_drive(size_bytes))
+        self.drives.append(drive := machine.add_drive(size_bytes, bay))
         return drive
 
     def remove_drive(self, machine: Machine, drive: Drive) -> None:

@@ -7,6 +7,8 @@ import fcntl
 import os
 import shutil
 import stat
+import tempfile
+import zlib
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -38,7 +40,7 @@ class Drive:
         self.ballast_bytes = 0
         """What other programs use."""
         self.hangs_until = 0.0
-        path.mkdir(parents=True)
+        path.mkdir(parents=True, exist_ok=True)
         DRIVES.by_path[str(path)] = self
 
     @property
@@ -59,6 +61,18 @@ class Drive:
         self.blocks.clear()
         shutil.rmtree(self.path)
         self.path.mkdir()
+
+    def back_up(self) -> Callable[..., None]:
+        """Copy all files, as `cp -a` does. Return a function that puts the copy back, in new files or `in_place`."""
+        def put_back(in_place: bool = False) -> None:
+            if not in_place:
+                self.wipe()
+            shutil.copytree(copy, self.path, dirs_exist_ok=True)
+            self.blocks |= blocks
+
+        copy, blocks = tempfile.mkdtemp(dir=self.path.parent), dict(self.blocks)
+        shutil.copytree(self.path, copy, dirs_exist_ok=True)
+        return put_back
 
     def read(self, block: Multihash) -> bytes:
         """Return the content of a block's file."""
@@ -97,6 +111,8 @@ class Drives:
         self.observers: list[Callable[[Drive, Multihash, bool], None]] = []
         """They are called after a block file was added (True) or removed."""
         self.now_ns: Callable[[], int] = int
+        self.are_devices = False
+        """Otherwise a node takes its disks for directories on one device, which share their free space."""
 
     def find(self, path: str) -> Drive | None:
         """Return the drive that has a path."""
@@ -116,6 +132,11 @@ class Drives:
             return info
         fields, named = info.__reduce__()[1]
         return os.stat_result((fields[0], self.inodes[info.st_ino], *fields[2:]), named)
+
+    def device(self, fd: int) -> int:
+        """Return the device number of an open directory."""
+        drive = self.find(os.readlink(f"/proc/self/fd/{fd}")) if self.are_devices else None
+        return zlib.crc32(drive.name.encode()) if drive else os.fstat(fd).st_dev
 
     def statvfs(self, path: Any) -> os.statvfs_result:
         """`os.statvfs` and `os.fstatvfs`. An empty mount point is on a large file system."""

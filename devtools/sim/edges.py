@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import concurrent.futures.thread
+import contextlib
 import datetime
 import functools
 import gc
@@ -34,6 +35,7 @@ from devtools.sim.delays import DELAYS
 from devtools.sim.drives import DRIVES
 from devtools.sim.loop import LOOP, Process
 from p2pfs import daemon, green, logs
+from p2pfs.cli.invocation import Invocation
 from p2pfs.core.buckets.turns import Turns
 from p2pfs.gateway.buckets import backend
 from p2pfs.gateway.common import block_loader, siblings
@@ -47,10 +49,11 @@ from p2pfs.node.meta import cluster_clock
 from p2pfs.node.status import diagnostics
 from p2pfs.store import age_clock, datadir
 from p2pfs.store.blocks import direct_io, group_commit
+from p2pfs.store.disks.disk_identity import Directory
 
 EPOCH_S = 1_704_067_200
 """The start of 2024, which is the wall clock at the monotonic time 0."""
-PACKAGES = "node", "client", "gateway.s3"
+PACKAGES = "node", "client", "gateway.s3", "cli", "setup"
 
 MODULE_STATE: list[tuple[dict[str, Any], str, Callable[[], object]]] = [
     (vars(age_clock), "_BOOT_NS", lambda: time.time_ns() - age_clock.since_boot_ns()),
@@ -76,7 +79,7 @@ MODULE_STATE: list[tuple[dict[str, Any], str, Callable[[], object]]] = [
 
 @functools.cache
 def import_product() -> None:
-    """Import what nodes would import late, which has to happen before `install`, and better before a fork."""
+    """Import what the product would import late, which has to happen before `install`, and better before a fork."""
     for name in PACKAGES:
         package = importlib.import_module(f"p2pfs.{name}")
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
@@ -218,6 +221,7 @@ def _replace_disks() -> None:
     os.statvfs = os.fstatvfs = DRIVES.statvfs
     os.fsync = os.fdatasync = DRIVES.sync
     replace_everywhere(datadir.sync_file_system_of, DRIVES.sync)
+    Directory.device = lambda self: DRIVES.device(self._fd)
     # Whatever holds the directories, the node sees XFS.
     datadir._full_sync_type = lambda path: "xfs"
     group_commit.has_journal = group_commit.is_supported = lambda path: True
@@ -236,3 +240,4 @@ def _replace_process() -> None:
     daemon.gc = SimpleNamespace(freeze=bool, enable=bool)
     daemon.faulthandler = SimpleNamespace(enable=bool)
     logs.set_up = lambda level, format: None
+    Invocation.alarm = lambda self: contextlib.nullcontext()  # it goes by the real clock

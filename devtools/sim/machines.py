@@ -6,10 +6,11 @@ import contextlib
 import json
 import os
 import signal
+import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import gevent
 
@@ -17,12 +18,12 @@ from devtools.harness.s3 import S3Client
 from devtools.sim.drives import FOLDER, Drive
 from devtools.sim.loop import LOOP, Process, Signal, in_background, wait_for
 from devtools.sim.network import NETWORK, Socket, TlsContext
-from p2pfs import Client, errors, green
+from p2pfs import Client, cli, daemon, errors, green
 from p2pfs.config import Config, load
-from p2pfs.daemon import Daemon
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.server import HttpServer
 from p2pfs.gateway.http.threads import BODY_THREADS
+from p2pfs.gateway.router import Router
 from p2pfs.gateway.s3.application import S3Application
 from p2pfs.node import gateway_process
 from p2pfs.node.node import Node
@@ -52,7 +53,7 @@ class NodeProcess(Process):
     def _main(self, read_config: Callable[[], Config]) -> None:
         try:
             self.node = Node(config := read_config())
-            Daemon(self.node, config, read_config, Notifier({}), self._on_ready).run()
+            daemon.Daemon(self.node, config, read_config, Notifier({}), self._on_ready).run()
         except errors.P2pfsError as error:
             self.error = error
         self.kill()
@@ -63,7 +64,7 @@ class NodeProcess(Process):
 
 
 class Gateway:
-    """Takes the place of `GatewayChild`: the real S3 server, in a process that the node supervises."""
+    """Takes the place of `GatewayChild`: the real server, in a process that the node supervises."""
 
     def __init__(self, listener: Socket, settings: bytes) -> None:
         parent = LOOP.process
@@ -75,7 +76,8 @@ class Gateway:
         self._process.spawn(self._main, listener, json.loads(settings))
 
     def _main(self, listener: Socket, settings: dict[str, Any]) -> None:
-        application = S3Application(NodeClient(settings["control"], BODY_THREADS))
+        node = NodeClient(settings["control"], BODY_THREADS)
+        application = S3Application(node) if settings["section"] == "s3" else Router(node)
         application.configure(settings)
         server = HttpServer(listener, application, TlsContext())
         server.start()
@@ -110,12 +112,26 @@ class Gateway:
 def install() -> None:
     """Let nodes have signals, gateways and an exit."""
     def exit_process(code: int) -> None:
+        LOOP.process.error = errors.InternalError(f"it has exited with {code}")
         LOOP.process.kill()
         gevent.sleep()
 
     green.on_signal = lambda number, handler: LOOP.process.handlers.__setitem__(number, handler)
     gateway_process.GatewayChild = Gateway
     os._exit = exit_process
+
+
+class Done(NamedTuple):
+    """How a command has ended."""
+
+    code: int
+    out: str
+    err: str
+
+    @property
+    def json(self) -> Any:
+        """The last line that it has printed with `--json`."""
+        return json.loads(self.out.splitlines()[-1])
 
 
 class Machine:
@@ -144,8 +160,11 @@ class Machine:
 
     def read_config(self) -> Config:
         """Return the node's configuration."""
+        return load(None, self._overrides(), {})
+
+    def _overrides(self) -> list[str]:
         options = self.options | {"storage.disks": ", ".join(map(str, self.bays))}
-        return load(None, [f"{name}={value}" for name, value in options.items()], {})
+        return [f"{name}={value}" for name, value in options.items()]
 
     @property
     def is_running(self) -> bool:
@@ -210,10 +229,20 @@ class Machine:
         """All that it has, mounted or not."""
         return [self.system, *self.bays.values()]
 
-    def add_drive(self, size_bytes: int = LARGE) -> Drive:
-        """Mount a new drive in a new bay. It counts from the next start or reload."""
+    @property
+    def mounted(self) -> dict[Path, Drive]:
+        """The bays whose drive is there."""
+        return {bay: drive for bay, drive in self.bays.items() if drive.path == bay}
+
+    def new_bay(self) -> Path:
+        """Return a path that no drive has had."""
         self._drives += 1
-        path = self.folder / f"bay{self._drives}" / FOLDER
+        return self.folder / f"bay{self._drives}" / FOLDER
+
+    def add_drive(self, size_bytes: int = LARGE, bay: Path | None = None) -> Drive:
+        """Mount a new drive, by default in a new bay. It counts from the next start or reload."""
+        path = self.new_bay()  # its number also names the drive
+        path = bay or path
         self.bays[path] = drive = Drive(f"{self.name}/{self._drives}", self.name, path, size_bytes)
         return drive
 
@@ -243,6 +272,31 @@ class Machine:
         with self.client() as client:
             result = getattr(client, method)(*args, **options)
             return list(result) if isinstance(result, Iterator) else result
+
+    def cli(self, *words: object, code: int | None = 0) -> Done:
+        """Run `p2pfs-cli`. Raises RuntimeError unless it exits with `code`, or that is None."""
+        return self._run(cli.main, [f"--node={self.control}", *map(str, words)], code)
+
+    def node_command(self, *words: object, code: int | None = 0) -> Done:
+        """Like `cli`, for a `p2pfs-node` command that starts no node. `-c FILE` stands for its configuration."""
+        argv = [*map(str, words)]
+        if "FILE" in argv:
+            argv[argv.index("FILE")] = os.devnull
+            argv += [word for it in self._overrides() for word in ("-o", it)]
+        return self._run(daemon.main, argv, code)
+
+    def _run(self, main: Callable[[list[str]], int], argv: list[str], code: int | None) -> Done:
+        """All processes share `sys.stdout`, so only one command may run at a time."""
+        LOOP.process.host = self.host
+        with tempfile.TemporaryFile("w+") as out, tempfile.TemporaryFile("w+") as err:
+            with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
+                exit_code = main(argv)
+            out.seek(0)
+            err.seek(0)
+            done = Done(exit_code, out.read(), err.read())
+        if code not in (None, done.code):
+            raise RuntimeError(f"{argv} at {self.name}: {done}")
+        return done
 
     def s3(self, *request: Any, **options: Any) -> Any:
         """Log in at this machine, and send a request as `S3Client` does. Raises OSError, HTTPException."""

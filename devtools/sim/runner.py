@@ -56,7 +56,7 @@ class _Log(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         self.lines.append(line := f"{LOOP.time:11.4f} {LOOP.process.name:<8} {self.format(record)}")
         if self._is_printed:
-            print(line, flush=True)
+            print(line, file=sys.__stdout__, flush=True)
         if record.exc_info:
             fail("logs", line)
 
