@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import shutil
 import subprocess
 from collections.abc import Iterable
 from pathlib import Path
@@ -79,9 +78,3 @@ def leader(nodes: Iterable[Node], seconds: float = 30.0) -> Node:
         lambda: next((node for node in nodes if node.metric("p2pfs_raft_is_leader")), None), seconds, "a leader"
     )
     return found
-
-
-def copy_data(source: Path, target: Path) -> None:
-    """Copy a stopped node's data, like `rm -r TARGET; cp -a SOURCE TARGET`."""
-    shutil.rmtree(target, ignore_errors=True)
-    shutil.copytree(source, target, ignore=shutil.ignore_patterns("*.sock"))

@@ -32,9 +32,3 @@ def await_state(node: Node, disk: Path, state: str) -> None:
             return any((row.path, row.state) == (str(disk), state) for row in client.disks(cluster=False))
 
     wait_until(has_state, WAIT_S, f"{disk} is {state}")
-
-
-def pull(disk: Path) -> Path:
-    aside = disk.rename(disk.with_suffix(".pulled"))
-    disk.mkdir()
-    return aside

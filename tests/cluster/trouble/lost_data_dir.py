@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import contextlib
 import io
 import shutil
 import subprocess
 from pathlib import Path
 
 from devtools.harness.cluster import NODE, Node, clean_environment, free_port, run
-from p2pfs import Client, errors
+from p2pfs import Client
 
 WAIT_S = 90.0
 
@@ -49,8 +48,3 @@ def lose_data_dir(node: Node) -> None:
 
 def blocks(disks: list[Path]) -> set[str]:
     return {path.name for disk in disks for path in disk.glob("blocks/*/*")}
-
-
-def collect(node: Node) -> None:
-    with Client(str(node.control)) as client, contextlib.suppress(errors.Unready):  # while the ledger is rebuilt
-        client.gc()

@@ -6,12 +6,15 @@ import contextlib
 import hashlib
 import os
 import random
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from devtools.harness.cluster import Cluster, Node, wait_until
+from devtools.harness.raft import s3, with_s3
+from devtools.harness.s3 import make_key
 from tests.cluster.trouble.small_disks import WAIT_S, fill, small_disk
 
 MIB = 1024 * 1024
@@ -141,3 +144,26 @@ def test_a_node_starts_on_a_full_disk_and_serves_what_it_has(tmp_path: Path) -> 
             a.start()
             get(a, "kept", kept, tmp_path)
             (a.data_dir / "filler").unlink()
+
+
+def test_a_bucket_on_a_full_disk_can_be_read_and_emptied(tmp_path: Path) -> None:
+    (node,) = cluster = with_s3(tmp_path, 1)
+    client, objects = s3(node), {f"/bkt/key{number}": b"%03d" % number * 1000 for number in range(200)}
+    with small_disk(node, "size=96m"), cluster:
+        make_key(node.control)
+        for path, content in {"/bkt": b"", **objects, "/bkt/large": os.urandom(30 * MIB)}.items():
+            assert client("PUT", path, content).status == 200
+        fill(node)
+        for _ in range(100):
+            assert client("DELETE", objects.popitem()[0]).status == 204
+        assert client("PUT", "/bkt/more", os.urandom(100_000)).status == 507
+        node.stop()
+        fill(node)
+        node.options["storage.gc_grace"] = "0s"
+        fill(node.start())
+        wait_until(lambda: client("HEAD", "/bkt").status != 503, WAIT_S, "the ledger has a leader")
+        assert {path: client("GET", path).body for path in objects} == objects
+        assert client("DELETE", "/bkt/large").status == 204
+        node.cli("gc")
+        assert shutil.disk_usage(node.data_dir).free > 10 * MIB
+        assert client("PUT", "/bkt/more", os.urandom(100_000)).status == 200

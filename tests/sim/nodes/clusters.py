@@ -5,28 +5,48 @@ from __future__ import annotations
 import contextlib
 import io
 import itertools
+import logging
 import os
 import random
+import re
 
 import gevent
 
 from devtools.sim.census import Losses
-from devtools.sim.cluster import MINUTE_S, Cluster, pass_time, until
+from devtools.sim.cluster import HOUR_S, MINUTE_S, Cluster, pass_time, until
 from devtools.sim.drives import DRIVES
-from devtools.sim.loop import in_background
-from p2pfs import metrics
+from devtools.sim.loop import LOOP, in_background
+from p2pfs import errors, metrics
 from p2pfs.core.ipld.multihash import shard_of
 
 LEAF_BYTES = 256 * 1024
+ONE_COPY = {"cluster__replicas": "1", "cluster__write_quorum": "1"}
 
 
 def start(folder, disks, **options):
-    """Return a cluster with a machine for each number of disks, once they have met. It keeps two replicas."""
+    """Return a cluster with a machine for each number of disks or list of sizes. It keeps two replicas."""
     cluster = Cluster(folder, **{"cluster__replicas": "2", **options})
     for count in disks:
         cluster.add_machine(count)
     until(lambda: all(it.ask("status").members["alive"] == len(disks) for it in cluster), "the nodes have met")
     return cluster
+
+
+def stop(*machines):
+    """Stop them cleanly."""
+    for machine in machines:
+        machine.stop()
+        assert not machine.process.error
+
+
+def boot(*machines):
+    for machine in machines:
+        machine.start()
+
+
+def restart(*machines):
+    stop(*machines)
+    boot(*machines)
 
 
 def leaves(count):
@@ -37,6 +57,18 @@ def leaves(count):
 def store(machine, content, name="file", **options):
     """Return the receipt."""
     return machine.ask("store", io.BytesIO(content), name=name, **options)
+
+
+def pin(machine, *names):
+    """Store small files, whose content follows from their names."""
+    for name in names:
+        store(machine, name.encode() * 1000, name)
+
+
+def pins(machine):
+    """Return the names of such files, after reading them."""
+    assert all(read(machine, name) == name.encode() * 1000 for name in names(machine))
+    return names(machine)
 
 
 def survival(cluster, cid):
@@ -68,6 +100,11 @@ def stripes_of(cluster, cid):
 def layout(cluster):
     """Return a machine's name and a block for each block file."""
     return {(drive.machine, block) for drive in cluster.drives for block in drive.blocks}
+
+
+def stored(cluster):
+    """Return the blocks that any drive has."""
+    return {block for drive in cluster.drives for block in drive.blocks}
 
 
 def planned(cluster, cid, replicas=2):
@@ -111,6 +148,31 @@ def pass_out_after():
     gevent.sleep(5)
 
 
+def collect(*machines):
+    """Let `gc_grace` pass, and have the nodes collect garbage. Return why that is held up, or an empty string."""
+    pass_time(25 * HOUR_S)
+    return "".join(it.cli("--json", "gc", code=None).json["held_up"] or "" for it in machines)
+
+
+def watch_log(machine):
+    """Return a list that gets the level and the text of what the node logs from now on."""
+    def note(record):
+        if LOOP.process.name == machine.name:
+            lines.append(f"{record.levelname.lower()} {record.getMessage()}")
+
+    lines, handler = [], logging.Handler()
+    handler.emit = note
+    logging.root.addHandler(handler)
+    return lines
+
+
+def gauge(machine, name):
+    """Return the sum of a metric that a node computes when it is asked."""
+    values = re.findall(rf"^p2pfs_{name}\b.* (\S+)$", machine.ask("metrics"), re.MULTILINE)
+    assert values
+    return sum(map(float, values))
+
+
 def total(metric, *labels):
     """Return a counter, which all nodes share, for the labels that begin with these."""
     return sum(value for its, value in metric.samples() if its[: len(labels)] == labels)
@@ -126,6 +188,24 @@ def names(machine):
 
 def verdict(machine):
     return machine.ask("status").verdict
+
+
+def reasons(machine):
+    return "\n".join(machine.ask("status").reasons)
+
+
+def advised(machine, only_if="", action="run"):
+    """Return the arguments of the commands that `status` advises."""
+    return [it.command[1:] for it in machine.ask("status").advice if (it.action, it.only_if) == (action, only_if)]
+
+
+def await_healthy(*machines, voters=None, seconds=90):
+    def is_healthy(status):
+        if status.verdict != "healthy":
+            raise errors.Unready(f"{status.node}: {status.reasons}")  # for the message of a failure
+        return voters is None or (status.ledger and len(status.ledger.voters) == voters)
+
+    until(lambda: all(is_healthy(it.ask("status")) for it in machines), f"all are healthy, {voters=}", seconds)
 
 
 def await_problem(machine, words):
