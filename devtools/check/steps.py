@@ -16,7 +16,7 @@ DEB = '"$(ls -t dist/p2pfs_*.deb | head -n 1)"'
 PROPERTIES = f"{PYTEST} {SEEK} -m 'hypothesis and not slow'", f"{PYTEST} {SEEK} --greenlets tests/green"
 CHAOS = f'{PYTHON} devtools.chaos --netns --seed="$SEED"'
 KILLS = f'{PYTHON} devtools.kills --seed="$SEED"'
-ACCIDENTS = f"{PYTHON} devtools.accidents"
+ACCIDENTS = f'{PYTHON} devtools.sim --accidents --first="$SEED"'
 DAMAGE = f"DAMAGE_CASES=all {PYTEST} --numprocesses=4 tests/cluster/trouble/damage"
 SLOW = f"{PYTEST} -m 'slow and not released'"
 BOOTING = ("debhelper", "debootstrap", "gcc", "iproute2", "libssl-dev", "python3-dev", "systemd-container")
@@ -74,9 +74,7 @@ STEPS = (
     Step("kills", Needs(), [f"{KILLS} --rounds=200", f"{KILLS} --rounds=50 --parity=2+1"], sample=[
         f"{KILLS} --rounds=30", f"{KILLS} --rounds=15 --parity=2+1",
     ]),
-    Step("accidents", Needs(root=True), [f"{ACCIDENTS} --first={it} --seeds=10" for it in (0, 10)], sample=[
-        f"{ACCIDENTS} --first=$((SEED % 18)) --seeds=3",
-    ]),
+    Step("accidents", Needs(), [f"{ACCIDENTS} --seeds=40"], sample=[f"{ACCIDENTS} --seeds=4"]),
     Step("manual", Needs(BOOTING, ["node", "npm"], root=True), [
         f"make deb && {PYTHON} devtools.manual_test {DEB}",
     ], takes_turns=True),

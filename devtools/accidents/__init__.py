@@ -1,1 +1,0 @@
-"""A seeded operator with small disks, who has accidents and follows the advice (docs/internals/TESTING.md)."""
