@@ -17,7 +17,6 @@ from devtools.sim import workload
 from devtools.sim.advice import Operator, advice_of_doctor, advice_of_status, reload
 from devtools.sim.census import Losses
 from devtools.sim.cluster import HOUR_S, MINUTE_S, Cluster, pass_time, until
-from devtools.sim.drives import DRIVES
 from devtools.sim.machines import MIB, Machine
 from devtools.sim.runner import fail
 from devtools.sim.themes import Layout, choose
@@ -255,7 +254,6 @@ class Accidents:
     # --- machines ------------------------------------------------------------------------------------
 
     def _install(self) -> None:
-        DRIVES.are_devices = True
         sizes = [self._rng.choices([8, 10, 12, 16, 20], k=it) for it in self._layout.disks]
         if self._rng.random() < 0.5:
             self._rng.choice(sizes)[-1] = 4

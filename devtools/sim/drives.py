@@ -111,8 +111,6 @@ class Drives:
         self.observers: list[Callable[[Drive, Multihash, bool], None]] = []
         """They are called after a block file was added (True) or removed."""
         self.now_ns: Callable[[], int] = int
-        self.are_devices = False
-        """Otherwise a node takes its disks for directories on one device, which share their free space."""
 
     def find(self, path: str) -> Drive | None:
         """Return the drive that has a path."""
@@ -135,7 +133,7 @@ class Drives:
 
     def device(self, fd: int) -> int:
         """Return the device number of an open directory."""
-        drive = self.find(os.readlink(f"/proc/self/fd/{fd}")) if self.are_devices else None
+        drive = self.find(os.readlink(f"/proc/self/fd/{fd}"))
         return zlib.crc32(drive.name.encode()) if drive else os.fstat(fd).st_dev
 
     def statvfs(self, path: Any) -> os.statvfs_result:

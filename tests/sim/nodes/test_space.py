@@ -5,7 +5,6 @@ import random
 import pytest
 
 from devtools.sim.cluster import until
-from devtools.sim.drives import DRIVES
 from devtools.sim.machines import MIB
 from p2pfs import errors
 from tests.sim.nodes.clusters import (
@@ -25,7 +24,6 @@ class Site:
     """A cluster with a list of sizes for each machine, and the files that its first node has stored."""
 
     def __init__(self, folder, sizes, **options):
-        DRIVES.are_devices = True
         options = {"cluster__replicas": "3", "storage__chunker": "fixed-1MiB", **options}
         self.cluster = start(folder, [[it * MIB for it in own] for own in sizes], **options)
         self.node, self.files = self.cluster[0], {}
