@@ -315,13 +315,13 @@ def _merge(
     target = index or table
     assert target is not None
     new: dict[Multihash, LiveBlock] = {}
+    added: list[LiveBlock] = []
     raised: list[LiveBlock] = []
     replaces_replicas = False
     for partition in partitions:
         live_blocks = additions.partition(partition)
-        if index is not None and table is not None:
-            table.add(live_blocks.values())  # all of them: what is garbage must not depend on the index
         known = target.find(partition, live_blocks)
+        added += live_blocks.values()
         for live in live_blocks.values():
             before = known.get(live.block)
             if before is None or not before.is_live:
@@ -329,5 +329,7 @@ def _merge(
             elif before.merged(live._replace(size=0)) != before:
                 raised.append(live)
             replaces_replicas |= bool(live.parity and before and before.with_fallback().replicas)
-    target.add([*new.values(), *raised])
+    # Even records that raise nothing now: the known replicas may be a fallback, which ends when a stripe arrives.
+    for it in filter(None, (table, index)):
+        it.add(added)
     return LiveSetUpdate(new, {shard_of(live.block) for live in raised}, replaces_replicas)

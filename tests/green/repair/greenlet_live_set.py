@@ -185,3 +185,12 @@ def test_an_update_says_when_parity_replaces_replicas(tmp_path: Path, before, no
     for table, fields in zip(tables, (before, now), strict=True):
         table.add([leaf._replace(**fields)])
     assert live_set._merge(tables[0], None, tables[1], range(256)).replaces_replicas == replaces
+
+
+def test_a_pin_with_replicas_keeps_them_when_the_stripe_of_another_pin_arrives(tmp_path: Path) -> None:
+    leaf, table = LiveBlock(pin(1).cid.multihash, 0, 1, False), LiveTable(tmp_path / "live")
+    table.add([leaf._replace(fallback=2)])
+    for fields in ({"replicas": 2}, {"parity": 1}):
+        (additions := LiveTable(tmp_path / "new")).add([leaf._replace(**fields)])
+        live_set._merge(table, None, additions, range(256))
+    assert table.shard(shard_of(leaf.block))[leaf.block].replicas == 2
