@@ -14,7 +14,7 @@ from p2pfs.core.repair.block_decisions import LiveBlock, ShardView, owners, targ
 from p2pfs.core.stripes.decisions import Assessment, best_survival
 from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.core.stripes.survival import Locations, fewest_fatal, survival_of, weakest
+from p2pfs.core.stripes.survival import Locations, Survival, fewest_fatal, survival_of, weakest
 from p2pfs.core.swim.member import Member
 
 
@@ -139,7 +139,8 @@ def _members_have(block: Multihash, stripe: Stripe, view: View, found: Found) ->
     ]
     required = best_survival(topology, stripe)
     if not topology.lacks_disk:  # otherwise nobody knows what the stripe survives with the blocks on that disk
-        required = weakest([required, assessment.survival])
+        # The plan counts too, because nobody looks for further copies of a stripe whose members have their blocks.
+        required = weakest([required, Survival(*map(max, assessment.survival, assessment.planned))])
     if not all(it.is_reachable for it in topology.hosts.values()):  # nor what it would with that member
         required = required._replace(nodes=max(1, required.nodes))
     is_safe = all(in_place) and survival_of(topology, stripe.policy, in_place).covers(required)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import operator
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import NamedTuple
 
@@ -148,7 +149,10 @@ class Remover:
     def _find(self, view: View, tokens: Mapping[Proposal, int], known: Mapping[Stripe, Locations]) -> Found:
         stripes = {stripe for it in view.stripes.values() for stripe in it}
         located = self._exchange.locate(view.topology, stripes - known.keys())
-        locations = {it: known.get(it) or located.of(it) for it in stripes}
+        # That search may have ended at the blocks' members, and a stripe may owe its safety to a copy that is to go.
+        leaving = (it.block for it in tokens if not it.disk and view.stripes.get(it.block))
+        own = self._exchange.ask([(view.me.id, block) for block in leaving], "check")
+        locations = {it: [*map(operator.or_, known.get(it) or located.of(it), own.of(it))] for it in stripes}
         assessments = {it: assess(view.topology, it, locations[it]) for it in stripes}
         disks = self._local.run(self._find_here, view, tokens) if any(it.disk for it in tokens) else {}
         found = Found({}, assessments, locations, disks)

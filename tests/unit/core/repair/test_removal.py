@@ -136,11 +136,12 @@ def test_every_block_must_be_confirmed_on_its_member(position, holder):
     assert leave_stripe(EIGHT, on(*MEMBERS), confirmed) is leave_stripe(EIGHT, confirmed) is Hold.UNCONFIRMED
 
 
-def test_a_copy_stays_while_the_members_have_two_blocks_on_one_disk():
+@pytest.mark.parametrize("is_located", [False, True])
+def test_a_copy_stays_while_the_members_have_two_blocks_on_one_disk(is_located):
     topology = topology_of(LAYOUTS["4 x 2 disks"])
     confirmed = on(*place(topology, STRIPE))
     everywhere = [copies | {Location("other", str(position))} for position, copies in enumerate(confirmed)]
-    assert leave_stripe(topology, everywhere, confirmed) is Hold.UNCONFIRMED
+    assert leave_stripe(topology, everywhere if is_located else confirmed, confirmed) is Hold.UNCONFIRMED
 
 
 def test_nothing_leaves_while_all_members_drain():
