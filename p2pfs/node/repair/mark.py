@@ -44,12 +44,12 @@ class _Need(NamedTuple):
 
     replicas: int
     has_parity: bool = False
+    has_stripes: bool = False
+    """Without any of its own, content does not count on those of other content, which may be removed."""
     is_map: bool = False
 
     def leaf(self, block: Multihash, size: int) -> LiveBlock:
-        if self.has_parity:
-            return LiveBlock(block, 0, size, False, fallback=self.replicas)
-        return LiveBlock(block, self.replicas, size, False)
+        return LiveBlock(block, 0 if self.has_stripes else self.replicas, size, False, self.replicas * self.has_parity)
 
     def branch(self, block: Multihash, size: int) -> LiveBlock:
         return LiveBlock(block, self.replicas, size, True, self.replicas * self.has_parity, is_map=self.is_map)
@@ -64,8 +64,10 @@ def _need_of(pin: Pin) -> _Need:
     coding = pin.coding
     if pin.removed or coding is None or not coding.policy.is_coded:
         return _Need(0 if pin.removed else pin.replicas)
-    # During a conversion, the old stripes or replicas suffice until the new map exists.
-    return _Need(min(pin.replicas, coding.policy.replicas) if coding.map else pin.replicas, has_parity=True)
+    if not coding.map:
+        return _Need(pin.replicas, has_parity=True)
+    # During a conversion, the old stripes suffice until the new map exists.
+    return _Need(min(pin.replicas, coding.policy.replicas), has_parity=True, has_stripes=True)
 
 
 class Marker:
@@ -79,7 +81,7 @@ class Marker:
         self._fetcher = fetcher
         self._view = view
         self._add = add
-        self._visited: dict[tuple[Multihash, bool, bool], int] = {}
+        self._visited: dict[tuple[Multihash, bool, bool, bool], int] = {}
         self.unreadable: list[CID] = []
         """Roots with an unreadable branch or stripe map, whose blocks are only partly known."""
 
@@ -114,7 +116,7 @@ class Marker:
         pending, is_readable = [root], True
         while pending:
             cid = pending.pop()
-            key = cid.multihash, need.has_parity, need.is_map
+            key = cid.multihash, need.has_parity, need.has_stripes, need.is_map
             if self._visited.get(key, -1) >= need.replicas:
                 continue
             self._visited[key] = need.replicas

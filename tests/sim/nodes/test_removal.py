@@ -4,12 +4,12 @@ import gevent
 import pytest
 
 from devtools.sim.census import Losses
-from devtools.sim.cluster import MINUTE_S, pass_time, until
+from devtools.sim.cluster import DAY_S, MINUTE_S, pass_time, until
 from devtools.sim.gate import Gate
 from devtools.sim.loop import in_background
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.core.repair.removal import Hold, Proposal
-from tests.sim.nodes.clusters import leaves, promise, start, store, survival
+from tests.sim.nodes.clusters import LEAF_BYTES, leaves, promise, start, store, survival
 
 
 def copies(cluster):
@@ -130,3 +130,15 @@ def test_nothing_is_removed_by_a_view_of_an_older_generation(folder):
         discarding.wait()
         cluster[0].services.cluster._placement = Placement([Candidate(cluster[0].services.cluster.id, 1, "")])
     assert removing() is Hold.CHANGED and copies(cluster) == 2
+
+
+def test_content_without_a_stripe_keeps_its_replicas_although_its_leaf_is_in_another(folder):
+    """After a long pause, one walk finds that stripe removed, and collects it."""
+    cluster, content = start(folder, [3], cluster__parity="2+1"), leaves(2)
+    store(cluster[0], content, "both")
+    cid = store(cluster[0], content[:LEAF_BYTES], "first").cid
+    promise(cluster, cid, 1, 0)
+    cluster.settle()
+    cluster[0].ask("remove", "both")
+    pass_time(2 * DAY_S)
+    until(lambda: copies(cluster) == 2, "the stripe is collected")
