@@ -188,7 +188,7 @@ class Workload:
     # --- objects -------------------------------------------------------------------------------------
 
     @contextlib.contextmanager
-    def _writing_object(self, machine: Machine, content: bytes) -> Iterator[str]:
+    def _writing_object(self, machine: Machine, content: bytes, losses: Losses = QUORUM) -> Iterator[str]:
         """Yield the path of a new or an existing object, which has this content after the block."""
         name = (self._rng.random() < 0.3 and self._pick(self.items, True)) or f"s3://{BUCKET}/{next(self._numbers)}"
         self._take(name)
@@ -196,7 +196,7 @@ class Workload:
         log.info("writes %s at %s", name, machine)
         yield item.path
         with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed, errors.Busy):
-            item.promise = self._promises.make(name, machine.ask("stat", name).cid, QUORUM, lost)
+            item.promise = self._promises.make(name, machine.ask("stat", name).cid, losses, lost)
         self.items[name] = [item]
 
     def _encryption(self) -> dict[str, str]:
@@ -221,8 +221,9 @@ class Workload:
     def _copy(self, machine: Machine) -> None:
         if name := self._pick(self.items, is_object=True):
             (source,) = self.items.pop(name)
+            shared = source.promise.losses if source.promise else Losses(0)  # a copy has the blocks of its source
             try:
-                with self._writing_object(machine, source.content) as path:
+                with self._writing_object(machine, source.content, Losses(*map(min, QUORUM, shared))) as path:
                     require(machine, "PUT", path, headers={"x-amz-copy-source": source.path})
             finally:
                 self.items[name] = [source]
