@@ -98,7 +98,7 @@ class Audit(Worker):
         )
         self.passes = Passes(
             stripes, anti_entropy, gc_roots, config, backlog, self.live_set, self.diff, self.resync, self.remover,
-            self._find_lost_pins,
+            self.horizon, self._find_lost_pins,
         )
         self._lost_pin_finder = LostPinFinder(local, fetcher, gc_roots, buffers)
         loss_watch = LossWatch(local, cluster, backlog.blocks_lost, self._lost_on_peer)

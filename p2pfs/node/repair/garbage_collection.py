@@ -57,6 +57,12 @@ class GcResult:
                 self.deferred = self.deferred.plus(1, info.size)
                 self.deferred_shards.add(shard_of(block))
 
+    def spare(self, since_ns: int) -> None:
+        """Take the blocks that were written or renewed from this time on for too recent."""
+        if since_ns <= self.cutoff_ns:
+            candidates, self.candidates, self.cutoff_ns = self.candidates, [], since_ns - 1
+            self.add(candidates)
+
 
 class GarbageCollector:
     """Decides how old garbage must be, and runs the checks that come before its removal."""

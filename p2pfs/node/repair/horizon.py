@@ -81,8 +81,7 @@ class Horizon(Worker):
     def advance(self) -> bool:
         """Ask the members, and wait until the audit has seen the pins of their finished writes. Returns if it could."""
         now_ns, now, placement = age_clock.since_boot_ns(), time.monotonic(), self._cluster.placement
-        age_s = max([self._replicator.relied_s(), *self._peers_relied_s()])
-        is_complete = True
+        age_s, is_complete = self._relied_s(), True
         try:
             age_s = max(age_s, self._catch_up())
         except errors.P2pfsError as error:
@@ -96,11 +95,16 @@ class Horizon(Worker):
             self.cutoff_at, self._since_boot_ns = now - age_s, now_ns - int(1e9 * age_s)
         return is_complete
 
-    def _peers_relied_s(self) -> list[float]:
+    def oldest_write_ns(self) -> int | None:
+        """Ask the members, and return the oldest age token on which a write may rely; None if no write runs."""
+        now_ns, age_s = age_clock.since_boot_ns(), self._relied_s()
+        return age_clock.earliest_stamp_ns(now_ns - int(1e9 * age_s)) if age_s else None
+
+    def _relied_s(self) -> float:
         """A member that does not say may only be frozen. It confirms its writes again if that lasts for a lease."""
         answers = self._cluster.query_peers(_parse_relied_s, "HEALTH").results
         others = (it.id for it in self._cluster.members() if it.id != self._cluster.id)
-        return [answers.get(id, lease_s(self._grace_s())) for id in others]
+        return max([self._replicator.relied_s(), *(answers.get(id, lease_s(self._grace_s())) for id in others)])
 
     def _catch_up(self) -> float:
         """Return how far to stay behind for members whose disk takes no records. They count as dead."""

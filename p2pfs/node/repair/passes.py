@@ -22,6 +22,7 @@ from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.backlog import Backlog
 from p2pfs.node.repair.disk_diff import DiskDiff
 from p2pfs.node.repair.garbage_collection import GarbageCollector, GcResult
+from p2pfs.node.repair.horizon import Horizon
 from p2pfs.node.repair.live_set import LiveSet, LiveSetUpdate
 from p2pfs.node.repair.remover import Remover
 from p2pfs.node.repair.resync import Resync
@@ -35,7 +36,7 @@ class Passes:
 
     def __init__(
         self, stripes: StripeStore, anti_entropy: AntiEntropy, gc_roots: GcRoots, config: Callable[[], Config],
-        backlog: Backlog, live_set: LiveSet, diff: DiskDiff, resync: Resync, remover: Remover,
+        backlog: Backlog, live_set: LiveSet, diff: DiskDiff, resync: Resync, remover: Remover, horizon: Horizon,
         on_compared: Callable[[], None],
     ) -> None:
         self._local, self._cluster, self._maps = stripes.here.local, stripes.exchange.cluster, stripes.loader
@@ -48,7 +49,7 @@ class Passes:
         self._resync = resync
         self._on_compared = on_compared
         self.gc = GarbageCollector(self._local, self._cluster, anti_entropy, gc_roots.refresh)
-        self._sweep = Sweep(self.gc, remover, self._schedule, self._apply_update, self._repair_if_urgent)
+        self._sweep = Sweep(self.gc, remover, horizon, self._schedule, self._apply_update, self._repair_if_urgent)
         self.report = AuditReport()
         """The report of the running walk, or else of the last one."""
         self.phase, self.done, self.total = "", 0, 0

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from p2pfs.core.repair.audit_schedule import AuditSchedule, AuditWork
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.garbage_collection import GarbageCollector, GcResult
+from p2pfs.node.repair.horizon import Horizon
 from p2pfs.node.repair.live_set import LiveSet, LiveSetUpdate
 from p2pfs.node.repair.remover import Remover
 from p2pfs.node.repair.resync_queue import Amount
@@ -16,12 +17,13 @@ class Sweep:
     """Runs after each walk. If the walk turns out to be incomplete, it deletes nothing and schedules another."""
 
     def __init__(
-        self, gc: GarbageCollector, remover: Remover, schedule: AuditSchedule,
+        self, gc: GarbageCollector, remover: Remover, horizon: Horizon, schedule: AuditSchedule,
         on_update: Callable[[LiveSetUpdate], None], between_rounds: Callable[[], None],
     ) -> None:
         """`on_update` gets the blocks of pins that arrived during the walk. `between_rounds` may do urgent work."""
         self._gc = gc
         self._remover = remover
+        self._horizon = horizon
         self._schedule = schedule
         self._on_update = on_update
         self._between_rounds = between_rounds
@@ -72,6 +74,9 @@ class Sweep:
         if needs_check and not live_set.walked_all_pins():
             self._schedule.pins_missed()
             return "the catalog was damaged, and is rebuilt from its journal: its pins are walked again in a moment"
+        # A write that has ended by now is found by the sync. One that runs may have been frozen beyond `gc_grace`.
+        if gc_result.candidates and (since_ns := self._horizon.oldest_write_ns()) is not None:
+            gc_result.spare(since_ns)
         # Check again after the sync, because a member may have gone down during it.
         collector = self._gc
         if reason := collector.blocker() or collector.sync_with_all() or collector.blocker():

@@ -6,6 +6,7 @@ import collections
 import functools
 import itertools
 import logging
+import math
 import time
 import weakref
 from collections.abc import Callable, Iterable, Sequence
@@ -389,8 +390,8 @@ class Replicator:
 
     def keep_relying(self, seconds: float) -> None:
         """Let the running stores count for this much longer, because one's row may be committed after its end."""
-        if age_s := self.relied_s():
-            self.uncommitted.keep_counting(time.monotonic() - age_s, seconds)
+        since = min((it.relied_since for it in self._renewals if not it.is_closed), default=math.inf)
+        self.uncommitted.keep_counting(since, seconds)
 
     def _age_s(self, starts: Iterable[float]) -> float:
         now = time.monotonic()

@@ -96,15 +96,18 @@ class Uncommitted:
         return upload, True
 
     def keep_counting(self, since: float, seconds: float) -> None:
-        """Count a commit whose outcome is unknown. It was not acknowledged, but its row may still appear."""
+        """Count the present writes, and a store from `since`, for longer: an unanswered commit may still be applied."""
         self._lapse(now := time.monotonic())
-        self._undecided.append((now + seconds, max(since, now - seconds)))  # or each would prolong the one before
+        if (since := min([since, *self._starts()])) < math.inf:
+            self._undecided.append((now + seconds, since))
 
     def oldest_start(self) -> float:
         """Return the earliest time from which a write relies on its copies, or infinity."""
         self._lapse(time.monotonic())
-        starts = *self._holds.values(), *(it.since for it in self._waiting.values())
-        return min((*starts, *(since for _, since in self._undecided)), default=math.inf)
+        return min((*self._starts(), *(since for _, since in self._undecided)), default=math.inf)
+
+    def _starts(self) -> list[float]:
+        return [*self._holds.values(), *(it.since for it in self._waiting.values())]
 
     def _lapse(self, now: float) -> None:
         while self._waiting and next(iter(self._waiting.values())).active_at < now - IDLE_S:

@@ -7,7 +7,7 @@ import time
 import gevent
 import pytest
 
-from devtools.sim.cluster import until
+from devtools.sim.cluster import DAY_S, HOUR_S, pass_time, until
 from devtools.sim.drives import DRIVES
 from devtools.sim.gate import Gate, before
 from devtools.sim.loop import in_background
@@ -183,3 +183,24 @@ def test_a_member_that_drains_before_the_pin_arrives_takes_no_block_with_it(fold
     store(a, content)
     b.crash()
     assert read(a, "file") == content
+
+
+@pytest.mark.parametrize("is_undecided", [False, True])
+def test_the_blocks_of_a_commit_that_waits_for_longer_than_gc_grace_are_no_garbage(folder, is_undecided):
+    """As when a virtual machine is suspended. The row may replace an object, which would then be unreadable."""
+    def submit(*args):
+        late.append(lambda: commit(*args))
+        pass_time(DAY_S + HOUR_S)
+        if is_undecided:
+            raise errors.Unreachable("the change may or may not have been applied")
+        a.ask("gc")
+        return late.pop()()
+
+    _, a, client = one_machine(folder)
+    batcher, change, late = a.services.proposer._forward_batcher, upload(client), []
+    commit, batcher.submit = batcher.submit, submit
+    with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed):
+        client.ledger.change(change)
+    gevent.sleep(10)
+    assert len(late) == is_undecided and not a.ask("gc").collected_blocks
+    assert read(a, json.loads(change.rows[0][1])["cid"]) == DATA
