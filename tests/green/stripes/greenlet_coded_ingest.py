@@ -253,7 +253,7 @@ def test_a_stripe_whose_blocks_are_gone_is_not_reused(site: Site) -> None:
     assert [site.fetch(cid_of(it)) for it in leaves] == leaves
 
 
-def test_leaves_need_replicas_exactly_when_no_live_stripe_protects_them(site: Site) -> None:
+def test_leaves_need_replicas_unless_their_pins_have_stripes_that_protect_them(site: Site) -> None:
     leaves = new_leaves(4)
     coding = site.store(leaves).coding
     pin = Pin(cid_of(leaves[0]), "", LEAF_BYTES, None, 3, 1, 0, 0, "me", coding=coding)
@@ -266,7 +266,7 @@ def test_leaves_need_replicas_exactly_when_no_live_stripe_protects_them(site: Si
         return live.replicas, live.parity, len(marker.unreadable)
 
     unmapped = pin._replace(coding=coding._replace(map=None))
-    assert needs(pin) == needs(pin, unmapped) == (0, 2, 0)
+    assert needs(pin) == (0, 2, 0) and needs(pin, unmapped) == (3, 2, 0)
     assert needs(pin, pin._replace(coding=None, replicas=2)) == (2, 2, 0)
     assert needs(pin, pin._replace(coding=Coding(Redundancy(4, 3)), replicas=4)) == (4, 2, 0)
     assert needs(pin._replace(removed=True), unmapped) == (3, 0, 0)
