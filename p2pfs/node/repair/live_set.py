@@ -330,6 +330,7 @@ def _merge(
                 raised.append(live)
             replaces_replicas |= bool(live.parity and before and before.with_fallback().replicas)
     # Even records that raise nothing now: the known replicas may be a fallback, which ends when a stripe arrives.
-    for it in filter(None, (table, index)):
-        it.add(added)
+    for it in (table, index):
+        if it is not None:
+            it.add(added)
     return LiveSetUpdate(new, {shard_of(live.block) for live in raised}, replaces_replicas)
