@@ -41,7 +41,7 @@ HEAVY = "tests/cluster/", "tests/fault/", "tests/released/", "tests/sim/nodes/"
 """These have whole nodes or real disks, and get the mark `trouble`."""
 SMOKE = (
     "tests/cluster/files/test_store_and_get.py", "tests/cluster/http/test_http_api.py", "tests/cluster/s3/test_s3.py",
-    "tests/cluster/http/test_gateway.py", "tests/released/test_surface.py", "tests/sim/nodes/test_idle.py",
+    "tests/cluster/http/test_gateway.py", "tests/released/test_surface.py",
 )
 """The files in them that `make test` runs."""
 MAX_BASETEMP_BYTES = 50
