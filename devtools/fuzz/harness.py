@@ -22,6 +22,8 @@ MEMORY_BYTES, MEMORY_PER_BYTE = 5 * 1024 * 1024, 80
 """The peak memory limit per input. An announced body gets its buffer, up to 2 MiB, before it arrives. Lists of small
 numbers and JSON cost about 60 bytes per input byte in CPython.
 """
+TRACING_SLOWDOWN = 20
+"""Tracing memory makes some parsers this much slower, so their time is checked in a run of its own."""
 HEADROOM_BYTES = 512 * 1024 * 1024
 """How much a fuzzing process may grow in total. Beyond that, allocations fail and MemoryError is reported."""
 
@@ -68,9 +70,9 @@ class TooMuchMemory(BaseException):
     """An input took more memory than its length allows."""
 
 
-def try_input(target: Target, data: bytes) -> bool:
+def try_input(target: Target, data: bytes, slowdown: float = 1) -> bool:
     """Return True if parsed, False after an allowed error. Other errors propagate, and TooSlow within `limits`."""
-    _CurrentRun.deadline = time.process_time() + TIME_S + len(data) * TIME_S_PER_BYTE
+    _CurrentRun.deadline = time.process_time() + slowdown * (TIME_S + len(data) * TIME_S_PER_BYTE)
     try:
         value = target.parse(data)
     except target.allowed:
@@ -84,12 +86,13 @@ def try_measured(target: Target, data: bytes) -> int:
     tracemalloc.start()
     try:
         before = tracemalloc.get_traced_memory()[0]
-        try_input(target, data)
+        try_input(target, data, TRACING_SLOWDOWN)
         peak = tracemalloc.get_traced_memory()[1] - before
     finally:
         tracemalloc.stop()
     if peak > MEMORY_BYTES + MEMORY_PER_BYTE * len(data):
         raise TooMuchMemory(f"{target.name}: {peak} bytes of memory for an input of {len(data)} bytes")
+    try_input(target, data)
     return peak
 
 
