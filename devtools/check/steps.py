@@ -14,6 +14,10 @@ SEEK = '--hypothesis-profile=seek --hypothesis-seed="$SEED" --numprocesses=2 --t
 """Five times the examples get five times as long."""
 DEB = '"$(ls -t dist/p2pfs_*.deb | head -n 1)"'
 PROPERTIES = f"{PYTEST} {SEEK} -m 'hypothesis and not slow'", f"{PYTEST} {SEEK} --greenlets tests/green"
+LOWEST = [
+    f"{PYTHON} devtools.dependencies lowest {STRICT} --numprocesses=4 {tests}"
+    for tests in ("tests/unit tests/contract tests/wire tests/sim/test_*.py tests/fault", "--greenlets")
+]
 CHAOS = f'{PYTHON} devtools.chaos --netns --seed="$SEED"'
 KILLS = f'{PYTHON} devtools.kills --seed="$SEED"'
 ACCIDENTS = f'{PYTHON} devtools.sim --accidents --first="$SEED"'
@@ -36,25 +40,22 @@ class Step(NamedTuple):
     timeout_s: float = 3600
     """For each command."""
     sample: Sequence[str] | None = None
-    """What runs instead of `commands` unless the step was asked for by name. It changes with $SEED."""
+    """What runs instead of `commands` unless the step was asked for by name. It changes with $SEED, or is empty."""
     takes_turns: bool = False
-    """Whether a sample has only one of the steps of this kind, which cannot be divided."""
+    """Whether a sample has only one of the steps of this kind, which take long to set up."""
 
 
 def sample_of(steps: Sequence[Step], seed: int) -> list[Step]:
     """Return the steps of the check for one commit."""
     turns = [it for it in steps if it.takes_turns]
     chosen = (it for it in steps if not it.takes_turns or it is turns[seed % len(turns)])
-    return [it._replace(commands=it.sample or it.commands) for it in chosen]
+    return [it._replace(commands=it.sample or it.commands) for it in chosen if it.sample != ()]
 
 
 STEPS = (
     Step("package", Needs(BOOTING, root=True), [f"make deb && devtools/systemd.sh {DEB}"], takes_turns=True),
     Step("minio", Needs(programs=["minio"]), [f"{PYTHON} devtools.differential"]),
-    Step("lowest", CI, [
-        f"{PYTHON} devtools.dependencies lowest {STRICT} --numprocesses=4 {tests}"
-        for tests in ("tests/unit tests/contract tests/wire tests/sim/test_*.py tests/fault", "--greenlets")
-    ], takes_turns=True),
+    Step("lowest", CI, LOWEST, sample=[f'{it} --sample="$SEED/2"' for it in LOWEST], takes_turns=True),
     Step("fuzz", Needs(extras=["fuzz"]), [f"{PYTHON} devtools.fuzz --minutes=10"], sample=[
         f"{PYTHON} devtools.fuzz --minutes=3",
     ]),
@@ -77,7 +78,7 @@ STEPS = (
     Step("accidents", Needs(), [f"{ACCIDENTS} --seeds=40"], sample=[f"{ACCIDENTS} --seeds=4"]),
     Step("manual", Needs(BOOTING, ["node", "npm"], root=True), [
         f"make deb && {PYTHON} devtools.manual_test {DEB}",
-    ], takes_turns=True),
+    ], sample=()),
     Step("damage", Needs(), [DAMAGE], 3 * 3600, sample=[f'{DAMAGE} --sample="$SEED/10"']),
     # One test at a time, since several of them measure latency or use every core.
     Step("slow", Needs(

@@ -83,7 +83,8 @@ def test_a_sample_does_not_count_for_the_whole_step(checkout: Checkout) -> None:
 
 
 def test_samples_rotate_through_all_steps_and_tests() -> None:
-    assert {it.name for seed in range(4) for it in sample_of(CHECKS, seed)} == {it.name for it in CHECKS}
+    sampled = {it.name for seed in range(3) for it in sample_of(CHECKS, seed)}
+    assert {it.name for it in CHECKS} - sampled == {"manual"}
     assert sum(it.takes_turns for it in sample_of(CHECKS, 0)) == 1
     tests, runs = [mock.Mock(nodeid=f"test_{number}") for number in range(30)], []
     for seed in range(5, 8):
