@@ -321,7 +321,7 @@ def _merge(
     for partition in partitions:
         live_blocks = additions.partition(partition)
         known = target.find(partition, live_blocks)
-        added += live_blocks.values()
+        added += additions.demands(partition)
         for live in live_blocks.values():
             before = known.get(live.block)
             if before is None or not before.is_live:

@@ -160,7 +160,11 @@ class LiveTable:
 
         A block is a branch if any of its records says so. Raises OSError if spilled records cannot be read.
         """
-        return by_block(list(map(LiveBlock._make, dict.fromkeys(self._records(number)))))
+        return by_block(self.demands(number))
+
+    def demands(self, number: int) -> list[LiveBlock]:
+        """Return a bucket's distinct records as they were added, before a fallback applies. Raises OSError."""
+        return list(map(LiveBlock._make, dict.fromkeys(self._records(number))))
 
     def shard(self, shard: int) -> dict[Multihash, LiveBlock]:
         """Like `partition`, for one shard. Reading a bucket's shards one after another costs one read of the bucket."""

@@ -194,3 +194,12 @@ def test_a_pin_with_replicas_keeps_them_when_the_stripe_of_another_pin_arrives(t
         (additions := LiveTable(tmp_path / "new")).add([leaf._replace(**fields)])
         live_set._merge(table, None, additions, range(256))
     assert table.shard(shard_of(leaf.block))[leaf.block].replicas == 2
+
+
+def test_a_fallback_ends_when_a_stripe_arrives_as_it_would_in_a_walk(tmp_path: Path) -> None:
+    leaf, table = LiveBlock(pin(1).cid.multihash, 0, 1, False), LiveTable(tmp_path / "live")
+    for fields, replicas in (({"fallback": 2}, 2), ({"parity": 1}, 0)):
+        (additions := LiveTable(tmp_path / "new")).add([leaf._replace(**fields)])
+        update = live_set._merge(table, None, additions, range(256))
+        assert table.shard(shard_of(leaf.block))[leaf.block].replicas == replicas
+    assert update.raised_shards == {shard_of(leaf.block)}
