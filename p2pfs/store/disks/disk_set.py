@@ -175,8 +175,9 @@ class DiskSet:
 
     def ranked(self, shard: int) -> list[Disk]:
         """Return the disks on which blocks may be written, in the shard's order of preference."""
-        by_id = {disk.id: disk for disk in self.disks}
-        return [disk for id in self._placement.order(shard) if (disk := by_id.get(id)) and disk.is_writable]
+        writable = {disk.id: disk for disk in self.disks if disk.is_writable}
+        ranked = [writable.pop(id) for id in self._placement.order(shard) if id in writable]
+        return [*ranked, *writable.values()]  # one that has just returned has no rank before the next check
 
     def preferred(self, shard: int, holders: Container[Disk]) -> list[Disk]:
         """Like `ranked`, for a block that is on `holders`: without full disks, and with the nearly full ones last."""

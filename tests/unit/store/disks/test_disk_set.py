@@ -254,3 +254,14 @@ def test_a_block_on_a_stalled_disk_stays_surplus(start, monkeypatch):
         patch.setattr(DiskQueue, "stalled_s", 5.0)
         assert machine.remove([Proposal(block)]), "it does not count as gone"
     assert machine.files(block)
+
+
+def test_a_disk_takes_its_copy_as_soon_as_it_has_returned(start):
+    machine = start(2, copies=2)
+    aside = machine.pull(path := machine.paths[0])
+    machine.check()
+    path.rmdir()
+    aside.rename(path)
+    machine.disks.disks[1].check().wait(60)
+    (block,) = machine.put(1)
+    assert len(machine.files(block)) == 2
