@@ -10,6 +10,7 @@ import gc
 import importlib
 import itertools
 import math
+import operator
 import os
 import pkgutil
 import queue
@@ -27,6 +28,7 @@ from typing import Any
 
 import gevent
 import gevent.hub
+import xxhash
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 import p2pfs
@@ -37,6 +39,7 @@ from devtools.sim.loop import LOOP, Process
 from p2pfs import daemon, green, logs
 from p2pfs.cli.invocation import Invocation
 from p2pfs.core.buckets.turns import Turns
+from p2pfs.core.ipld.multihash import Buffer, Multihash, multihash
 from p2pfs.gateway.buckets import backend
 from p2pfs.gateway.common import block_loader, siblings
 from p2pfs.gateway.common.ttl_cache import TtlCache
@@ -75,6 +78,7 @@ MODULE_STATE: list[tuple[dict[str, Any], str, Callable[[], object]]] = [
     (vars(gateway_threads), "_pool", lambda: functools.cache(lambda name: threads.NativePool(name, 4))),
 ]
 """The variables of which each process has its own, and their first values."""
+_SCOPES, _NAMES, _FIRST_VALUES = zip(*MODULE_STATE, strict=True)
 
 
 @functools.cache
@@ -98,6 +102,7 @@ def install(seed: int) -> None:
     _replace_network()
     _replace_disks()
     _replace_process()
+    _remember_hashes()
     LOOP.on_switch = _switch_state
     _switch_state(Process("before", LOOP.kernel.host), LOOP.kernel)
 
@@ -124,12 +129,11 @@ def _replace_default(old: object, new: object) -> None:
 
 
 def _switch_state(old: Process, new: Process) -> None:
-    old.module_state = [names[name] for names, name, _ in MODULE_STATE]
+    old.module_state = list(map(operator.getitem, _SCOPES, _NAMES))
     if new.module_state is None:
         LOOP.process = new  # for its clock
-        new.module_state = [first() for _, _, first in MODULE_STATE]
-    for (names, name, _), value in zip(MODULE_STATE, new.module_state, strict=True):
-        names[name] = value
+        new.module_state = [first() for first in _FIRST_VALUES]
+    any(map(operator.setitem, _SCOPES, _NAMES, new.module_state))  # a loop would take 3 % of a run
 
 
 def _replace_time() -> None:
@@ -231,6 +235,17 @@ def _replace_disks() -> None:
 
 def _small_pages(new_buffer: Callable[[bool], memoryview]) -> Callable[..., memoryview]:
     return lambda is_huge=False: new_buffer(False)
+
+
+def _remember_hashes() -> None:
+    """Every node verifies the same blocks again and again. A damaged one has another key, and so is hashed anew."""
+    known: dict[tuple[int, int], Multihash] = {}
+
+    def remembered(code: int, data: Buffer) -> Multihash:
+        key = code, xxhash.xxh3_128_intdigest(data)
+        return known.get(key) or known.setdefault(key, multihash(code, data))
+
+    replace_everywhere(multihash, remembered)
 
 
 def _replace_process() -> None:

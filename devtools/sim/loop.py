@@ -142,6 +142,7 @@ class VirtualLoop:
         self.on_switch: Callable[[Process, Process], None] = lambda old, new: None
         self._ready: collections.deque[list[Any]] = collections.deque()
         self._timers: list[list[Any]] = []
+        self._prune_at = 0
         self._order = itertools.count()
 
     def now(self) -> float:
@@ -156,10 +157,13 @@ class VirtualLoop:
         if timer.entry is not None:
             timer.entry[2] = None
         timer.entry = entry = [self.time + delay_s, next(self._order), timer]
-        if delay_s > 0:
-            heapq.heappush(self._timers, entry)
-        else:
+        if delay_s <= 0:
             self._ready.append(entry)
+            return
+        heapq.heappush(self._timers, entry)
+        if len(self._timers) > self._prune_at:  # most are timeouts that were cancelled
+            self._timers[:] = sorted(it for it in self._timers if it[2] is not None)
+            self._prune_at = 4 * len(self._timers)
 
     def call_later(self, delay_s: float, owner: Process, callback: Callable[..., object], *args: Any) -> Callback:
         """Schedule a call as a part of some process."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import functools
 import itertools
 from collections.abc import Callable
 from typing import Any
@@ -16,6 +17,7 @@ from devtools.sim.loop import LOOP, Signal, wait_for
 from p2pfs import green
 
 _serials = itertools.count()
+_idle: list[_Native] = []
 
 
 class Greenlet(gevent.Greenlet):
@@ -39,20 +41,27 @@ class Greenlet(gevent.Greenlet):
 
 
 class _Native(greenlet.greenlet):
-    """The greenlet of a thread."""
+    """The greenlet of a thread. It is used again, because each new one maps memory for its frames."""
 
-    def __init__(self, delay_s: float, fn: Callable[..., object], *args: Any) -> None:
-        super().__init__(parent=gevent.get_hub())
-        self._fn, self._args = fn, args
-        LOOP.call_later(delay_s, LOOP.process, self.switch)
+    call: Callable[[], object]
 
     def run(self) -> None:
-        greenlets = LOOP.process.greenlets
-        greenlets[self] = None
-        try:
-            self._fn(*self._args)
-        finally:
-            del greenlets[self]
+        while True:
+            greenlets = LOOP.process.greenlets
+            greenlets[self] = None
+            self.call()
+            del greenlets[self], self.call
+            _idle.append(self)
+            self.parent.switch()
+
+
+def _start_native(delay_s: float, fn: Callable[..., object], *args: Any) -> None:
+    def begin() -> None:
+        thread = _idle.pop() if _idle else _Native()
+        thread.call = functools.partial(fn, *args)
+        thread.switch()
+
+    LOOP.call_later(delay_s, LOOP.process, begin)
 
 
 def block(seconds: float) -> None:
@@ -71,7 +80,7 @@ class Thread:
     def start(self) -> None:
         """Start the thread."""
         self._is_alive = True
-        _Native(DELAYS.draw("thread"), self._run)
+        _start_native(DELAYS.draw("thread"), self._run)
 
     def _run(self) -> None:
         try:
@@ -175,7 +184,7 @@ class NativePool:
         if self._jobs and self._running < self._size:
             self._running += 1
             job, kind, worker = self._jobs.popleft()
-            _Native(DELAYS.draw(f"before {kind}"), self._work, job, kind, worker)
+            _start_native(DELAYS.draw(f"before {kind}"), self._work, job, kind, worker)
 
     def _work(self, job: green._Job, kind: str, worker: str) -> None:
         job.run()
