@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterable, Iterator
 from operator import methodcaller
+from pathlib import Path
 from typing import NamedTuple
 
 import xxhash
@@ -33,6 +34,17 @@ class RootsPage(NamedTuple):
     """The number of rows, including those without content."""
     up_to: int
     """The sequence number of the last change."""
+
+
+class Basis(NamedTuple):
+    """Where the roots are read from. When it changes, roots may appear, vanish or differ without any notice."""
+
+    catalog: Path | None
+    """Where the last damaged catalog was moved to."""
+    ledger: int
+    """The ledger's generation."""
+    replicas: int
+    """`[cluster] replicas`, which objects follow."""
 
 
 class GcRoots:
@@ -107,9 +119,9 @@ class GcRoots:
         return self._raft_node.complete_up_to
 
     @property
-    def basis(self) -> object:
-        """A value that changes whenever the same sequence numbers may stand for different roots or replica counts."""
-        return self._raft_node.generation, self._replicas()
+    def basis(self) -> Basis:
+        """The current basis. Native threads may read it."""
+        return Basis(self.replicated_catalog.catalog.quarantined, self._raft_node.generation, self._replicas())
 
     @property
     def fingerprint(self) -> str | None:

@@ -86,9 +86,9 @@ class Audit(Worker):
             data_dir / INDEX / "live.sqlite",
         )
         self.horizon = Horizon(
-            cluster, anti_entropy, gc_roots.catch_up, self._schedule, replicator, lambda: config().storage.gc_grace
+            cluster, anti_entropy, gc_roots, self.live_set, backlog, replicator, lambda: config().storage.gc_grace
         )
-        self.remover = Remover(stripes, self.live_set, self.horizon, lambda: config().cluster.replicas)
+        self.remover = Remover(stripes, self.live_set, self.horizon, gc_roots)
         self.diff = DiskDiff(
             local, cluster, self.resync.queue, stripes.loader, self.remover,
             lambda: present_disks(cluster, stripes.here.disks),
@@ -137,6 +137,8 @@ class Audit(Worker):
         self.resync.reset_backoff()
         self._schedule.members_changed(time.monotonic(), bool(self.passes.report.gc_blocker))
         self.backlog.hurry()
+        if self._cluster.is_draining:
+            self.horizon.request()
 
     def disks_changed(self) -> None:
         """Schedule a comparison after local blocks have appeared or vanished, as when a disk returns or fails."""
@@ -234,7 +236,7 @@ class Audit(Worker):
         # If all other members are dead or draining, there is no owner: nothing counts as surplus, yet nothing has
         # moved.
         is_owned = bool(self._cluster.order(0))
-        return is_owned and is_compared and not self.surplus.blocks
+        return is_owned and is_compared and self.horizon.covers_placement and not self.surplus.blocks
 
     def state(self) -> dict[str, Any]:
         """Return the audit's progress for STATUS."""

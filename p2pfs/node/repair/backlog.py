@@ -38,6 +38,11 @@ class Backlog:
         self.schedule.schedule(work, time.monotonic() + delay_s)
         self.wake.set()
 
+    def walk_again(self) -> None:
+        """Walk as soon as possible, because the live set may lack pins. Until then, the counts are not current."""
+        self.schedule.pins_added(time.monotonic(), are_tracked=False)
+        self.wake.set()
+
     def hurry(self) -> None:
         """Compare soon, even during a long pass."""
         self.schedule.hurry(time.monotonic())

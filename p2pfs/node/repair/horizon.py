@@ -12,12 +12,17 @@ import logging
 import math
 import time
 from collections.abc import Callable
+from typing import NamedTuple
 
 from p2pfs import errors, green
+from p2pfs.core.placement import Placement
 from p2pfs.core.protocol import wire
-from p2pfs.core.repair.audit_schedule import RETRY_S, AuditSchedule
+from p2pfs.core.repair.audit_schedule import RETRY_S
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.meta.anti_entropy import AntiEntropy
+from p2pfs.node.meta.gc_roots import Basis, GcRoots
+from p2pfs.node.repair.backlog import Backlog
+from p2pfs.node.repair.live_set import LiveSet
 from p2pfs.node.transfer.block_leases import lease_s
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.worker import Worker
@@ -30,44 +35,64 @@ PAUSE_S = 2.0
 """The least time between two advances, each of which asks all members."""
 
 
+class _Cutoff(NamedTuple):
+    """A horizon on two clocks, and the catalog and ledger whose records it vouches for."""
+
+    basis: Basis
+    at: float
+    since_boot_ns: int
+
+
 class Horizon(Worker):
-    """It advances only on request. The passing of time proves nothing."""
+    """It advances only on request, or for a drain. The passing of time proves nothing."""
 
     def __init__(
-        self, cluster: Cluster, anti_entropy: AntiEntropy, refresh_ledger: Callable[[], None], schedule: AuditSchedule,
+        self, cluster: Cluster, anti_entropy: AntiEntropy, gc_roots: GcRoots, live_set: LiveSet, backlog: Backlog,
         replicator: Replicator, grace_s: Callable[[], float],
     ) -> None:
         super().__init__("horizon")
         self._cluster = cluster
         self._anti_entropy = anti_entropy
-        self._refresh_ledger = refresh_ledger
-        self._schedule = schedule
+        self._gc_roots = gc_roots
+        self._live_set = live_set
+        self._backlog = backlog
         self._replicator = replicator
         self._grace_s = grace_s
-        self._since_boot_ns: int | None = None
-        self.cutoff_at = -math.inf
-        """The horizon on the monotonic clock."""
-        self._placement: object = None
-        """The placement when the last attempt to advance began."""
+        self._cutoff: _Cutoff | None = None
+        self._covered: tuple[Placement, Basis] | None = None
+        self.ledger_error = ""
+        """Why the last attempt could not catch up with the Raft leader."""
         self._wanted = green.Event()
         self._add_loop("worker", self._step)
+
+    def _valid_cutoff(self) -> _Cutoff | None:
+        """A catalog or ledger that is being rebuilt lacks old records too, and so does a walk of it."""
+        return self._cutoff if self._cutoff and self._cutoff.basis == self._gc_roots.basis else None
+
+    @property
+    def cutoff_at(self) -> float:
+        """The horizon on the monotonic clock."""
+        return cutoff.at if (cutoff := self._valid_cutoff()) else -math.inf
 
     @property
     def cutoff_ns(self) -> int:
         """The horizon as an age token."""
-        return 0 if self._since_boot_ns is None else age_clock.earliest_stamp_ns(self._since_boot_ns)
+        return age_clock.earliest_stamp_ns(cutoff.since_boot_ns) if (cutoff := self._valid_cutoff()) else 0
 
     @property
     def covers_placement(self) -> bool:
         """Whether the live set has the writes that ended before the placement changed, as far as members could tell."""
-        return self._placement is self._cluster.placement
+        return self._covered == (self._cluster.placement, self._gc_roots.basis)
 
     def request(self) -> None:
         """Have it advance soon. This does not block."""
         self._wanted.set()
 
     def _step(self) -> float:
-        self._wanted.wait()
+        if not self._cluster.is_draining:
+            self._wanted.wait()
+        elif self.covers_placement and not self._wanted.wait(PAUSE_S):
+            return 0.0
         self._wanted.clear()
         if self.advance():
             return PAUSE_S
@@ -80,20 +105,31 @@ class Horizon(Worker):
 
     def advance(self) -> bool:
         """Ask the members, and wait until the audit has seen the pins of their finished writes. Returns if it could."""
-        now_ns, now, placement = age_clock.since_boot_ns(), time.monotonic(), self._cluster.placement
-        age_s, is_complete = self._relied_s(), True
+        now_ns, now = age_clock.since_boot_ns(), time.monotonic()
+        placement, basis = self._cluster.placement, self._gc_roots.basis
+        age_s = max(self._relied_s(), self._sync_catalog())
         try:
-            age_s = max(age_s, self._catch_up())
+            self._gc_roots.catch_up()
         except errors.P2pfsError as error:
             log.info("surplus copies have to wait: %s", error)
-            is_complete = False
-        caught_up_at = time.monotonic()
-        while not self._schedule.covers_pins_up_to(caught_up_at):
+            self.ledger_error = str(error)
+            return False
+        self.ledger_error = ""
+        self._await_audit()
+        if self._live_set.is_outdated:
+            self._backlog.walk_again()
+            self._await_audit()
+        self._covered = placement, basis  # even without some catalog, or one broken member would hold up every drain
+        if basis != self._gc_roots.basis or math.isinf(age_s):
+            return False
+        if now - age_s > self.cutoff_at:
+            self._cutoff = _Cutoff(basis, now - age_s, now_ns - int(1e9 * age_s))
+        return True
+
+    def _await_audit(self) -> None:
+        now = time.monotonic()
+        while not self._backlog.schedule.covers_pins_up_to(now):
             green.sleep(POLL_S)
-        self._placement = placement  # even after a failure, or one broken member would hold up every drain
-        if is_complete and now - age_s > self.cutoff_at:
-            self.cutoff_at, self._since_boot_ns = now - age_s, now_ns - int(1e9 * age_s)
-        return is_complete
 
     def oldest_write_ns(self) -> int | None:
         """Ask the members, and return the oldest age token on which a write may rely; None if no write runs."""
@@ -106,14 +142,14 @@ class Horizon(Worker):
         others = (it.id for it in self._cluster.members() if it.id != self._cluster.id)
         return max([self._replicator.relied_s(), *(answers.get(id, lease_s(self._grace_s())) for id in others)])
 
-    def _catch_up(self) -> float:
-        """Return how far to stay behind for members whose disk takes no records. They count as dead."""
+    def _sync_catalog(self) -> float:
+        """Return how far to stay behind: a lease for a member whose disk has failed, for ever after other failures."""
         dead = {it.name for it in self._cluster.dead_members()}
         broken = {it.name for it in self._cluster.members() if it.fault}
         unsynced = self._anti_entropy.sync_all().keys() - dead
         if failed := unsynced - broken:
-            raise errors.Unready(f"the catalog could not be compared with {', '.join(sorted(failed))}")
-        self._refresh_ledger()
+            log.info("surplus copies have to wait for a sync of the catalog with %s", ", ".join(sorted(failed)))
+            return math.inf
         return lease_s(self._grace_s()) if unsynced else 0.0
 
 

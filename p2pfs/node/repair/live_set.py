@@ -18,7 +18,7 @@ from p2pfs.core.ipld.multihash import Multihash, digest_of, shard_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import LiveBlock
-from p2pfs.node.meta.gc_roots import GcRoots
+from p2pfs.node.meta.gc_roots import Basis, GcRoots
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.low_replica_pins import LowReplicaPins
 from p2pfs.node.repair.mark import PAGE, Marker
@@ -74,10 +74,10 @@ class LiveSet:
         self._buffers = buffers
         self._folder = folder
         self._generation = 0
-        self._quarantined: Path | None = None
-        """The last damaged catalog that was quarantined before the walk."""
-        self._basis: object = None
-        """The ledger's `GcRoots.basis` at the start of the walk."""
+        self._walk_basis = gc_roots.basis
+        """The basis at the start of the latest walk."""
+        self._basis: Basis | None = None
+        """The basis of `blocks`, which follows once that walk's result has replaced all of them."""
         self._since_ms = 0
         """Content removed before this time is no longer retained."""
         self._group = green.Group("live-set")
@@ -112,7 +112,7 @@ class LiveSet:
     @property
     def is_outdated(self) -> bool:
         """Whether the catalog or the ledger was replaced since the walk, so that pins may have arrived unnoticed."""
-        return (self._quarantined, self._basis) != (self._replicated_catalog.catalog.quarantined, self._gc_roots.basis)
+        return self._basis != self._gc_roots.basis
 
     def look_up(self, blocks: Iterable[Multihash]) -> dict[Multihash, LiveBlock]:
         """Return the records of those blocks that have one. Any native thread may call this. Raises OSError."""
@@ -135,7 +135,7 @@ class LiveSet:
             self._index.close()
             return None
         self._is_indexed, self._since_ms, self.oldest_removal_ms = True, saved["since_ms"], saved["oldest_removal_ms"]
-        self._quarantined, self._basis = self._replicated_catalog.catalog.quarantined, self._gc_roots.basis
+        self._basis = self._gc_roots.basis
         self.low_replica_pins = self._next_low_replica_pins = LowReplicaPins(self._replicas())
         self._has_uncounted_pins = saved["has_low_replica_pins"]
         return dict(saved["audit"])
@@ -197,7 +197,7 @@ class LiveSet:
             progress(report.pins)
 
         self._since_ms, obsolete = since_ms, self._take_new_pins()
-        self._quarantined, self._basis = self._replicated_catalog.catalog.quarantined, self._gc_roots.basis
+        self._walk_basis = self._gc_roots.basis
         self._next_low_replica_pins, self.oldest_removal_ms = LowReplicaPins(self._replicas()), math.inf
         obsolete.close()
         generation = 1 - self._generation  # the current live set stays in use until the new one is complete
@@ -232,11 +232,11 @@ class LiveSet:
                 for first in range(0, SHARDS, step):
                     on_changed(self._local.run(_copy, table, self._index, range(SHARDS)[first : first + step]))
                     between_jobs()
-                self._is_indexed = True
+                self._is_indexed, self._basis = True, self._walk_basis
                 return
         except LiveIndexLost:
             pass  # it is logged, and the table serves instead
-        self._is_indexed = False
+        self._is_indexed, self._basis = False, self._walk_basis
         on_changed(range(SHARDS) if self._changed is None else self._changed)
         self._changed = set()
         self._local.run(self._index.remove)
@@ -244,7 +244,7 @@ class LiveSet:
     def walked_all_pins(self) -> bool:
         """Return whether the walk visited every pin. A damaged catalog hides some, and is rebuilt by this check."""
         self._replicated_catalog.check()
-        return self._replicated_catalog.catalog.quarantined == self._quarantined
+        return self._walk_basis.catalog == self._gc_roots.basis.catalog
 
     def walked_all_rows(self) -> bool:
         """Return whether the walk visited every ledger row. A damaged or replaced ledger hides some."""
@@ -252,7 +252,7 @@ class LiveSet:
             self._gc_roots.check_complete()
         except errors.Unready:
             return False
-        return self._basis == self._gc_roots.basis
+        return self._walk_basis == self._gc_roots.basis
 
     def _mark_all(self, marker: Marker, mark_cache: MarkCache, since_ms: int, count: Callable[[int], None]) -> None:
         for page in self._gc_roots.pinned(PAGE):

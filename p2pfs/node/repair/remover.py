@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import collections
 import operator
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from p2pfs import green, metrics
@@ -14,6 +14,7 @@ from p2pfs.core.repair.removal import Found, Hold, Proposal, View, may_collect, 
 from p2pfs.core.stripes.decisions import assess
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations
+from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.horizon import Horizon
 from p2pfs.node.repair.live_set import LiveSet
 from p2pfs.node.repair.replica_count import count_elsewhere
@@ -42,13 +43,12 @@ class Kept(NamedTuple):
 class Remover:
     """Any number of greenlets may use it at once."""
 
-    def __init__(self, stripes: StripeStore, live_set: LiveSet, horizon: Horizon, replicas: Callable[[], int]) -> None:
-        """`replicas` returns `[cluster] replicas`."""
+    def __init__(self, stripes: StripeStore, live_set: LiveSet, horizon: Horizon, gc_roots: GcRoots) -> None:
         self._exchange, self._loader, self._here = stripes.exchange, stripes.loader, stripes.here
         self._cluster, self._local = stripes.exchange.cluster, stripes.here.local
         self._live_set = live_set
         self._horizon = horizon
-        self._replicas = replicas
+        self._gc_roots = gc_roots
         self._discarding = green.Semaphore()
         """Two removals from the disks of this node must not each count on the copy that the other removes."""
 
@@ -100,7 +100,7 @@ class Remover:
 
     def _generation(self) -> object:
         """Return a value that changes when a view no longer holds. New pins leave it alone: the horizon covers them."""
-        return self._cluster.placement, self._here.disks.topology(), self._here.index.resets, self._replicas()
+        return self._cluster.placement, self._here.disks.topology(), self._here.index.resets, self._gc_roots.basis
 
     def _read_view(self, blocks: set[Multihash]) -> View:
         """Read the horizon first: it vouches only for the records that were known when it advanced."""
@@ -115,9 +115,9 @@ class Remover:
 
         view = View(
             self._generation(), cluster.membership.me, {it.id: it for it in cluster.members()},
-            self._exchange.topology(), self._replicas(), {it.id for it in disks.readable() if it.is_writable},
-            disks.active_count(), self._horizon.cutoff_ns, live={}, stripes={},
-            is_leaving=cluster.is_draining and self._horizon.covers_placement,
+            self._exchange.topology(), self._gc_roots.basis.replicas,
+            {it.id for it in disks.readable() if it.is_writable}, disks.active_count(), self._horizon.cutoff_ns,
+            live={}, stripes={}, is_leaving=cluster.is_draining and self._horizon.covers_placement,
         )
         return self._local.run(look_up)
 

@@ -63,7 +63,8 @@ class Site:
         audit = Audit(stripes, world.replicator, anti_entropy, roots, lambda: self.config)
         for worker in audit.parts:
             worker.start = lambda: None
-        audit._group.loop, audit.horizon._since_boot_ns = lambda *_: None, 2**62  # no write is running
+        audit._group.loop = lambda *_: None
+        audit.horizon._cutoff = SimpleNamespace(basis=roots.basis, at=0, since_boot_ns=2**62)  # no write is running
         audit.start()
         return audit
 

@@ -8,8 +8,9 @@ from types import SimpleNamespace
 import pytest
 
 from p2pfs import green
-from p2pfs.core.repair.audit_schedule import AuditSchedule, AuditWork
+from p2pfs.core.repair.audit_schedule import AuditWork
 from p2pfs.node.repair import horizon
+from p2pfs.node.repair.backlog import Backlog
 from p2pfs.node.repair.horizon import Horizon
 from p2pfs.store import age_clock
 from tests.green.world import ScriptedCluster
@@ -21,11 +22,12 @@ DAY_S = 86400.0
 def site(monkeypatch):
     monkeypatch.setattr(horizon, "POLL_S", 0.001)
     with closing(ScriptedCluster(2)) as world:
-        site = SimpleNamespace(world=world, health={"relied_s": 0}, failures={}, schedule=AuditSchedule(0.0))
+        backlog, roots = Backlog(), SimpleNamespace(catch_up=lambda: None, basis=0)
+        site = SimpleNamespace(world=world, health={"relied_s": 0}, failures={}, schedule=backlog.schedule)
         monkeypatch.setattr(world.peers["n0"], "call", lambda *_: json.dumps(site.health).encode())
         site.horizon = Horizon(
-            world.cluster, SimpleNamespace(sync_all=lambda: site.failures), lambda: None, site.schedule,
-            world.replicator, lambda: DAY_S,
+            world.cluster, SimpleNamespace(sync_all=lambda: site.failures), roots, SimpleNamespace(is_outdated=False),
+            backlog, world.replicator, lambda: DAY_S,
         )
         run_pass(site.schedule, AuditWork.WALK)
         yield site

@@ -1,5 +1,7 @@
 """The races that the invariants of docs/internals/REMOVAL.md prevent."""
 
+import contextlib
+
 import gevent
 import pytest
 
@@ -9,6 +11,7 @@ from devtools.sim.gate import Gate
 from devtools.sim.loop import in_background
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.core.repair.removal import Hold, Proposal
+from tests.sim.nodes.buckets import by_role, put, with_bucket
 from tests.sim.nodes.clusters import LEAF_BYTES, leaves, promise, start, store, survival
 
 
@@ -142,3 +145,44 @@ def test_content_without_a_stripe_keeps_its_replicas_although_its_leaf_is_in_ano
     cluster[0].ask("remove", "both")
     pass_time(2 * DAY_S)
     until(lambda: copies(cluster) == 2, "the stripe is collected")
+
+
+@contextlib.contextmanager
+def without_rows(machine):
+    """Have a node walk while it waits for a new copy of the ledger."""
+    raft_node = machine.services.ledger.raft_node
+    with Gate(raft_node, "_install_chunk") as installing:
+        machine.call(raft_node.refetch)
+        installing.wait()
+        machine.cli("gc", code=None)
+        yield
+
+
+def test_a_walk_without_the_rows_does_not_take_the_replicas_of_objects_for_surplus(folder):
+    cluster, content = with_bucket(folder, [0, 0, 0]), leaves(12)
+    cid, follower = store(cluster[0], content, replicas=1).cid, by_role(cluster)[-1]
+    put(cluster[0], "key", content)
+    promise(cluster, cid)
+    gevent.sleep(10)
+    assert follower.call(follower.services.audit.horizon.advance)
+    with without_rows(follower):
+        gevent.sleep(10)
+        assert follower.services.audit.surplus.blocks
+    cluster.settle()
+
+
+@pytest.mark.parametrize("parity", ["off", "2+1"])
+def test_a_node_without_the_rows_is_not_drained(folder, parity):
+    cluster = with_bucket(folder, [0, 0, 0, 0], cluster__parity=parity)
+    put(cluster[0], "key", leaves(12))
+    promise(cluster, cluster[0].ask("stat", "s3://bkt/key").cid)
+    with without_rows(learner := by_role(cluster)[-1]):
+        assert "rebuilding its metadata" in learner.ask("can_stop").reasons[0]
+        for _ in range(12):
+            assert not (progress := learner.ask("drain", wait=False)).is_drained
+            gevent.sleep(3)
+        assert "ledger" in progress.waits_for
+    until(lambda: learner.ask("drain", wait=False).is_drained, "it is drained")
+    learner.stop()
+    cluster.remove_machine(learner)
+    cluster.promises.check("drained", "it has left")

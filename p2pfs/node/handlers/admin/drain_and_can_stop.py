@@ -68,6 +68,7 @@ def can_stop(services: Services, session: Session, line: Line) -> None:
     cluster = services.cluster
     waiter = AuditWaiter(services)
     with report_progress(session, waiter.progress, waiter.fail):
+        basis, has_rows = services.gc_roots.basis, services.ledger.raft_node.is_complete
         request = services.audit.find_sole_replicas()
         waiter.wait_for_pass(request)
         report = request.report
@@ -82,6 +83,8 @@ def can_stop(services: Services, session: Session, line: Line) -> None:
         quorum=cluster.quorum(services.config.cluster.write_quorum), down=[it.name for it in cluster.dead_members()],
     )
     reasons += ledger_reasons
+    if not has_rows or basis != services.gc_roots.basis:
+        reasons.append("this node is rebuilding its metadata, and cannot tell which of its blocks are needed")
     if sole_keys:
         reasons.append(f"no other member that responds has saved the master key {sole_keys}; see `p2pfs-cli status`")
     reasons += [
