@@ -85,6 +85,10 @@ class Faults:
             self._linger()
             machine.resume()
 
+    def _suspend(self, machine: Machine) -> None:
+        with self._taking(machine, "suspend"), machine.process.suspended():
+            self._linger()
+
     def _partition(self, machine: Machine) -> None:
         side = [machine, *self._rng.sample(self._cluster.machines, self._rng.randrange(2))]
         with self._taking(machine, f"partition with {side}"), self._cluster.partition(side):

@@ -7,10 +7,11 @@ which name the owner themselves, so a process stands still as soon as its callba
 from __future__ import annotations
 
 import collections
+import contextlib
 import heapq
 import itertools
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
 
 import gevent
@@ -41,6 +42,8 @@ class Process:
         self.is_dead = False
         self.held: list[Timer] | None = None
         """While it is paused, the callbacks that have come due."""
+        self.slept_s = 0.0
+        """How far its monotonic clock is behind."""
         self.module_state: list[Any] | None = None
         self.greenlets: dict[Any, None] = {}
         """They outlive a kill, since freeing a greenlet would run its `finally` blocks."""
@@ -60,6 +63,18 @@ class Process:
         held, self.held = self.held or [], None
         for timer in held:
             timer.fire_now()
+
+    @contextlib.contextmanager
+    def suspended(self) -> Iterator[None]:
+        """Pause it as the sleep of its machine does: its timers and its monotonic clock stand still too."""
+        begin, timers = LOOP.time, LOOP.take_timers(self)
+        self.pause()
+        yield
+        self.slept_s += LOOP.time - begin
+        for left_s, timer in timers:
+            if timer.active and timer.entry is None:
+                LOOP.push(timer, left_s)
+        self.resume()
 
     def kill(self) -> None:
         """End it without any cleanup of its own, as `kill -9` does."""
@@ -133,7 +148,7 @@ class VirtualLoop:
 
     def __init__(self) -> None:
         self.time = 1000.0
-        """The monotonic clock of all processes."""
+        """The time since the boot, on all machines."""
         self.events = self.trace = 0
         """The number of callbacks so far, and a hash of their times."""
         self.kernel = self.process = Process("kernel", Host("world", "192.0.2.250"))
@@ -146,8 +161,8 @@ class VirtualLoop:
         self._order = itertools.count()
 
     def now(self) -> float:
-        """Return the virtual time."""
-        return self.time
+        """Return the monotonic time of the current process."""
+        return self.time - self.process.slept_s
 
     def update_now(self) -> None:
         """Do nothing: the time is always current."""
@@ -164,6 +179,13 @@ class VirtualLoop:
         if len(self._timers) > self._prune_at:  # most are timeouts that were cancelled
             self._timers[:] = sorted(it for it in self._timers if it[2] is not None)
             self._prune_at = 4 * len(self._timers)
+
+    def take_timers(self, owner: Process) -> list[tuple[float, Timer]]:
+        """Unschedule the timers of a process, and return each with the time that it had left."""
+        taken = [(at - self.time, timer) for at, _, timer in sorted(self._timers) if timer and timer.owner is owner]
+        for _, timer in taken:
+            timer.entry[2] = timer.entry = None
+        return taken
 
     def call_later(self, delay_s: float, owner: Process, callback: Callable[..., object], *args: Any) -> Callback:
         """Schedule a call as a part of some process."""
@@ -226,9 +248,9 @@ class Signal:
 
 def wait_for(signals: list[Signal], condition: Callable[[], T], timeout_s: float | None = None) -> T:
     """Return the condition's value once it is true, or after the timeout."""
-    deadline = LOOP.time + (1e12 if timeout_s is None else timeout_s)
-    while not (value := condition()) and LOOP.time < deadline:
-        waiter, timer = gevent.hub.Waiter(), Timer(deadline - LOOP.time)
+    deadline = LOOP.now() + (1e12 if timeout_s is None else timeout_s)
+    while not (value := condition()) and (left_s := deadline - LOOP.now()) > 0:
+        waiter, timer = gevent.hub.Waiter(), Timer(left_s)
         timer.start(waiter.switch, None)
         for signal in signals:
             signal.waiters.append(timer)

@@ -90,7 +90,7 @@ _ANY = _ONE_MACHINE | {Layout((2, 2), 2, 1): 2, Layout((2, 0, 1), 2, 1, size_byt
 _ACTIONS = {"store": 10, "remove": 4, "restore": 1, "put": 6, "put_in_parts": 2, "copy": 1, "delete": 3, "convert": 4,
             "read": 3, "collect": 1, "race": 6, "recode": 1, "overtake": 1}
 _FAULTS = {"wait": 2, "crash": 3, "restart": 1, "pause": 2, "partition": 3, "isolate": 1, "fill_disk": 3,
-           "pull_disk": 3, "hang_disk": 1, "wrong_clock": 1, "hurry": 1}
+           "pull_disk": 3, "hang_disk": 1, "wrong_clock": 1, "hurry": 1, "suspend": 1}
 _CHANGES = {"add_disk": 2, "join": 3, "drain": 2, "lose_machine": 1, "drain_disk": 2, "lose_disk": 2}
 _RACY = (0.1, 3), (0.2, 1), (0.05, 8)
 
@@ -104,7 +104,7 @@ THEMES = (
           {"recode": 2, "overtake": 3, "collect": 1}, [(4, {"hurry": 1})], 0, 0.5, ((0, 0),), ("", "audit")),
     Theme("garbage", _ONE_MACHINE | dict.fromkeys(_THREE, 3),
           {"store": 6, "collect": 4, "remove": 4, "put": 2, "delete": 2, "restore": 1},
-          [(3, {"wait_a_day": 1}), (2, {"partition": 3, "pause": 1, "pull_disk": 1, "crash": 1})], 12, 1, _RACY),
+          [(3, {"wait_a_day": 1}), (2, {"partition": 3, "suspend": 1, "pull_disk": 1, "crash": 1})], 12, 1, _RACY),
     Theme("disks", _ONE_MACHINE, _ACTIONS, [(3, _FAULTS), (3, _CHANGES | {"join": 0})], 12, 1.5),
     Theme("members", dict.fromkeys(_THREE, 2) | {Layout((0, 0, 0, 0), 2, 1): 1},
           {"store": 5, "put": 1, "convert": 1, "remove": 1},

@@ -21,6 +21,11 @@ def since_boot_ns() -> int:
     return time.clock_gettime_ns(time.CLOCK_BOOTTIME)
 
 
+def since_boot_s() -> float:
+    """Like `since_boot_ns`. Leases use it, because `time.monotonic` stands still while the machine is suspended."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
 _BOOT_NS = time.time_ns() - since_boot_ns()
 """The machine's boot time, according to the wall clock at process start."""
 _MAX_LEAD_NS = 60 * 10**9

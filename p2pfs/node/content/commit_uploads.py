@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
-import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
@@ -22,6 +21,7 @@ from p2pfs.node.services import Services
 from p2pfs.node.stripes.coded_ingest import CodedIngest
 from p2pfs.node.transfer.block_leases import interval_s, lease_s
 from p2pfs.node.transfer.uncommitted import Content, Upload
+from p2pfs.store.age_clock import since_boot_s
 
 
 def await_row(services: Services, fields: Mapping[str, Any], since: float, replicas: int, writers: int = 1) -> Upload:
@@ -64,7 +64,7 @@ def _contents(change: Txn) -> Iterator[Content]:
 
 def _is_outdated(services: Services, upload: Upload, due_at: float) -> bool:
     """Return whether its leases are due, or a member may have left with its copies."""
-    return time.monotonic() > due_at or upload.placement != services.cluster.order(0)
+    return since_boot_s() > due_at or upload.placement != services.cluster.order(0)
 
 
 def _confirm(services: Services, content: Content, upload: Upload) -> Upload:

@@ -8,7 +8,6 @@ from __future__ import annotations
 import collections
 import math
 import tempfile
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -20,6 +19,7 @@ from p2pfs.node.members.peer_client import HAVE_BATCH
 from p2pfs.node.transfer.have_queries import query_have
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.pacing.hold_timeout import coalesced
+from p2pfs.store.age_clock import since_boot_s
 
 RECORD_BYTES = 1 + 2 + max(DIGEST_SIZES.values())
 """Bytes per block record: its kind and its zero-padded multihash. That is 0.0064 % of a 1 MiB leaf."""
@@ -67,7 +67,7 @@ class LeaseRenewal:
         """Renews the store's other leases, each time that these are due."""
         self._unresponsive: set[str] = set()
         """Members that did not respond in this round. They are skipped until the next round."""
-        self.started = self._renewed = time.monotonic()
+        self.started = self._renewed = since_boot_s()
         self._round_at = -math.inf
         self._is_finished = False
         self._order = cluster.order(0)
@@ -87,7 +87,7 @@ class LeaseRenewal:
         self._size += RECORD_BYTES
 
     def _step(self) -> float:
-        age_s = time.monotonic() - self._renewed
+        age_s = since_boot_s() - self._renewed
         if (left_s := self._interval_s() - age_s) > 0:
             return min(left_s, max(POLL_S, coalesced(age_s / 4)))
         try:
@@ -100,19 +100,19 @@ class LeaseRenewal:
 
     @property
     def relied_since(self) -> float:
-        """The monotonic time after which all copies that the store counts on were written or renewed."""
+        """The time (`since_boot_s`) after which all copies that the store counts on were written or renewed."""
         return max(self.started, self._round_at)
 
     @property
     def is_long(self) -> bool:
         """Whether the store has run for longer than the renewal interval."""
-        return time.monotonic() - self.started > self._interval_s()
+        return since_boot_s() - self.started > self._interval_s()
 
     @property
     def is_outdated(self) -> bool:
         """Whether a member may have left with its copies since `finish`, or the others have stopped waiting."""
         return self._is_finished and (
-            self._cluster.order(0) != self._order or time.monotonic() - self.relied_since > 2 * self._interval_s()
+            self._cluster.order(0) != self._order or since_boot_s() - self.relied_since > 2 * self._interval_s()
         )
 
     def finish(self, quorum: int, repair: Callable[[CID], None], is_due: bool = False) -> int | None:
@@ -145,7 +145,7 @@ class LeaseRenewal:
     def _renew_batches(self) -> Iterator[dict[CID, int]]:
         """Renew all blocks so far, and yield the replica counts of each batch."""
         self._unresponsive.clear()
-        self._renewed = time.monotonic()
+        self._renewed = since_boot_s()
         for batch in self._batches():
             counts = self._renew(batch)
             yield {CID(DAG_PB if batch[block] else RAW, block): count for block, count in counts.items()}

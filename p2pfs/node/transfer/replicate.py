@@ -28,6 +28,7 @@ from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.node.transfer.have_queries import query_have
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.uncommitted import Uncommitted
+from p2pfs.store.age_clock import since_boot_s
 from p2pfs.store.blocks.io_jobs import IngestedLeaf
 from p2pfs.store.blocks.store_interface import PutResult
 
@@ -394,7 +395,7 @@ class Replicator:
         self.uncommitted.keep_counting(since, seconds)
 
     def _age_s(self, starts: Iterable[float]) -> float:
-        now = time.monotonic()
+        now = since_boot_s()
         return now - min(now, self.uncommitted.oldest_start(), *starts)
 
     def held(self, cids: Sequence[CID], replicas: int) -> set[Multihash]:

@@ -9,10 +9,11 @@ from __future__ import annotations
 import collections
 import contextlib
 import math
-import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
+
+from p2pfs.store.age_clock import since_boot_s
 
 IDLE_S = 5.0
 """Content stops counting when no commit was tried for this long. A shorter time would only cost more confirmations."""
@@ -34,7 +35,7 @@ class Content(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Upload:
-    """Content that was stored for a row. Times are monotonic."""
+    """Content that was stored for a row. Times are those of `since_boot_s`."""
 
     since: float
     """The copies that it counts on were written or renewed after this."""
@@ -64,7 +65,7 @@ class Uncommitted:
     @contextlib.contextmanager
     def holding(self, since: float = math.inf) -> Iterator[float]:
         """Count as a store that runs during the `with` block, and began now or at `since`. Yields that time."""
-        self._holds[key := object()] = since = min(since, time.monotonic())
+        self._holds[key := object()] = since = min(since, since_boot_s())
         try:
             yield since
         finally:
@@ -72,7 +73,7 @@ class Uncommitted:
 
     def add(self, content: Content, since: float, replicas: int, placement: object, writers: int) -> Upload:
         """Note content whose store is about to end. It replaces an earlier upload, whose copies it has confirmed."""
-        self._lapse(now := time.monotonic())
+        self._lapse(now := since_boot_s())
         earlier = self._waiting.pop(content, None) or self._lapsed.pop(content, None)
         writers += earlier.writers if earlier else 0
         self._waiting[content] = Upload(since, replicas, placement, now, now, writers)
@@ -88,7 +89,7 @@ class Uncommitted:
 
     def find(self, content: Content) -> tuple[Upload | None, bool]:
         """Return any upload of this content, and whether it has counted all along. If so, it counts for longer."""
-        self._lapse(now := time.monotonic())
+        self._lapse(now := since_boot_s())
         if (upload := self._waiting.get(content)) is None:
             return self._lapsed.get(content), False
         upload.active_at = now
@@ -96,14 +97,17 @@ class Uncommitted:
         return upload, True
 
     def keep_counting(self, since: float, seconds: float) -> None:
-        """Count the present writes, and a store from `since`, for longer: an unanswered commit may still be applied."""
-        self._lapse(now := time.monotonic())
+        """Let all present writes count for `seconds` more, because an unanswered commit may still be applied.
+
+        `since` is when the oldest running store began to rely on its copies; those stores are tracked elsewhere.
+        """
+        self._lapse(now := since_boot_s())
         if (since := min([since, *self._starts()])) < math.inf:
             self._undecided.append((now + seconds, since))
 
     def oldest_start(self) -> float:
         """Return the earliest time from which a write relies on its copies, or infinity."""
-        self._lapse(time.monotonic())
+        self._lapse(since_boot_s())
         return min((*self._starts(), *(since for _, since in self._undecided)), default=math.inf)
 
     def _starts(self) -> list[float]:

@@ -17,7 +17,7 @@ from devtools.sim.cluster import HOUR_S, MINUTE_S, Cluster, pass_time, until
 from devtools.sim.drives import DRIVES
 from devtools.sim.loop import LOOP, in_background
 from p2pfs import errors, metrics
-from p2pfs.core.ipld.multihash import shard_of
+from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
 
 LEAF_BYTES = 256 * 1024
 ONE_COPY = {"cluster__replicas": "1", "cluster__write_quorum": "1"}
@@ -52,6 +52,16 @@ def restart(*machines):
 def leaves(count):
     """Return new content of this many leaves."""
     return os.urandom(count * LEAF_BYTES)
+
+
+def leaf_on(*machines):
+    """Return a small content whose first owners are these machines."""
+    ids, order = tuple(it.services.cluster.id for it in machines), machines[0].services.cluster.order
+    return next(it for it in iter(lambda: os.urandom(999), None) if order(shard_of(block_of(it)))[: len(ids)] == ids)
+
+
+def block_of(content):
+    return multihash(SHA2_256, content)
 
 
 def store(machine, content, name="file", **options):

@@ -10,7 +10,7 @@ import pytest
 from devtools.sim.cluster import DAY_S, HOUR_S, pass_time, until
 from devtools.sim.drives import DRIVES
 from devtools.sim.gate import Gate, before
-from devtools.sim.loop import in_background
+from devtools.sim.loop import LOOP, in_background
 from p2pfs import errors
 from p2pfs.core.buckets.rows import OBJECT
 from p2pfs.core.ipld.cid import CID, RAW
@@ -21,7 +21,7 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.node.conversion import convert_record
 from p2pfs.node.transfer.uncommitted import IDLE_S
 from tests.sim.nodes.blocks import delete
-from tests.sim.nodes.clusters import LEAF_BYTES, leaves, read, start, store, stripes_of
+from tests.sim.nodes.clusters import LEAF_BYTES, audit_all, leaf_on, leaves, read, start, store, stripes_of, survival
 
 KEY, DATA = RowKey(OBJECT, "bkt", "late"), leaves(2)
 SHORT = {"storage__gc_grace": "8s"}
@@ -204,3 +204,19 @@ def test_the_blocks_of_a_commit_that_waits_for_longer_than_gc_grace_are_no_garba
     gevent.sleep(10)
     assert len(late) == is_undecided and not a.ask("gc").collected_blocks
     assert read(a, json.loads(change.rows[0][1])["cid"]) == DATA
+
+
+@pytest.mark.parametrize(("seconds", "is_shared"), [(60, True), (DAY_S + HOUR_S, False)])
+def test_the_copies_of_a_write_stay_although_its_machine_has_slept(folder, seconds, is_shared):
+    a, b, c = cluster = start(folder, [0, 0, 0])
+    content = leaf_on(b, c)
+    store(a, content if is_shared else b"other", "old", replicas=1)
+    cluster.settle()
+    with Gate(a.services.replicated_catalog, "superseding") as pinning:
+        storing = in_background(lambda: store(a, content, "new"), a.process)  # the client sleeps too
+        pinning.wait()
+        with a.process.suspended():
+            LOOP.skip(seconds)
+        gevent.sleep(20)
+        audit_all(cluster)
+    assert survival(cluster, storing().cid) == (1, 1)
