@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from p2pfs import errors
@@ -31,12 +31,25 @@ def await_row(services: Services, fields: Mapping[str, Any], since: float, repli
 
 def commit_uploads(services: Services, changes: Sequence[Txn], commit: Callable[[], list[Outcome]]) -> list[Outcome]:
     """Call `commit` for these changes. Raises TooFewNodes if an upload that they name has lost its copies meanwhile."""
+    contents = [set(_contents(it)) if services.replicator.uncommitted else set() for it in changes]
+    with committing(services, itertools.chain(*contents)) as committed:
+        outcomes = commit()
+        for named, outcome in zip(contents, outcomes, strict=True):
+            committed += named if isinstance(outcome, int) else ()
+    return outcomes
+
+
+@contextlib.contextmanager
+def committing(services: Services, contents: Iterable[Content]) -> Iterator[list[Content]]:
+    """Protect the uploads of these contents during a `with` block, which adds those that it commits to the list.
+
+    Their copies are confirmed before and after it, if they may have gone. Raises TooFewNodes.
+    """
     uncommitted, grace_s = services.replicator.uncommitted, services.config.storage.gc_grace
-    contents = [set(_contents(it)) if uncommitted else set() for it in changes]
     uploads: dict[Content, Upload] = {}
     with contextlib.ExitStack() as stack:
         lapsed = set()
-        for content in itertools.chain(*contents):
+        for content in contents:
             upload, has_counted = uncommitted.find(content)
             if upload is not None:
                 uploads[content] = upload
@@ -44,15 +57,14 @@ def commit_uploads(services: Services, changes: Sequence[Txn], commit: Callable[
                 lapsed.update([] if has_counted else [content])
         for content, upload in uploads.items():
             if content in lapsed or _is_outdated(services, upload, upload.ended_at + interval_s(grace_s)):
-                uploads[content] = _confirm(services, content, upload)
-        outcomes = commit()
-        for named, outcome in zip(contents, outcomes, strict=True):
-            for content in [it for it in named if it in uploads and isinstance(outcome, int)]:
-                # While this node was frozen or cut off, the others kept each copy only for a lease from its renewal.
-                if _is_outdated(services, upload := uploads[content], upload.since + lease_s(grace_s)):
-                    uploads[content] = _confirm(services, content, upload)
-                uncommitted.release(content)
-    return outcomes
+                uploads[content] = _confirm(services, content, upload.replicas)
+        committed: list[Content] = []
+        yield committed
+        for content in filter(uploads.__contains__, committed):
+            # While this node was frozen or cut off, the others kept each copy only for a lease from its renewal.
+            if _is_outdated(services, upload := uploads[content], upload.since + lease_s(grace_s)):
+                uploads[content] = _confirm(services, content, upload.replicas)
+            uncommitted.release(content)
 
 
 def _contents(change: Txn) -> Iterator[Content]:
@@ -67,9 +79,9 @@ def _is_outdated(services: Services, upload: Upload, due_at: float) -> bool:
     return since_boot_s() > due_at or upload.placement != services.cluster.order(0)
 
 
-def _confirm(services: Services, content: Content, upload: Upload) -> Upload:
+def _confirm(services: Services, content: Content, replicas: int) -> Upload:
     """Renew all blocks, and make them as durable as a store does. Return the upload as if it had just ended."""
-    coding, replicas = Coding.parse(content.coding) if content.coding else None, upload.replicas
+    coding = Coding.parse(content.coding) if content.coding else None
     ingest = new_ingest(services, {}, coding.policy if coding and coding.map else Redundancy.of_replicas(replicas))
     striped: set[Multihash] = set()
     try:

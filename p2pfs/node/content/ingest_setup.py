@@ -63,10 +63,14 @@ def new_intake(services: Services, session: Session) -> Intake:
 
 @contextlib.contextmanager
 def open_ingest(ingest: Ingest) -> Iterator[None]:
-    """Close the ingest after the `with` block. NoSpace rolls back its writes."""
+    """Close the ingest after the `with` block. NoSpace rolls back its writes.
+
+    The block should include the commit. If that came late, the copies are checked again: see `Ingest.recheck`.
+    """
     try:
         ingest.local.await_recount()  # wait before taking buffers, which readers also need
         yield
+        ingest.recheck()
     except errors.NoSpace:
         ingest.roll_back()
         raise
@@ -74,13 +78,15 @@ def open_ingest(ingest: Ingest) -> Iterator[None]:
         ingest.close()
 
 
+def ingest_progress(session: Session, ingest: Ingest) -> contextlib.AbstractContextManager[None]:
+    """Report progress during a `with` block, and abort the ingest if the client disconnects."""
+    return report_progress(session, lambda: {"bytes": ingest.bytes, "new_bytes": ingest.new_bytes}, ingest.fail)
+
+
 @contextlib.contextmanager
 def run_ingest(session: Session, ingest: Ingest) -> Iterator[None]:
     """Like `open_ingest`, for a client: report progress, abort if it disconnects, and wait for all writes."""
-    with (
-        report_progress(session, lambda: {"bytes": ingest.bytes, "new_bytes": ingest.new_bytes}, ingest.fail),
-        open_ingest(ingest),
-    ):
+    with ingest_progress(session, ingest), open_ingest(ingest):
         yield
         ingest.join()
 

@@ -171,8 +171,7 @@ def publish_pins(services: Services, ingest: Ingest, pins: list[Pin], rights: Ri
     ingest.commit()
     holders = replicated_catalog.publish(pins, ingest.quorum)
     if len(holders) >= ingest.quorum:
-        if ingest.is_outdated:  # a member that drained before the pins reached it has not handed their blocks over
-            renew_leases(services, ingest)
+        ingest.recheck()  # now, because the caller may go on to remove older versions
         return
     roots = ", ".join(sorted({str(pin.cid) for pin in pins}))
     others = ingest.quorum - (not services.cluster.is_draining)

@@ -75,6 +75,7 @@ class Ingest(Work):
         `core.file_selection.SkippedEntry`.
         """
         self._predictor = predictor or DedupPredictor()
+        self._repair: Callable[[CID], None] | None = None
         self._renewal = replicator.renewal(replicas, renew_s, self.fail)
 
     # --- greenlets -----------------------------------------------------------------------------------
@@ -293,7 +294,7 @@ class Ingest(Work):
         a store that asks for two replicas and began on a single node must not end with one. Raises TooFewNodes if a
         block has no replica.
         """
-        quorum = self._quorum_now()
+        quorum, self._repair = self._quorum_now(), repair
         is_raised = quorum > self.quorum and not self._dry_run
         if is_raised:
             self.quorum = quorum
@@ -302,6 +303,13 @@ class Ingest(Work):
         held = self._renewal.finish(self.quorum, repair, is_raised)
         if held is not None:
             self._count_replicas(held)
+
+    def recheck(self) -> None:
+        """After the commit, repeat `renew` if that is outdated: a member may have drained before it saw the record."""
+        if self._repair and self._is_committed and self.is_outdated:
+            self.renew(self._repair)
+            self.join()
+        self._repair = None
 
     @property
     def is_outdated(self) -> bool:

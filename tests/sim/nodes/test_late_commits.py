@@ -60,9 +60,11 @@ def lose_blocks(cluster, count):
 
 WRITES = {
     "CHANGE": lambda client: client.ledger.change(upload(client)),
-    "WRITE": lambda it: it.transport.call("WRITE", object_batch.pack([(Txn(((KEY, "{}"),)).to_wire(), DATA[:99999])])),
-    "PUTOBJECTS": lambda client: client._calls.request(
-        client._deadline(), "PUTOBJECTS", "bkt", body=object_batch.pack([("late", DATA[:999])])
+    "WRITE": lambda client, content=DATA[:99999]: client.transport.call(
+        "WRITE", object_batch.pack([(Txn(((KEY, "{}"),)).to_wire(), content)])
+    ),
+    "PUTOBJECTS": lambda client, content=DATA[:999]: client._calls.request(
+        client._deadline(), "PUTOBJECTS", "bkt", body=object_batch.pack([("late", content)])
     ),
 }
 
@@ -220,3 +222,26 @@ def test_the_copies_of_a_write_stay_although_its_machine_has_slept(folder, secon
         gevent.sleep(20)
         audit_all(cluster)
     assert survival(cluster, storing().cid) == (1, 1)
+
+
+@pytest.mark.parametrize("verb", ["PUTOBJECTS", "OBJECT", "WRITE"])
+def test_a_row_is_not_acknowledged_if_a_member_has_left_with_its_block(folder, verb):
+    def drain():
+        b.ask("drain", wait=True)
+        b.stop()
+
+    a, b = cluster = start(folder, [0, 0], cluster__replicas="1")
+    cluster.create_bucket("bkt")
+    content, client = leaf_on(b), NodeClient(str(a.control))
+    before(a.services.proposer._forward_batcher, "submit", drain)
+    with pytest.raises(errors.TooFewNodes, match="store it again"):
+        store(a, content, "s3://bkt/late") if verb == "OBJECT" else WRITES[verb](client, content)
+
+
+def test_the_stripes_of_a_late_restore_are_checked_again(folder):
+    (cluster, a, _), lost = one_machine(folder, **SHORT), []
+    store(a, DATA)
+    a.ask("remove", "file")
+    before(a.services.replicated_catalog, "publish", lambda: gevent.sleep(5) or lost.extend(lose_blocks(cluster, 2)))
+    a.ask("restore", "file")
+    assert min(stripe_copies(a, lost)) >= 2

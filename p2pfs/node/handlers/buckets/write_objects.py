@@ -26,7 +26,7 @@ from p2pfs.crypt.segments import KEY_BYTES
 from p2pfs.net.handler_session import Session
 from p2pfs.node.buckets.encryption import encrypt_small, new_metadata
 from p2pfs.node.content.bucket_parity import bucket_policies, bucket_policy
-from p2pfs.node.content.commit_uploads import await_row, commit_uploads
+from p2pfs.node.content.commit_uploads import await_row, commit_uploads, committing
 from p2pfs.node.content.ingest_setup import new_ingest, run_ingest
 from p2pfs.node.content.replicate_and_pin import ensure_replicated, renew_leases
 from p2pfs.node.handlers.requests import find_plain
@@ -202,12 +202,16 @@ def _new_object(key: str, cid: CID, size: int, blocks: int, etag: str) -> Object
 
 def put_objects(services: Services, session: Session, line: Line) -> None:
     """PUTOBJECTS: store small contents as objects, sharing fsyncs and Raft rounds. After an error, some may exist."""
-    with services.replicator.uncommitted.holding():
-        services.objects.put(line.args[0], _store_objects(services, session, line))
+    with services.replicator.uncommitted.holding() as since:
+        objects = _store_objects(services, session, line, since)
+    contents = [Content(it.cid, it.coding) for it in objects]
+    with committing(services, contents) as committed:
+        services.objects.put(line.args[0], objects)
+        committed += contents
     session.reply()
 
 
-def _store_objects(services: Services, session: Session, line: Line) -> list[Object]:
+def _store_objects(services: Services, session: Session, line: Line, since: float) -> list[Object]:
     backend, bucket = services.objects, line.args[0]
     with read_objects(services, session, line.length) as (keys, contents):
         if not all(isinstance(key, str) and key for key in keys) or not 0 < len(keys) == len(set(keys)):
@@ -229,6 +233,7 @@ def _store_objects(services: Services, session: Session, line: Line) -> list[Obj
         ):
             if isinstance(stored, errors.P2pfsError):
                 raise stored
+            await_row(services, {"cid": cid, **redundancy}, since, policy.replicas)
             new = _new_object(key, cid, len(block), 1, hashlib.md5(data, usedforsecurity=False).hexdigest())
             metadata = new_metadata(services.master_keys, settings, object_keys[key], len(data)) if object_keys else {}
             objects.append(new.replace(encryption=metadata, **redundancy))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 from collections.abc import Iterable, Iterator
 from itertools import islice
@@ -17,7 +18,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.net.server import Session
-from p2pfs.node.content.ingest_setup import new_ingest, run_ingest
+from p2pfs.node.content.ingest_setup import ingest_progress, new_ingest, open_ingest, run_ingest
 from p2pfs.node.content.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
 from p2pfs.node.handlers.responses import send_rows
 from p2pfs.node.meta import pin_versions
@@ -127,23 +128,26 @@ def _write_tombstones(services: Services, request: RemoveRequest, pins: Iterable
 
 def restore(services: Services, session: Session, line: Line) -> None:
     """RESTORE: pin again the newest removed version of a name, or every removed pin of a CID."""
-    with services.replicator.uncommitted.holding() as since:
-        records = _with_stripes(services, session, find_to_restore(services, line.args[0]))
-    ingest = new_ingest(services, {"replicas": max(pin.replicas for pin in records)})
-    with services.replicator.uncommitted.holding(since), run_ingest(session, ingest):
-        for root in {pin.cid for pin in records if pin.coding is None}:
-            ensure_replicated(services, ingest, root)
-        renew_leases(services, ingest)
-        publish_pins(services, ingest, [
-            pin._replace(removed=False, origin=services.cluster.id, expires=None if pin.removed else pin.expires)
-            for pin in pin_versions.in_original_order(services.replicated_catalog, records)
-        ], session.peer.rights)
+    with contextlib.ExitStack() as until_pinned:
+        records = _with_stripes(services, session, find_to_restore(services, line.args[0]), until_pinned)
+        ingest = new_ingest(services, {"replicas": max(pin.replicas for pin in records)})
+        with run_ingest(session, ingest):
+            for root in {pin.cid for pin in records if pin.coding is None}:
+                ensure_replicated(services, ingest, root)
+            renew_leases(services, ingest)
+            publish_pins(services, ingest, [
+                pin._replace(removed=False, origin=services.cluster.id, expires=None if pin.removed else pin.expires)
+                for pin in pin_versions.in_original_order(services.replicated_catalog, records)
+            ], session.peer.rights)
+            until_pinned.close()  # their check may take long, and the client needs to hear of progress
     session.reply(wire.dump_json({
         "restored": [{"cid": str(pin.cid), "name": pin.name, "was_removed": pin.removed} for pin in records]
     }))
 
 
-def _with_stripes(services: Services, session: Session, records: list[Pin]) -> list[Pin]:
+def _with_stripes(
+    services: Services, session: Session, records: list[Pin], until_pinned: contextlib.ExitStack
+) -> list[Pin]:
     """Give each record its own policy back. Stripes that are still durable are reused, and the others written again."""
     coded: dict[tuple[CID, Redundancy], Protection] = {}
     restored = []
@@ -153,7 +157,8 @@ def _with_stripes(services: Services, session: Session, records: list[Pin]) -> l
             services.stripes.preload(old.map)
         if old.policy.is_coded and (pin.cid, old.policy) not in coded:
             ingest = new_ingest(services, {}, old.policy)
-            with run_ingest(session, ingest):
+            with ingest_progress(session, ingest):
+                until_pinned.enter_context(open_ingest(ingest))
                 ensure_replicated(services, ingest, pin.cid)
                 renew_leases(services, ingest)
                 ingest.commit()
