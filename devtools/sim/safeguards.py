@@ -74,7 +74,7 @@ SAFEGUARDS = {
     }),
     "grace": Safeguard("garbage is older than `gc_grace`", _RULE, {" and token <= cutoff_ns": ""}),
     "all-catalogs": Safeguard("no garbage goes while a member is away", "node.repair.sweep", {
-        "if reason := collector.blocker() or collector.sync_with_all() or collector.blocker():": "if reason := '':",
+        "gc.blocker() or self._spare_writes(gc_result) or gc.sync_with_all() or gc.blocker()": "''",
     }),
     "renewal": Safeguard("a block that is stored again is renewed", "store.blocks.leases", {
         "        blockfile.renew(path)\n": "",

@@ -85,9 +85,7 @@ class Audit(Worker):
             local, fetcher, gc_roots, buffers, data_dir / TEMP, lambda: config().cluster.replicas,
             data_dir / INDEX / "live.sqlite",
         )
-        self.horizon = Horizon(
-            cluster, anti_entropy, gc_roots, self.live_set, backlog, replicator, lambda: config().storage.gc_grace
-        )
+        self.horizon = Horizon(cluster, anti_entropy, gc_roots, self.live_set, backlog, replicator, config)
         self.remover = Remover(stripes, self.live_set, self.horizon, gc_roots)
         self.diff = DiskDiff(
             local, cluster, self.resync.queue, stripes.loader, self.remover,
@@ -138,6 +136,7 @@ class Audit(Worker):
         self._schedule.members_changed(time.monotonic(), bool(self.passes.report.gc_blocker))
         self.backlog.hurry()
         if self._cluster.is_draining:
+            self.backlog.suspect |= self._local.store.take_changed_shards()  # for the blocks without a known pin
             self.horizon.request()
 
     def disks_changed(self) -> None:
@@ -236,7 +235,21 @@ class Audit(Worker):
         # If all other members are dead or draining, there is no owner: nothing counts as surplus, yet nothing has
         # moved.
         is_owned = bool(self._cluster.order(0))
-        return is_owned and is_compared and self.horizon.covers_placement and not self.surplus.blocks
+        knows_blocks = self.horizon.covers_placement and not self.drain_doubt
+        return is_owned and is_compared and knows_blocks and not self.surplus.blocks
+
+    @property
+    def drain_doubt(self) -> str:
+        """What a drain waits for because the blocks that it would leave behind may be needed, or an empty string."""
+        horizon = self.horizon
+        if not horizon.covers_placement:
+            return horizon.ledger_error and f"the ledger, which says what the buckets need: {horizon.ledger_error}"
+        if horizon.unsynced and self.diff.waiting.blocks:
+            names = ", ".join(sorted(horizon.unsynced))
+            return f"the pins of {names}, which may need blocks of this node; see `p2pfs-cli status`"
+        if self.live_set.has_gaps and self.diff.waiting.blocks:
+            return "roots that cannot be read, and may need blocks of this node; see `p2pfs-cli status`"
+        return ""
 
     def state(self) -> dict[str, Any]:
         """Return the audit's progress for STATUS."""

@@ -15,10 +15,12 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from p2pfs import errors, green
+from p2pfs.config import Config
 from p2pfs.core.placement import Placement
 from p2pfs.core.protocol import wire
 from p2pfs.core.repair.audit_schedule import RETRY_S
-from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.cluster_view import QUERY_TIMEOUT_S, Cluster
+from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.gc_roots import Basis, GcRoots
 from p2pfs.node.repair.backlog import Backlog
@@ -33,6 +35,8 @@ log = logging.getLogger(__name__)
 POLL_S = 0.2
 PAUSE_S = 2.0
 """The least time between two advances, each of which asks all members."""
+PATIENCE_S = 10.0
+"""How long garbage collection waits for a member's answer, without which it has to walk again."""
 
 
 class _Cutoff(NamedTuple):
@@ -44,11 +48,11 @@ class _Cutoff(NamedTuple):
 
 
 class Horizon(Worker):
-    """It advances only on request, or for a drain. The passing of time proves nothing."""
+    """The worker that advances the horizon, on request or for a drain. The passing of time proves nothing."""
 
     def __init__(
         self, cluster: Cluster, anti_entropy: AntiEntropy, gc_roots: GcRoots, live_set: LiveSet, backlog: Backlog,
-        replicator: Replicator, grace_s: Callable[[], float],
+        replicator: Replicator, config: Callable[[], Config],
     ) -> None:
         super().__init__("horizon")
         self._cluster = cluster
@@ -57,9 +61,11 @@ class Horizon(Worker):
         self._live_set = live_set
         self._backlog = backlog
         self._replicator = replicator
-        self._grace_s = grace_s
+        self._config = config
         self._cutoff: _Cutoff | None = None
         self._covered: tuple[Placement, Basis] | None = None
+        self.unsynced: set[str] = set()
+        """The names of the members whose pins the live set may lack although it `covers_placement`."""
         self.ledger_error = ""
         """Why the last attempt could not catch up with the Raft leader."""
         self._wanted = green.Event()
@@ -104,10 +110,13 @@ class Horizon(Worker):
         return time.monotonic() - self._replicator.oldest_store_s() < at
 
     def advance(self) -> bool:
-        """Ask the members, and wait until the audit has seen the pins of their finished writes. Returns if it could."""
+        """Move the horizon up to the oldest write that runs on any member. Returns whether that was possible."""
         now_ns, now = age_clock.since_boot_ns(), time.monotonic()
         placement, basis = self._cluster.placement, self._gc_roots.basis
-        age_s = max(self._relied_s(), self._sync_catalog())
+        # A silent member may be frozen in a write. If that lasts for a lease, it checks its copies again by itself.
+        ages = [self._lease_s if it is None else it for it in self._ask_write_ages(QUERY_TIMEOUT_S).values()]
+        unsynced, behind_s = self._sync_catalog()
+        age_s = max(behind_s, *ages)
         try:
             self._gc_roots.catch_up()
         except errors.P2pfsError as error:
@@ -119,7 +128,7 @@ class Horizon(Worker):
         if self._live_set.is_outdated:
             self._backlog.walk_again()
             self._await_audit()
-        self._covered = placement, basis  # even without some catalog, or one broken member would hold up every drain
+        self._covered, self.unsynced = (placement, basis), unsynced
         if basis != self._gc_roots.basis or math.isinf(age_s):
             return False
         if now - age_s > self.cutoff_at:
@@ -132,29 +141,47 @@ class Horizon(Worker):
             green.sleep(POLL_S)
 
     def oldest_write_ns(self) -> int | None:
-        """Ask the members, and return the oldest age token on which a write may rely; None if no write runs."""
-        now_ns, age_s = age_clock.since_boot_ns(), self._relied_s()
+        """Return the oldest age token on which a write of any member may rely, or None if no write runs.
+
+        Raises Unready unless all members answer.
+        """
+        now_ns, ages = age_clock.since_boot_ns(), self._ask_write_ages(PATIENCE_S)
+        if silent := [id for id, age_s in ages.items() if age_s is None]:
+            raise errors.Unready(f"{self._cluster.names(silent)} did not say which writes are running")
+        age_s = max(filter(None, ages.values()), default=0.0)
         return age_clock.earliest_stamp_ns(now_ns - int(1e9 * age_s)) if age_s else None
 
-    def _relied_s(self) -> float:
-        """A member that does not say may only be frozen. It confirms its writes again if that lasts for a lease."""
-        answers = self._cluster.query_peers(_parse_relied_s, "HEALTH").results
-        others = (it.id for it in self._cluster.members() if it.id != self._cluster.id)
-        return max([self._replicator.relied_s(), *(answers.get(id, lease_s(self._grace_s())) for id in others)])
+    @property
+    def _lease_s(self) -> float:
+        return lease_s(self._config().storage.gc_grace)
 
-    def _sync_catalog(self) -> float:
-        """Return how far to stay behind: a lease for a member whose disk has failed, for ever after other failures."""
+    def _ask_write_ages(self, timeout_s: float) -> dict[str, float | None]:
+        """Return for how long each member's oldest uncommitted write has relied on its copies; None if it is silent.
+
+        A version before 0.9 does not tell, and is given a lease.
+        """
+        def ask(peer: PeerClient) -> float:
+            try:
+                body = peer.call("probe", lambda it: it.request("HEALTH", first_byte_s=timeout_s), timeout_s)
+            except errors.UnknownVerb:
+                return self._lease_s
+            age_s = wire.parse_json(body, dict).get("relied_s", self._lease_s)
+            if not isinstance(age_s, int | float) or not 0 <= age_s < 1e9:
+                raise errors.ProtocolError("relied_s must be a duration")
+            return age_s
+
+        ages = self._cluster.ask_peers(ask, timeout_s).results | {self._cluster.id: self._replicator.relied_s()}
+        return {it.id: ages.get(it.id) for it in self._cluster.members()}
+
+    def _sync_catalog(self) -> tuple[set[str], float]:
+        """Sync with all members. Return the names of those whose pins may still be unknown, and how far to stay behind.
+
+        Dead members and those with a failed disk cost a lease, if they are too few to hold every copy of a pin.
+        """
         dead = {it.name for it in self._cluster.dead_members()}
-        broken = {it.name for it in self._cluster.members() if it.fault}
-        unsynced = self._anti_entropy.sync_all().keys() - dead
-        if failed := unsynced - broken:
-            log.info("surplus copies have to wait for a sync of the catalog with %s", ", ".join(sorted(failed)))
-            return math.inf
-        return lease_s(self._grace_s()) if unsynced else 0.0
-
-
-def _parse_relied_s(body: bytes) -> float:
-    age_s = wire.parse_json(body, dict).get("relied_s")
-    if not isinstance(age_s, int | float) or not 0 <= age_s < 1e9:
-        raise errors.ProtocolError("the member is too old to say which writes it has not committed")
-    return age_s
+        broken = {it.name for it in self._cluster.members() if it.fault} - dead  # they give records, and take none
+        failed = self._anti_entropy.sync_all().keys()
+        if (unsynced := failed - broken) - dead or len(unsynced) >= self._config().cluster.write_quorum:
+            log.info("surplus copies have to wait for the pins of %s", ", ".join(sorted(unsynced)))
+            return unsynced, math.inf
+        return unsynced, self._lease_s if failed else 0.0

@@ -84,6 +84,8 @@ class LiveSet:
         self._new_pins = PinQueue(local, self._group, folder)
         self._walked_pins = 0
         self.table: LiveTable | None = None
+        self.has_gaps = False
+        """Whether it lacks the blocks below some unreadable branch."""
         self._index = LiveIndex(index_path or folder / "live.sqlite")
         self._is_indexed = False
         """Whether the index, if it is still open, has the whole live set."""
@@ -206,7 +208,7 @@ class LiveSet:
         with self._buffers.buffer() as view:
             marker = Marker(self._local, self._fetcher, view, table.add)
             self._mark_all(marker, mark_cache, since_ms, count)
-        report.unreadable = marker.unreadable
+        report.unreadable, self.has_gaps = marker.unreadable, bool(marker.unreadable)
         changed, self._changed = self._changed, None
         if changed is not None and self.table is not None and table.size < MIN_INDEXED_BLOCKS:
             with contextlib.suppress(OSError):
@@ -273,7 +275,11 @@ class LiveSet:
         if self._new_pins.has_lost_pins:
             return False
         with contextlib.closing(self._take_new_pins()) as queue:
-            is_readable = not queue.count or self.blocks is None or self._add(queue, on_update)
+            try:
+                is_readable = not queue.count or self.blocks is None or self._add(queue, on_update)
+            except BaseException:
+                self._new_pins.has_lost_pins = True
+                raise
         self._new_pins.has_lost_pins |= queue.has_lost_pins
         return is_readable and not self._new_pins.has_lost_pins
 

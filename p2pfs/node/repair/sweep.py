@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from p2pfs import errors
 from p2pfs.core.repair.audit_schedule import AuditSchedule, AuditWork
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.garbage_collection import GarbageCollector, GcResult
@@ -74,12 +75,9 @@ class Sweep:
         if needs_check and not live_set.walked_all_pins():
             self._schedule.pins_missed()
             return "the catalog was damaged, and is rebuilt from its journal: its pins are walked again in a moment"
-        # A write that has ended by now is found by the sync. One that runs may have been frozen beyond `gc_grace`.
-        if gc_result.candidates and (since_ns := self._horizon.oldest_write_ns()) is not None:
-            gc_result.spare(since_ns)
         # Check again after the sync, because a member may have gone down during it.
-        collector = self._gc
-        if reason := collector.blocker() or collector.sync_with_all() or collector.blocker():
+        gc = self._gc
+        if reason := gc.blocker() or self._spare_writes(gc_result) or gc.sync_with_all() or gc.blocker():
             return reason
         if gc_result.candidates and not live_set.walked_all_rows():
             self._schedule.fail(AuditWork.WALK)
@@ -87,4 +85,16 @@ class Sweep:
         if not live_set.add_new_pins(self._on_update):
             self._schedule.fail(AuditWork.RECENT)
             return "new pins could not be walked yet"
+        return ""
+
+    def _spare_writes(self, gc_result: GcResult) -> str:
+        """Keep the blocks of writes that were frozen beyond `gc_grace`. Returns why that is not possible.
+
+        This comes before the sync, which finds the writes that have ended by now.
+        """
+        try:
+            if gc_result.candidates and (since_ns := self._horizon.oldest_write_ns()) is not None:
+                gc_result.spare(since_ns)
+        except errors.Unready as error:
+            return str(error)
         return ""

@@ -92,8 +92,6 @@ def _waits_for(services: Services) -> str:
             return "the leader to remove it from the voters"
         has_keys = bool(services.master_keys.keyring.keys)
         return "other members to receive all pins" + " and to save the master keys" * has_keys
-    if not audit.horizon.covers_placement and audit.horizon.ledger_error:
-        return f"the ledger, which says what the buckets need: {audit.horizon.ledger_error}"
     reasons = []
     for id, blocks in sorted(audit.diff.missing_by_owner.items(), key=lambda item: cluster.name_of(item[0])):
         member = cluster.member(id)
@@ -104,7 +102,7 @@ def _waits_for(services: Services) -> str:
         else:
             reason = "fetching them" if member.has_space(wire.MAX_BLOCK) else "no free space"
         reasons.append(f"{member.name} to hold {blocks} block{'' if blocks == 1 else 's'} ({reason})")
-    return ", ".join(reasons)
+    return ", ".join(reasons) or audit.drain_doubt
 
 
 def require_enough_members(services: Services) -> None:

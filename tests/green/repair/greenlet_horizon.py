@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from p2pfs import green
+from p2pfs.config import load
 from p2pfs.core.repair.audit_schedule import AuditWork
 from p2pfs.node.repair import horizon
 from p2pfs.node.repair.backlog import Backlog
@@ -27,7 +28,7 @@ def site(monkeypatch):
         monkeypatch.setattr(world.peers["n0"], "call", lambda *_: json.dumps(site.health).encode())
         site.horizon = Horizon(
             world.cluster, SimpleNamespace(sync_all=lambda: site.failures), roots, SimpleNamespace(is_outdated=False),
-            backlog, world.replicator, lambda: DAY_S,
+            backlog, world.replicator, lambda: load(None, [], {}),
         )
         run_pass(site.schedule, AuditWork.WALK)
         yield site

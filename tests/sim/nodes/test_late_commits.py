@@ -20,7 +20,7 @@ from p2pfs.core.protocol import object_batch
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.node.conversion import convert_record
 from p2pfs.node.transfer.uncommitted import IDLE_S
-from tests.sim.nodes.blocks import delete
+from tests.sim.nodes.blocks import delete, plant_garbage
 from tests.sim.nodes.clusters import LEAF_BYTES, audit_all, leaf_on, leaves, read, start, store, stripes_of, survival
 
 KEY, DATA = RowKey(OBJECT, "bkt", "late"), leaves(2)
@@ -245,3 +245,13 @@ def test_the_stripes_of_a_late_restore_are_checked_again(folder):
     before(a.services.replicated_catalog, "publish", lambda: gevent.sleep(5) or lost.extend(lose_blocks(cluster, 2)))
     a.ask("restore", "file")
     assert min(stripe_copies(a, lost)) >= 2
+
+
+def test_no_garbage_goes_unless_every_member_has_said_which_writes_it_runs(folder):
+    a, b = cluster = start(folder, [0, 0])
+    cluster.settle()
+    (block,) = plant_garbage(b.system, 1)
+    with Gate(a.services.replicator, "relied_s"):
+        assert "a did not say" in b.ask("gc").held_up and block in b.system.blocks
+    until(lambda: not b.ask("gc").held_up, "it has answered")
+    assert block not in b.system.blocks

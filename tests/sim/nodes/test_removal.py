@@ -6,13 +6,15 @@ import gevent
 import pytest
 
 from devtools.sim.census import Losses
-from devtools.sim.cluster import DAY_S, MINUTE_S, pass_time, until
-from devtools.sim.gate import Gate
+from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, pass_time, until
+from devtools.sim.gate import Gate, before
 from devtools.sim.loop import in_background
+from p2pfs import errors
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.core.repair.removal import Hold, Proposal
+from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import by_role, put, with_bucket
-from tests.sim.nodes.clusters import LEAF_BYTES, leaves, promise, start, store, survival
+from tests.sim.nodes.clusters import LEAF_BYTES, block_of, leaf_on, leaves, promise, start, store, survival
 
 
 def copies(cluster):
@@ -26,10 +28,10 @@ def test_the_second_replica_of_a_running_store_stays_although_an_older_pin_wants
     with Gate(cluster[0].services.replicated_catalog, "superseding") as pinning:
         storing = in_background(lambda: store(cluster[0], content, "new"))
         pinning.wait()
-        before = copies(cluster)
+        count = copies(cluster)
         for machine in cluster:
             machine.ask("audit", wait=True)
-        assert copies(cluster) == before
+        assert copies(cluster) == count
     assert survival(cluster, storing().cid) == Losses(1, 1)
 
 
@@ -40,8 +42,8 @@ def test_audit_reports_the_surplus_replicas_that_it_has_removed(folder):
     cluster[0].services.audit.horizon.request = lambda: None  # so that they wait for the command
     cluster.add_machine()
     gevent.sleep(10)
-    before = len(cluster[0].system.blocks)
-    assert cluster[0].ask("audit", wait=True).given_up_blocks == before - len(cluster[0].system.blocks) > 0
+    count = len(cluster[0].system.blocks)
+    assert cluster[0].ask("audit", wait=True).given_up_blocks == count - len(cluster[0].system.blocks) > 0
 
 
 def test_a_drain_keeps_its_replicas_while_the_only_other_place_is_a_dead_member(folder):
@@ -186,3 +188,57 @@ def test_a_node_without_the_rows_is_not_drained(folder, parity):
     learner.stop()
     cluster.remove_machine(learner)
     cluster.promises.check("drained", "it has left")
+
+
+def test_a_replica_stays_while_its_pin_is_on_the_other_side_of_a_partition(folder):
+    a, b, c, d = cluster = start(folder, [0, 0, 0, 0])
+    store(a, content := leaf_on(c, d), "old", replicas=1)
+    cluster.settle()
+    with contextlib.ExitStack() as stack:
+        before(a.services.replicated_catalog, "publish", lambda: stack.enter_context(cluster.partition([a, b])))
+        promise(cluster, store(a, content, "new").cid)
+        gevent.sleep(20)
+        pass_time(HOUR_S + MINUTE_S)
+        d.ask("audit", wait=True)
+        gevent.sleep(15)
+        assert d.services.audit.surplus.blocks == 1
+
+
+def test_a_drain_hands_over_the_blocks_of_a_pin_that_its_last_sync_brings(folder):
+    def refuse(*args, **options):
+        raise errors.NoSpace("the catalog's disk is full")
+
+    a, b = cluster = start(folder, [0, 0], cluster__replicas="1")
+    cluster.settle()
+    gevent.sleep(10)
+    b.services.replicated_catalog.merge = refuse
+    store(a, content := leaf_on(b))
+    gevent.sleep(3)
+    del b.services.replicated_catalog.merge
+    assert b.ask("drain", wait=True).is_drained
+    assert block_of(content) in a.system.blocks
+
+
+def test_a_drain_waits_for_a_dead_member_that_may_have_the_pin_of_a_block(folder):
+    a, b, _ = cluster = start(folder, [0, 0, 0], cluster__replicas="1")
+    cluster.settle()
+    with contextlib.ExitStack() as stack:
+        before(a.services.replicated_catalog, "publish", lambda: stack.enter_context(cluster.partition([a])))
+        store(a, content := leaf_on(b))
+        gevent.sleep(20)
+        until(lambda: "the pins of a" in b.ask("drain", wait=False).waits_for, "it waits")
+    assert b.ask("drain", wait=True).is_drained
+    assert [it is not b for it in cluster if block_of(content) in it.system.blocks] == [True]
+
+
+def test_a_drain_waits_while_its_leaves_may_be_below_an_unreadable_branch(folder):
+    a, b = cluster = start(folder, [0, 0], cluster__replicas="1")
+    root = store(a, content := leaves(8)).cid.multihash
+    delete(cluster.drives, lambda block, _: block == root)
+    b.ask("gc")
+    b.ask("drain", wait=False)
+    until(lambda: "cannot be read" in b.services.audit.drain_doubt, "it waits")
+    assert not b.ask("drain", wait=False).is_drained
+    store(a, content)
+    b.ask("gc")
+    assert b.ask("drain", wait=True).is_drained
