@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import logging
 import math
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -30,6 +31,8 @@ from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.compare_shard import LiveBlocks
 from p2pfs.store.blocks.live_index import LiveIndex, LiveIndexLost
 from p2pfs.store.blocks.live_table import LiveTable
+
+log = logging.getLogger(__name__)
 
 MAX_MEMORY_BYTES = 8 * 1024 * 1024
 """Memory limit of the live set, about 200,000 blocks. The rest spills to files in `temp`."""
@@ -73,7 +76,8 @@ class LiveSet:
         self._replicated_catalog = gc_roots.replicated_catalog
         self._buffers = buffers
         self._folder = folder
-        self._generation = 0
+        self._walks, self._verified_walks = 0, -1
+        self._verifying = green.Semaphore()
         self._walk_basis = gc_roots.basis
         """The basis at the start of the latest walk."""
         self._basis: Basis | None = None
@@ -202,7 +206,7 @@ class LiveSet:
         self._walk_basis = self._gc_roots.basis
         self._next_low_replica_pins, self.oldest_removal_ms = LowReplicaPins(self._replicas()), math.inf
         obsolete.close()
-        generation = 1 - self._generation  # the current live set stays in use until the new one is complete
+        generation = (self._walks + 1) % 2  # the current live set stays in use until the new one is complete
         table = self._local.run(LiveTable, self._folder / f"inventory-{generation}", MAX_MEMORY_BYTES)
         mark_cache = MarkCache(self._local, self._gc_roots, table)
         with self._buffers.buffer() as view:
@@ -214,9 +218,8 @@ class LiveSet:
             with contextlib.suppress(OSError):
                 self._changed = changed | self._local.run(table.differing_shards, self.table)
         replaced, self._has_uncounted_pins = self.table, False
-        self.table, self._mark_cache, self._generation, self.low_replica_pins = (
-            table, mark_cache, generation, self._next_low_replica_pins
-        )
+        self.table, self._mark_cache, self.low_replica_pins = table, mark_cache, self._next_low_replica_pins
+        self._walks += 1
         if replaced is not None:
             self._local.run(replaced.close)
 
@@ -255,6 +258,22 @@ class LiveSet:
         except errors.Unready:
             return False
         return self._walk_basis == self._gc_roots.basis
+
+    def verify(self) -> bool:
+        """Look for damage that may have hidden a record from the last walk. Returns False if that was not possible.
+
+        The first call after a walk reads the catalog and the ledger. Damage starts a rebuild, and so changes the basis.
+        """
+        with self._verifying:
+            if self._verified_walks != (walks := self._walks):
+                try:
+                    self._replicated_catalog.check()
+                    self._gc_roots.check_complete()
+                except errors.P2pfsError as error:
+                    log.info("surplus copies have to wait: %s", error)
+                    return False
+                self._verified_walks = walks
+        return True
 
     def _mark_all(self, marker: Marker, mark_cache: MarkCache, since_ms: int, count: Callable[[int], None]) -> None:
         for page in self._gc_roots.pinned(PAGE):

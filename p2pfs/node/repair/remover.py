@@ -85,7 +85,10 @@ class Remover:
         tokens = self._local.run(self._read_tokens, proposals)
         found = self._find(view, tokens, located or {})
         holds = {it: hold for it, token in tokens.items() if (hold := why_keep(it, token, view, found))}
-        if allowed := {it: token for it, token in tokens.items() if it not in holds}:
+        allowed = {it: token for it, token in tokens.items() if it not in holds}
+        if allowed and not self._live_set.verify():
+            holds |= dict.fromkeys(allowed, Hold.UNKNOWN)
+        elif allowed:
             confirmed = self._confirm(view, allowed, found)
             holds |= {it: Hold.UNCONFIRMED for it in allowed if it.disk and not self._local.run(self._confirm_here, it)}
             allowed = {it: token for it, token in allowed.items() if it not in holds}

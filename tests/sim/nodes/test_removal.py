@@ -242,3 +242,28 @@ def test_a_drain_waits_while_its_leaves_may_be_below_an_unreadable_branch(folder
     store(a, content)
     b.ask("gc")
     assert b.ask("drain", wait=True).is_drained
+
+
+def test_a_walk_of_a_damaged_catalog_removes_no_replica(folder):
+    def hide_oldest_pin():
+        """Flip one bit in the number of cells of an index page."""
+        db = catalog.catalog._db
+        db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+        ((page,),) = db.execute("SELECT rootpage FROM sqlite_master WHERE name = 'pins_by_age'")
+        ((size,),) = db.execute("PRAGMA page_size")
+        with catalog.catalog.path.open("r+b") as file:
+            file.seek((page - 1) * size + 4)
+            file.write(b"\2")
+        db.execute("PRAGMA shrink_memory")
+
+    a, b = cluster = start(folder, [0, 0])
+    promise(cluster, store(a, content := leaf_on(a, b), "two").cid)
+    store(a, content, "one", replicas=1)
+    store(a, leaves(1), "other")
+    cluster.settle()
+    catalog = b.services.replicated_catalog
+    b.call(lambda: catalog.run(hide_oldest_pin))
+    b.ask("gc")
+    gevent.sleep(15)
+    assert catalog.catalog.quarantined
+    cluster.settle()
