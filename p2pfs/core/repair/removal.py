@@ -63,6 +63,7 @@ class View(NamedTuple):
     """The live stripes of each block. It is empty while the index of stripes is incomplete."""
     is_leaving: bool = False
     """Whether this node drains, and `live` and `stripes` include the writes that ended before it began to."""
+    draining_disks: Set[str] = frozenset()
 
     def shard(self, block: Multihash) -> ShardView:
         """Return the placement of a block's replicas."""
@@ -93,7 +94,7 @@ def may_collect(live: LiveBlock | None, token: int, cutoff_ns: int) -> bool:
 def why_keep(proposal: Proposal, token: int, view: View, found: Found) -> Hold | None:
     """Return why a surplus copy with this age token has to stay, or None if it may go."""
     live, stripes = view.live.get(proposal.block), view.stripes.get(proposal.block, ())
-    if proposal.disk and proposal.disk not in view.writable_disks:  # the operator drains the disk (7)
+    if proposal.disk in view.draining_disks:  # (7)
         return _keeps_copies(proposal, live, view, found)
     if live is None or not live.is_live or (live.parity and not stripes):  # (2)
         return Hold.UNKNOWN

@@ -25,6 +25,7 @@ from p2pfs.store.blocks.live_table import LiveTable
 from p2pfs.store.blocks.store_interface import BlockStat
 from p2pfs.store.blocks.stripe_index import StripeIndexLost
 from p2pfs.store.disks.multi_store import MultiDiskStore
+from p2pfs.store.disks.registry import DRAINED, DRAINING
 
 NO_TOKEN = -1
 """Stands for the token of a copy whose disk did not answer. No discard accepts it."""
@@ -121,6 +122,7 @@ class Remover:
             self._exchange.topology(), self._gc_roots.basis.replicas,
             {it.id for it in disks.readable() if it.is_writable}, disks.active_count(), self._horizon.cutoff_ns,
             live={}, stripes={}, is_leaving=cluster.is_draining and self._horizon.covers_placement,
+            draining_disks={it.id for it in disks.disks if it.mode in (DRAINING, DRAINED)},
         )
         return self._local.run(look_up)
 

@@ -31,7 +31,7 @@ def view_of(live, topology=EIGHT, me=SPARE, stripes=(), changed=None, **fields):
     members |= {id: members[id]._replace(**it) for id, it in (changed or {}).items()}
     known = {live.block: live} if live else {}
     view = View(None, members[me], members, topology, 3, set("abc"), 3, HORIZON, known, {BLOCK: stripes})
-    return view._replace(**fields)
+    return view._replace(**{"draining_disks": {"x"}} | fields)
 
 
 def leave(view, holders=(), token=HORIZON, located=None, confirmed=None):
@@ -225,3 +225,8 @@ def test_a_drain_does_not_wait_for_the_horizon():
 def test_a_draining_disk_lowers_the_copies_only_to_the_number_of_disks_that_stay():
     assert thin(view_of(REPLICA), "xb", "b") is Hold.UNCONFIRMED
     assert thin(view_of(REPLICA, active_disks=1), "xb", "b") is None
+
+
+def test_a_disk_that_only_takes_no_writes_for_now_is_not_drained():
+    assert thin(view_of(None), "xb", "b") is None
+    assert thin(view_of(None, draining_disks=set()), "xb", "b") is Hold.UNKNOWN
