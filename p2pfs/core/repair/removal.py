@@ -87,7 +87,10 @@ class Found(NamedTuple):
 
 
 def may_collect(live: LiveBlock | None, token: int, cutoff_ns: int) -> bool:
-    """Return whether a copy is garbage (1). `live` is from a complete walk, and `cutoff_ns` is `gc_grace` ago."""
+    """Return whether a copy is garbage (1).
+
+    `live` is from a complete walk. `cutoff_ns` is `gc_grace` ago, or before the oldest running write, if earlier.
+    """
     return live is None and token <= cutoff_ns
 
 
@@ -140,7 +143,7 @@ def _members_have(block: Multihash, stripe: Stripe, view: View, found: Found) ->
     ]
     required = best_survival(topology, stripe)
     if not topology.lacks_disk:  # otherwise nobody knows what the stripe survives with the blocks on that disk
-        # The plan counts too, because nobody looks for further copies of a stripe whose members have their blocks.
+        # `survival` may be too low: the search ends once each block is found on its member. So the plan is a floor.
         required = weakest([required, Survival(*map(max, assessment.survival, assessment.planned))])
     if not all(it.is_reachable for it in topology.hosts.values()):  # nor what it would with that member
         required = required._replace(nodes=max(1, required.nodes))

@@ -1,7 +1,7 @@
 """Garbage collection: finds the blocks that no pin references, and checks that this node knows of all pins.
 
-A block is deleted if it was not written or renewed for `gc_grace`, a walk of all pins did not reach it, and it is still
-not live after a catalog sync with every member. docs/internals/REMOVAL.md explains why this is safe.
+A block is deleted if it was not written or renewed for `gc_grace`, no running write may rely on it, a walk of all pins
+did not reach it, and it is still not live after a catalog sync with every member (docs/internals/REMOVAL.md).
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class GcResult:
                 self.deferred_shards.add(shard_of(block))
 
     def spare(self, since_ns: int) -> None:
-        """Take the blocks that were written or renewed from this time on for too recent."""
+        """Lower the cutoff to before this time, and move the candidates that are newer to `too_recent`."""
         if since_ns <= self.cutoff_ns:
             candidates, self.candidates, self.cutoff_ns = self.candidates, [], since_ns - 1
             self.add(candidates)

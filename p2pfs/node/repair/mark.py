@@ -45,7 +45,7 @@ class _Need(NamedTuple):
     replicas: int
     has_parity: bool = False
     has_stripes: bool = False
-    """Without any of its own, content does not count on those of other content, which may be removed."""
+    """Whether the pin has a stripe map. If not, its leaves need replicas even where another pin's stripe has them."""
     is_map: bool = False
 
     def leaf(self, block: Multihash, size: int) -> LiveBlock:

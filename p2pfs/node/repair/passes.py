@@ -32,7 +32,7 @@ from p2pfs.store.blocks.live_index import LiveIndexLost
 
 
 class Passes:
-    """Only the audit's greenlet runs them. Long steps run in native threads."""
+    """The audit's kinds of passes, which only its greenlet runs. Long steps run in native threads."""
 
     def __init__(
         self, stripes: StripeStore, anti_entropy: AntiEntropy, gc_roots: GcRoots, config: Callable[[], Config],

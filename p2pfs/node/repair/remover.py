@@ -42,7 +42,7 @@ class Kept(NamedTuple):
 
 
 class Remover:
-    """Any number of greenlets may use it at once."""
+    """Checks proposed removals against the rule, and carries them out. Any number of greenlets may use it at once."""
 
     def __init__(self, stripes: StripeStore, live_set: LiveSet, horizon: Horizon, gc_roots: GcRoots) -> None:
         self._exchange, self._loader, self._here = stripes.exchange, stripes.loader, stripes.here
@@ -75,7 +75,7 @@ class Remover:
         """Remove those of the surplus copies that may go. If `is_urgent`, advance the horizon for those that wait.
 
         The rule is applied twice: first to see whether it is worth renewing the other copies, then to the renewed ones.
-        `located` saves the first question about some stripes.
+        `located` has the stripes whose blocks the caller has just looked up, which the first round then need not do.
         """
         if not proposals:
             return Kept({}, {})
@@ -154,7 +154,7 @@ class Remover:
     def _find(self, view: View, tokens: Mapping[Proposal, int], known: Mapping[Stripe, Locations]) -> Found:
         stripes = {stripe for it in view.stripes.values() for stripe in it}
         located = self._exchange.locate(view.topology, stripes - known.keys())
-        # That search may have ended at the blocks' members, and a stripe may owe its safety to a copy that is to go.
+        # `locate` stops at each block's planned member. Add our own copies, since a stripe may owe its safety to them.
         leaving = (it.block for it in tokens if not it.disk and view.stripes.get(it.block))
         own = self._exchange.ask([(view.me.id, block) for block in leaving], "check")
         locations = {it: [*map(operator.or_, known.get(it) or located.of(it), own.of(it))] for it in stripes}
