@@ -203,6 +203,9 @@ class Faults:
                 self._forget_disk(machine, bay, is_replaced=False)
 
     def _lose_disk(self, machine: Machine) -> None:
+        # Content without a promise, such as that of a write that timed out, needs its repair after a loss too.
+        if len(self._promises.lost) >= self._layout.losses and self._cluster.unsettled():
+            return
         if (drive := self._any_disk(machine)) and len(machine.bays) > 1 and self._promises.allow(Losses(1)):
             with self._taking(drive, "loss"):
                 bay = machine.bay_of(drive)

@@ -146,6 +146,11 @@ class Workload:
         policy = self._policy() if self._rng.random() < 0.3 else {}
         self.store(machine, self._content(self._size()), name or "", **policy)
 
+    def _store_weakly(self, machine: Machine) -> None:
+        """Pin shared leaves with one replica, so that a node that overlooks another pin takes a copy for surplus."""
+        content = b"".join(self._rng.sample(self._leaves, 3))
+        machine.ask("store", io.BytesIO(content), name=f"weak-{next(self._numbers)}", replicas=1)
+
     def _recode(self, machine: Machine) -> None:
         """Store replicas, and then convert them, or store the same content with parity too."""
         rng, code = self._rng, self._layout.code
