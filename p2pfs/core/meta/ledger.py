@@ -100,6 +100,14 @@ NEWCOMER = Turn(0, 0)
 """The turn of a first attempt."""
 
 
+class SourceRow(NamedTuple):
+    """The row whose content a copy shares, as it was read."""
+
+    row_key: RowKey
+    seq: int
+    cid: str
+
+
 class Txn(NamedTuple):
     """A transaction: rows to write or delete if all preconditions hold."""
 
@@ -112,6 +120,8 @@ class Txn(NamedTuple):
     first: tuple[RowKey, ...] = ()
     """Preconditions: no row with the same kind, bucket and key has a lower `version`. Up to 0.3, nodes ignore them."""
     turn: Turn | None = None
+    source: SourceRow | None = None
+    """Only the node that receives CHANGE acts on it, since 0.9 (`node/content/commit_uploads.py`)."""
 
     @property
     def weight(self) -> int:
@@ -134,6 +144,8 @@ class Txn(NamedTuple):
             fields["first"] = list(map(list, self.first))
         if self.turn:
             fields["turn"] = list(self.turn)
+        if self.source:
+            fields["source"] = [*self.source.row_key, self.source.seq, self.source.cid]
         return fields
 
     @classmethod
@@ -151,7 +163,7 @@ class Txn(NamedTuple):
             tuple((row_key, _number(seq, EXISTS)) for row_key, seq in map(_keyed_item, seen)),
             tuple((row_key.kind, row_key.bucket) for row_key in map(_row_key, empty)),
             None if origin is None else _origin(origin, fields.get("user", "")), tuple(map(_row_key, first)),
-            None if turn is None else _turn(turn),
+            None if turn is None else _turn(turn), _source(fields["source"]) if "source" in fields else None,
         )
 
 
@@ -171,6 +183,12 @@ def _turn(value: object) -> Turn:
     if not isinstance(value, list) or len(value) != len(Turn._fields):
         raise errors.ProtocolError("a transaction's turn must be a writer and a waiting time")
     return Turn(*map(_number, value))
+
+
+def _source(value: object) -> SourceRow:
+    if not isinstance(value, list) or len(value) != 6 or not isinstance(value[5], str):
+        raise errors.ProtocolError("a transaction's source must be four key fields, a sequence number and a CID")
+    return SourceRow(_row_key(value[:4]), _number(value[4]), value[5])
 
 
 def _keyed_item(value: object) -> tuple[RowKey, object]:

@@ -29,7 +29,7 @@ from p2pfs.core.buckets.transactions import ALL_VERSIONS, NO_CHANGE, Change, Key
 from p2pfs.core.buckets.turns import Turns
 from p2pfs.core.buckets.version_pages import read_versions
 from p2pfs.core.features import Feature, require
-from p2pfs.core.meta.ledger import ABSENT, MAX_SEQ, MIN_VERSION, NEWCOMER, Origin, RowKey, Txn
+from p2pfs.core.meta.ledger import ABSENT, MAX_SEQ, MIN_VERSION, NEWCOMER, Origin, RowKey, SourceRow, Txn
 from p2pfs.gateway.buckets import write_once
 from p2pfs.gateway.buckets.batch_transaction import BatchTransaction
 from p2pfs.gateway.buckets.object_headers import marker_headers
@@ -72,6 +72,7 @@ class Backend:
         self._ledger, self._node = node.ledger, node
         self._origin = node.origin
         self._may_overwrite = True
+        self._source: SourceRow | None = None
         self.small_objects = SmallObjects(node)
         self.reads = ObjectReads(node)
         self._policy_cache: TtlCache[str] = TtlCache(MAX_CACHED_BUCKETS)
@@ -100,14 +101,24 @@ class Backend:
         view._may_overwrite = False
         return view
 
+    def copying(self, bucket: str, source: Object, version_id: str) -> Backend:
+        """Return a view whose writes may share the content of this object, even if it is deleted meanwhile."""
+        view = copy.copy(self)
+        row_key = self._require(bucket, source.key, version_id)[1] if version_id else source.row_key(bucket)
+        view._source = SourceRow(row_key, source.seq, source.cid)
+        return view
+
+    def _submit(self, change: Txn) -> int | RowKey:
+        return self._rows.change(checks.check_size(change._replace(source=self._source) if self._source else change))
+
     def commit(self, change: Txn) -> bool:
         """Commit a transaction, or return False if a row that it depends on has changed."""
-        return not isinstance(self._rows.change(checks.check_size(change)), RowKey)
+        return not isinstance(self._submit(change), RowKey)
 
     def commit_in_turn(self, subject: RowKey, plan: Callable[[], tuple[Txn, T]]) -> T:
         """Commit what `plan` makes from the current rows, however many others write them. See `Turns.commit`."""
         if self._rows is self._ledger:
-            return _TURNS.commit(subject, plan, lambda change: self._ledger.change(checks.check_size(change)))
+            return _TURNS.commit(subject, plan, self._submit)
         change, result = plan()
         if change.rows:
             self.commit(change)  # this only stages it

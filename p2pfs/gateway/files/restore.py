@@ -81,7 +81,7 @@ def _recover_object(node: CallerNode, backend: Backend, row: FileRow, is_copy: b
         copy = ObjectCopy(bucket, backend.object(bucket, key, row.version or ""), bucket, key)
         if not node.checks.may_overwrite(bucket, key):
             backend = backend.without_overwrites()
-        backend.put(bucket, copy.build(node, backend), None)
+        backend.copying(bucket, copy.source, row.version or "").put(bucket, copy.build(node, backend), None)
         return
     for marker in _markers(backend, bucket, key):
         backend.delete_version(bucket, key, marker.version_id)

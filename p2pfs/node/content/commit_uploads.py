@@ -1,4 +1,4 @@
-"""Protects the content of a gateway's upload from the end of its store until its row is committed."""
+"""Protects the content of an upload or a copy until its row is committed."""
 
 from __future__ import annotations
 
@@ -27,6 +27,24 @@ from p2pfs.store.age_clock import since_boot_s
 def await_row(services: Services, fields: Mapping[str, Any], since: float, replicas: int, writers: int = 1) -> Upload:
     """Note content that was stored without a pin, by the fields of its receipt. Call this before its store ends."""
     return services.replicator.uncommitted.add(Content.of(fields), since, replicas, services.cluster.order(0), writers)
+
+
+def commit_change(services: Services, change: Txn, commit: Callable[[Txn], Outcome]) -> Outcome:
+    """Like `commit_uploads` for one change, which may be a copy of an object.
+
+    A copy renews no block, so only its source protects them. If that row has changed, they are confirmed first.
+    """
+    def attempt(it: Txn) -> Outcome:
+        return commit_uploads(services, [it], lambda: [commit(it)])[0]
+
+    source, change = change.source, change._replace(source=None)
+    if source and (shared := {it for it in _contents(change) if it.cid == source.cid}):
+        outcome = attempt(change._replace(seen=(*change.seen, (source.row_key, source.seq))))
+        if outcome != source.row_key:
+            return outcome
+        for content in shared:
+            _confirm(services, content, services.config.cluster.replicas)
+    return attempt(change)
 
 
 def commit_uploads(services: Services, changes: Sequence[Txn], commit: Callable[[], list[Outcome]]) -> list[Outcome]:

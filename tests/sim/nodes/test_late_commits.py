@@ -18,9 +18,11 @@ from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.protocol import object_batch
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.node.content import commit_uploads
 from p2pfs.node.conversion import convert_record
 from p2pfs.node.transfer.uncommitted import IDLE_S
 from tests.sim.nodes.blocks import delete, plant_garbage
+from tests.sim.nodes.buckets import put, with_bucket
 from tests.sim.nodes.clusters import LEAF_BYTES, audit_all, leaf_on, leaves, read, start, store, stripes_of, survival
 
 KEY, DATA = RowKey(OBJECT, "bkt", "late"), leaves(2)
@@ -255,3 +257,30 @@ def test_no_garbage_goes_unless_every_member_has_said_which_writes_it_runs(folde
         assert "a did not say" in b.ask("gc").held_up and block in b.system.blocks
     until(lambda: not b.ask("gc").held_up, "it has answered")
     assert block not in b.system.blocks
+
+
+@pytest.mark.parametrize("is_part", [False, True])
+def test_a_copy_has_its_replicas_although_its_source_is_deleted_meanwhile(folder, is_part):
+    def delete_source():
+        assert b.s3("DELETE", "/bkt/source").status == 204
+        b.ask("audit", wait=True)
+        assert survival(cluster, cid) == (0, 0)
+
+    (a, b), query = (cluster := with_bucket(folder, [0, 0])), {}
+    cid = store(a, content := leaf_on(a, b), "old", replicas=1).cid
+    put(a, "source", content)
+    cluster.settle()
+    if is_part:
+        query = {"partNumber": "1", "uploadId": a.s3("POST", "/bkt/copy", query={"uploads": ""}).texts("}UploadId")[0]}
+    before(a.services.proposer._forward_batcher, "submit", delete_source)
+    assert a.s3("PUT", "/bkt/copy", b"", query, headers={"x-amz-copy-source": "/bkt/source"}).status == 200
+    assert survival(cluster, cid) == (1, 1)
+
+
+def test_a_copy_of_an_unchanged_version_looks_at_no_block(folder):
+    (a,), commit_uploads._confirm = with_bucket(folder, [0]), None
+    enabled = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+    a.s3("PUT", "/bkt", enabled, {"versioning": ""})
+    ids = [a.s3("PUT", "/bkt/source", leaves(2)).headers["x-amz-version-id"] for _ in range(2)]
+    for query in ("", *(f"?versionId={it}" for it in ids)):
+        assert a.s3("PUT", "/bkt/copy", b"", headers={"x-amz-copy-source": f"/bkt/source{query}"}).status == 200

@@ -92,6 +92,7 @@ def resolve_source(request: S3Request) -> tuple[CopySource, Object]:
         raise S3Error("InvalidRequest", "The source of a copy may not be a delete marker")
     check_key(obj.encryption, read_key(request.headers, sse_c.SOURCE_PREFIX))
     check_read(request.headers, obj, f"{SOURCE}-")
+    request.backend = request.backend.copying(origin.bucket, obj, origin.version_id)
     return origin, obj
 
 

@@ -13,7 +13,7 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
 from p2pfs.node.buckets import orphaned_uploads
 from p2pfs.node.content.bucket_parity import bucket_policy
-from p2pfs.node.content.commit_uploads import commit_uploads
+from p2pfs.node.content.commit_uploads import commit_change
 from p2pfs.node.services import Services
 from p2pfs.node.status.readiness import readiness, unserved
 from p2pfs.store.meta.ledger_reader import LedgerReader
@@ -105,7 +105,7 @@ def change(services: Services, session: Session, line: Line) -> None:
     """CHANGE: commit one transaction. Returns its sequence number, or the row key whose precondition failed."""
     transaction = Txn.from_wire(wire.parse_json(session.body(), dict))
     services.raft_cluster.ensure_ledger()
-    (outcome,) = commit_uploads(
-        services, [transaction], lambda: [orphaned_uploads.apply(services.raft_node, services.proposer, transaction)]
+    outcome = commit_change(
+        services, transaction, lambda it: orphaned_uploads.apply(services.raft_node, services.proposer, it)
     )
     session.reply(wire.dump_json({"outcome": outcome}))
