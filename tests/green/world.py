@@ -145,7 +145,7 @@ class ScriptedCluster:
         prepare_data_dir(folder)
         (folder / TEMP).mkdir(exist_ok=True)
         disks: Any = SimpleNamespace(
-            is_used=False, readable=list, topology=lambda: None, pressures=lambda: None, active_count=lambda: 1
+            is_used=False, disks=[], readable=list, topology=tuple, pressures=tuple, active_count=lambda: 1
         )
         return StripeStore(self.local, disks, self.cluster, self.fetcher, folder)
 

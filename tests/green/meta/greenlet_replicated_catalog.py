@@ -497,7 +497,7 @@ def store(world: World, id: str, quorum: int, pin: Pin | None = None) -> None:
     node = world.nodes[id]
     pin = pin or Pin(ROOTS[0], "", 1, None, 1, 1, 1, node.stamp(), id)
     cluster = SimpleNamespace(names=", ".join, is_draining=id in world.draining)
-    ingest = SimpleNamespace(commit=lambda: None, coding=None, quorum=quorum, is_outdated=False)
+    ingest = SimpleNamespace(commit=lambda: None, coding=None, quorum=quorum, recheck=bool)
     publish_pins(
         cast(Any, SimpleNamespace(replicated_catalog=node, cluster=cluster)), cast(Any, ingest), [pin],
         rights.MEMBER_RIGHTS

@@ -263,6 +263,7 @@ def test_no_garbage_goes_unless_every_member_has_said_which_writes_it_runs(folde
 def test_a_copy_has_its_replicas_although_its_source_is_deleted_meanwhile(folder, is_part):
     def delete_source():
         assert b.s3("DELETE", "/bkt/source").status == 204
+        b.call(b.services.proposer.refresh)
         b.ask("audit", wait=True)
         assert survival(cluster, cid) == (0, 0)
 
