@@ -56,7 +56,8 @@ class Faults:
             self._wait()
 
     def _any_disk(self, machine: Machine) -> Drive | None:
-        drives = [it for it in machine.bays.values() if it not in self._taken]
+        """Not an empty one, which the node has yet to adopt: it would adopt the mount point in its place."""
+        drives = [it for it in machine.bays.values() if it not in self._taken and any(it.path.iterdir())]
         return self._rng.choice(drives) if drives else None
 
     # --- faults --------------------------------------------------------------------------------------
