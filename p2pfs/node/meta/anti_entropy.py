@@ -8,6 +8,7 @@ library or considerable mathematics.
 from __future__ import annotations
 
 import logging
+import math
 import random
 import re
 import time
@@ -18,6 +19,7 @@ from p2pfs.batcher import Batcher
 from p2pfs.core.meta import pins
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
+from p2pfs.core.swim.member import Member
 from p2pfs.net.client_connection import Connection
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
@@ -64,6 +66,8 @@ class AntiEntropy(Worker):
         self._sync_interval_s = sync_interval_s
         self.watermarks = Watermarks(replicated_catalog, cluster.id)
         self.snapshot = SnapshotLoader(replicated_catalog)
+        self._pulled_at: dict[str, float] = {}
+        """When the last sync began that brought all records of each member."""
         self._scheduled: set[str] = set()
         self._wake = green.Event()
         self._catching_up: dict[str, green.Greenlet] = {}
@@ -144,6 +148,12 @@ class AntiEntropy(Worker):
                 failures[member.name] = reason
         return failures
 
+    def pull_all(self) -> list[Member]:
+        """Like `sync_all`, but return the members that may have records which this node lacks."""
+        begin, cluster = time.monotonic(), self._cluster
+        self.sync_all()
+        return [it for it in cluster.members() if it.id != cluster.id and self._pulled_at.get(it.id, -math.inf) < begin]
+
     def is_known_elsewhere(self, replicas: int) -> bool:
         """Return whether at least `replicas` non-draining members have every live pin of this node, after a sync.
 
@@ -190,8 +200,8 @@ class AntiEntropy(Worker):
         a full catalog rejects tombstones older than `cutoff_ms` for pins that it never had. With `may_skip`, nothing is
         exchanged with a peer that is going to load a snapshot, and will sync after that.
         """
-        deadline, begin_ms, id = time.monotonic() + COMPARE_S, self.replicated_catalog.now_ms(), peer.member.id
-        quarantined = self._catalog.quarantined
+        begin, begin_ms, id = time.monotonic(), self.replicated_catalog.now_ms(), peer.member.id
+        deadline, quarantined = begin + COMPARE_S, self._catalog.quarantined
         peer.read_clock()
         # Watermarks come first, so that the digests below cover everything the peer has seen.
         summary = send_pins(peer, b"[]")
@@ -206,6 +216,7 @@ class AntiEntropy(Worker):
         to_drop: list[Pin] = []
         in_sync = True
         failure: errors.P2pfsError | None = None
+        their_failure: errors.P2pfsError | None = None
         rejected = self._catalog.dropped_records
         for partition in range(pins.PARTITIONS):
             if time.monotonic() > deadline:
@@ -225,13 +236,16 @@ class AntiEntropy(Worker):
                 pin for pin in local if pin not in settled
                 and (pin.key in live_remote or not pins.is_purgeable(pin, theirs.purged_ms))
             ]
-            failure = self._send(peer, to_send, cutoff_ms) or failure
+            their_failure = self._send(peer, to_send, cutoff_ms) or their_failure
             to_drop += stale_local
             in_sync = in_sync and not stale_remote  # the peer drops those when it syncs with us
         if to_drop:
             self._drop_stale(peer.member.name, to_drop)
         if failure:
             raise failure
+        self._pulled_at[id] = max(begin, self._pulled_at.get(id, begin))
+        if their_failure:
+            raise their_failure
         if in_sync:
             # Use the clock that is behind, so that every later write on either node is newer than this time.
             synced_ms = begin_ms + min(0, round(peer.clock_ahead_s * 1000))
@@ -277,7 +291,10 @@ class AntiEntropy(Worker):
         for group in (needed, purgeable):
             for start in range(0, len(group), BATCH):
                 body = wire.dump_json([pin.to_wire() for pin in group[start : start + BATCH]])
-                rejection = send_pins(peer, body).rejection
+                try:
+                    rejection = send_pins(peer, body).rejection
+                except (errors.NoSpace, errors.ReadOnly) as error:  # its own records can still be read
+                    return error
                 failure = (
                     failure if group is purgeable and isinstance(rejection, errors.NoSpace) else rejection or failure
                 )

@@ -86,7 +86,7 @@ class Audit(Worker):
             data_dir / INDEX / "live.sqlite",
         )
         self.horizon = Horizon(cluster, anti_entropy, gc_roots, self.live_set, backlog, replicator, config)
-        self.remover = Remover(stripes, self.live_set, self.horizon, gc_roots)
+        self.remover = Remover(stripes, self.live_set, self.horizon, lambda: config().cluster.replicas)
         self.diff = DiskDiff(
             local, cluster, self.resync.queue, stripes.loader, self.remover,
             lambda: present_disks(cluster, stripes.here.disks),
@@ -243,10 +243,10 @@ class Audit(Worker):
         """What a drain waits for because the blocks that it would leave behind may be needed, or an empty string."""
         horizon = self.horizon
         if not horizon.covers_placement:
-            return horizon.ledger_error and f"the ledger, which says what the buckets need: {horizon.ledger_error}"
+            return horizon.waits_for
         if horizon.unsynced and self.diff.waiting.blocks:
-            names = ", ".join(sorted(horizon.unsynced))
-            return f"the pins of {names}, which may need blocks of this node; see `p2pfs-cli status`"
+            names = ", ".join(horizon.unsynced)
+            return f"the pins of {names}, which may need blocks of this node; bring a dead member back, or forget it"
         if self.live_set.has_gaps and self.diff.waiting.blocks:
             return "roots that cannot be read, and may need blocks of this node; see `p2pfs-cli status`"
         return ""

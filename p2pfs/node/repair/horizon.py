@@ -11,20 +11,18 @@ from __future__ import annotations
 import logging
 import math
 import time
-from collections.abc import Callable
-from typing import NamedTuple
+from collections.abc import Callable, Mapping
 
 from p2pfs import errors, green
 from p2pfs.config import Config
-from p2pfs.core.placement import Placement
-from p2pfs.core.protocol import wire
 from p2pfs.core.repair.audit_schedule import RETRY_S
+from p2pfs.core.swim.member import Member
 from p2pfs.node.members.cluster_view import QUERY_TIMEOUT_S, Cluster
-from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.anti_entropy import AntiEntropy
-from p2pfs.node.meta.gc_roots import Basis, GcRoots
+from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.backlog import Backlog
 from p2pfs.node.repair.live_set import LiveSet
+from p2pfs.node.repair.peer_writes import Writes, ask_writes
 from p2pfs.node.transfer.block_leases import lease_s
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.worker import Worker
@@ -33,18 +31,11 @@ from p2pfs.store import age_clock
 log = logging.getLogger(__name__)
 
 POLL_S = 0.2
+GOSSIP_S = 0.5
 PAUSE_S = 2.0
 """The least time between two advances, each of which asks all members."""
 PATIENCE_S = 10.0
-"""How long garbage collection waits for a member's answer, without which it has to walk again."""
-
-
-class _Cutoff(NamedTuple):
-    """A horizon on two clocks, and the catalog and ledger whose records it vouches for."""
-
-    basis: Basis
-    at: float
-    since_boot_ns: int
+"""How long garbage collection and drains wait for an answer without which they cannot go on."""
 
 
 class Horizon(Worker):
@@ -62,33 +53,37 @@ class Horizon(Worker):
         self._backlog = backlog
         self._replicator = replicator
         self._config = config
-        self._cutoff: _Cutoff | None = None
-        self._covered: tuple[Placement, Basis] | None = None
-        self.unsynced: set[str] = set()
+        self._since_boot_ns: int | None = None
+        self.cutoff_at = -math.inf
+        """The horizon on the monotonic clock."""
+        self._vouched: object = None
+        """The `LiveSet.version` when the last advance began."""
+        self._covered: object = None
+        self.unsynced: list[str] = []
         """The names of the members whose pins the live set may lack although it `covers_placement`."""
-        self.ledger_error = ""
-        """Why the last attempt could not catch up with the Raft leader."""
+        self.waits_for = ""
+        """What kept the last attempt from covering the placement."""
         self._wanted = green.Event()
         self._add_loop("worker", self._step)
 
-    def _valid_cutoff(self) -> _Cutoff | None:
-        """A catalog or ledger that is being rebuilt lacks old records too, and so does a walk of it."""
-        return self._cutoff if self._cutoff and self._cutoff.basis == self._gc_roots.basis else None
-
-    @property
-    def cutoff_at(self) -> float:
-        """The horizon on the monotonic clock."""
-        return cutoff.at if (cutoff := self._valid_cutoff()) else -math.inf
-
     @property
     def cutoff_ns(self) -> int:
-        """The horizon as an age token."""
-        return age_clock.earliest_stamp_ns(cutoff.since_boot_ns) if (cutoff := self._valid_cutoff()) else 0
+        """The horizon as an age token. It allows a removal only while it `covers_walk`."""
+        return 0 if self._since_boot_ns is None else age_clock.earliest_stamp_ns(self._since_boot_ns)
+
+    @property
+    def covers_walk(self) -> bool:
+        """Whether it has advanced since the last walk.
+
+        A walk may lack old records too: it may see a pin's old name removed and not yet the new one, or read a ledger
+        that is being rebuilt. The next advance brings those.
+        """
+        return self._vouched == self._live_set.version
 
     @property
     def covers_placement(self) -> bool:
         """Whether the live set has the writes that ended before the placement changed, as far as members could tell."""
-        return self._covered == (self._cluster.placement, self._gc_roots.basis)
+        return self._covered == (self._cluster.placement, self._live_set.version)
 
     def request(self) -> None:
         """Have it advance soon. This does not block."""
@@ -97,7 +92,7 @@ class Horizon(Worker):
     def _step(self) -> float:
         if not self._cluster.is_draining:
             self._wanted.wait()
-        elif self.covers_placement and not self._wanted.wait(PAUSE_S):
+        elif self.covers_placement and not self._wanted.wait(POLL_S):
             return 0.0
         self._wanted.clear()
         if self.advance():
@@ -111,77 +106,79 @@ class Horizon(Worker):
 
     def advance(self) -> bool:
         """Move the horizon up to the oldest write that runs on any member. Returns whether that was possible."""
+        self._await_current_basis()
         now_ns, now = age_clock.since_boot_ns(), time.monotonic()
-        placement, basis = self._cluster.placement, self._gc_roots.basis
-        # A silent member may be frozen in a write. If that lasts for a lease, it checks its copies again by itself.
-        ages = [self._lease_s if it is None else it for it in self._ask_write_ages(QUERY_TIMEOUT_S).values()]
-        unsynced, behind_s = self._sync_catalog()
-        age_s = max(behind_s, *ages)
+        placement, version, is_draining = self._cluster.placement, self._live_set.version, self._cluster.is_draining
+        writes = self._ask_until_drain_is_known() if is_draining else ask_writes(self._cluster, QUERY_TIMEOUT_S)
+        age_s, unsynced = self._oldest_write_s(writes), self._anti_entropy.pull_all()
         try:
             self._gc_roots.catch_up()
+            self._await_audit()
+            if is_draining:  # it may end without any removal, which would do this
+                self._live_set.verify()
         except errors.P2pfsError as error:
             log.info("surplus copies have to wait: %s", error)
-            self.ledger_error = str(error)
+            self.waits_for = f"the catalog and the ledger: {error}"
             return False
-        self.ledger_error = ""
-        self._await_audit()
-        if self._live_set.is_outdated:
-            self._backlog.walk_again()
-            self._await_audit()
-        self._covered, self.unsynced = (placement, basis), unsynced
-        if basis != self._gc_roots.basis or math.isinf(age_s):
+        self.waits_for = ""
+        if is_draining and (unaware := self._unaware(writes)):
+            self.waits_for = f"{self._cluster.names(unaware)} to hear of the drain"
             return False
+        self._covered, self.unsynced = (placement, version), sorted(it.name for it in unsynced)
+        if not self._may_pass(unsynced):
+            log.info("surplus copies have to wait for the pins of %s", ", ".join(self.unsynced))
+            return False
+        age_s = max(age_s, self._lease_s * bool(unsynced))
         if now - age_s > self.cutoff_at:
-            self._cutoff = _Cutoff(basis, now - age_s, now_ns - int(1e9 * age_s))
+            self.cutoff_at, self._since_boot_ns = now - age_s, now_ns - int(1e9 * age_s)
+        self._vouched = version
         return True
-
-    def _await_audit(self) -> None:
-        now = time.monotonic()
-        while not self._backlog.schedule.covers_pins_up_to(now):
-            green.sleep(POLL_S)
 
     def oldest_write_ns(self) -> int | None:
         """Return the oldest age token on which a write of any member may rely, or None if no write runs.
 
         Raises Unready unless all members answer.
         """
-        now_ns, ages = age_clock.since_boot_ns(), self._ask_write_ages(PATIENCE_S)
-        if silent := [id for id, age_s in ages.items() if age_s is None]:
+        now_ns, writes = age_clock.since_boot_ns(), ask_writes(self._cluster, PATIENCE_S)
+        if silent := [id for id, it in writes.items() if it is None]:
             raise errors.Unready(f"{self._cluster.names(silent)} did not say which writes are running")
-        age_s = max(filter(None, ages.values()), default=0.0)
+        age_s = self._oldest_write_s(writes)
         return age_clock.earliest_stamp_ns(now_ns - int(1e9 * age_s)) if age_s else None
 
     @property
     def _lease_s(self) -> float:
         return lease_s(self._config().storage.gc_grace)
 
-    def _ask_write_ages(self, timeout_s: float) -> dict[str, float | None]:
-        """Return for how long each member's oldest uncommitted write has relied on its copies; None if it is silent.
+    def _oldest_write_s(self, writes: Mapping[str, Writes | None]) -> float:
+        """A member that does not tell is given a lease. If its write takes longer, it checks its copies again."""
+        ages = (self._lease_s if it is None or it.relied_s is None else it.relied_s for it in writes.values())
+        return max([self._replicator.relied_s(), *ages])
 
-        A version before 0.9 does not tell, and is given a lease.
-        """
-        def ask(peer: PeerClient) -> float:
-            try:
-                body = peer.call("probe", lambda it: it.request("HEALTH", first_byte_s=timeout_s), timeout_s)
-            except errors.UnknownVerb:
-                return self._lease_s
-            age_s = wire.parse_json(body, dict).get("relied_s", self._lease_s)
-            if not isinstance(age_s, int | float) or not 0 <= age_s < 1e9:
-                raise errors.ProtocolError("relied_s must be a duration")
-            return age_s
+    def _may_pass(self, unsynced: list[Member]) -> bool:
+        """Return whether these members are all dead or broken, and too few to have every copy of a pin."""
+        are_down = all(it.fault or not it.is_reachable for it in unsynced)
+        return are_down and len(unsynced) < self._config().cluster.write_quorum
 
-        ages = self._cluster.ask_peers(ask, timeout_s).results | {self._cluster.id: self._replicator.relied_s()}
-        return {it.id: ages.get(it.id) for it in self._cluster.members()}
+    def _ask_until_drain_is_known(self) -> Mapping[str, Writes | None]:
+        """A member that has not heard of the drain may still end a write that counts on this node."""
+        deadline = time.monotonic() + PATIENCE_S
+        while self._unaware(writes := ask_writes(self._cluster, QUERY_TIMEOUT_S)) and time.monotonic() < deadline:
+            green.sleep(GOSSIP_S)
+        return writes
 
-    def _sync_catalog(self) -> tuple[set[str], float]:
-        """Sync with all members. Return the names of those whose pins may still be unknown, and how far to stay behind.
+    def _unaware(self, writes: Mapping[str, Writes | None]) -> list[str]:
+        ids = (peer.member.id for peer in self._cluster.live_peers())
+        return [id for id in ids if (it := writes.get(id)) is None or it.places_caller]
 
-        Dead members and those with a failed disk cost a lease, if they are too few to hold every copy of a pin.
-        """
-        dead = {it.name for it in self._cluster.dead_members()}
-        broken = {it.name for it in self._cluster.members() if it.fault} - dead  # they give records, and take none
-        failed = self._anti_entropy.sync_all().keys()
-        if (unsynced := failed - broken) - dead or len(unsynced) >= self._config().cluster.write_quorum:
-            log.info("surplus copies have to wait for the pins of %s", ", ".join(sorted(unsynced)))
-            return unsynced, math.inf
-        return unsynced, self._lease_s if failed else 0.0
+    def _await_current_basis(self) -> None:
+        """Wait until the live set is from a walk of the present catalog and ledger."""
+        if self._live_set.is_outdated:
+            self._await_audit()  # a walk may be due anyway
+        while self._live_set.is_outdated:
+            self._backlog.walk_again()
+            self._await_audit()
+
+    def _await_audit(self) -> None:
+        now = time.monotonic()
+        while not self._backlog.schedule.covers_pins_up_to(now):
+            green.sleep(POLL_S)

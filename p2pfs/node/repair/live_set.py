@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import collections
 import contextlib
-import logging
 import math
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -31,8 +30,6 @@ from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.compare_shard import LiveBlocks
 from p2pfs.store.blocks.live_index import LiveIndex, LiveIndexLost
 from p2pfs.store.blocks.live_table import LiveTable
-
-log = logging.getLogger(__name__)
 
 MAX_MEMORY_BYTES = 8 * 1024 * 1024
 """Memory limit of the live set, about 200,000 blocks. The rest spills to files in `temp`."""
@@ -89,7 +86,7 @@ class LiveSet:
         self._walked_pins = 0
         self.table: LiveTable | None = None
         self.has_gaps = False
-        """Whether it lacks the blocks below some unreadable branch."""
+        """Whether it may lack blocks of a live pin, because a branch was unreadable."""
         self._index = LiveIndex(index_path or folder / "live.sqlite")
         self._is_indexed = False
         """Whether the index, if it is still open, has the whole live set."""
@@ -119,6 +116,11 @@ class LiveSet:
     def is_outdated(self) -> bool:
         """Whether the catalog or the ledger was replaced since the walk, so that pins may have arrived unnoticed."""
         return self._basis != self._gc_roots.basis
+
+    @property
+    def version(self) -> object:
+        """A value that changes with each walk, and when the set becomes outdated. Otherwise records are only added."""
+        return self._walks, self._gc_roots.basis
 
     def look_up(self, blocks: Iterable[Multihash]) -> dict[Multihash, LiveBlock]:
         """Return the records of those blocks that have one. Any native thread may call this. Raises OSError."""
@@ -211,15 +213,19 @@ class LiveSet:
         mark_cache = MarkCache(self._local, self._gc_roots, table)
         with self._buffers.buffer() as view:
             marker = Marker(self._local, self._fetcher, view, table.add)
-            self._mark_all(marker, mark_cache, since_ms, count)
-        report.unreadable, self.has_gaps = marker.unreadable, bool(marker.unreadable)
+            self._mark_live(marker, mark_cache, count)
+            has_gaps = bool(marker.unreadable)
+            for page in self._gc_roots.removed(since_ms, PAGE):
+                self._note_removals(page)
+                marker.mark(page)
+        report.unreadable = marker.unreadable
         changed, self._changed = self._changed, None
         if changed is not None and self.table is not None and table.size < MIN_INDEXED_BLOCKS:
             with contextlib.suppress(OSError):
                 self._changed = changed | self._local.run(table.differing_shards, self.table)
         replaced, self._has_uncounted_pins = self.table, False
         self.table, self._mark_cache, self.low_replica_pins = table, mark_cache, self._next_low_replica_pins
-        self._walks += 1
+        self._walks, self.has_gaps = self._walks + 1, has_gaps
         if replaced is not None:
             self._local.run(replaced.close)
 
@@ -259,31 +265,23 @@ class LiveSet:
             return False
         return self._walk_basis == self._gc_roots.basis
 
-    def verify(self) -> bool:
-        """Look for damage that may have hidden a record from the last walk. Returns False if that was not possible.
+    def verify(self) -> None:
+        """Look for damage that may have hidden a record from the last walk. Raises P2pfsError.
 
-        The first call after a walk reads the catalog and the ledger. Damage starts a rebuild, and so changes the basis.
+        The first call after a walk reads the catalog and the ledger. Damage starts a rebuild, which changes `version`.
         """
         with self._verifying:
             if self._verified_walks != (walks := self._walks):
-                try:
-                    self._replicated_catalog.check()
-                    self._gc_roots.check_complete()
-                except errors.P2pfsError as error:
-                    log.info("surplus copies have to wait: %s", error)
-                    return False
+                self._replicated_catalog.check()
+                self._gc_roots.check_complete()
                 self._verified_walks = walks
-        return True
 
-    def _mark_all(self, marker: Marker, mark_cache: MarkCache, since_ms: int, count: Callable[[int], None]) -> None:
+    def _mark_live(self, marker: Marker, mark_cache: MarkCache, count: Callable[[int], None]) -> None:
         for page in self._gc_roots.pinned(PAGE):
             self._next_low_replica_pins.update(page)
             marker.mark(page)
             count(len(page))
         mark_cache.walk(self._mark_cache, marker, count)
-        for page in self._gc_roots.removed(since_ms, PAGE):
-            self._note_removals(page)
-            marker.mark(page)
 
     def add_new_pins(self, on_update: Callable[[LiveSetUpdate], None]) -> bool:
         """Add the queued pins, and pass their new blocks to `on_update` in batches, since one pin may have millions.
@@ -316,6 +314,7 @@ class LiveSet:
             self._changed = changed
         finally:
             self._local.run(additions.close)
+        self.has_gaps |= bool(marker.unreadable)
         return not marker.unreadable
 
     def close(self) -> None:

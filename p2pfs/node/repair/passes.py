@@ -30,6 +30,9 @@ from p2pfs.node.repair.sweep import Sweep
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.store.blocks.live_index import LiveIndexLost
 
+GAPS_RETRY_S = 30.0
+"""How often a drain tries again to read the branches that it waits for."""
+
 
 class Passes:
     """The audit's kinds of passes, which only its greenlet runs. Long steps run in native threads."""
@@ -90,6 +93,8 @@ class Passes:
         self._schedule.end(work, now, bool(self._diff.unsettled), math.inf)  # the regular audit decides on walks
         if (counts.below_blocks or counts.missing_blocks) and not self._cluster.dead_members():
             self._schedule.replicas_are_short(now, self._config().storage.gc_grace)
+        if self._cluster.is_draining and self._live_set.has_gaps:
+            self._schedule.walk_when_affordable(now + GAPS_RETRY_S)
         return report
 
     def _run_full(self, is_walk: bool, is_dry: bool, is_listing: bool, report: AuditReport) -> None:

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import collections
+import logging
 import operator
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import NamedTuple
 
-from p2pfs import green, metrics
+from p2pfs import errors, green, metrics
 from p2pfs.core.ipld.multihash import Multihash, digest_of
 from p2pfs.core.repair.block_decisions import LiveBlock, owners
 from p2pfs.core.repair.removal import Found, Hold, Proposal, View, may_collect, why_keep
 from p2pfs.core.stripes.decisions import assess
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations
-from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.horizon import Horizon
 from p2pfs.node.repair.live_set import LiveSet
 from p2pfs.node.repair.replica_count import count_elsewhere
@@ -26,6 +26,8 @@ from p2pfs.store.blocks.store_interface import BlockStat
 from p2pfs.store.blocks.stripe_index import StripeIndexLost
 from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.registry import DRAINED, DRAINING
+
+log = logging.getLogger(__name__)
 
 NO_TOKEN = -1
 """Stands for the token of a copy whose disk did not answer. No discard accepts it."""
@@ -44,12 +46,13 @@ class Kept(NamedTuple):
 class Remover:
     """Checks proposed removals against the rule, and carries them out. Any number of greenlets may use it at once."""
 
-    def __init__(self, stripes: StripeStore, live_set: LiveSet, horizon: Horizon, gc_roots: GcRoots) -> None:
+    def __init__(self, stripes: StripeStore, live_set: LiveSet, horizon: Horizon, replicas: Callable[[], int]) -> None:
+        """`replicas` returns `[cluster] replicas`."""
         self._exchange, self._loader, self._here = stripes.exchange, stripes.loader, stripes.here
         self._cluster, self._local = stripes.exchange.cluster, stripes.here.local
         self._live_set = live_set
         self._horizon = horizon
-        self._gc_roots = gc_roots
+        self._replicas = replicas
         self._discarding = green.Semaphore()
         """Two removals from the disks of this node must not each count on the copy that the other removes."""
 
@@ -87,7 +90,7 @@ class Remover:
         found = self._find(view, tokens, located or {})
         holds = {it: hold for it, token in tokens.items() if (hold := why_keep(it, token, view, found))}
         allowed = {it: token for it, token in tokens.items() if it not in holds}
-        if allowed and not self._live_set.verify():
+        if allowed and not self._is_verified():
             holds |= dict.fromkeys(allowed, Hold.UNKNOWN)
         elif allowed:
             confirmed = self._confirm(view, allowed, found)
@@ -95,7 +98,7 @@ class Remover:
             allowed = {it: token for it, token in allowed.items() if it not in holds}
             with self._discarding:
                 holds |= self._local.run(self._discard, view, allowed, confirmed)
-        if (is_urgent or view.me.drains) and Hold.WRITES in holds.values():
+        if (is_urgent or view.me.drains or not self._horizon.covers_walk) and Hold.WRITES in holds.values():
             self._horizon.request()
         waiting = [it.block for it, hold in holds.items() if hold is Hold.UNCONFIRMED and not it.disk]
         return Kept(holds, {block: _lacking(view, view.live[block], found) for block in waiting})
@@ -104,7 +107,7 @@ class Remover:
 
     def _generation(self) -> object:
         """Return a value that changes when a view no longer holds. New pins leave it alone: the horizon covers them."""
-        return self._cluster.placement, self._here.disks.topology(), self._here.index.resets, self._gc_roots.basis
+        return self._cluster.placement, self._here.disks.topology(), self._here.index.resets, self._live_set.version
 
     def _read_view(self, blocks: set[Multihash]) -> View:
         """Read the horizon first: it vouches only for the records that were known when it advanced."""
@@ -119,12 +122,21 @@ class Remover:
 
         view = View(
             self._generation(), cluster.membership.me, {it.id: it for it in cluster.members()},
-            self._exchange.topology(), self._gc_roots.basis.replicas,
-            {it.id for it in disks.readable() if it.is_writable}, disks.active_count(), self._horizon.cutoff_ns,
-            live={}, stripes={}, is_leaving=cluster.is_draining and self._horizon.covers_placement,
+            self._exchange.topology(), self._replicas(),
+            {it.id for it in disks.readable() if it.is_writable}, disks.active_count(),
+            self._horizon.cutoff_ns if self._horizon.covers_walk else 0, live={}, stripes={},
+            is_leaving=cluster.is_draining and self._horizon.covers_placement,
             draining_disks={it.id for it in disks.disks if it.mode in (DRAINING, DRAINED)},
         )
         return self._local.run(look_up)
+
+    def _is_verified(self) -> bool:
+        try:
+            self._live_set.verify()
+        except errors.P2pfsError as error:
+            log.info("surplus copies have to wait: %s", error)
+            return False
+        return True
 
     def _read_tokens(self, proposals: Iterable[Proposal]) -> dict[Proposal, int]:
         """Return the age tokens of the copies that still exist. A lookup that finds no file corrects the index."""

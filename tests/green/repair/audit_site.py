@@ -64,7 +64,7 @@ class Site:
         for worker in audit.parts:
             worker.start = lambda: None
         audit._group.loop = lambda *_: None
-        audit.horizon._cutoff = SimpleNamespace(basis=roots.basis, at=0, since_boot_ns=2**62)  # no write is running
+        audit.remover._horizon = SimpleNamespace(cutoff_ns=2**62, covers_walk=True)  # no write is running
         audit.start()
         return audit
 

@@ -14,7 +14,6 @@ import pytest
 from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import LiveBlock
-from p2pfs.node.meta.gc_roots import Basis
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.disk_diff import DiskDiff
 from p2pfs.node.repair.garbage_collection import GcResult
@@ -36,8 +35,8 @@ class DrainHarness:
         self.world.cluster.changed()
         stripes, self.table = self.world.stripe_store(folder), LiveTable(folder, 1 << 20)
         live_set = SimpleNamespace(look_up=lambda blocks: {it: self.table.shard(shard_of(it))[it] for it in blocks})
-        live_set.verify, roots = lambda: True, SimpleNamespace(basis=Basis(None, 0, 2))
-        remover = Remover(stripes, live_set, SimpleNamespace(covers_placement=True, cutoff_ns=0), roots)
+        live_set.verify, live_set.version = bool, 0
+        remover = Remover(stripes, live_set, SimpleNamespace(covers_placement=True, covers_walk=False), lambda: 2)
         self.diff = DiskDiff(self.world.local, self.world.cluster, ResyncQueue(), stripes.loader, remover)
 
     def add_live_block(self, is_branch: bool) -> Multihash:

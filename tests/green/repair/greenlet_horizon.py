@@ -23,12 +23,12 @@ DAY_S = 86400.0
 def site(monkeypatch):
     monkeypatch.setattr(horizon, "POLL_S", 0.001)
     with closing(ScriptedCluster(2)) as world:
-        backlog, roots = Backlog(), SimpleNamespace(catch_up=lambda: None, basis=0)
-        site = SimpleNamespace(world=world, health={"relied_s": 0}, failures={}, schedule=backlog.schedule)
+        backlog, roots = Backlog(), SimpleNamespace(catch_up=lambda: None)
+        site = SimpleNamespace(world=world, health={"relied_s": 0}, unsynced=[], schedule=backlog.schedule)
         monkeypatch.setattr(world.peers["n0"], "call", lambda *_: json.dumps(site.health).encode())
         site.horizon = Horizon(
-            world.cluster, SimpleNamespace(sync_all=lambda: site.failures), roots, SimpleNamespace(is_outdated=False),
-            backlog, world.replicator, lambda: load(None, [], {}),
+            world.cluster, SimpleNamespace(pull_all=lambda: site.unsynced), roots,
+            SimpleNamespace(is_outdated=False, version=0), backlog, world.replicator, lambda: load(None, [], {}),
         )
         run_pass(site.schedule, AuditWork.WALK)
         yield site
@@ -55,7 +55,7 @@ def test_it_ends_at_the_start_of_the_oldest_store_of_any_member(site):
 
 
 def test_it_stays_if_the_pins_of_a_member_are_unknown(site):
-    site.failures = {"n0": "it is full"}
+    site.unsynced = [site.world.cluster.member("n0")]
     assert not site.horizon.advance() and site.horizon.cutoff_ns == 0
 
 

@@ -1,6 +1,9 @@
 """A bucket with objects, and the ledger that has their rows."""
 
+import contextlib
+
 from devtools.sim.cluster import until
+from devtools.sim.gate import Gate
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
 from tests.sim.nodes.clusters import await_healthy, boot, gauge, restart, start, stop
@@ -90,3 +93,14 @@ def prepare_fork(cluster):
     keys = {*files("master-keys*")}
     boot(*cluster)
     return fork
+
+
+@contextlib.contextmanager
+def without_rows(machine):
+    """Have a node walk while it waits for a new copy of the ledger."""
+    raft_node = machine.services.ledger.raft_node
+    with Gate(raft_node, "_install_chunk") as installing:
+        machine.call(raft_node.refetch)
+        installing.wait()
+        machine.cli("gc", code=None)
+        yield

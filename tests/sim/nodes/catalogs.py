@@ -27,3 +27,19 @@ def compare(machine, other, may_skip=False):
     """Return why the comparison has failed, or an empty string."""
     (peer,) = (it for it in machine.services.cluster.live_peers() if it.member.name == other.name)
     return machine.call(lambda: machine.services.anti_entropy._try_sync(peer, may_skip=may_skip))
+
+
+def hide_oldest_of_three_pins(machine):
+    """Flip one bit in the number of cells of an index page."""
+    def flip():
+        db = catalog.catalog._db
+        db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+        ((page,),) = db.execute("SELECT rootpage FROM sqlite_master WHERE name = 'pins_by_age'")
+        ((size,),) = db.execute("PRAGMA page_size")
+        with catalog.catalog.path.open("r+b") as file:
+            file.seek((page - 1) * size + 4)
+            file.write(b"\2")
+        db.execute("PRAGMA shrink_memory")
+
+    catalog = machine.services.replicated_catalog
+    machine.call(lambda: catalog.run(flip))

@@ -1,6 +1,7 @@
 """The races that the invariants of docs/internals/REMOVAL.md prevent."""
 
 import contextlib
+import json
 
 import gevent
 import pytest
@@ -9,12 +10,13 @@ from devtools.sim.census import Losses
 from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, pass_time, until
 from devtools.sim.gate import Gate, before
 from devtools.sim.loop import in_background
-from p2pfs import errors
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.core.repair.removal import Hold, Proposal
-from tests.sim.nodes.blocks import delete
-from tests.sim.nodes.buckets import by_role, put, with_bucket
-from tests.sim.nodes.clusters import LEAF_BYTES, block_of, leaf_on, leaves, promise, start, store, survival
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.node.repair.mark_cache import MarkCache
+from tests.sim.nodes.buckets import by_role, put, with_bucket, without_rows
+from tests.sim.nodes.catalogs import hide_oldest_of_three_pins
+from tests.sim.nodes.clusters import LEAF_BYTES, leaf_on, leaves, promise, start, store, survival
 
 
 def copies(cluster):
@@ -149,17 +151,6 @@ def test_content_without_a_stripe_keeps_its_replicas_although_its_leaf_is_in_ano
     until(lambda: copies(cluster) == 2, "the stripe is collected")
 
 
-@contextlib.contextmanager
-def without_rows(machine):
-    """Have a node walk while it waits for a new copy of the ledger."""
-    raft_node = machine.services.ledger.raft_node
-    with Gate(raft_node, "_install_chunk") as installing:
-        machine.call(raft_node.refetch)
-        installing.wait()
-        machine.cli("gc", code=None)
-        yield
-
-
 def test_a_walk_without_the_rows_does_not_take_the_replicas_of_objects_for_surplus(folder):
     cluster, content = with_bucket(folder, [0, 0, 0]), leaves(12)
     cid, follower = store(cluster[0], content, replicas=1).cid, by_role(cluster)[-1]
@@ -171,23 +162,6 @@ def test_a_walk_without_the_rows_does_not_take_the_replicas_of_objects_for_surpl
         gevent.sleep(10)
         assert follower.services.audit.surplus.blocks
     cluster.settle()
-
-
-@pytest.mark.parametrize("parity", ["off", "2+1"])
-def test_a_node_without_the_rows_is_not_drained(folder, parity):
-    cluster = with_bucket(folder, [0, 0, 0, 0], cluster__parity=parity)
-    put(cluster[0], "key", leaves(12))
-    promise(cluster, cluster[0].ask("stat", "s3://bkt/key").cid)
-    with without_rows(learner := by_role(cluster)[-1]):
-        assert "rebuilding its metadata" in learner.ask("can_stop").reasons[0]
-        for _ in range(12):
-            assert not (progress := learner.ask("drain", wait=False)).is_drained
-            gevent.sleep(3)
-        assert "ledger" in progress.waits_for
-    until(lambda: learner.ask("drain", wait=False).is_drained, "it is drained")
-    learner.stop()
-    cluster.remove_machine(learner)
-    cluster.promises.check("drained", "it has left")
 
 
 def test_a_replica_stays_while_its_pin_is_on_the_other_side_of_a_partition(folder):
@@ -204,66 +178,46 @@ def test_a_replica_stays_while_its_pin_is_on_the_other_side_of_a_partition(folde
         assert d.services.audit.surplus.blocks == 1
 
 
-def test_a_drain_hands_over_the_blocks_of_a_pin_that_its_last_sync_brings(folder):
-    def refuse(*args, **options):
-        raise errors.NoSpace("the catalog's disk is full")
-
-    a, b = cluster = start(folder, [0, 0], cluster__replicas="1")
-    cluster.settle()
-    gevent.sleep(10)
-    b.services.replicated_catalog.merge = refuse
-    store(a, content := leaf_on(b))
-    gevent.sleep(3)
-    del b.services.replicated_catalog.merge
-    assert b.ask("drain", wait=True).is_drained
-    assert block_of(content) in a.system.blocks
-
-
-def test_a_drain_waits_for_a_dead_member_that_may_have_the_pin_of_a_block(folder):
-    a, b, _ = cluster = start(folder, [0, 0, 0], cluster__replicas="1")
-    cluster.settle()
-    with contextlib.ExitStack() as stack:
-        before(a.services.replicated_catalog, "publish", lambda: stack.enter_context(cluster.partition([a])))
-        store(a, content := leaf_on(b))
-        gevent.sleep(20)
-        until(lambda: "the pins of a" in b.ask("drain", wait=False).waits_for, "it waits")
-    assert b.ask("drain", wait=True).is_drained
-    assert [it is not b for it in cluster if block_of(content) in it.system.blocks] == [True]
-
-
-def test_a_drain_waits_while_its_leaves_may_be_below_an_unreadable_branch(folder):
-    a, b = cluster = start(folder, [0, 0], cluster__replicas="1")
-    root = store(a, content := leaves(8)).cid.multihash
-    delete(cluster.drives, lambda block, _: block == root)
-    b.ask("gc")
-    b.ask("drain", wait=False)
-    until(lambda: "cannot be read" in b.services.audit.drain_doubt, "it waits")
-    assert not b.ask("drain", wait=False).is_drained
-    store(a, content)
-    b.ask("gc")
-    assert b.ask("drain", wait=True).is_drained
-
-
 def test_a_walk_of_a_damaged_catalog_removes_no_replica(folder):
-    def hide_oldest_pin():
-        """Flip one bit in the number of cells of an index page."""
-        db = catalog.catalog._db
-        db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-        ((page,),) = db.execute("SELECT rootpage FROM sqlite_master WHERE name = 'pins_by_age'")
-        ((size,),) = db.execute("PRAGMA page_size")
-        with catalog.catalog.path.open("r+b") as file:
-            file.seek((page - 1) * size + 4)
-            file.write(b"\2")
-        db.execute("PRAGMA shrink_memory")
-
     a, b = cluster = start(folder, [0, 0])
     promise(cluster, store(a, content := leaf_on(a, b), "two").cid)
     store(a, content, "one", replicas=1)
     store(a, leaves(1), "other")
     cluster.settle()
-    catalog = b.services.replicated_catalog
-    b.call(lambda: catalog.run(hide_oldest_pin))
+    hide_oldest_of_three_pins(b)
     b.ask("gc")
     gevent.sleep(15)
-    assert catalog.catalog.quarantined
+    assert b.services.replicated_catalog.catalog.quarantined
     cluster.settle()
+
+
+def advance(machine):
+    gevent.sleep(10)
+    assert machine.call(machine.services.audit.horizon.advance)
+
+
+def test_a_snapshot_keeps_its_replicas_if_the_object_is_deleted_during_a_walk(folder):
+    a, b = cluster = with_bucket(folder, [0, 0])
+    cid = store(a, content := leaf_on(a, b), "one", replicas=1).cid
+    put(a, "key", content)
+    advance(b)
+
+    def snapshot_and_delete():
+        a.ask("snapshot", "bkt")
+        promise(cluster, cid)
+        assert a.s3("DELETE", "/bkt/key").status == 204
+        gevent.sleep(1)
+
+    before(MarkCache, "walk", snapshot_and_delete)
+    b.ask("gc")
+
+
+def test_a_renamed_pin_keeps_its_replica_on_a_member_that_gets_only_the_tombstone(folder):
+    a, _, c = cluster = start(folder, [0, 0, 0])
+    store(a, content := leaf_on(a, c), "one", replicas=1)
+    promise(cluster, store(a, content, "two").cid)
+    advance(c)
+    c.services.replicated_catalog.catalog.max_records, client = 2, NodeClient(str(a.control))
+    client._calls.request(client._deadline(), "REPIN", body=json.dumps({"name": "two", "to": "new"}).encode())
+    gevent.sleep(40)
+    assert c.services.audit.surplus.blocks == 1

@@ -72,6 +72,10 @@ def can_stop(services: Services, session: Session, line: Line) -> None:
         request = services.audit.find_sole_replicas()
         waiter.wait_for_pass(request)
         report = request.report
+        try:
+            services.audit.live_set.verify()
+        except errors.Unready:
+            has_rows = False
         has_pins_elsewhere = services.anti_entropy.is_known_elsewhere(1)
         sole_keys = keys_needed_here(services.master_keys, 1)
         ledger_reasons, ledger_remarks = check_voter_stop(cluster_health(services).ledger, cluster.id)

@@ -15,7 +15,6 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.swim.member import Member
 from p2pfs.core.swim.membership import Membership, SwimTiming
 from p2pfs.node.members.cluster_view import Cluster
-from p2pfs.node.meta.gc_roots import Basis
 from p2pfs.node.repair.remover import Remover
 from p2pfs.node.stripes.block_exchange import StripeExchange
 from p2pfs.node.stripes.local_stripes import LocalStripes
@@ -92,9 +91,9 @@ class Machine:
             ),
             SimpleNamespace(
                 look_up=lambda blocks: {it: live._replace(block=it) for it in blocks if self.is_pinned},
-                verify=lambda: True,
+                verify=bool, version=0,
             ),
-            SimpleNamespace(cutoff_ns=cutoff_ns), SimpleNamespace(basis=Basis(None, 0, replicas)),
+            SimpleNamespace(cutoff_ns=cutoff_ns, covers_walk=True), lambda: replicas,
         )
         return list(remover.remove(proposals, is_urgent=False).holds.values())
 

@@ -1,0 +1,36 @@
+"""Asks the other members about their running writes, for the horizon."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.protocol import wire
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.peer_client import PeerClient
+
+
+class Writes(NamedTuple):
+    """A member's answer. The defaults stand for a version before 0.9."""
+
+    relied_s: float | None = None
+    """For how long its oldest uncommitted write has relied on its copies."""
+    places_caller: bool = False
+    """Whether its writes may still put copies on this node."""
+
+
+def ask_writes(cluster: Cluster, timeout_s: float) -> dict[str, Writes | None]:
+    """Return the answer of each other member by id, or None if it gave none."""
+    def ask(peer: PeerClient) -> Writes:
+        try:
+            body = peer.call("probe", lambda it: it.request("HEALTH", first_byte_s=timeout_s), timeout_s)
+        except errors.UnknownVerb:
+            return Writes()
+        fields = wire.parse_json(body, dict)
+        age_s = fields.get("relied_s")
+        if age_s is not None and not (isinstance(age_s, int | float) and 0 <= age_s < 1e9):
+            raise errors.ProtocolError("relied_s must be a duration")
+        return Writes(age_s, bool(fields.get("places_caller")))
+
+    answers = cluster.ask_peers(ask, timeout_s).results
+    return {it.id: answers.get(it.id) for it in cluster.members() if it.id != cluster.id}

@@ -1,0 +1,107 @@
+"""A drain ends only when the node knows that nothing needs the blocks that leave with it, and then soon."""
+
+import contextlib
+
+import gevent
+import pytest
+
+from devtools.sim.cluster import until
+from devtools.sim.gate import before
+from p2pfs import errors
+from tests.sim.nodes.blocks import delete
+from tests.sim.nodes.buckets import by_role, put, with_bucket, without_rows
+from tests.sim.nodes.catalogs import hide_oldest_of_three_pins
+from tests.sim.nodes.clusters import block_of, leaf_on, leaves, promise, start, store
+
+
+@pytest.mark.parametrize("parity", ["off", "2+1"])
+def test_a_node_without_the_rows_is_not_drained(folder, parity):
+    cluster = with_bucket(folder, [0, 0, 0, 0], cluster__parity=parity)
+    put(cluster[0], "key", leaves(12))
+    promise(cluster, cluster[0].ask("stat", "s3://bkt/key").cid)
+    with without_rows(learner := by_role(cluster)[-1]):
+        assert "rebuilding its metadata" in learner.ask("can_stop").reasons[0]
+        for _ in range(12):
+            assert not (progress := learner.ask("drain", wait=False)).is_drained
+            gevent.sleep(3)
+        assert "ledger" in progress.waits_for
+    until(lambda: learner.ask("drain", wait=False).is_drained, "it is drained")
+    learner.stop()
+    cluster.remove_machine(learner)
+    cluster.promises.check("drained", "it has left")
+
+
+def test_a_drain_hands_over_the_blocks_of_a_pin_that_its_last_sync_brings(folder):
+    def refuse(*args, **options):
+        raise errors.NoSpace("the catalog's disk is full")
+
+    a, b = cluster = start(folder, [0, 0], cluster__replicas="1")
+    cluster.settle()
+    gevent.sleep(10)
+    b.services.replicated_catalog.merge = refuse
+    store(a, content := leaf_on(b))
+    gevent.sleep(3)
+    del b.services.replicated_catalog.merge
+    assert b.ask("drain", wait=True).is_drained
+    assert block_of(content) in a.system.blocks
+
+
+def test_a_drain_waits_for_a_dead_member_that_may_have_the_pin_of_a_block(folder):
+    a, b, _ = cluster = start(folder, [0, 0, 0], cluster__replicas="1")
+    cluster.settle()
+    with contextlib.ExitStack() as stack:
+        before(a.services.replicated_catalog, "publish", lambda: stack.enter_context(cluster.partition([a])))
+        store(a, content := leaf_on(b))
+        gevent.sleep(20)
+        until(lambda: "the pins of a" in b.ask("drain", wait=False).waits_for, "it waits")
+    assert b.ask("drain", wait=True).is_drained
+    assert [it is not b for it in cluster if block_of(content) in it.system.blocks] == [True]
+
+
+@pytest.mark.parametrize("is_given_up", [False, True])
+def test_a_drain_waits_while_its_leaves_may_be_below_an_unreadable_branch(folder, is_given_up):
+    a, b = cluster = start(folder, [0, 0], cluster__replicas="1")
+    store(a, leaf_on(b), "removed")
+    a.ask("remove", "removed")
+    root = store(a, content := leaves(8)).cid.multihash
+    delete(cluster.drives, lambda block, _: block == root)
+    b.ask("gc")
+    b.ask("drain", wait=False)
+    until(lambda: "cannot be read" in b.services.audit.drain_doubt, "it waits")
+    assert not b.ask("drain", wait=False).is_drained
+    a.ask("remove", "file") if is_given_up else store(a, content, "again")
+    assert b.ask("drain", wait=True).is_drained
+
+
+def test_a_drain_does_not_trust_the_walk_of_a_damaged_catalog(folder):
+    a, b = cluster = start(folder, [0, 0], cluster__replicas="1")
+    store(a, content := leaf_on(b), "two")
+    store(a, leaf_on(a), "one")
+    store(a, leaf_on(a), "other")
+    cluster.settle()
+    hide_oldest_of_three_pins(b)
+    b.ask("gc")
+    a.call(a.services.audit.resync.stop)  # it has other blocks to fetch first
+    for _ in range(10):
+        assert not b.ask("drain", wait=False).is_drained or block_of(content) in a.system.blocks
+        gevent.sleep(2)
+
+
+def test_a_drain_ends_although_another_catalog_is_full(folder):
+    a, b, c = start(folder, [0, 0, 0], cluster__replicas="1")
+    store(a, leaf_on(b), "removed")
+    a.ask("remove", "removed")
+    gevent.sleep(15)
+    c.services.replicated_catalog.catalog.max_records = 1
+    store(a, leaf_on(a))
+    assert b.ask("drain", wait=True).is_drained
+
+
+def test_a_drain_waits_until_every_member_has_heard_of_it(folder):
+    a, b = cluster = start(folder, [0, 0], cluster__replicas="1")
+    cluster.settle()
+    a.services.cluster.changed = lambda: None
+    until(lambda: "a to hear of the drain" in b.ask("drain", wait=False).waits_for, "it waits")
+    store(a, content := leaf_on(b))
+    del a.services.cluster.changed
+    assert b.ask("drain", wait=True).is_drained and block_of(content) in a.system.blocks
