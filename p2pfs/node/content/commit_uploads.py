@@ -24,9 +24,9 @@ from p2pfs.node.transfer.uncommitted import Content, Upload
 from p2pfs.store.age_clock import since_boot_s
 
 
-def await_row(services: Services, fields: Mapping[str, Any], since: float, replicas: int, writers: int = 1) -> Upload:
+def await_row(services: Services, fields: Mapping[str, Any], since: float, replicas: int) -> None:
     """Note content that was stored without a pin, by the fields of its receipt. Call this before its store ends."""
-    return services.replicator.uncommitted.add(Content.of(fields), since, replicas, services.cluster.order(0), writers)
+    services.replicator.uncommitted.add(Content.of(fields), since, replicas, services.cluster.order(0), writers=1)
 
 
 def commit_change(services: Services, change: Txn, commit: Callable[[Txn], Outcome]) -> Outcome:
@@ -43,7 +43,7 @@ def commit_change(services: Services, change: Txn, commit: Callable[[Txn], Outco
         if outcome != source.row_key:
             return outcome
         for content in shared:
-            _confirm(services, content, services.config.cluster.replicas)
+            confirm_content(services, content, services.config.cluster.replicas)
     return attempt(change)
 
 
@@ -75,13 +75,13 @@ def committing(services: Services, contents: Iterable[Content]) -> Iterator[list
                 lapsed.update([] if has_counted else [content])
         for content, upload in uploads.items():
             if content in lapsed or _is_outdated(services, upload, upload.ended_at + interval_s(grace_s)):
-                uploads[content] = _confirm(services, content, upload.replicas)
+                uploads[content] = confirm_content(services, content, upload.replicas)
         committed: list[Content] = []
         yield committed
         for content in filter(uploads.__contains__, committed):
             # While this node was frozen or cut off, the others kept each copy only for a lease from its renewal.
             if _is_outdated(services, upload := uploads[content], upload.since + lease_s(grace_s)):
-                uploads[content] = _confirm(services, content, upload.replicas)
+                uploads[content] = confirm_content(services, content, upload.replicas)
             uncommitted.release(content)
 
 
@@ -97,11 +97,11 @@ def _is_outdated(services: Services, upload: Upload, due_at: float) -> bool:
     return since_boot_s() > due_at or upload.placement != services.cluster.order(0)
 
 
-def _confirm(services: Services, content: Content, replicas: int) -> Upload:
+def confirm_content(services: Services, content: Content, replicas: int) -> Upload:
     """Renew all blocks, and make them as durable as a store does. Return the upload as if it had just ended."""
     coding = Coding.parse(content.coding) if content.coding else None
     ingest = new_ingest(services, {}, coding.policy if coding and coding.map else Redundancy.of_replicas(replicas))
-    striped: set[Multihash] = set()
+    striped, placement = set[Multihash](), services.cluster.order(0)
     try:
         with open_ingest(ingest):
             if coding and coding.map and isinstance(ingest, CodedIngest):
@@ -112,7 +112,7 @@ def _confirm(services: Services, content: Content, replicas: int) -> Upload:
                     ensure_quorum(services, ingest, [cid])
             blocks = services.reader.block_cids(CID.parse(content.cid))
             ensure_quorum(services, ingest, (it for it in blocks if it.multihash not in striped))
-            return await_row(services, content._asdict(), ingest.relied_since, replicas, writers=0)
+            return services.replicator.uncommitted.add(content, ingest.relied_since, replicas, placement, writers=0)
     except (errors.NotFound, errors.Corrupt) as error:
         # The change may have been about a damaged object with the same content, which must stay deletable.
         services.replicator.uncommitted.release(content)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from operator import methodcaller
 
 from p2pfs import errors
 from p2pfs.core.buckets.encryption import is_managed
@@ -13,10 +14,12 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.directory import check_name
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.redundancy import Coding
+from p2pfs.node.content.commit_uploads import confirm_content
 from p2pfs.node.meta.ledger_bulk import PAGE_ROWS, pages
 from p2pfs.node.services import Services
 from p2pfs.node.stripes.joined_map import JoinedMap
 from p2pfs.node.transfer.ingest import Ingest, PendingDirectory
+from p2pfs.node.transfer.uncommitted import Content
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
 
@@ -40,8 +43,11 @@ class SnapshotBuilder:
 
     def rows(self) -> Iterator[Row]:
         """Yield all objects of the bucket in key order."""
+        return (row for page in self._pages() for row in page)
+
+    def _pages(self) -> Iterator[list[Row]]:
         run, first = self._services.local.run, RowKey(OBJECT, self._bucket)
-        return (row for page in pages(lambda it: run(self._reader.after, it, PAGE_ROWS), first) for row in page)
+        return pages(lambda it: run(self._reader.after, it, PAGE_ROWS), first)
 
     def add(self, row: Row) -> None:
         """Add the next object. Raises Refused if it has SSE-S3 or SSE-KMS, or its key is not a valid path.
@@ -74,6 +80,19 @@ class SnapshotBuilder:
         self._open_dirs.pop().close()
         self._ingest.join()
         return self._roots[0]
+
+    def confirm_replaced(self, replicas: int) -> None:
+        """Once the pin exists, check the blocks of the objects whose rows did not protect them until then.
+
+        Raises TooFewNodes if one is gone, and Unready.
+        """
+        services = self._services
+        services.proposer.refresh()
+        for page in self._pages():
+            self._ingest.check()
+            current = services.raft_node.read(methodcaller("rows_at", [row.row_key for row in page]))
+            for obj in (object_of(row) for row in page if current.get(row.row_key) != row):
+                confirm_content(services, Content(obj.cid, obj.coding), replicas)
 
     def _enter(self, key: str, folders: list[str]) -> None:
         """Make `folders` the current directory. This relies on keys with a common prefix being adjacent."""

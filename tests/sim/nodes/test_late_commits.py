@@ -18,7 +18,7 @@ from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.protocol import object_batch
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.node.content import commit_uploads
+from p2pfs.node.content import commit_uploads, snapshot_builder
 from p2pfs.node.conversion import convert_record
 from p2pfs.node.transfer.uncommitted import IDLE_S
 from tests.sim.nodes.blocks import delete, plant_garbage
@@ -278,10 +278,27 @@ def test_a_copy_has_its_replicas_although_its_source_is_deleted_meanwhile(folder
     assert survival(cluster, cid) == (1, 1)
 
 
-def test_a_copy_of_an_unchanged_version_looks_at_no_block(folder):
-    (a,), commit_uploads._confirm = with_bucket(folder, [0]), None
+def test_copies_and_snapshots_of_unchanged_objects_look_at_no_block(folder):
+    (a,), commit_uploads.confirm_content = with_bucket(folder, [0]), None
     enabled = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
     a.s3("PUT", "/bkt", enabled, {"versioning": ""})
     ids = [a.s3("PUT", "/bkt/source", leaves(2)).headers["x-amz-version-id"] for _ in range(2)]
     for query in ("", *(f"?versionId={it}" for it in ids)):
         assert a.s3("PUT", "/bkt/copy", b"", headers={"x-amz-copy-source": f"/bkt/source{query}"}).status == 200
+    snapshot_builder.confirm_content = None
+    a.ask("snapshot", "bkt")
+
+
+def test_a_snapshot_is_not_acknowledged_if_an_object_was_deleted_and_its_block_has_left(folder):
+    def delete_and_drain():
+        assert a.s3("DELETE", "/bkt/key").status == 204
+        gevent.sleep(15)
+        b.ask("drain", wait=True)
+        b.stop()
+
+    a, b = cluster = start(folder, [0, 0], cluster__replicas="1")
+    cluster.create_bucket("bkt")
+    put(a, "key", leaf_on(b))
+    before(snapshot_builder.SnapshotBuilder, "finish", delete_and_drain)
+    with pytest.raises(errors.TooFewNodes, match="were lost"):
+        a.ask("snapshot", "bkt")

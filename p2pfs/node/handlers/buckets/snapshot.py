@@ -48,5 +48,6 @@ def snapshot(services: Services, session: Session, line: Line) -> None:
         renew_leases(services, ingest)
         pin = new_pin(services, root._replace(size=builder.size), builder.blocks + ingest.blocks, {"name": name}, None)
         publish_pins(services, ingest, [pin], session.peer.rights)
+        builder.confirm_replaced(policy.replicas)
     counts = {"size": builder.size, "objects": builder.objects, "encrypted": builder.encrypted}
     session.reply(wire.dump_json({"cid": str(root.cid), "name": name, **counts}))

@@ -19,6 +19,7 @@ from p2pfs.net.handler_session import Session
 from p2pfs.node.content.bucket_parity import bucket_policy
 from p2pfs.node.content.commit_uploads import await_row
 from p2pfs.node.content.ingest_setup import new_ingest, run_ingest
+from p2pfs.node.content.replicate_and_pin import renew_leases
 from p2pfs.node.services import Services
 from p2pfs.node.stripes.joined_map import JoinedMap
 
@@ -57,6 +58,7 @@ def compose(services: Services, session: Session, line: Line) -> None:
             joined.add(root, coding)
         coding = joined.finish()
         ingest.join()
+        renew_leases(services, ingest)
         receipt = {"cid": str(link.cid), "size": link.size, "blocks": leaves + ingest.blocks}
         receipt |= redundancy_fields(policy, coding)
         await_row(services, receipt, ingest.relied_since, policy.replicas)
