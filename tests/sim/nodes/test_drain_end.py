@@ -100,8 +100,9 @@ def test_a_drain_ends_although_another_catalog_is_full(folder):
 def test_a_drain_waits_until_every_member_has_heard_of_it(folder):
     a, b = cluster = start(folder, [0, 0], cluster__replicas="1")
     cluster.settle()
-    a.services.cluster.changed = lambda: None
+    content, a.services.cluster.changed = leaf_on(b), lambda: None
     until(lambda: "a to hear of the drain" in b.ask("drain", wait=False).waits_for, "it waits")
-    store(a, content := leaf_on(b))
+    store(a, content)
     del a.services.cluster.changed
+    a.call(a.services.cluster.changed)
     assert b.ask("drain", wait=True).is_drained and block_of(content) in a.system.blocks
