@@ -18,11 +18,11 @@ from p2pfs.config import Config
 from p2pfs.core.repair.audit_schedule import RETRY_S
 from p2pfs.core.swim.member import Member
 from p2pfs.node.members.cluster_view import QUERY_TIMEOUT_S, Cluster
+from p2pfs.node.members.peer_writes import Writes, ask_writes
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.backlog import Backlog
 from p2pfs.node.repair.live_set import LiveSet
-from p2pfs.node.repair.peer_writes import Writes, ask_writes
 from p2pfs.node.transfer.block_leases import lease_s
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.worker import Worker
