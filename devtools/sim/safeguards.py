@@ -74,7 +74,7 @@ SAFEGUARDS = {
     }),
     "grace": Safeguard("garbage is older than `gc_grace`", _RULE, {" and token <= cutoff_ns": ""}),
     "all-catalogs": Safeguard("no garbage goes while a member is away", "node.repair.sweep", {
-        "gc.blocker() or self._spare_writes(gc_result) or gc.sync_with_all() or gc.blocker()": "''",
+        "gc.blocker() or gc.sync_with_all() or gc.blocker() or unknown_writes": "''",
     }),
     "renewal": Safeguard("a block that is stored again is renewed", "store.blocks.leases", {
         "        blockfile.renew(path)\n": "",

@@ -75,9 +75,9 @@ class Sweep:
         if needs_check and not live_set.walked_all_pins():
             self._schedule.pins_missed()
             return "the catalog was damaged, and is rebuilt from its journal: its pins are walked again in a moment"
+        gc, unknown_writes = self._gc, self._spare_writes(gc_result)
         # Check again after the sync, because a member may have gone down during it.
-        gc = self._gc
-        if reason := gc.blocker() or self._spare_writes(gc_result) or gc.sync_with_all() or gc.blocker():
+        if reason := gc.blocker() or gc.sync_with_all() or gc.blocker() or unknown_writes:
             return reason
         if gc_result.candidates and not live_set.walked_all_rows():
             self._schedule.fail(AuditWork.WALK)
