@@ -13,6 +13,7 @@ import gevent
 from devtools.sim.census import Losses
 from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, Cluster, pass_time, until
 from devtools.sim.drives import Drive
+from devtools.sim.gate import Gate
 from devtools.sim.loop import LOOP
 from devtools.sim.machines import MIB, Machine
 from devtools.sim.themes import Layout
@@ -103,6 +104,18 @@ class Faults:
             until(lambda: not machine.services.cluster.live_peers() or LOOP.time > end, f"{machine} is alone")
             gevent.sleep(3)
             self._linger()
+
+    def _miss_pin(self, machine: Machine) -> None:
+        """Cut two other machines off for a day, between the blocks of a store and its pin, and have them collect."""
+        side = self._rng.sample([it for it in self._cluster if it is not machine], 2)
+        with self._taking(machine, f"a pin that misses {side}"), contextlib.ExitStack() as stack:
+            with Gate(machine.services.replicated_catalog, "publish") as publishing:
+                publishing.is_reached_within(10)
+                stack.enter_context(self._cluster.partition(side))
+            gevent.sleep(5)
+            self._wait_a_day(machine)
+            for it in side:
+                it.ask("gc")
 
     def _wrong_clock(self, machine: Machine) -> None:
         if not machine.host.skew_s:

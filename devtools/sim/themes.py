@@ -116,8 +116,10 @@ THEMES = (
           [(3, {"partition": 3, "crash": 2, "pause": 2, "wrong_clock": 1})], 5, 0.15),
     Theme("mirror", {Layout((3,), 2, 1): 1}, _ACTIONS, [(3, _FAULTS)], 12, 1.5, has_mirror=True),
     CATALOG,
+    Theme("absence", {Layout((0, 0, 0, 0), 2, 1): 1}, {"store": 6, "store_weakly": 1}, [(1, {"miss_pin": 1})], 0, 3,
+          ((0, 0),), ("",)),
 )
-_TURNS = (0, 1, 2, 3, 4, 6, 5, 1, 2, 3, 6, 9, 2, 7, 4, 8)
+_TURNS = (0, 1, 2, 3, 4, 6, 5, 1, 2, 3, 6, 9, 2, 7, 10, 8)
 
 
 def theme_of(seed: int) -> Theme:
