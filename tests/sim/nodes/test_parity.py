@@ -27,7 +27,7 @@ def working(cluster):
     return [drive for it in cluster.running for drive in it.drives if drive is it.system or drive.path in it.bays]
 
 
-def await_settled(cluster, files, disks, nodes):
+def await_settled(cluster, files, disks, nodes, may_keep_surplus=False):
     """Wait until the working disks have one copy of each block of a stripe, and `status` is right about them."""
     census = copy.copy(cluster.promises.census)
     census.drives = working(cluster)
@@ -47,6 +47,7 @@ def await_settled(cluster, files, disks, nodes):
             "reported": status.stripes.survival and status.stripes.survival[:2],
             "figures": (status.stripes.stripes, status.stripes.content_bytes, status.stripes.stored_bytes),
         }
+        found["copies"] -= {2, 3} if may_keep_surplus else set()
         if found == wanted:
             return
         pass_time(11 * MINUTE_S)  # beyond `out_after`, and the wait of temporary copies
@@ -61,12 +62,20 @@ def coded(folder, disks, count):
 
 
 def eight_nodes(folder, count):
-    """Also return victims that leave a leader. Without buckets, no surplus copy goes while a member is dead."""
+    """Also return victims that leave a leader."""
     cluster, files = coded(folder, [0] * 8, count)
     cluster.create_bucket("bucket")
     await_settled(cluster, files, 2, 2)
     voters = cluster[0].services.ledger.status().voters
     return cluster, files, sorted(cluster.machines[1:], key=lambda it: it.services.cluster.id in voters)
+
+
+def await_healed(cluster, files, dead, losses):
+    """Repair needs no operator. Surplus copies do: two dead members may have every copy of some pin."""
+    await_settled(cluster, files, losses, losses, may_keep_surplus=True)
+    for machine in dead:
+        cluster[0].ask("forget", machine.name)
+    await_settled(cluster, files, losses, losses)
 
 
 def assert_readable(machine, files):
@@ -121,13 +130,13 @@ def test_eight_nodes_in_use_lose_two_heal_and_lose_two_more(folder):
     cluster, files, victims = eight_nodes(folder, 40)
     with under_load(cluster[0], files, may_fail=[errors.TooFewNodes]):
         kill(cluster, *victims[:2])
-    await_settled(cluster, files, 2, 2)
+    await_healed(cluster, files, victims[:2], 2)
     assert len(files) > 1 and all(cid.multihash in it.system.blocks for cid in files for it in cluster.running)
     victims[2].crash()
     victims[3].crash()
     for machine in cluster.running:
         assert_readable(machine, files)
-    await_settled(cluster, files, 1, 1)  # six blocks on four nodes
+    await_healed(cluster, files, victims[2:4], 1)  # six blocks on four nodes
 
 
 @pytest.mark.slow
@@ -138,7 +147,7 @@ def test_repair_reads_a_stripe_once_when_two_nodes_go_out_one_after_the_other(fo
     kill(cluster, victims[1])
     pass_time(10 * MINUTE_S - 25)  # so that they go out at different times
     gevent.sleep(30)
-    await_settled(cluster, files, 2, 2)
+    await_healed(cluster, files, victims[:2], 2)
     read_blocks = (total(metrics.STRIPE_REPAIR_READ_BYTES) - before) // LEAF_BYTES
     assert 0 < read_blocks <= 5 * 40, "K for each stripe, and a few more where displaced blocks move"
 
