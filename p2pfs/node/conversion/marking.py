@@ -114,7 +114,7 @@ def mark(services: Services, records: Iterable[Record], policy: Redundancy) -> i
 
     def commit(changes: list[tuple[Record, Protection]]) -> bool:
         nonlocal count
-        conflicts = conversions.change(changes)
+        conflicts = conversions.change(changes, is_requested=True)
         count += len(changes) - len(conflicts)
         pending[:] = filter(None, map(conversions.current, conflicts))
         return not pending

@@ -94,12 +94,13 @@ class PendingRecords:
         row = self._raft_node.read(methodcaller("row", record.row.row_key))
         return next((it for it in self.of_rows([row] if row else []) if it.pin.cid == record.pin.cid), None)
 
-    def change(self, changes: Sequence[tuple[Record, Protection]]) -> list[Record]:
+    def change(self, changes: Sequence[tuple[Record, Protection]], is_requested: bool = False) -> list[Record]:
         """Change the protection of records that were just read. Returns those whose rows have changed in between.
 
-        A removal or overwrite wins. Raises Unready, Unreachable, NoSpace.
+        A removal or overwrite wins; see `amend` for `is_requested`. Raises Unready, Unreachable, NoSpace.
         """
-        pin_versions.amend(self._catalog, [new.apply(it.pin) for it, new in changes if it.row is None], self._id)
+        pins = [new.apply(it.pin) for it, new in changes if it.row is None]
+        pin_versions.amend(self._catalog, pins, self._id, is_requested)
         rows = [(it, _transaction(it.row, new)) for it, new in changes if it.row is not None]
         outcomes = self._proposer.commit_all([change for _, change in rows]) if rows else []
         if rows:

@@ -63,18 +63,21 @@ def remove_versions(replicated_catalog: ReplicatedCatalog, pins: Sequence[Pin], 
         ))
 
 
-def amend(replicated_catalog: ReplicatedCatalog, pins: Iterable[Pin], origin: str) -> None:
+def amend(replicated_catalog: ReplicatedCatalog, pins: Iterable[Pin], origin: str, is_requested: bool = False) -> None:
     """Publish changed live pins, which still have the stamps of the records that they replace.
 
-    A stamp advances by only one, so that a removal or store that this node has not seen yet still wins. Later versions
-    of the same name advance too where they would be overtaken.
+    A stamp advances by only one, so that a removal or store that this node has not seen yet still wins. If a user has
+    requested the change, it advances by two, and so wins over background work on the same record. Later versions of the
+    same name advance too where they would be overtaken.
     """
-    records = {pin.key: pin._replace(stamp=pin.stamp + 1, origin=origin) for pin in pins}
+    step = 2 if is_requested else 1
+    records = {pin.key: pin._replace(stamp=pin.stamp + step, origin=origin) for pin in pins}
     for pin in sorted(records.values(), key=lambda it: it.stamp):
-        stamp = pin.stamp - 1
-        while pin.name and (later := replicated_catalog.run(replicated_catalog.catalog.stamped, pin.name, stamp + 1)):
-            stamp += 1
-            records |= {it.key: it._replace(stamp=stamp + 1, origin=origin) for it in later if it.key not in records}
+        stamp, reached = pin.stamp - step, pin.stamp
+        while pin.name and (stamp := stamp + 1) <= reached:
+            for later in replicated_catalog.run(replicated_catalog.catalog.stamped, pin.name, stamp):
+                reached = stamp + step
+                records.setdefault(later.key, later._replace(stamp=reached, origin=origin))
     if records:
         # Newest first, so that the name resolves to the same version throughout.
         replicated_catalog.publish(sorted(records.values(), key=lambda it: -it.stamp), retries=False)

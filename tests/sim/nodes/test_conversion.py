@@ -7,8 +7,9 @@ import pytest
 
 from devtools.sim.cluster import DAY_S, HOUR_S, pass_time, until
 from devtools.sim.delays import DELAYS
-from devtools.sim.gate import Gate
+from devtools.sim.gate import Gate, before
 from p2pfs.node.conversion import convert_record, worker
+from p2pfs.node.meta.pending_records import PendingRecords
 from p2pfs.node.repair.resync import Resync
 from tests.sim.nodes.clusters import audit_all, leaves, promise, read, start, store, survival
 
@@ -96,3 +97,16 @@ def test_conversions_that_interrupt_each_other(folder, seed):
         gevent.sleep(rng.uniform(0.5, 6))
     DELAYS.slow_worker = ""
     check_converted(cluster, cid, content, "4+2")
+
+
+@pytest.mark.parametrize("asked", [0, 1, 2])
+def test_a_request_wins_over_a_conversion_that_ends_at_the_same_time(folder, asked):
+    def ask_again():
+        cluster[asked].ask("convert", "file", replicas=3)
+
+    cluster = start(folder, [0, 0, 0])
+    store(cluster[0], leaves(2))
+    cluster[0].ask("convert", "file", parity="2+1")
+    before(PendingRecords, "change", ask_again)
+    cluster.settle()
+    assert {(pin.replicas, pin.coding) for it in cluster for pin in it.ask("pins")} == {(3, None)}

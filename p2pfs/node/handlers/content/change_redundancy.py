@@ -105,7 +105,7 @@ def raise_replicas(services: Services, session: Session, line: Line) -> None:
                     f"{ref!r} has {Protection.of(low[0]).policy.title}; `p2pfs-cli convert --replicas={replicas}` "
                     "replaces it with replicas"
                 )
-            pin_versions.amend(services.replicated_catalog, records, services.cluster.id)
+            pin_versions.amend(services.replicated_catalog, records, services.cluster.id, is_requested=True)
             raised += len(records)
             scanned += len(page)
     session.reply(wire.dump_json({"pins": raised, "replicas": replicas}))
