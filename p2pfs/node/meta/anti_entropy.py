@@ -70,7 +70,7 @@ class AntiEntropy(Worker):
         """When the last sync began that brought all records of each member."""
         self._scheduled: set[str] = set()
         self._wake = green.Event()
-        self._catching_up: dict[str, green.Greenlet] = {}
+        self._catching_up: set[str] = set()
         self._catch_up_batcher: Batcher[None, None] = Batcher(self._group, "catch-up", self._catch_up, 2**31)
         replicated_catalog.on_rebuilt = self._on_rebuilt
         self._add_loop("sync", self._sync_round)
@@ -116,12 +116,17 @@ class AntiEntropy(Worker):
 
     def _catch_up(self, requests: list[None]) -> list[None]:
         """Sync once with each member, on behalf of all callers that arrived before the sync began."""
-        busy = self._catching_up = {id: it for id, it in self._catching_up.items() if not it.dead}
+        def sync(peer: PeerClient) -> None:
+            try:
+                self._try_sync(peer)
+            finally:
+                self._catching_up.remove(peer.member.id)
+
         tasks = {
-            peer.member.id: self._group.spawn(f"catch-up-{peer.member.name}", self._try_sync, peer)
-            for peer in self._cluster.live_peers() if peer.member.id not in busy
+            peer.member.id: self._group.spawn(f"catch-up-{peer.member.name}", sync, peer)
+            for peer in self._cluster.live_peers() if peer.member.id not in self._catching_up
         }
-        busy.update(tasks)
+        self._catching_up.update(tasks)
         green.wait(list(tasks.values()), CATCH_UP_S)
         return requests
 

@@ -91,6 +91,7 @@ class LeaderLocator:
         for id in set(map(member_of, raft.voters)) - queries.keys():
             queries[id] = _Query(group.spawn("locate-query", self._checks.query_all, [id], {}), raft.leader)
         green.wait([it.task for it in queries.values()], LOCATE_S)
+        self._queries = {id: it for id, it in queries.items() if not it.task.dead}
         return {id: it.task.value[id] for id, it in queries.items() if it.task.value and it.leader == raft.leader}
 
 
