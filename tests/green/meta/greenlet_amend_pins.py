@@ -16,11 +16,11 @@ from p2pfs.store.meta.catalog import Catalog
 VERSIONS = [Pin(CID(RAW, multihash(SHA2_256, bytes([n]))), "name", 1, None, 3, 1, n, 100 + n, "a") for n in range(3)]
 
 
-def lower(catalog: Catalog, pin: Pin) -> None:
+def lower(catalog: Catalog, pin: Pin, is_requested: bool = False) -> None:
     replicated = SimpleNamespace(
         catalog=catalog, run=lambda call, *args: call(*args), publish=lambda pins, retries: catalog.merge(pins)
     )
-    amend(cast(Any, replicated), [pin._replace(replicas=pin.replicas - 1)], "b")
+    amend(cast(Any, replicated), [pin._replace(replicas=pin.replicas - 1)], "b", is_requested)
 
 
 def test_an_old_version_does_not_overtake_the_later_ones(tmp_path: Path) -> None:
@@ -38,3 +38,10 @@ def test_a_removal_that_was_not_seen_wins(tmp_path: Path) -> None:
         catalog.merge([VERSIONS[0]._replace(removed=True, stamp=200)])
         lower(catalog, VERSIONS[0])
         assert catalog.find_name("name") is None
+
+
+def test_a_request_also_moves_a_version_that_is_two_stamps_later(tmp_path: Path) -> None:
+    with contextlib.closing(Catalog(tmp_path / "catalog.sqlite")) as catalog:
+        catalog.merge(VERSIONS[::2])
+        lower(catalog, VERSIONS[0], is_requested=True)
+        assert [(it.created, it.stamp) for it in catalog.named("name")] == [(2, 104), (0, 102)]

@@ -16,7 +16,7 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.node.repair.mark_cache import MarkCache
 from tests.sim.nodes.buckets import by_role, put, with_bucket, without_rows
 from tests.sim.nodes.catalogs import hide_oldest_of_three_pins
-from tests.sim.nodes.clusters import LEAF_BYTES, leaf_on, leaves, promise, start, store, survival
+from tests.sim.nodes.clusters import LEAF_BYTES, block_of, leaf_on, leaves, promise, start, store, survival
 
 
 def copies(cluster):
@@ -221,3 +221,15 @@ def test_a_renamed_pin_keeps_its_replica_on_a_member_that_gets_only_the_tombston
     client._calls.request(client._deadline(), "REPIN", body=json.dumps({"name": "two", "to": "new"}).encode())
     gevent.sleep(40)
     assert c.services.audit.surplus.blocks == 1
+
+
+def test_a_surplus_block_of_a_stripe_goes_again_if_it_comes_back(folder):
+    cluster, content = start(folder, [0, 0, 0], cluster__parity="2+1"), leaves(2)
+    store(cluster[0], content)
+    block = block_of(leaf := content[:LEAF_BYTES])
+    other = next(it for it in cluster if block not in it.system.blocks)
+    for _ in range(2):
+        cluster.settle()
+        other.call(lambda: other.services.local.put(block, memoryview(leaf)))
+        pass_time(HOUR_S + MINUTE_S)
+        until(lambda: block not in other.system.blocks, "it is removed", 20 * MINUTE_S)
