@@ -41,12 +41,15 @@ def lacks_isal(services: Services) -> bool:
 
 
 def new_stripe_survival(services: Services, policy: Redundancy) -> Survival | None:
-    """Return what a stripe written now would survive, or None if the content would get replicas instead."""
+    """Return what content with stripes would survive if written now, or None if it would get replicas instead."""
     topology = services.stripes.exchange.topology()
     survival = writable_survival(topology, policy)
     possible = policy.parity if services.cluster.dead_members() else policy_survival(topology, policy).nodes
     nodes = min(possible, services.config.cluster.write_quorum - 1)
-    return survival if survival.disks == policy.parity and survival.nodes >= nodes else None
+    if survival.disks != policy.parity or survival.nodes < nodes:
+        return None
+    branch_copies = services.disk_reports.replicas(wanted=policy.replicas) or policy.replicas
+    return survival._replace(disks=branch_copies - 1)
 
 
 def parity_notes(services: Services, older: Sequence[str], without_isal: Sequence[str]) -> Iterator[ParityNote]:
@@ -73,7 +76,12 @@ def parity_notes(services: Services, older: Sequence[str], without_isal: Sequenc
 
 def _layout_note(services: Services, policy: Redundancy) -> ParityNote | None:
     fallback = "new content gets replicas, and is converted later"
-    if new_stripe_survival(services, policy) is not None:
+    if (survival := new_stripe_survival(services, policy)) is not None:
+        if survival.disks < policy.parity:
+            return ParityNote(
+                f"a node lacks the disks for its share of the blocks outside stripes, so content survives fewer lost "
+                f"disks than parity {policy} does", "add a node, or a disk to the node that has fewest", False,
+            )
         return _spare_note(services.stripes.exchange.topology().for_new_blocks(), policy)
     if reason := too_few_disks(services, policy):
         what, _, do = reason.partition("; ")
