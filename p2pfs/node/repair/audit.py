@@ -246,7 +246,7 @@ class Audit(Worker):
             return horizon.waits_for
         if horizon.unsynced and self.diff.waiting.blocks:
             names = ", ".join(horizon.unsynced)
-            return f"the pins of {names}, which may need blocks of this node; bring a dead member back, or forget it"
+            return f"the pins of {names}, which may need blocks here; forget a dead member only if it is gone for good"
         if self.live_set.has_gaps and self.diff.waiting.blocks:
             return "roots that cannot be read, and may need blocks of this node; see `p2pfs-cli status`"
         return ""
