@@ -22,7 +22,7 @@ def since_boot_ns() -> int:
 
 
 def since_boot_s() -> float:
-    """Like `since_boot_ns`. Leases use it, because `time.monotonic` stands still while the machine is suspended."""
+    """Like `since_boot_ns`. Unlike `time.monotonic`, it keeps advancing while the machine is suspended."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 

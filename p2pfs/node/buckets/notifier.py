@@ -23,8 +23,9 @@ from p2pfs.node.buckets.delivery_schedule import LINGER_S, DeliverySchedule
 from p2pfs.node.buckets.webhook_sender import Pending, WebhookSender
 from p2pfs.node.meta.ledger_bulk import all_rows
 from p2pfs.node.meta.proposer import Outcome, Proposer, check_outcome
-from p2pfs.node.meta.raft_node import RaftNode, now_s
+from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.worker import Worker
+from p2pfs.store.age_clock import since_boot_s
 from p2pfs.store.meta import event_outbox
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
@@ -92,7 +93,7 @@ class Notifier(Worker):
 
     def _may_send(self, target: str, sender: WebhookSender) -> bool:
         """Not after a reload, nor without a lease: a replaced leader would send old events after the new leader's."""
-        return self._senders.get(target) is sender and self._raft_node.raft.read_index(now_s()) is not None
+        return self._senders.get(target) is sender and self._raft_node.raft.read_index(since_boot_s()) is not None
 
     def _work(self, target: str) -> None:
         wake = self._workers[target]
@@ -117,7 +118,7 @@ class Notifier(Worker):
             self._delete_delivered(target)
             if not self._raft_node.has_applied(self._proposer.read_index()):
                 return LINGER_S
-            if (scan := schedule.next_scan(now_s())) is None:
+            if (scan := schedule.next_scan(since_boot_s())) is None:
                 return LINGER_S
             if schedule.failures and self._raft_node.read(lambda it: event_outbox.is_fragmented(it, target)):
                 del self._schedules[target]  # its positions become wrong
@@ -125,7 +126,7 @@ class Notifier(Worker):
                 return LINGER_S
             page = list(map(Pending, self._page(target, scan.last)))
             sent = sender.send(page, scan.held, lambda: self._may_send(target, sender))
-            pause_s = schedule.record(page, len(page) < PAGE, sent, now_s())
+            pause_s = schedule.record(page, len(page) < PAGE, sent, since_boot_s())
             self._delivered[target] = [it.row for it in sent.delivered]
             counter = metrics.EVENTS_DISCARDED if sender.is_discarding else metrics.EVENTS_DELIVERED
             counter.labels(target).inc(len(sent.delivered))

@@ -22,9 +22,10 @@ from p2pfs.node.meta.leader_locator import LeaderLocator
 from p2pfs.node.meta.ledger_checks import QUERY_TIMEOUT_S, LedgerChecks, query_raft
 from p2pfs.node.meta.proposer import CATCH_UP_TIMEOUT_S, LEADER_TIMEOUT_S, Proposer, check_outcome, loss_message
 from p2pfs.node.meta.raft_membership import RaftCluster
-from p2pfs.node.meta.raft_node import RaftNode, now_s
+from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.meta.raft_transport import member_of
 from p2pfs.node.worker import Worker
+from p2pfs.store.age_clock import since_boot_s
 
 PENDING_POLL_S = 0.3
 TRANSFER_S = 8.0
@@ -143,7 +144,7 @@ class ReplicatedLedger(Worker):
         is_pending = self._reporter.is_pending or (bool(self.gap_reason) and not request.get("knows_gaps"))
         return response | {
             "voter": raft_node.id, "leader": raft.leader, "is_pending": is_pending, "can_relay": raft_node.can_relay,
-            "level": None if raft.read_index(now_s()) is None else raft.applied,
+            "level": None if raft.read_index(since_boot_s()) is None else raft.applied,
         }
 
     def _pending_members(self) -> list[str]:
@@ -218,12 +219,12 @@ class ReplicatedLedger(Worker):
         self.proposer.read_index()  # raises unless this node leads
         if member == self._cluster.id:
             return member
-        voters = raft.responsive_voters(now_s())
+        voters = raft.responsive_voters(since_boot_s())
         target = next((voter for voter in voters if member in ("", member_of(voter))), None)
         if target is None:
             names = self._cluster.names(map(member_of, voters)) or "none"
             raise errors.Refused(f"only another reachable voter can become the leader; these are: {names}")
-        raft_node.enqueue(raft.transfer(now_s(), target))
+        raft_node.enqueue(raft.transfer(since_boot_s(), target))
         end = time.monotonic() + TRANSFER_S
         while raft.leader != target:
             if time.monotonic() > end:

@@ -13,8 +13,9 @@ from p2pfs import errors, green
 from p2pfs.core.protocol import wire
 from p2pfs.core.raft.messages import applied_from_wire
 from p2pfs.node.members.peer_client import PeerClient
-from p2pfs.node.meta.raft_node import RaftNode, now_s
+from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.meta.raft_transport import member_of
+from p2pfs.store.age_clock import since_boot_s
 from p2pfs.store.meta.ledger_reader import LedgerReader
 from p2pfs.store.meta.ledger_recovery import SMALL_BYTES
 from p2pfs.store.meta.raft_storage import require_mounted
@@ -142,14 +143,14 @@ class LedgerChecks:
     def _detect_rival_leaders(self) -> None:
         """Detect a second leader: after a restore, two disjoint groups of voters may never exchange a Raft message."""
         raft_node, raft = self._raft_node, self._raft_node.raft
-        if raft.read_index(now_s()) is None:
+        if raft.read_index(since_boot_s()) is None:
             return
         members = [peer.member.id for peer in raft_node.cluster.live_peers()]
         responses = self.query_all(random.sample(members, min(len(members), WITNESSES)), {})
         leaders = {member_of(str(response.get("leader"))) for response in responses.values()}
         for response in self.query_all(leaders, {}).values():
             if response.get("level") is not None:
-                raft_node.enqueue(raft.compare_history(now_s(), applied_from_wire(response["level"])))
+                raft_node.enqueue(raft.compare_history(since_boot_s(), applied_from_wire(response["level"])))
 
     def query_all(
         self, members: Iterable[str], request: Fields, timeout_s: float = QUERY_TIMEOUT_S

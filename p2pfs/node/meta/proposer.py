@@ -20,8 +20,9 @@ from p2pfs.core.raft.messages import AppendEntries, from_wire, to_wire
 from p2pfs.core.raft.state_machine import AppliedState, LogEntry, NotLeader
 from p2pfs.net.client_connection import Connection
 from p2pfs.node.members.peer_client import PeerClient
-from p2pfs.node.meta.raft_node import LedgerUpdate, RaftNode, now_s
+from p2pfs.node.meta.raft_node import LedgerUpdate, RaftNode
 from p2pfs.node.meta.raft_transport import Abandoned, call_while
+from p2pfs.store.age_clock import since_boot_s
 from p2pfs.store.meta.event_outbox import MAX_BACKLOG
 from p2pfs.store.meta.raft_storage import encode_command
 
@@ -240,7 +241,7 @@ class Proposer:
 
     def read_index(self) -> int:
         """Return the read index. Raises Unready unless this node leads and has heard from a majority recently."""
-        seq = self._raft_node.raft.read_index(now_s())
+        seq = self._raft_node.raft.read_index(since_boot_s())
         if seq is None:
             raise errors.Unready("this node is not the leader, or has not heard from a majority lately")
         return seq
@@ -275,7 +276,7 @@ class Proposer:
     def _propose(self, body: bytes) -> int:
         raft = self._raft_node.raft
         try:
-            step = raft.propose(now_s(), [body])
+            step = raft.propose(since_boot_s(), [body])
         except NotLeader:
             raise errors.Unready("the leader changed") from None
         assert step.write is not None, "the proposal needs a log write"

@@ -19,8 +19,9 @@ from p2pfs.core.raft.messages import AppendEntries, applied_from_wire, from_wire
 from p2pfs.core.raft.state_machine import AppliedState, SnapshotChunk
 from p2pfs.core.raft.voter_selection import VoterCandidate, next_voters
 from p2pfs.node.members.peer_client import PeerClient
-from p2pfs.node.meta.raft_node import LedgerUpdate, RaftNode, now_s
+from p2pfs.node.meta.raft_node import LedgerUpdate, RaftNode
 from p2pfs.node.meta.raft_transport import call_while, member_of
+from p2pfs.store.age_clock import since_boot_s
 from p2pfs.store.meta.ledger_recovery import UNKNOWN_VOTER
 
 log = logging.getLogger(__name__)
@@ -79,7 +80,7 @@ class RaftCluster:
         raft_node, raft = self._raft_node, self._raft_node.raft
         if raft.voters and not raft.needs_catch_up and not raft_node.catch_up_from:
             return 1.0
-        pause_s = SEARCH_S if raft.voters or self._bootstrap.has_promised(now_s()) else POLL_S
+        pause_s = SEARCH_S if raft.voters or self._bootstrap.has_promised(since_boot_s()) else POLL_S
         peer = self._pick_source()
         if peer is None:
             return pause_s
@@ -148,8 +149,8 @@ class RaftCluster:
             raise errors.ProtocolError("LEARN requires a start index and the sender's Raft id")
         self._note_raft_id(raft_id)
         applied = applied_from_wire(request["level"]) if "level" in request else AppliedState()
-        raft_node.enqueue(raft_node.raft.observe_applied(now_s(), applied.position))
-        raft_node.enqueue(raft_node.raft.compare_history(now_s(), applied, is_leader=False))
+        raft_node.enqueue(raft_node.raft.observe_applied(since_boot_s(), applied.position))
+        raft_node.enqueue(raft_node.raft.compare_history(since_boot_s(), applied, is_leader=False))
         is_older = type(term) is int and epoch_of(term) < epoch_of(
             raft_node.applied.term
         )  # respond at once to an older epoch
@@ -177,7 +178,7 @@ class RaftCluster:
         if raft_node.raft.is_leader:
             voters = next_voters(raft_node.raft.voters, self._candidates(), self._out_after_s)
             if voters != raft_node.raft.voters:
-                raft_node.enqueue(raft_node.raft.change_voters(now_s(), voters))
+                raft_node.enqueue(raft_node.raft.change_voters(since_boot_s(), voters))
         is_settled = len(raft_node.raft.voters) > 2 and raft_node.raft.leader and not raft_node.raft.lost
         self._raft_ids_changed.wait(POLL_S if is_settled else 1.0)
         return 0.0
@@ -316,7 +317,7 @@ class RaftCluster:
             if self._raft_node.raft.voters:
                 return
             cluster = self._raft_node.cluster
-            if not self._bootstrap.begin(now_s(), (it.id for it in cluster.members())):
+            if not self._bootstrap.begin(since_boot_s(), (it.id for it in cluster.members())):
                 raise errors.Unready("another node is creating the ledger; try again in a moment")
             try:
                 while pending := self._bootstrap.pending:
@@ -362,7 +363,7 @@ class RaftCluster:
     def handle_found(self, founder: str) -> bytes:
         """Return the response to FOUND, by which `founder` announces that it wants to bootstrap the ledger."""
         members = [it.id for it in self._raft_node.cluster.members()]
-        reply = self._bootstrap.handle_request(now_s(), founder, self._raft_node.raft.voters, members)
+        reply = self._bootstrap.handle_request(since_boot_s(), founder, self._raft_node.raft.voters, members)
         self._wake.set()
         return wire.dump_json(reply._asdict())
 

@@ -37,6 +37,7 @@ from p2pfs.core.raft.state_machine import (
 )
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.meta.raft_transport import SEND_S, RaftTransport, member_of
+from p2pfs.store.age_clock import since_boot_s
 from p2pfs.store.meta import ledger_recovery
 from p2pfs.store.meta.ledger_reader import LedgerReader, WriteResult
 from p2pfs.store.meta.raft_storage import RaftStorage, encode_command
@@ -57,11 +58,6 @@ FULL_DISK_MS = 10**6
 """The write latency that a node with a full disk reports, so that another node becomes the leader."""
 HAND_OVER_S = 1.0
 """How long a stop waits for another voter to take over."""
-
-
-def now_s() -> float:
-    """Return a monotonic time that keeps advancing while the machine is suspended."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 class LedgerUpdate(NamedTuple):
@@ -137,12 +133,12 @@ class RaftNode:
         self._digests = [(saved.applied.seq, digest)]
         self._last_change_ms = 0
         raft = self.raft = Raft(
-            self.id, saved, self._timing, random.Random(), now_s(), self._incident_command, self._gap_command
+            self.id, saved, self._timing, random.Random(), since_boot_s(), self._incident_command, self._gap_command
         )
         self._is_same_history = False
 
         def deliver(sender: str, message: Message) -> None:
-            self.enqueue(raft.receive(now_s(), sender, message))
+            self.enqueue(raft.receive(since_boot_s(), sender, message))
 
         self._transport = RaftTransport(self.id, self.cluster, self.group, deliver)
 
@@ -172,23 +168,23 @@ class RaftNode:
 
     def _delay_campaign(self) -> None:
         if len(self.cluster.members()) > 1:
-            self.raft.delay_campaign(now_s())
+            self.raft.delay_campaign(since_boot_s())
 
     def prepare_stop(self) -> None:
         """Hand over leadership, and end the long polls. Call it before the node stops listening.
 
         Otherwise its heartbeats would keep it the leader throughout the drain, while nobody can send it a request.
         """
-        self.enqueue(self.raft.prepare_stop(now_s()))
+        self.enqueue(self.raft.prepare_stop(since_boot_s()))
         end = time.monotonic() + HAND_OVER_S
-        while self.raft.is_handing_over(now_s()) and time.monotonic() < end:
+        while self.raft.is_handing_over(since_boot_s()) and time.monotonic() < end:
             green.sleep(0.01)
         self._is_stopping = True  # only now, so that the responses name the new leader
         self._wake_waiters()
 
     def stop(self) -> None:
         """Give up leadership, and close the file."""
-        self.enqueue(self.raft.step_down(now_s()))
+        self.enqueue(self.raft.step_down(since_boot_s()))
         end = time.monotonic() + SEND_S
         while (self._pending or not self._transport.is_idle) and time.monotonic() < end:
             green.sleep(0.01)
@@ -302,13 +298,13 @@ class RaftNode:
 
         There is no loop: if that leader relays them too, it follows one of a later term.
         """
-        return not self.detours and self.raft.hears_leader(now_s())
+        return not self.detours and self.raft.hears_leader(since_boot_s())
 
     # --- steps ---------------------------------------------------------------------------------------
 
     def _tick(self) -> float:
         self.raft.flush_ms = FULL_DISK_MS if self.is_disk_full else min(self._flushes_ms)
-        self.enqueue(self.raft.tick(now_s()))
+        self.enqueue(self.raft.tick(since_boot_s()))
         return TICK_S
 
     def enqueue(self, step: RaftStep) -> None:
@@ -358,7 +354,7 @@ class RaftNode:
         bootstrap = time.monotonic()
         self._retry_write(self.ledger.write, write)
         self._flushes_ms.append(math.ceil(1000 * (time.monotonic() - bootstrap)))
-        self.enqueue(self.raft.synced(now_s(), write))
+        self.enqueue(self.raft.synced(since_boot_s(), write))
 
     def _send(self, step: RaftStep) -> None:
         for receiver, message in step.messages:
@@ -367,7 +363,7 @@ class RaftNode:
     def _install_chunk(self, update: LedgerUpdate, done: green.Event) -> None:
         assert update.chunk is not None
         try:
-            step = self.raft.install_chunk(now_s(), update.chunk, update.leader_term)
+            step = self.raft.install_chunk(since_boot_s(), update.chunk, update.leader_term)
             if step.installs_chunk:
                 assert step.write is not None and step.applied is not None, "the state machine returns both"
                 is_first = not update.chunk.after
@@ -510,7 +506,7 @@ class RaftNode:
     def learn(self, update: LedgerUpdate) -> None:
         """Apply the result of another node's `update_after`."""
         if update.append is not None:
-            self.enqueue(self.raft.learn(now_s(), update.append))
+            self.enqueue(self.raft.learn(since_boot_s(), update.append))
         if update.chunk is not None:
             done = green.Event()
             self._chunks.append((update, done))

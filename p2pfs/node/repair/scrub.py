@@ -24,6 +24,7 @@ from p2pfs.core.repair.rate_limit import RateLimit
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.worker import Worker
+from p2pfs.store.age_clock import since_boot_s
 from p2pfs.store.blocks import scrub_state
 from p2pfs.store.layout import SHARD_FOLDERS
 
@@ -105,13 +106,13 @@ class Scrub(Worker):
         state = scrub_state.load(data_dir)
         if state.problem:
             log.warning("%s; blocks count as not verified since the data directory was made", state.problem)
-        verified_at = scrub_schedule.from_unix(state.verified_at, state.saved_at, time.time(), _now())
+        verified_at = scrub_schedule.from_unix(state.verified_at, state.saved_at, time.time(), since_boot_s())
         self._schedule = scrub_schedule.ScrubSchedule(verified_at, config().storage.scrub_period)
         self._buffers = BufferPool("scrub", wire.MAX_BLOCK)
         self._wake = green.Event()
         self._rate_limit = RateLimit(scrub_schedule.MIN_RATE, wire.MAX_BLOCK)
         self._run: ScrubRun | None = None
-        self._saved_at = _now()
+        self._saved_at = since_boot_s()
         self._is_unsaved = False
         self._save_failed = False
         self._blocks = self._bytes = self._bad_blocks = 0
@@ -148,7 +149,7 @@ class Scrub(Worker):
 
     def oldest_s(self) -> float | None:
         """Return the age of the oldest verification, or None if it is unknown."""
-        return self._schedule.oldest_s(_now())
+        return self._schedule.oldest_s(since_boot_s())
 
     # --- the worker ----------------------------------------------------------------------------------
 
@@ -158,7 +159,7 @@ class Scrub(Worker):
         if self._run is not None:
             self._do_run(self._run)
             return 0.0
-        now = _now()
+        now = since_boot_s()
         upcoming = self._schedule.upcoming(now, BATCH_S)
         if (due := upcoming[0].at) > now:
             self._wake.wait(min(due - now, MAX_SLEEP_S))
@@ -166,12 +167,12 @@ class Scrub(Worker):
         usage = self._local.usage()
         rate = self._schedule.rate(scrub_schedule.cost(usage.blocks, usage.bytes), now - due, config.repair.rate)
         shards = self._skip_empty([it.shard for it in upcoming])
-        end = _now() + BATCH_S
-        while shards and self._run is None and _now() < end:
+        end = since_boot_s() + BATCH_S
+        while shards and self._run is None and since_boot_s() < end:
             self._verify(shards.popleft(), rate, None)
         self._save_if_due()
         if not shards:
-            self._wake.wait(max(0.0, upcoming[-1].at - _now()))
+            self._wake.wait(max(0.0, upcoming[-1].at - since_boot_s()))
         return 0.0
 
     def _do_run(self, run: ScrubRun) -> None:
@@ -199,7 +200,7 @@ class Scrub(Worker):
 
     def _skip_empty(self, shards: Sequence[int]) -> collections.deque[int]:
         """Record the shards without blocks as verified, and return the others."""
-        started = _now()
+        started = since_boot_s()
         try:
             occupied = self._local.run(self._local.store.occupied_shards, True)
         except errors.P2pfsError:  # each shard reports it
@@ -213,7 +214,7 @@ class Scrub(Worker):
 
     def _verify(self, shard: int, rate: int, run: ScrubRun | None) -> None:
         """Read a shard's blocks. It counts as verified if the only errors were blocks that got quarantined."""
-        started, failure = _now(), None
+        started, failure = since_boot_s(), None
         self._rate_limit.set_rate(rate)
         self._schedule.begin(shard, started)
         try:
@@ -226,7 +227,7 @@ class Scrub(Worker):
                     length = self._read(block, view, run)
                 except errors.P2pfsError as error:
                     length, failure = 0, error
-                self._wake.wait(self._rate_limit.reserve(_now(), scrub_schedule.cost(1, length)))
+                self._wake.wait(self._rate_limit.reserve(since_boot_s(), scrub_schedule.cost(1, length)))
                 if self._run is not run:
                     return
         if failure is None:
@@ -282,13 +283,13 @@ class Scrub(Worker):
     # --- saved progress ------------------------------------------------------------------------------
 
     def _save_if_due(self) -> None:
-        if _now() - self._saved_at >= SAVE_INTERVAL_S:
+        if since_boot_s() - self._saved_at >= SAVE_INTERVAL_S:
             self._save()
 
     def _save(self) -> None:
         if not self._is_unsaved:
             return
-        wall, now = time.time(), _now()
+        wall, now = time.time(), since_boot_s()
         verified_at = scrub_schedule.to_unix(self._schedule.start_times, wall, now)
         self._saved_at, self._is_unsaved = now, False
         try:
@@ -300,8 +301,3 @@ class Scrub(Worker):
             if not self._save_failed:
                 log.warning("cannot save the scrub progress for now: %s", error)
             self._save_failed = True
-
-
-def _now() -> float:
-    # This clock cannot be set, and keeps advancing while the machine is suspended.
-    return time.clock_gettime(time.CLOCK_BOOTTIME)

@@ -108,7 +108,7 @@ class Receiver:
         """The sizes in each key's events."""
         leader.ledger.take()
         monkeypatch.setattr(WebhookClient, "post", lambda client, body: self._post(body))
-        monkeypatch.setattr(notifier, "now_s", lambda: self.now_s)
+        monkeypatch.setattr(notifier, "since_boot_s", lambda: self.now_s)
         monkeypatch.setattr(notifier, "PAGE", 4)
 
     def _post(self, body: bytes) -> None:
