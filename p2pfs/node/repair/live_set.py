@@ -73,7 +73,9 @@ class LiveSet:
         self._replicated_catalog = gc_roots.replicated_catalog
         self._buffers = buffers
         self._folder = folder
-        self._walks, self._verified_walks = 0, -1
+        self._walks = 0
+        self._verified: dict[Callable[[], None], int] = {}
+        """For each check of the metadata, the last walk after which it has passed."""
         self._verifying = green.Semaphore()
         self._walk_basis = gc_roots.basis
         """The basis at the start of the latest walk."""
@@ -254,13 +256,13 @@ class LiveSet:
 
     def walked_all_pins(self) -> bool:
         """Return whether the walk visited every pin. A damaged catalog hides some, and is rebuilt by this check."""
-        self._replicated_catalog.check()
+        self._once_per_walk(self._replicated_catalog.check)
         return self._walk_basis.catalog == self._gc_roots.basis.catalog
 
     def walked_all_rows(self) -> bool:
         """Return whether the walk visited every ledger row. A damaged or replaced ledger hides some."""
         try:
-            self._gc_roots.check_complete()
+            self._once_per_walk(self._gc_roots.check_complete)
         except errors.Unready:
             return False
         return self._walk_basis == self._gc_roots.basis
@@ -270,11 +272,14 @@ class LiveSet:
 
         The first call after a walk reads the catalog and the ledger. Damage starts a rebuild, which changes `version`.
         """
+        self._once_per_walk(self._replicated_catalog.check)
+        self._once_per_walk(self._gc_roots.check_complete)
+
+    def _once_per_walk(self, check: Callable[[], None]) -> None:
         with self._verifying:
-            if self._verified_walks != (walks := self._walks):
-                self._replicated_catalog.check()
-                self._gc_roots.check_complete()
-                self._verified_walks = walks
+            if self._verified.get(check) != (walks := self._walks):
+                check()
+                self._verified[check] = walks
 
     def _mark_live(self, marker: Marker, mark_cache: MarkCache, count: Callable[[int], None]) -> None:
         for page in self._gc_roots.pinned(PAGE):

@@ -233,3 +233,14 @@ def test_a_surplus_block_of_a_stripe_goes_again_if_it_comes_back(folder):
         other.call(lambda: other.services.local.put(block, memoryview(leaf)))
         pass_time(HOUR_S + MINUTE_S)
         until(lambda: block not in other.system.blocks, "it is removed", 20 * MINUTE_S)
+
+
+def test_the_metadata_is_verified_once_for_garbage_and_surplus(folder):
+    (a,) = start(folder, [0])
+    live_set, checks = a.services.audit.live_set, []
+    live_set._gc_roots.check_complete = lambda: checks.append("ledger")
+    for walks in (1, 2):
+        a.ask("gc")
+        assert a.call(live_set.walked_all_rows)
+        a.call(live_set.verify)
+        assert len(checks) == walks
