@@ -104,16 +104,22 @@ class Horizon(Worker):
         """Return whether this node is running a store that had begun by this time on the monotonic clock."""
         return time.monotonic() - self._replicator.oldest_store_s() < at
 
-    def advance(self) -> bool:
-        """Move the horizon up to the oldest write that runs on any member. Returns whether that was possible."""
-        self._await_current_basis()
+    def advance(self, patience_s: float = math.inf) -> bool:
+        """Move the horizon up to the oldest write that runs on any member. Returns whether that was possible.
+
+        `patience_s` limits the wait for the audit, whose walk may take hours or keep failing.
+        """
+        deadline = time.monotonic() + patience_s
+        if not self._await_current_basis(deadline):
+            return False
         now_ns, now = age_clock.since_boot_ns(), time.monotonic()
         placement, version, is_draining = self._cluster.placement, self._live_set.version, self._cluster.is_draining
         writes = self._ask_until_drain_is_known() if is_draining else ask_writes(self._cluster, QUERY_TIMEOUT_S)
         age_s, unsynced = self._oldest_write_s(writes), self._anti_entropy.pull_all()
         try:
             self._gc_roots.catch_up()
-            self._await_audit()
+            if not self._await_audit(deadline):
+                return False
             if is_draining:  # it may end without any removal, which would do this
                 self._live_set.verify()
         except errors.P2pfsError as error:
@@ -170,15 +176,19 @@ class Horizon(Worker):
         ids = (peer.member.id for peer in self._cluster.live_peers())
         return [id for id in ids if (it := writes.get(id)) is None or it.places_caller]
 
-    def _await_current_basis(self) -> None:
-        """Wait until the live set is from a walk of the present catalog and ledger."""
-        if self._live_set.is_outdated:
-            self._await_audit()  # a walk may be due anyway
+    def _await_current_basis(self, deadline: float) -> bool:
+        """Wait until the live set is from a walk of the present catalog and ledger. Returns False at the deadline."""
         while self._live_set.is_outdated:
-            self._backlog.walk_again()
-            self._await_audit()
+            if not self._await_audit(deadline):  # a walk may be due anyway
+                return False
+            if self._live_set.is_outdated:
+                self._backlog.walk_again()
+        return True
 
-    def _await_audit(self) -> None:
+    def _await_audit(self, deadline: float) -> bool:
         now = time.monotonic()
         while not self._backlog.schedule.covers_pins_up_to(now):
+            if time.monotonic() >= deadline:
+                return False
             green.sleep(POLL_S)
+        return True

@@ -244,3 +244,12 @@ def test_the_metadata_is_verified_once_for_garbage_and_surplus(folder):
         assert a.call(live_set.walked_all_rows)
         a.call(live_set.verify)
         assert len(checks) == walks
+
+
+def test_the_horizon_gives_up_on_an_audit_that_is_stuck(folder):
+    (a,) = start(folder, [0])
+    audit = a.services.audit
+    with Gate(audit.passes, "run"):
+        store(a, b"new")
+        assert not a.call(lambda: audit.horizon.advance(5))
+    assert a.call(lambda: audit.horizon.advance(60))

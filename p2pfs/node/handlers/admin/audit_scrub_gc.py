@@ -11,6 +11,7 @@ from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.progress import Work, report_progress
 
+HORIZON_WAIT_S = 60.0
 SCRUB_POLL_S = 1.0
 
 
@@ -27,7 +28,7 @@ def audit(services: Services, session: Session, line: Line) -> None:
             waiter.wait_for_pass(request)
             waiter.wait_for_repair()
             if audit.surplus.blocks:
-                audit.horizon.advance()
+                audit.horizon.advance(HORIZON_WAIT_S)
             # Run a second pass: a block fetched here may now be dropped elsewhere, and vice versa.
             second_pass = audit.run(is_walk=False)
             waiter.wait_for_pass(second_pass)
