@@ -88,7 +88,7 @@ _THREE = {Layout((0, 0, 0), 2, 1): 1, Layout((0, 0, 0), 2, 1, size_bytes=_SMALL)
 _ANY = _ONE_MACHINE | {Layout((2, 2), 2, 1): 2, Layout((2, 0, 1), 2, 1, size_bytes=_SMALL): 1,
                        Layout((2, 2, 2), 4, 2): 1, Layout((0, 0, 0, 0), 2, 1): 1} | dict.fromkeys(_THREE, 2)
 _ACTIONS = {"store": 10, "remove": 4, "restore": 1, "put": 6, "put_in_parts": 2, "copy": 1, "delete": 3, "convert": 4,
-            "read": 3, "collect": 1, "race": 6, "recode": 1, "overtake": 1}
+            "read": 3, "collect": 1, "race": 6, "recode": 1, "overtake": 1, "rename": 2, "snapshot": 2}
 _FAULTS = {"wait": 2, "crash": 3, "restart": 1, "pause": 2, "partition": 3, "isolate": 1, "fill_disk": 3,
            "pull_disk": 3, "hang_disk": 1, "wrong_clock": 1, "hurry": 1, "suspend": 1}
 _CHANGES = {"add_disk": 2, "join": 3, "drain": 2, "lose_machine": 1, "drain_disk": 2, "lose_disk": 2}
@@ -103,11 +103,12 @@ THEMES = (
     Theme("stripes", {Layout((0, 0, 0), 2, 1, True): 1, Layout((3,), 2, 1, True): 1},
           {"recode": 2, "overtake": 3, "collect": 1}, [(4, {"hurry": 1})], 0, 0.5, ((0, 0),), ("", "audit")),
     Theme("garbage", _ONE_MACHINE | dict.fromkeys(_THREE, 3),
-          {"store": 6, "collect": 4, "remove": 4, "put": 2, "delete": 2, "restore": 1, "store_weakly": 2},
+          {"store": 6, "collect": 4, "remove": 4, "put": 2, "delete": 2, "restore": 1, "store_weakly": 2, "rename": 3,
+           "snapshot": 2},
           [(3, {"wait_a_day": 1}), (2, {"partition": 3, "suspend": 1, "pull_disk": 1, "crash": 1})], 12, 1, _RACY),
     Theme("disks", _ONE_MACHINE, _ACTIONS, [(3, _FAULTS), (3, _CHANGES | {"join": 0})], 12, 1.5),
     Theme("members", dict.fromkeys(_THREE, 2) | {Layout((0, 0, 0, 0), 2, 1): 1},
-          {"store": 5, "put": 1, "convert": 1, "remove": 1},
+          {"store": 5, "put": 1, "convert": 1, "remove": 1, "rename": 1},
           [(2, {"join": 2, "drain": 2, "lose_machine": 1}),
            (2, {"isolate": 3, "partition": 2, "crash": 1, "pause": 1})], 8, 1.5),
     Theme("moves", {Layout((0, 0, 0), 2, 1): 2, Layout((0, 0, 0, 0), 2, 1): 1}, {"store": 6, "store_weakly": 1},

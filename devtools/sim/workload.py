@@ -23,6 +23,7 @@ from devtools.sim.promises import Promise
 from devtools.sim.runner import fail
 from devtools.sim.themes import Layout, choose
 from p2pfs import errors
+from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.handlers import multipart
 
 log = logging.getLogger("sim")
@@ -72,6 +73,7 @@ class Workload:
         self._cluster, self._layout, self._rng, self._promises = cluster, layout, rng, cluster.promises
         self._leaves = [rng.randbytes(LEAF_BYTES) for _ in range(SHARED_LEAVES)]
         self._sharing = rng.choice([0.0, 0.5, 0.5, 0.9])
+        self._encrypting = rng.choice([0.0, 0.4])
         self._numbers = itertools.count(1)
         self._converts_all = False
         multipart.MIN_PART_BYTES = LEAF_BYTES
@@ -181,6 +183,16 @@ class Workload:
             if gone == {it.name for it in versions}:  # this node may not have heard of all of them
                 self.removed[name] = versions
 
+    def _rename(self, machine: Machine) -> None:
+        if name := self._pick(self.items, is_object=False):
+            versions, to = self.items.pop(name), f"pin-{next(self._numbers)}"
+            log.info("renames %s to %s at %s", name, to, machine)
+            with machine.client(), NodeClient(str(machine.control)) as client:
+                client.catalog.repin(name, "admin", to=to)  # after a failure, one of the names keeps the promises
+            for item in versions:
+                item.promise.name = to
+            self.items[to] = versions
+
     def _restore(self, machine: Machine) -> None:
         if name := self._pick(self.removed, is_object=False):
             log.info("restores %s at %s", name, machine)
@@ -205,7 +217,7 @@ class Workload:
         self.items[name] = [item]
 
     def _encryption(self) -> dict[str, str]:
-        return _ENCRYPTED if self._rng.random() < 0.25 else {}
+        return _ENCRYPTED if self._rng.random() < self._encrypting else {}
 
     def _put(self, machine: Machine) -> None:
         with self._writing_object(machine, content := self._content(self._size())) as path:
@@ -239,6 +251,14 @@ class Workload:
             versions = self._take(name)
             require(machine, "DELETE", versions[0].path)
             self.removed[name] = versions
+
+    def _snapshot(self, machine: Machine) -> None:
+        """Leave an object's promise to a snapshot, which is refused if any object is encrypted."""
+        if not self._encrypting and (name := self._pick(self.items, is_object=True)):
+            (item,) = self.items.pop(name)
+            log.info("takes a snapshot and deletes %s at %s", name, machine)
+            machine.ask("snapshot", BUCKET)
+            require(machine, "DELETE", item.path)
 
     def _race(self, machine: Machine) -> None:
         self.races.step(lambda *request: send(machine, *request), self._rng)
