@@ -23,6 +23,8 @@ from p2pfs import errors
 log = logging.getLogger("sim")
 
 CLIENTS = 3
+CALM_STEPS = 10
+"""Very slow nodes may acknowledge no write at all, so they get something to lose first."""
 STORM_S = 45
 """Clients and slow workers stop after about this long, without jumps. A drain would never catch up with them."""
 MIRROR = "home"
@@ -74,7 +76,10 @@ class Scenario:
 
     def _storm(self) -> None:
         theme, rng = self._theme, self._rng
-        DELAYS.slow_share, DELAYS.slowest_s = rng.choice(theme.delays)
+        slow_share, slowest_s = rng.choice(theme.delays)
+        for _ in range(CALM_STEPS if slowest_s >= 1 else 0):
+            self._workload.step()
+        DELAYS.slow_share, DELAYS.slowest_s = slow_share, slowest_s
         DELAYS.slow_worker, DELAYS.has_late_timers = rng.choice(theme.slow_workers), rng.random() < 0.8
         faults = Faults(self._cluster, self._layout, rng)
         series = [self._series(faults, *it) for it in theme.series]
