@@ -1,0 +1,53 @@
+"""What a node does when it is asked for a name that it does not have."""
+
+import hashlib
+import time
+
+import pytest
+
+from devtools.sim.cluster import DAY_S, pass_time
+from p2pfs import errors
+from tests.sim.nodes.catalogs import plant, record, start_passive
+from tests.sim.nodes.clusters import read, requests
+
+
+def assert_unknown(machine, ref, words):
+    with pytest.raises(errors.NotFound, match=words):
+        read(machine, ref)
+
+
+def test_it_asks_each_member_once_and_does_without_one_that_hangs(folder):
+    a, b, c = start_passive(folder, 3)
+    assert_unknown(a, "photos", "no pin has this name")
+    assert requests("DIGESTS") == 2
+    c.pause()
+    plant(b, [record("photos", sha256=(digest := hashlib.sha256(b"x").hexdigest()))])
+    assert read(a, "photos") == read(a, f"sha256:{digest}") == b"x"
+
+
+def test_a_new_node_that_has_met_no_member_is_not_ready(folder):
+    (a,) = cluster = start_passive(folder, 1)
+    a.stop()
+    with pytest.raises(errors.Unready, match="has not contacted any other member yet, so its catalog"):
+        read(cluster.add_machine(), "my photos")
+
+
+def test_it_tells_how_to_restore_a_removed_name_during_gc_grace(folder):
+    (a,) = start_passive(folder, 1)
+    plant(a, [record("photos/my 2024", content=it, removed=True) for it in (b"x", b"y")])
+    date = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(time.time() + DAY_S))
+    for ref in ("photos/my 2024", "photos/my 2024/a/b.jpg"):
+        assert_unknown(a, ref, f"until {date} .*: p2pfs-cli restore 'photos/my 2024'$")
+    for ref in ("photos", "photos/my 2025", "my photos/\udc80"):
+        assert_unknown(a, ref, "it is no CID")
+    a.ask("create_bucket", "photos")
+    assert_unknown(a, "photos/my 2024", "p2pfs-cli restore")
+    assert_unknown(a, "photos/my 2025", "no such object")
+    a.ask("delete_bucket", "photos")
+    pass_time(DAY_S)
+    assert_unknown(a, "photos/my 2024", "it is no CID")
+
+
+@pytest.mark.xfail(strict=True, reason="`has_bucket` passes the name to SQLite, which raises UnicodeEncodeError")
+def test_a_name_that_is_not_utf8_is_not_found(folder):
+    assert_unknown(start_passive(folder, 1)[0], "\udc80", "it is no CID")
