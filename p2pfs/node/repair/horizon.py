@@ -163,7 +163,8 @@ class Horizon(Worker):
     def _may_pass(self, unsynced: list[Member]) -> bool:
         """Return whether these members are all dead or broken, and too few to have every copy of a pin."""
         are_down = all(it.fault or not it.is_reachable for it in unsynced)
-        return are_down and len(unsynced) < self._config().cluster.write_quorum
+        # A pin with two replicas is acknowledged by two members, even if the quorum is higher.
+        return are_down and len(unsynced) < min(2, self._config().cluster.write_quorum)
 
     def _ask_until_drain_is_known(self) -> Mapping[str, Writes | None]:
         """A member that has not heard of the drain may still end a write that counts on this node."""

@@ -1,12 +1,14 @@
 """Surplus copies go in the end, and none goes too early (docs/internals/REMOVAL.md)."""
 
+import contextlib
+
 import gevent
 
 from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, pass_time, until
-from devtools.sim.gate import Gate
+from devtools.sim.gate import Gate, before
 from devtools.sim.loop import in_background
 from p2pfs import errors
-from tests.sim.nodes.clusters import leaves, promise, start, store
+from tests.sim.nodes.clusters import block_of, leaf_on, leaves, promise, start, store
 
 
 def test_a_drain_keeps_the_replicas_of_a_pin_that_its_audit_has_not_seen_yet(folder):
@@ -116,3 +118,18 @@ def test_the_drain_of_a_disk_leaves_no_second_copy_of_a_removed_pin(folder):
     before = sum(len(it.blocks) for it in cluster.drives)
     until(lambda: cluster[0].ask("drain_disk", str(next(iter(cluster[0].bays)))).mode == "drained", "it is drained")
     assert sum(len(it.blocks) for it in cluster.drives) == before
+
+
+def test_a_replica_stays_while_fewer_than_write_quorum_members_have_its_pin(folder):
+    """A pin with two replicas is acknowledged by two members, whatever `write_quorum` is."""
+    a, b, c, d = cluster = start(folder, [0] * 4, cluster__replicas="3", cluster__write_quorum="3")
+    store(a, content := leaf_on(c, d), "old", replicas=1)
+    cluster.settle()
+    with contextlib.ExitStack() as stack:
+        before(a.services.replicated_catalog, "publish", lambda: stack.enter_context(cluster.partition([a, b])))
+        promise(cluster, store(a, content, "new", replicas=2).cid)
+        gevent.sleep(20)
+        pass_time(HOUR_S + MINUTE_S)
+        d.ask("audit", wait=True)
+        gevent.sleep(15)
+        assert block_of(content) in d.system.blocks
