@@ -128,7 +128,9 @@ class Horizon(Worker):
             return False
         self.waits_for = ""
         if is_draining and (unaware := self._unaware(writes)):
-            self.waits_for = f"{self._cluster.names(unaware)} to hear of the drain"
+            silent = [id for id in unaware if writes.get(id) is None]
+            action = "answer this node" if silent else "hear of the drain"
+            self.waits_for = f"{self._cluster.names(silent or unaware)} to {action}"
             return False
         self._covered, self.unsynced = (placement, version), sorted(it.name for it in unsynced)
         if not self._may_pass(unsynced):

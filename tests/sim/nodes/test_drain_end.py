@@ -7,6 +7,7 @@ import pytest
 
 from devtools.sim.cluster import until
 from devtools.sim.gate import before
+from devtools.sim.network import NETWORK
 from p2pfs import errors
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import by_role, put, with_bucket, without_rows
@@ -85,6 +86,7 @@ def test_a_drain_does_not_trust_the_walk_of_a_damaged_catalog(folder):
     for _ in range(10):
         assert not b.ask("drain", wait=False).is_drained or block_of(content) in a.system.blocks
         gevent.sleep(2)
+    assert b.services.replicated_catalog.catalog.quarantined
 
 
 def test_a_drain_ends_although_another_catalog_is_full(folder):
@@ -106,3 +108,15 @@ def test_a_drain_waits_until_every_member_has_heard_of_it(folder):
     del a.services.cluster.changed
     a.call(a.services.cluster.changed)
     assert b.ask("drain", wait=True).is_drained and block_of(content) in a.system.blocks
+
+
+def test_a_drain_names_the_member_that_it_cannot_reach(folder):
+    cluster = start(folder, [0, 0, 0], cluster__replicas="1")
+    cluster.create_bucket("bkt")
+    a, b, c = by_role(cluster)
+    store(a, leaf_on(b, a))
+    cluster.settle()
+    NETWORK.cut.add(frozenset([b.name, c.name]))
+    until(lambda: f"{c.name} to answer" in b.ask("drain", wait=False).waits_for, "it says so")
+    NETWORK.cut.clear()
+    assert b.ask("drain", wait=True).is_drained

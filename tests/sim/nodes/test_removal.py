@@ -210,6 +210,9 @@ def test_a_snapshot_keeps_its_replicas_if_the_object_is_deleted_during_a_walk(fo
 
     before(MarkCache, "walk", snapshot_and_delete)
     b.ask("gc")
+    advance(b)
+    b.ask("audit", wait=True)
+    assert cluster.promises.all and survival(cluster, cid).nodes == 1
 
 
 def test_a_renamed_pin_keeps_its_replica_on_a_member_that_gets_only_the_tombstone(folder):
