@@ -62,6 +62,8 @@ class AuditSchedule:
         self._started_at = self._walked_at = now
         self._walk_s = 0.0
         """Duration of the last walk."""
+        self.verify_s = 0.0
+        """How long removals wait for the verification after a walk. Without a longer pause, they would never come."""
         self._removed_at = math.inf
         """When the first pin was removed since the last walk began."""
         self._has_replaced_replicas = False
@@ -97,12 +99,16 @@ class AuditSchedule:
 
     def walk_when_affordable(self, at: float) -> None:
         """Schedule a walk for `at`, or as much later as it takes to keep long walks to a small share of the time."""
-        pause_s = self._walk_pause_s if self._walk_s > SHORT_WALK_S else 0.0
+        pause_s = self._walk_pause_s if self._is_walk_long else 0.0
         self.schedule(AuditWork.WALK, max(at, self._walked_at + pause_s))
 
     @property
     def _walk_pause_s(self) -> float:
-        return pause_after(self._walk_s, UNPIN_PAUSE_FACTOR, MAX_WALK_PAUSE_S)
+        return pause_after(self._walk_s + self.verify_s, UNPIN_PAUSE_FACTOR, MAX_WALK_PAUSE_S)
+
+    @property
+    def _is_walk_long(self) -> bool:
+        return self._walk_s + self.verify_s > SHORT_WALK_S
 
     def resume(self, now: float, walk_s: float) -> None:
         """Replace the first walk with a comparison, because the live set of a walk that took `walk_s` was restored."""
@@ -214,7 +220,7 @@ class AuditSchedule:
             self._pins_checked_at = self._started_at if covers_all else self._pins_checked_at
         if work is AuditWork.WALK:
             self._walked_at, self._walk_s, self._is_walk_open = now, elapsed_s, False
-            if elapsed_s > SHORT_WALK_S and not self._needs_walk:  # pins were removed during it, say
+            if self._is_walk_long and not self._needs_walk:  # pins were removed during it, say
                 self._due[AuditWork.WALK] = max(self._due[AuditWork.WALK], now + self._walk_pause_s)
             self.schedule(AuditWork.WALK, now + interval_s)
         if is_unsettled:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import math
+import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -76,6 +77,7 @@ class LiveSet:
         self._walks = 0
         self._verified: dict[Callable[[], None], int] = {}
         """For each check of the metadata, the last walk after which it has passed."""
+        self._verify_s = 0.0
         self._verifying = green.Semaphore()
         self._walk_basis = gc_roots.basis
         """The basis at the start of the latest walk."""
@@ -272,8 +274,15 @@ class LiveSet:
 
         The first call after a walk reads the catalog and the ledger. Damage starts a rebuild, which changes `version`.
         """
+        begin = time.monotonic()
         self._once_per_walk(self._replicated_catalog.check)
         self._once_per_walk(self._gc_roots.check_complete)
+        self._verify_s = max(self._verify_s, time.monotonic() - begin)
+
+    def take_verify_s(self) -> float:
+        """Return the longest time that `verify` has taken since the last call."""
+        verify_s, self._verify_s = self._verify_s, 0.0
+        return verify_s
 
     def _once_per_walk(self, check: Callable[[], None]) -> None:
         with self._verifying:

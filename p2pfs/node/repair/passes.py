@@ -90,6 +90,8 @@ class Passes:
             on_indexed()
         now, counts = time.monotonic(), self._diff.counts
         report.seconds = now - begin
+        if work is AuditWork.WALK:
+            self._schedule.verify_s = self._live_set.take_verify_s()
         self._schedule.end(work, now, bool(self._diff.unsettled), math.inf)  # the regular audit decides on walks
         if (counts.below_blocks or counts.missing_blocks) and not self._cluster.dead_members():
             self._schedule.replicas_are_short(now, self._config().storage.gc_grace)

@@ -1,14 +1,17 @@
 """A drain ends only when the node knows that nothing needs the blocks that leave with it, and then soon."""
 
 import contextlib
+import itertools
 
 import gevent
 import pytest
 
 from devtools.sim.cluster import until
 from devtools.sim.gate import before
+from devtools.sim.loop import in_background
 from devtools.sim.network import NETWORK
 from p2pfs import errors
+from p2pfs.node.disks import disk_manager
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import by_role, put, with_bucket, without_rows
 from tests.sim.nodes.catalogs import hide_oldest_of_three_pins
@@ -120,3 +123,48 @@ def test_a_drain_names_the_member_that_it_cannot_reach(folder):
     until(lambda: f"{c.name} to answer" in b.ask("drain", wait=False).waits_for, "it says so")
     NETWORK.cut.clear()
     assert b.ask("drain", wait=True).is_drained
+
+
+@contextlib.contextmanager
+def steady_deletes(machine):
+    """Remove a pin every two seconds, so that every node walks about every ten."""
+    def churn():
+        for number in itertools.takewhile(lambda _: is_on, itertools.count()):
+            store(machine, content, f"churn{number}")
+            machine.ask("remove", f"churn{number}")
+            gevent.sleep(2)
+
+    content, is_on = leaf_on(machine), True
+    churning = in_background(churn)
+    yield
+    is_on = False
+    churning()
+
+
+def slow_down(target, method, seconds):
+    def slow(*args):
+        gevent.sleep(seconds)
+        return call(*args)
+
+    call = getattr(target, method)
+    setattr(target, method, slow)
+
+
+def test_a_drain_ends_although_verification_outlasts_the_pause_between_walks(folder):
+    a, b = cluster = start(folder, [0, 0], cluster__replicas="1")
+    store(a, leaf_on(b))
+    cluster.settle()
+    slow_down(b.services.gc_roots, "check_complete", 15)
+    with steady_deletes(a):
+        until(lambda: b.ask("drain", wait=False).is_drained, "it is drained", 180)
+
+
+def test_a_disk_is_drained_although_verification_outlasts_the_pause_between_walks(folder):
+    (a,) = cluster = start(folder, [3])
+    store(a, leaves(4))
+    cluster.settle()
+    slow_down(a.services.gc_roots, "check_complete", 15)
+    disk_manager.RETRY_PAUSE_FACTOR = 0  # or five minutes would pass between two tries
+    bay = max(a.bays, key=lambda it: len(a.bays[it].blocks))
+    with steady_deletes(a):
+        until(lambda: a.ask("drain_disk", str(bay)).mode == "drained", "it is drained", 180)
