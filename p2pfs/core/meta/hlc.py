@@ -46,9 +46,9 @@ class HybridClock:
         """The newest stamp issued or observed."""
         return self._last
 
-    def tick(self, now_ms: int) -> int:
-        """Return a stamp larger than any issued or observed before."""
-        self._last = max(self._last + 1, stamp_of(now_ms))
+    def tick(self, now_ms: int, step: int = 1) -> int:
+        """Return a stamp that is at least `step` larger than any issued or observed before."""
+        self._last = max(self._last + step, stamp_of(now_ms))
         return self._last
 
     def observe(self, stamp: int, now_ms: int) -> None:

@@ -36,6 +36,8 @@ PUSH_S = 10.0
 STRAGGLER_S = 1.0
 BATCH = 250
 """Records per PIN message. At up to 3.7 KiB each (a 1024-byte name, JSON-escaped), a message stays under 1 MiB."""
+STAMP_STEP = 64
+"""Leaves room for `pin_versions.amend`, which must not overtake a removal even while stamps are ahead of the clock."""
 ATTEMPTS = 3
 """Attempts to publish a pin, each with a later stamp than a conflicting remote tombstone. Then the tombstone wins."""
 FULL_LOG_S = 60.0
@@ -157,7 +159,7 @@ class ReplicatedCatalog(Worker):
 
     def stamp(self) -> int:
         """Return a stamp that is newer than every record seen so far."""
-        return self._clock.tick(self.now_ms())
+        return self._clock.tick(self.now_ms(), STAMP_STEP)
 
     def time_ms(self) -> int:
         """Return the start time of a pin's lifetime: now, or a member's later stamp if this node's time is behind."""

@@ -1,5 +1,6 @@
 """Conversions between replicas and codes, whose node crashes at each step, or which interrupt each other."""
 
+
 import random
 
 import gevent
@@ -11,7 +12,7 @@ from devtools.sim.gate import Gate, before
 from p2pfs.node.conversion import convert_record, worker
 from p2pfs.node.meta.pending_records import PendingRecords
 from p2pfs.node.repair.resync import Resync
-from tests.sim.nodes.clusters import audit_all, leaves, promise, read, start, store, survival
+from tests.sim.nodes.clusters import audit_all, leaves, names, promise, read, start, store, survival
 
 COPIES = {"2": 12, "3": 18, "2+1": 10, "3+1": 9, "2+2": 14, "3+2": 12, "4+2": 12}
 """Of five leaves, their parity, and a sixth that is too small for a stripe."""
@@ -110,3 +111,21 @@ def test_a_request_wins_over_a_conversion_that_ends_at_the_same_time(folder, ask
     before(PendingRecords, "change", ask_again)
     cluster.settle()
     assert {(pin.replicas, pin.coding) for it in cluster for pin in it.ask("pins")} == {(3, None)}
+
+
+@pytest.mark.parametrize("is_lower_id", [False, True])
+def test_a_removal_wins_over_a_request_to_convert_that_has_not_seen_it(folder, is_lower_id):
+    """The clocks are set back after the store, so the tombstone's stamp is only just after the pin's."""
+    *others, writer = cluster = start(folder, [0, 0, 0])
+    converter, remover = sorted(others, key=lambda it: it.services.cluster.id, reverse=is_lower_id)
+    for machine in cluster:
+        machine.host.skew_s = 30
+    gevent.sleep(70)
+    store(writer, leaves(1))
+    for machine in cluster:
+        machine.host.skew_s = 0
+    gevent.sleep(10)
+    before(converter.services.conversions, "change", lambda: remover.ask("remove", "file"))
+    converter.ask("convert", "file", replicas=3)
+    gevent.sleep(5)
+    assert [names(it) for it in cluster] == [set()] * 3
