@@ -300,5 +300,7 @@ def test_a_snapshot_is_not_acknowledged_if_an_object_was_deleted_and_its_block_h
     cluster.create_bucket("bkt")
     put(a, "key", leaf_on(b))
     before(snapshot_builder.SnapshotBuilder, "finish", delete_and_drain)
-    with pytest.raises(errors.TooFewNodes, match="were lost"):
+    with pytest.raises(errors.TooFewNodes, match="may lack objects") as raised:
         a.ask("snapshot", "bkt")
+    a.cli(*str(raised.value).split("`")[1].split()[1:])
+    assert not a.ask("pins")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
@@ -48,6 +49,12 @@ def snapshot(services: Services, session: Session, line: Line) -> None:
         renew_leases(services, ingest)
         pin = new_pin(services, root._replace(size=builder.size), builder.blocks + ingest.blocks, {"name": name}, None)
         publish_pins(services, ingest, [pin], session.peer.rights)
-        builder.confirm_replaced(policy.replicas)
+        try:
+            builder.confirm_replaced(policy.replicas)
+        except (errors.TooFewNodes, errors.Unready) as error:  # the pin stays: it may be all that keeps other objects
+            raise type(error)(
+                f"the snapshot {name} may lack objects that were changed while it was taken; take another, and remove "
+                f"this one with `p2pfs-cli rm {name}`"
+            ) from error
     counts = {"size": builder.size, "objects": builder.objects, "encrypted": builder.encrypted}
     session.reply(wire.dump_json({"cid": str(root.cid), "name": name, **counts}))
