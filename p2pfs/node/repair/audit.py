@@ -136,7 +136,7 @@ class Audit(Worker):
         self._schedule.members_changed(time.monotonic(), bool(self.passes.report.gc_blocker))
         self.backlog.hurry()
         if self._cluster.is_draining:
-            self.backlog.blocks_changed(self._local.store.take_changed_shards())  # for the blocks without a known pin
+            self.backlog.suspect |= self._local.store.take_changed_shards()  # for the blocks without a known pin
             self.horizon.request()
 
     def disks_changed(self) -> None:
@@ -300,7 +300,7 @@ class Audit(Worker):
         blocker = gc.blocker()
         # Garbage may have been renewed or pinned since it was found, so look again before paying for a walk.
         self.backlog.stale.update(due, () if blocker else self.diff.with_garbage(cutoff_ms * 1_000_000))
-        self.backlog.blocks_changed(self._local.store.take_changed_shards())
+        self.backlog.suspect |= self._local.store.take_changed_shards()
         self.passes.run(AuditWork.COMPARE)
         self._verification, self._checked_at = verification, time.monotonic()
         if report is not self.report:  # it became a walk

@@ -54,14 +54,10 @@ class Backlog:
         self.stale.update(shards)
         self._lost(len(shards), DEBOUNCE_S)
 
-    def blocks_changed(self, shards: Collection[int]) -> None:
-        """Note that local blocks of these shards were written or removed. The next passes look at them."""
-        self.suspect.update(shards)
-        self.stripe_blocks.update(shards)  # a comparison misses a surplus copy that was removed and has come back
-
     def blocks_lost(self, shards: Collection[int], delay_s: float = DEBOUNCE_S) -> None:
         """Note that local blocks of these shards have vanished, or are corrupt."""
-        self.blocks_changed(shards)
+        self.suspect.update(shards)
+        self.stripe_blocks.update(shards)
         self._lost(len(shards), delay_s)
 
     def _lost(self, shards: int, delay_s: float) -> None:

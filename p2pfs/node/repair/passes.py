@@ -104,7 +104,7 @@ class Passes:
             self.report = report
             self._walk(report)
             self._backlog.stale |= self._diff.with_waiting()  # the report is to cover all garbage, whatever its age
-            self._backlog.blocks_changed(self._local.store.take_changed_shards())
+            self._backlog.suspect |= self._local.store.take_changed_shards()
         else:
             self._live_set.count_low_replica_pins()
         if is_listing:

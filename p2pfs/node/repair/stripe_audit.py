@@ -316,6 +316,8 @@ class StripeAudit(Worker):
         if assessment is not None:
             is_missing = any(members[position] == self._cluster.id for position in assessment.absent)
             waiting = self._tidy.hand_over(view, members, locations)
+            # Otherwise a copy that comes back would give its shard the expected checksum again, and stay unnoticed.
+            self._backlog.stale.update(map(shard_of, view.belonging_elsewhere(self._cluster.id, members)))
             result.surplus = result.surplus.plus(len(waiting), sum(waiting))
             result.temporary_bytes += sum(waiting) * is_in_place
             result.waits_for_stores |= bool(waiting) and is_in_place

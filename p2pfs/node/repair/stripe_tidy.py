@@ -28,6 +28,10 @@ class LocalView(NamedTuple):
     is_arranged: bool
     """Whether they are on the right disks."""
 
+    def belonging_elsewhere(self, me: str, members: list[str]) -> list[Multihash]:
+        """Return the local blocks that belong on others of these members."""
+        return [self.stripe.blocks[position] for position in self.local if members and members[position] != me]
+
 
 class StripeTidy:
     """Makes the new copies and proposes the removals. Each method returns the sizes of the copies that have to wait."""
@@ -44,7 +48,7 @@ class StripeTidy:
 
     def hand_over(self, view: LocalView, members: list[str], locations: Locations) -> list[int]:
         """Remove the blocks that belong on other members."""
-        blocks = [view.stripe.blocks[position] for position in view.local if members and members[position] != self._me]
+        blocks = view.belonging_elsewhere(self._me, members)
         return _waiting(view.stripe, self._remove(view.stripe, [Proposal(it) for it in blocks], locations))
 
     def arrange(

@@ -1,5 +1,6 @@
 """The audit collects no garbage until it has accounted for all pins, and then tries again soon."""
 
+import os
 import time
 
 import gevent
@@ -10,11 +11,12 @@ from devtools.sim.gate import Gate, before
 from devtools.sim.histories import start_cluster
 from p2pfs import errors, metrics
 from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.repair.audit_schedule import RETRY_S
 from p2pfs.node.status.gauges import refresh_gauges
 from tests.sim.nodes.blocks import delete, flip_bit, path_of, plant_garbage
 from tests.sim.nodes.catalogs import catalog_of, plant, record
-from tests.sim.nodes.clusters import LEAF_BYTES, leaves, read, start, store, verdict
+from tests.sim.nodes.clusters import LEAF_BYTES, block_of, leaves, read, start, store, verdict
 
 
 @pytest.mark.parametrize("reason", ["could not be walked", "the catalog was damaged"])
@@ -86,3 +88,17 @@ def test_a_damaged_copy_that_a_read_cannot_replace_is_counted_at_once(folder):
     with pytest.raises((errors.Corrupt, errors.NotFound)):
         read(a, "file")
     until(lambda: verdict(a) == "lost", "it is reported")
+
+
+def test_a_walk_does_not_check_old_stripes_because_other_blocks_were_written_to_their_shards(folder):
+    (a,) = cluster = start(folder, [3], cluster__parity="2+1")
+    store(a, content := leaves(2))
+    cluster.settle()
+    a.ask("remove", store(a, b"walk" * 99, "first").name)
+    gevent.sleep(20)
+    shard = shard_of(block_of(content[:LEAF_BYTES]))
+    neighbour = next(it for it in iter(lambda: os.urandom(999), None) if shard_of(block_of(it)) == shard)
+    with Gate(a.services.audit.stripes, "_check_batch") as checking:
+        store(a, neighbour, "neighbour", replicas=2)
+        a.ask("remove", store(a, b"walk" * 99, "second").name)
+        assert not checking.is_reached_within(20)
