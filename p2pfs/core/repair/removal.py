@@ -6,6 +6,7 @@ The numbers in the comments are the invariants in docs/internals/REMOVAL.md, whi
 from __future__ import annotations
 
 import enum
+import operator
 from collections.abc import Mapping, Sequence, Set
 from typing import NamedTuple
 
@@ -14,7 +15,7 @@ from p2pfs.core.repair.block_decisions import LiveBlock, ShardView, owners, targ
 from p2pfs.core.stripes.decisions import Assessment, best_survival
 from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.core.stripes.survival import Locations, Survival, fewest_fatal, survival_of, weakest
+from p2pfs.core.stripes.survival import Location, Locations, Survival, fewest_fatal, survival_of, weakest
 from p2pfs.core.swim.member import Member
 
 
@@ -103,7 +104,7 @@ def why_keep(proposal: Proposal, token: int, view: View, found: Found) -> Hold |
         return Hold.UNKNOWN
     if proposal.disk:
         holds = {_keeps_copies(proposal, live, view, found)}
-        holds.update(_keeps_apart(proposal, it, view, found) for it in stripes)
+        holds.update(check(proposal, it, view, found) for it in stripes for check in (_keeps_apart, _others_are_apart))
     else:
         holds = {_owners_have(live, view, found)}
         holds.update(_members_have(live.block, it, view, found) for it in stripes)
@@ -175,3 +176,19 @@ def _keeps_apart(proposal: Proposal, stripe: Stripe, view: View, found: Found) -
         return None
     is_safe = all(fewest_fatal(after, lost) >= min(lost, fewest_fatal(now, lost)) for lost in range(1, len(group) + 1))
     return None if is_safe else Hold.NEEDED
+
+
+def _others_are_apart(proposal: Proposal, stripe: Stripe, view: View, found: Found) -> Hold | None:
+    """Check that the copy does not make up for another member that has two blocks of the stripe on one disk (4)."""
+    me = view.me.id
+    remote = [{it for it in copies if it.member != me} for copies in found.locations[stripe]]
+    firsts = [min(it) for it in remote if it]
+    if len(set(firsts)) == len(firsts):
+        return None
+
+    def survived(disks: Mapping[Multihash, Set[str]]) -> int:
+        local = ({Location(me, it) for it in disks[block]} for block in stripe.blocks)
+        return survival_of(view.topology, stripe.policy, [*map(operator.or_, remote, local)]).disks
+
+    after = survived({**found.disks, proposal.block: found.disks[proposal.block] & proposal.kept})
+    return None if after >= min(found.assessments[stripe].planned.disks, survived(found.disks)) else Hold.UNCONFIRMED

@@ -182,7 +182,7 @@ class Remover:
         pairs = {pair for it in stripes for pair in zip(found.assessments[it].members, it.blocks, strict=True)}
         renewed = self._exchange.ask(pairs, "renew")
         members = count_elsewhere(self._cluster, view, [it for it in proposals if it.block in found.members], "renew")
-        return found._replace(members=members, locations={it: renewed.of(it) for it in stripes})
+        return found._replace(members=members, locations={**found.locations, **{it: renewed.of(it) for it in stripes}})
 
     def _confirm_here(self, proposal: Proposal) -> bool:
         return all(self._several.confirm_on(it, proposal.block, it in proposal.fresh) for it in proposal.kept)

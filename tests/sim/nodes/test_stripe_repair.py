@@ -1,17 +1,19 @@
 """Stripes under losses, changes of membership, and members that disagree."""
 
+import functools
 import random
 
 import gevent
 import pytest
 
 from devtools.sim.census import Losses
-from devtools.sim.cluster import until
+from devtools.sim.cluster import HOUR_S, MINUTE_S, pass_time, until
 from devtools.sim.delays import DELAYS
 from devtools.sim.gate import Gate
 from devtools.sim.loop import in_background
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.core.repair.removal import Proposal
+from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.clusters import (
     LEAF_BYTES,
     Moves,
@@ -137,3 +139,24 @@ def test_of_two_holders_that_count_on_each_other_one_keeps_its_block(folder, ste
         first.wait()
         is_removed = remove(spare)
     assert is_removed != removing()
+
+
+def test_second_copies_stay_while_another_member_has_two_blocks_of_the_stripe_on_one_disk(folder):
+    def copy_to_both_disks(machine):
+        for block, data in {it: drive.read(it) for drive in machine.drives for it in blocks & {*drive.blocks}}.items():
+            machine.call(functools.partial(machine.services.stripes.here.put_replicas, block, memoryview(data), 2))
+
+    a, b = cluster = start(folder, [2, 2], cluster__parity="2+2")
+    cid = store(a, leaves(2)).cid
+    cluster.settle()
+    (stripe,) = stripes_of(cluster, cid)
+    blocks = {*stripe.leaves, *stripe.parity}
+    with Gate(b.services.audit.stripes._tidy, "arrange"):
+        copy_to_both_disks(a)
+        copy_to_both_disks(b)
+        delete([*b.bays.values()][:1], lambda block, _: block in blocks)
+        assert survival(cluster, cid).disks == 2
+        for _ in range(3):
+            pass_time(HOUR_S + MINUTE_S)
+            gevent.sleep(10)
+        assert survival(cluster, cid).disks == 2

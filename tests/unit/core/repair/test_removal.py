@@ -46,9 +46,10 @@ def leave_stripe(topology, located, confirmed=None):
 
 def thin(view, holders, kept, fresh="", remote=0, token=HORIZON, others=(), located=None):
     """Propose to remove the copy on the first of `holders`. Each letter is a disk, and x is draining."""
-    assessments = {it: assess(view.topology, it, located or spread(["n0"] * 3)) for it in view.stripes[BLOCK]}
+    located = located or spread(["n0"] * 3)
+    assessments = {it: assess(view.topology, it, located) for it in view.stripes[BLOCK]}
     disks = dict(zip(STRIPE.blocks, map(set, [holders, *others]), strict=False))
-    found = Found({BLOCK: {"other": remote}}, assessments, {}, disks)
+    found = Found({BLOCK: {"other": remote}}, assessments, dict.fromkeys(assessments, located), disks)
     return why_keep(Proposal(BLOCK, holders[0], frozenset(kept), frozenset(fresh)), token, view, found)
 
 
