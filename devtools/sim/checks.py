@@ -31,7 +31,7 @@ class Checks:
         if status.verdict == "healthy":
             losses, survival = self._layout.losses, status.stripes and status.stripes.survival
             if sorted(len(it.bays) < 2 for it in self._cluster) == [False, True]:  # no place for every third replica
-                losses = min(losses, status.replicas_possible - 1)
+                losses = min(losses, max(status.replicas_possible - 1, survival.disks if survival else 0))
             nodes = min(losses, len(self._cluster.machines) - 1, survival.nodes if survival else losses)
             self._promises.raise_to(Losses(losses, nodes), "a healthy status", is_binding=is_at_rest)
 

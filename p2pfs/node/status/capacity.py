@@ -12,10 +12,10 @@ from p2pfs.core.json_records import between, encode
 from p2pfs.core.protocol import wire
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.status.capacity import Layout, NodeSpace, fill_level, usable_bytes, write_replicas
-from p2pfs.core.stripes.counts import StripeCounts, total_counts
+from p2pfs.core.stripes.counts import StripeCounts
 from p2pfs.node.services import Services
 from p2pfs.node.status.free_space import disk_repair_level, replica_layout
-from p2pfs.node.status.parity import default_policy, new_stripe_survival, policy_shortage
+from p2pfs.node.status.parity import default_policy, new_stripe_survival, policy_shortage, stored_stripes
 
 RECOUNT = "recount"
 """Like the scope `node`, but first counts recent removals if that is quick."""
@@ -81,7 +81,7 @@ def cluster_capacity(services: Services, should_recount: bool = True) -> dict[st
         "is_counting": any(it.is_counting for it in reported.values()),
         "members": members, "shortage": shortage.text if shortage else "",
         "disks": [disk._asdict() for it in cluster.members() if it.id in reported for disk in reported[it.id].disks],
-        "stripes": encode(total_counts(it.stripes for it in reported.values() if it.stripes)),
+        "stripes": encode(stored_stripes(services, (it.stripes for it in reported.values() if it.stripes))),
     } | coded
 
 

@@ -20,12 +20,12 @@ from p2pfs.core.raft.group_view import LedgerReport, LedgerView, ledger_view
 from p2pfs.core.status.duplicate_members import shared_names
 from p2pfs.core.status.health import Health, OneWayLink, block_problems, evaluate
 from p2pfs.core.status.node_shortage import Shortage, find_shortage
-from p2pfs.core.stripes.counts import StripeCounts, repair_time_s, stripe_problems, total_counts
+from p2pfs.core.stripes.counts import StripeCounts, repair_time_s, stripe_problems
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.repair.lost_pins import DamagedPin
 from p2pfs.node.services import Services
 from p2pfs.node.status.local_problems import own_problems
-from p2pfs.node.status.parity import lacks_isal, policy_shortage
+from p2pfs.node.status.parity import lacks_isal, policy_shortage, stored_stripes
 
 MAX_LOST_PINS = 100
 """Maximum number of lost pins that one member reports."""
@@ -127,7 +127,7 @@ def cluster_health(services: Services) -> ClusterHealth:
         shortage = find_shortage(cluster.members(), unresponsive, config.cluster.replicas)
     disks = [disk for _, report in sorted(reports.items()) for disk in report.disks]
     by_node = [report.stripes for report in reports.values() if report.stripes]
-    stripes = total_counts(by_node)
+    stripes = stored_stripes(services, by_node)
     absent = sorted([*(it.name for it in cluster.dead_members()), *unresponsive.values()])
     unreadable_disks = [it.title for it in disks if it.is_unreadable]
     problems = worst_first([*stripe_problems(stripes, absent, unreadable_disks), *problems])

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.status.disk_replicas import replicas_on_disks
 from p2pfs.core.status.node_shortage import Shortage, find_shortage
 from p2pfs.core.stripes import reed_solomon
+from p2pfs.core.stripes.counts import StripeCounts, total_counts
 from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.survival import Survival, policy_survival, writable_survival
 from p2pfs.node.content.redundancy_policy import needed_replicas, requested_policy, too_few_disks
+from p2pfs.node.members.own_disks import current_members
 from p2pfs.node.services import Services
 from p2pfs.node.stripes.isal import fastest_multiply_add
 
@@ -50,6 +53,16 @@ def new_stripe_survival(services: Services, policy: Redundancy) -> Survival | No
         return None
     branch_copies = services.disk_reports.replicas(wanted=policy.replicas) or policy.replicas
     return survival._replace(disks=branch_copies - 1)
+
+
+def stored_stripes(services: Services, by_node: Iterable[StripeCounts]) -> StripeCounts:
+    """Sum the members' counts. The content survives no more lost disks than its branches have disks for."""
+    totals = total_counts(by_node)
+    if (survival := totals.survival) is None or survival.disks < 2:
+        return totals
+    members = current_members(services.cluster, services.stripes.here.disks)
+    copies = replicas_on_disks((it._replace(full_disks=()) for it in members), (), survival.disks + 1)
+    return totals._replace(survival=survival._replace(disks=copies - 1)) if copies else totals
 
 
 def parity_notes(services: Services, older: Sequence[str], without_isal: Sequence[str]) -> Iterator[ParityNote]:

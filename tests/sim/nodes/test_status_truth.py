@@ -1,5 +1,6 @@
 """Compares what `status` and `explain` say with the block files."""
 
+
 import re
 from typing import NamedTuple
 
@@ -7,7 +8,7 @@ import gevent
 
 from devtools.sim.cluster import MINUTE_S, pass_time, until
 from tests.sim.nodes.blocks import delete
-from tests.sim.nodes.clusters import LEAF_BYTES, blocks_of, kill, leaves, read, start, store
+from tests.sim.nodes.clusters import LEAF_BYTES, blocks_of, kill, leaves, read, start, store, survival
 
 NONE = (0, 0)
 
@@ -163,3 +164,13 @@ def test_repair_estimates_fall_to_zero(folder):
     await_reported(cluster, intact, "degraded")
     cluster[0].ask("forget", "c")
     assert await_reported(cluster, intact, "healthy").time_to_go_s == 0.0
+
+
+def test_status_states_no_survival_that_the_branches_lack(folder):
+    cluster = start(folder, [4, 0], cluster__parity="2+2")
+    cids = [store(cluster[0], leaves(2), f"file{number}").cid for number in range(12)]
+    cluster.settle()
+    gevent.sleep(5)
+    assert min(survival(cluster, it).disks for it in cids) == 1
+    for command in ("status", "df"):
+        assert "it survives the loss of any 1 disk" in (out := cluster[0].cli(command).out) and "any 2 disks" not in out
