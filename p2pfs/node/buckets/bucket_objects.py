@@ -11,6 +11,7 @@ from typing import Any
 
 from p2pfs import errors, green
 from p2pfs.core.buckets import transactions
+from p2pfs.core.buckets.names import is_utf8
 from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION, BucketInfo, Object, bucket_of, bucket_row_key, object_of
 from p2pfs.core.buckets.transactions import ALL_VERSIONS, Change, KeyState
 from p2pfs.core.buckets.turns import Turns
@@ -98,6 +99,8 @@ class Objects:
         return self._raft_node.read(read)
 
     def _row(self, row_key: RowKey) -> Row | None:
+        if not is_utf8(row_key.bucket + row_key.key):
+            return None
         return self._raft_node.read(lambda it: it.row(row_key))
 
     # --- changes -------------------------------------------------------------------------------------

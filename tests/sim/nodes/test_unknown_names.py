@@ -48,6 +48,11 @@ def test_it_tells_how_to_restore_a_removed_name_during_gc_grace(folder):
     assert_unknown(a, "photos/my 2024", "it is no CID")
 
 
-@pytest.mark.xfail(strict=True, reason="`has_bucket` passes the name to SQLite, which raises UnicodeEncodeError")
-def test_a_name_that_is_not_utf8_is_not_found(folder):
-    assert_unknown(start_passive(folder, 1)[0], "\udc80", "it is no CID")
+def test_a_name_that_is_not_utf8_is_refused(folder):
+    (a,) = start_passive(folder, 1)
+    a.ask("create_bucket", "photos")
+    assert_unknown(a, "\udc80", "it is no CID")
+    for method in ("read", "stat", "remove", "restore", "snapshot", "objects", "versions", "convert", "delete_bucket"):
+        for ref in ("\udc80", "photos/\udc80", "s3://\udc80", "s3://\udc80/key", "s3://photos/\udc80"):
+            with pytest.raises((errors.NotFound, errors.UsageError, errors.Refused)):
+                a.ask(method, ref)
