@@ -99,7 +99,8 @@ def why_keep(proposal: Proposal, token: int, view: View, found: Found) -> Hold |
     """Return why a surplus copy with this age token has to stay, or None if it may go."""
     live, stripes = view.live.get(proposal.block), view.stripes.get(proposal.block, ())
     if proposal.disk in view.draining_disks:  # (7)
-        return _keeps_copies(proposal, live, view, found)
+        may_go = token <= view.horizon_ns or _is_replaced(proposal, view, found)
+        return _keeps_copies(proposal, live, view, found) or (None if may_go else Hold.WRITES)
     if live is None or not live.is_live or (live.parity and not stripes):  # (2)
         return Hold.UNKNOWN
     if proposal.disk:
@@ -162,6 +163,12 @@ def _keeps_copies(proposal: Proposal, live: LiveBlock | None, view: View, found:
     wanted -= sum(found.members.get(proposal.block, {}).values())
     needed = max(1, min(wanted, len(holders - proposal.fresh), view.active_disks))
     return None if len(proposal.kept & holders & view.writable_disks) >= needed else Hold.UNCONFIRMED
+
+
+def _is_replaced(proposal: Proposal, view: View, found: Found) -> bool:
+    """Return whether the disks that stay have as many copies as there were before the move, or one each (7)."""
+    holders = found.disks[proposal.block]
+    return len(holders & view.writable_disks) >= min(len(holders - proposal.fresh), view.active_disks)
 
 
 def _keeps_apart(proposal: Proposal, stripe: Stripe, view: View, found: Found) -> Hold | None:

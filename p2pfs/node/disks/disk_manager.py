@@ -281,6 +281,8 @@ class DiskManager(Worker):
         waiting.update(shard_of(it.block) for it, hold in holds.items() if hold is Hold.WRITES)
         # When a member joins, fewer copies belong here at once, but it may never get all of its own. So keep one more.
         lacking = {it.block for it, hold in holds.items() if hold is Hold.UNCONFIRMED}
+        draining = {it.id for it in self.disks.readable() if not it.is_writable}  # nor does a drain wait for writes
+        lacking.update(it.block for it, hold in holds.items() if hold is Hold.WRITES and it.disk in draining)
         return [
             it._replace(copies=it.copies + 1) for it in moves
             if it.block in lacking and it.copies + all(disk.is_writable for disk in it.holders) < len(it.holders)

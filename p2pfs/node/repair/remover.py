@@ -98,7 +98,8 @@ class Remover:
             allowed = {it: token for it, token in allowed.items() if it not in holds}
             with self._discarding:
                 holds |= self._local.run(self._discard, view, allowed, confirmed)
-        if (is_urgent or view.me.drains or not self._horizon.covers_walk) and Hold.WRITES in holds.values():
+        drains = view.me.drains or any(it.disk in view.draining_disks for it in holds)
+        if (is_urgent or drains or not self._horizon.covers_walk) and Hold.WRITES in holds.values():
             self._horizon.request()
         waiting = [it.block for it, hold in holds.items() if hold is Hold.UNCONFIRMED and not it.disk]
         return Kept(holds, {block: _lacking(view, view.live[block], found) for block in waiting})

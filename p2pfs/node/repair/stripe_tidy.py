@@ -74,12 +74,12 @@ class StripeTidy:
             arranged = run(disks.arrange, groups, copies, self._horizon.cutoff_ns if is_in_place else 0, view.is_live)
             holds = self._remove(view.stripe, arranged.surplus, locations)
             self._throttle(arranged.written_bytes)
-            # A draining disk must not wait for a member that may never get its replica. So keep one more here.
+            # A draining disk must not wait for writes, or for a member that may never get its replica. Keep one more.
             draining = {it.id for it in self._here.disks.readable() if not it.is_writable}
             more = {
                 it.block: len(it.kept) + 1 for it, hold in holds.items()
-                if hold is Hold.UNCONFIRMED and it.disk in draining
-                and copies[it.block] <= len(it.kept) < replicas[it.block]
+                if it.disk in draining and copies[it.block] <= len(it.kept)
+                and (hold is Hold.WRITES or (hold is Hold.UNCONFIRMED and len(it.kept) < replicas[it.block]))
             }
             if not more:
                 return _waiting(view.stripe, holds), arranged.is_final

@@ -6,8 +6,9 @@ import itertools
 import gevent
 import pytest
 
+from devtools.sim.census import Losses
 from devtools.sim.cluster import until
-from devtools.sim.gate import before
+from devtools.sim.gate import Gate, before
 from devtools.sim.loop import in_background
 from devtools.sim.network import NETWORK
 from p2pfs import errors
@@ -15,7 +16,7 @@ from p2pfs.node.disks import disk_manager
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import by_role, put, with_bucket, without_rows
 from tests.sim.nodes.catalogs import hide_oldest_of_three_pins
-from tests.sim.nodes.clusters import block_of, leaf_on, leaves, promise, start, store
+from tests.sim.nodes.clusters import LEAF_BYTES, block_of, leaf_on, leaves, promise, start, store
 
 
 @pytest.mark.parametrize("parity", ["off", "2+1"])
@@ -168,3 +169,28 @@ def test_a_disk_is_drained_although_verification_outlasts_the_pause_between_walk
     bay = max(a.bays, key=lambda it: len(a.bays[it].blocks))
     with steady_deletes(a):
         until(lambda: a.ask("drain_disk", str(bay)).mode == "drained", "it is drained", 180)
+
+
+def drain_disk_with(machine, leaf):
+    bay = next(bay for bay, drive in machine.bays.items() if block_of(leaf) in drive.blocks)
+    until(lambda: machine.ask("drain_disk", str(bay)).mode == "drained", "it is drained")
+
+
+def test_a_draining_disk_hands_over_the_replicas_of_a_pin_that_the_audit_has_not_seen(folder):
+    (a,) = cluster = start(folder, [4])
+    store(a, content := leaves(8), "old", parity="2+1")
+    cluster.settle()
+    with Gate(a.services.audit.passes, "run"):
+        cluster.promises.make("new", store(a, content, "new", replicas=2).cid, Losses(1), 0, with_parity=False)
+        drain_disk_with(a, content[:LEAF_BYTES])
+    cluster.settle()
+
+
+def test_a_draining_disk_replaces_a_recent_copy_that_looks_surplus(folder):
+    (a,) = cluster = start(folder, [4])
+    store(a, leaf := leaves(1))
+    cluster.settle()
+    with Gate(a.services.audit.horizon, "advance"):
+        a.call(lambda: a.services.stripes.here.put_replicas(block_of(leaf), memoryview(leaf), 3))
+        drain_disk_with(a, leaf)
+        assert sum(block_of(leaf) in it.blocks for it in a.drives) == 3

@@ -223,6 +223,13 @@ def test_a_drain_does_not_wait_for_the_horizon():
         assert thin(view_of(live), "xb", "b", fresh="b", token=HORIZON + 1) is None
 
 
+@pytest.mark.parametrize("live", [STRIPED, None])
+def test_a_draining_disk_lowers_no_number_of_copies_on_which_a_write_may_rely(live):
+    assert thin(view_of(live), "xb", "b", token=HORIZON + 1) is Hold.WRITES
+    assert thin(view_of(live), "xb", "b") is thin(view_of(live), "xbc", "b", fresh="c", token=HORIZON + 1) is None
+    assert thin(view_of(live, active_disks=1), "xb", "b", token=HORIZON + 1) is None
+
+
 def test_a_draining_disk_lowers_the_copies_only_to_the_number_of_disks_that_stay():
     assert thin(view_of(REPLICA), "xb", "b") is Hold.UNCONFIRMED
     assert thin(view_of(REPLICA, active_disks=1), "xb", "b") is None
