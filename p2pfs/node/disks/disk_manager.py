@@ -277,8 +277,10 @@ class DiskManager(Worker):
 
         pending, surplus = list(moves), list[Proposal]()
         green.wait([self._group.spawn("move", copy) for _ in range(min(CONCURRENT_MOVES, len(moves)))])
+        version = self._audit.live_set.version
         holds = self._audit.remover.remove(surplus).holds
-        waiting.update(shard_of(it.block) for it, hold in holds.items() if hold is Hold.WRITES)
+        has_walked = version != self._audit.live_set.version  # then try again before the next walk, not after a pause
+        waiting.update(shard_of(it.block) for it, hold in holds.items() if hold is Hold.WRITES or has_walked)
         # When a member joins, fewer copies belong here at once, but it may never get all of its own. So keep one more.
         lacking = {it.block for it, hold in holds.items() if hold is Hold.UNCONFIRMED}
         draining = {it.id for it in self.disks.readable() if not it.is_writable}  # nor does a drain wait for writes

@@ -12,7 +12,6 @@ from devtools.sim.gate import Gate, before
 from devtools.sim.loop import in_background
 from devtools.sim.network import NETWORK
 from p2pfs import errors
-from p2pfs.node.disks import disk_manager
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import by_role, put, with_bucket, without_rows
 from tests.sim.nodes.catalogs import hide_oldest_of_three_pins
@@ -165,7 +164,6 @@ def test_a_disk_is_drained_although_verification_outlasts_the_pause_between_walk
     store(a, leaves(4))
     cluster.settle()
     slow_down(a.services.gc_roots, "check_complete", 15)
-    disk_manager.RETRY_PAUSE_FACTOR = 0  # or five minutes would pass between two tries
     bay = max(a.bays, key=lambda it: len(a.bays[it].blocks))
     with steady_deletes(a):
         until(lambda: a.ask("drain_disk", str(bay)).mode == "drained", "it is drained", 180)
