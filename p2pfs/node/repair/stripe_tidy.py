@@ -69,10 +69,13 @@ class StripeTidy:
             placed |= {it: assess(topology, it, located.of(it)).members for it in sharing}
         groups = [group_on(self._me, stripe, ids) for stripe, ids in (placed | {view.stripe: members}).items()]
         copies = {it: disk_copies(cluster.order(shard_of(it)), self._me, count) for it, count in replicas.items()}
+        fresh: dict[Multihash, frozenset[str]] = {}
         while True:
             # The old copies of a removed pin's blocks would stay, so those move only if they have to.
             arranged = run(disks.arrange, groups, copies, self._horizon.cutoff_ns if is_in_place else 0, view.is_live)
-            holds = self._remove(view.stripe, arranged.surplus, locations)
+            fresh |= {it.block: it.fresh.union(fresh.get(it.block, ())) for it in arranged.surplus}
+            surplus = [it._replace(fresh=fresh[it.block]) for it in arranged.surplus]
+            holds = self._remove(view.stripe, surplus, locations)
             self._throttle(arranged.written_bytes)
             # A draining disk must not wait for writes, or for a member that may never get its replica. Keep one more.
             draining = {it.id for it in self._here.disks.readable() if not it.is_writable}

@@ -5,8 +5,9 @@ import os
 import gevent
 
 from devtools.sim.cluster import HOUR_S, pass_time, until
+from devtools.sim.gate import Gate
 from devtools.sim.machines import MIB
-from tests.sim.nodes.clusters import await_disk, read, start
+from tests.sim.nodes.clusters import LEAF_BYTES, Moves, await_disk, block_of, leaves, read, start, store
 
 
 def store_files(machine, name, count=20):
@@ -84,3 +85,20 @@ def test_replicas_that_stood_in_for_a_full_member_are_replaced_soon_after_their_
     lost, kept = a.bays.values()
     a.pull(lost)
     until(lambda: all(blocks(kept, c.system).count(it) == 2 for it in lost.blocks), "the refill", 30)
+
+
+def bays_with(machine, block):
+    return [str(bay) for bay, drive in machine.bays.items() if block in drive.blocks]
+
+
+def test_two_draining_disks_replace_two_copies_with_two(folder):
+    (a,) = cluster = start(folder, [8])
+    store(a, content := leaves(2), parity="2+1")
+    cluster.settle()
+    block = block_of(leaf := content[:LEAF_BYTES])
+    a.call(lambda: a.services.stripes.here.put_replicas(block, memoryview(leaf), 2))  # as a running store does
+    bays, moves = bays_with(a, block), Moves()
+    assert len(bays) == 2
+    with Gate(a.services.audit.horizon, "advance"):
+        until(lambda: {a.ask("drain_disk", it).mode for it in bays} == {"drained"}, "they are drained")
+    assert moves.written.count((a.name, block)) == 2
