@@ -60,8 +60,9 @@ def stored_stripes(services: Services, by_node: Iterable[StripeCounts]) -> Strip
     totals = total_counts(by_node)
     if (survival := totals.survival) is None or survival.disks < 2:
         return totals
-    members = current_members(services.cluster, services.stripes.here.disks)
-    copies = replicas_on_disks((it._replace(full_disks=()) for it in members), (), survival.disks + 1)
+    members, owners = current_members(services.cluster, services.stripes.here.disks), services.cluster.order(0)
+    holders = (it._replace(full_disks=()) for it in members if it.id in owners)
+    copies = replicas_on_disks(holders, (), survival.disks + 1)
     return totals._replace(survival=survival._replace(disks=copies - 1)) if copies else totals
 
 

@@ -1,6 +1,5 @@
 """Compares what `status` and `explain` say with the block files."""
 
-
 import re
 from typing import NamedTuple
 
@@ -8,7 +7,7 @@ import gevent
 
 from devtools.sim.cluster import MINUTE_S, pass_time, until
 from tests.sim.nodes.blocks import delete
-from tests.sim.nodes.clusters import LEAF_BYTES, blocks_of, kill, leaves, read, start, store, survival
+from tests.sim.nodes.clusters import LEAF_BYTES, blocks_of, kill, leaves, pass_out_after, read, start, store, survival
 
 NONE = (0, 0)
 
@@ -174,3 +173,15 @@ def test_status_states_no_survival_that_the_branches_lack(folder):
     assert min(survival(cluster, it).disks for it in cids) == 1
     for command in ("status", "df"):
         assert "it survives the loss of any 1 disk" in (out := cluster[0].cli(command).out) and "any 2 disks" not in out
+
+
+def test_status_counts_the_branches_that_were_repaired_after_a_member_died(folder):
+    a, b = cluster = start(folder, [4, 4], cluster__parity="2+2")
+    cids = [store(a, leaves(2), f"file{number}").cid for number in range(4)]
+    cluster.settle()
+    kill(cluster, b)
+    for drive in b.drives:
+        cluster.drives.remove(drive)
+    pass_out_after()
+    gevent.sleep(60)
+    assert a.ask("status").stripes.survival.disks == min(survival(cluster, it).disks for it in cids)
