@@ -188,6 +188,7 @@ class DiskManager(Worker):
             pending &= self._local.run(rebalancer.occupied_shards) | self._unsettled.keys()
         written_at = store.short_write_at
         knows_pin = self._knows_pin(written_at)
+        self._audit.backlog.stripe_blocks.update(_take(store.duplicated_shards, SHARDS))
         store.misplaced_shards.update(self._take_changes())
         misplaced, shards = (_take(it, SHARDS_PER_JOB) for it in (store.misplaced_shards, pending))
         is_last = knows_pin and not store.misplaced_shards

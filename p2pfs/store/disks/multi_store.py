@@ -69,6 +69,8 @@ class MultiDiskStore:
         self._spare_buffers: collections.deque[memoryview] = collections.deque(maxlen=MAX_SPARE_BUFFERS)
         self.misplaced_shards: set[int] = set()
         """Shards in which a block was seen on the wrong disks, or on too few. `Rebalancer` empties this set."""
+        self.duplicated_shards: set[int] = set()
+        """Shards in which a write gave a block another copy, which no comparison of blocks shows."""
         self.short_write_at = -math.inf
         """When a block was last accepted with too few copies, on the monotonic clock."""
         self._move_versions: dict[int, object] = {}
@@ -333,6 +335,8 @@ class MultiDiskStore:
         shard, holders = shard_of(write.block), write.holders
         if set(holders) != set(self._disks.preferred(shard, holders)[: write.target]) or len(holders) < write.target:
             self.misplaced_shards.add(shard)
+        if write.existing and write.created:
+            self.duplicated_shards.add(shard)
         # A disk that is merely full still counts towards the quorum; one that has failed does not.
         working = sum(not disk.queue.stalled_s for disk in self._disks.ranked(shard))
         needed = max(1, min(self._disks.copies(shard).quorum, write.target, working))

@@ -4,7 +4,7 @@ import os
 
 import gevent
 
-from devtools.sim.cluster import HOUR_S, pass_time, until
+from devtools.sim.cluster import HOUR_S, MINUTE_S, pass_time, until
 from devtools.sim.gate import Gate
 from devtools.sim.machines import MIB
 from tests.sim.nodes.clusters import LEAF_BYTES, Moves, await_disk, block_of, leaves, read, start, store
@@ -102,3 +102,18 @@ def test_two_draining_disks_replace_two_copies_with_two(folder):
     with Gate(a.services.audit.horizon, "advance"):
         until(lambda: {a.ask("drain_disk", it).mode for it in bays} == {"drained"}, "they are drained")
     assert moves.written.count((a.name, block)) == 2
+
+
+def test_the_audit_finds_a_second_copy_of_a_striped_leaf_on_another_disk(folder):
+    (a,) = cluster = start(folder, [4])
+    store(a, content := leaves(2), parity="2+1")
+    cluster.settle()
+    pass_time(HOUR_S + MINUTE_S)
+    gevent.sleep(20)
+    block = block_of(leaf := content[:LEAF_BYTES])
+    a.call(lambda: a.services.stripes.here.put_replicas(block, memoryview(leaf), 2))  # as a store that is cut off does
+    assert len(bays_with(a, block)) == 2
+    for _ in range(4):
+        pass_time(HOUR_S + MINUTE_S)
+        gevent.sleep(15)
+    assert len(bays_with(a, block)) == 1
