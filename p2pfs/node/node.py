@@ -328,7 +328,8 @@ class Node:
             ),
             services.gossip, self._saver, services.anti_entropy,
             LifecycleWorker(
-                services.raft_node, services.proposer, lambda: self.config.storage.gc_grace, clock.confirmed_ms
+                services.raft_node, services.proposer, lambda: self.config.storage.gc_grace, clock.confirmed_ms,
+                lambda: services.audit.passes.collected_ms,
             ),
             services.notifier, services.ledger, services.replicated_catalog, clock,
             services.reader.close, services.small_reader.close, services.fetcher.close, cluster.peers.close,

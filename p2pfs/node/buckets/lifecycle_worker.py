@@ -66,13 +66,14 @@ class LifecycleWorker(Worker):
 
     def __init__(
         self, raft_node: RaftNode, proposer: Proposer, grace_s: Callable[[], float],
-        confirmed_ms: Callable[[], int | None],
+        confirmed_ms: Callable[[], int | None], collected_ms: Callable[[], int],
     ) -> None:
-        """`grace_s` returns how long removed content is retained."""
+        """Records of removed content stay for `grace_s`, and until they are older than `Passes.collected_ms`."""
         super().__init__("lifecycle", green.Group("ledger"))
         self._raft_node = raft_node
         self._proposer = proposer
         self._grace_s = grace_s
+        self._collected_ms = collected_ms
         self._confirmed_ms = confirmed_ms
         self._scanned_at = -math.inf
         self._scanned_as: tuple[bool, int | None] = (False, None)
@@ -90,7 +91,8 @@ class LifecycleWorker(Worker):
             if is_leader:
                 self.expire()
             if raft_node.raft.voters and now_ms is not None:
-                raft_node.run(raft_node.ledger.purge, now_ms, int(self._grace_s() * 1000), TOMBSTONE_DAYS)
+                kept_ms = max(int(self._grace_s() * 1000), now_ms - self._collected_ms())
+                raft_node.run(raft_node.ledger.purge, now_ms, kept_ms, TOMBSTONE_DAYS)
         except (errors.Unreachable, errors.NoSpace) as error:
             log.info("lifecycle expiry continues in the next pass: %s", error)
         return TICK_S

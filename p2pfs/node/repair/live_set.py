@@ -126,6 +126,11 @@ class LiveSet:
         """A value that changes with each walk, and when the set becomes outdated. Otherwise records are only added."""
         return self._walks, self._gc_roots.basis
 
+    @property
+    def retains_since_ms(self) -> int:
+        """Content that was removed before this time is not in the set."""
+        return int(min(self._since_ms, self.oldest_removal_ms))
+
     def look_up(self, blocks: Iterable[Multihash]) -> dict[Multihash, LiveBlock]:
         """Return the records of those blocks that have one. Any native thread may call this. Raises OSError."""
         partitions: dict[int, set[Multihash]] = collections.defaultdict(set)
@@ -189,6 +194,11 @@ class LiveSet:
         self._note_removals(pins)
         self._new_pins.add(pins)
         return not self._new_pins.has_lost_pins and self._new_pins.count <= max(MAX_NEW_PINS, self._walked_pins)
+
+    def retain(self, removed: list[Pin]) -> None:
+        """Queue tombstones for `add_new_pins`, however old they are. Their blocks then stay until the next walk."""
+        self._note_removals(removed)
+        self._new_pins.add(removed)
 
     def _take_new_pins(self) -> PinQueue:
         queue, self._new_pins = self._new_pins, PinQueue(self._local, self._group, self._folder)

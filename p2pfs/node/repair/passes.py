@@ -28,6 +28,7 @@ from p2pfs.node.repair.remover import Remover
 from p2pfs.node.repair.resync import Resync
 from p2pfs.node.repair.sweep import Sweep
 from p2pfs.node.stripes.components import StripeStore
+from p2pfs.node.stripes.expired_maps import ExpiredMaps
 from p2pfs.store.blocks.live_index import LiveIndexLost
 
 GAPS_RETRY_S = 30.0
@@ -52,7 +53,10 @@ class Passes:
         self._resync = resync
         self._on_compared = on_compared
         self.gc = GarbageCollector(self._local, self._cluster, anti_entropy, gc_roots.refresh)
-        self._sweep = Sweep(self.gc, remover, horizon, self._schedule, self._apply_update, self._repair_if_urgent)
+        self._sweep = Sweep(
+            self.gc, remover, horizon, ExpiredMaps(stripes, gc_roots, live_set.look_up), self._schedule,
+            self._apply_update, self._repair_if_urgent,
+        )
         self.report = AuditReport()
         """The report of the running walk, or else of the last one."""
         self.phase, self.done, self.total = "", 0, 0
@@ -60,6 +64,8 @@ class Passes:
         """When the last walk or comparison ended, as a Unix time."""
         self.walked_at = -math.inf
         """When the last walk ended, on the monotonic clock."""
+        self.collected_ms = 0
+        """A sweep has dealt with the content that was removed before this time."""
 
     def run(self, work: AuditWork, is_dry: bool = False, is_listing: bool = False) -> AuditReport:
         """Run one pass and update the schedule. With `is_listing`, a full pass lists the disks in all shards."""
@@ -215,6 +221,7 @@ class Passes:
         if report.collected.blocks:
             self.space_freed()
         if not report.gc_blocker:
+            self.collected_ms = self._live_set.retains_since_ms
             self._anti_entropy.purge(self._config().cluster.tombstone_life)
         if report.has_more_garbage:
             self._schedule.walk_when_affordable(time.monotonic())

@@ -12,19 +12,21 @@ from p2pfs.node.repair.horizon import Horizon
 from p2pfs.node.repair.live_set import LiveSet, LiveSetUpdate
 from p2pfs.node.repair.remover import Remover
 from p2pfs.node.repair.resync_queue import Amount
+from p2pfs.node.stripes.expired_maps import ExpiredMaps
 
 
 class Sweep:
     """Runs after each walk. If the walk turns out to be incomplete, it deletes nothing and schedules another."""
 
     def __init__(
-        self, gc: GarbageCollector, remover: Remover, horizon: Horizon, schedule: AuditSchedule,
-        on_update: Callable[[LiveSetUpdate], None], between_rounds: Callable[[], None],
+        self, gc: GarbageCollector, remover: Remover, horizon: Horizon, expired_maps: ExpiredMaps,
+        schedule: AuditSchedule, on_update: Callable[[LiveSetUpdate], None], between_rounds: Callable[[], None],
     ) -> None:
         """`on_update` gets the blocks of pins that arrived during the walk. `between_rounds` may do urgent work."""
         self._gc = gc
         self._remover = remover
         self._horizon = horizon
+        self._expired_maps = expired_maps
         self._schedule = schedule
         self._on_update = on_update
         self._between_rounds = between_rounds
@@ -33,7 +35,7 @@ class Sweep:
     def run(self, live_set: LiveSet, gc_result: GcResult, report: AuditReport, is_dry: bool) -> None:
         """Delete the garbage that is old enough, unless something blocks garbage collection, and fill in `report`."""
         assert live_set.table is not None
-        report.gc_blocker = self._blocker(live_set, gc_result, report)
+        report.gc_blocker = self._blocker(live_set, gc_result, report) or self._spare_stripes(live_set, gc_result)
         waiting = [gc_result.too_recent, gc_result.deferred]
         if report.gc_blocker:
             waiting.append(Amount(len(gc_result.candidates), sum(info.size for _, info in gc_result.candidates)))
@@ -82,6 +84,9 @@ class Sweep:
         if gc_result.candidates and not live_set.walked_all_rows():
             self._schedule.fail(AuditWork.WALK)
             return "the ledger was rebuilt during the walk: buckets are walked again in a moment"
+        return self._add_new_pins(live_set)
+
+    def _add_new_pins(self, live_set: LiveSet) -> str:
         if not live_set.add_new_pins(self._on_update):
             self._schedule.fail(AuditWork.RECENT)
             return "new pins could not be walked yet"
@@ -98,3 +103,13 @@ class Sweep:
         except errors.Unready as error:
             return str(error)
         return ""
+
+    def _spare_stripes(self, live_set: LiveSet, gc_result: GcResult) -> str:
+        """Keep removed content whose stripes a live leaf still needs. Returns why that is not possible."""
+        if not gc_result.candidates:
+            return ""
+        try:
+            live_set.retain(self._expired_maps.still_needed())
+        except errors.P2pfsError as error:
+            return f"cannot read the stripes of removed content: {error}"
+        return self._add_new_pins(live_set)

@@ -31,7 +31,7 @@ class FakeRaftNode:
         prepare_data_dir(path.parent)
         self.now_ms: int | None = NOW
         self.ledger = RaftStorage(path)
-        self.worker = LifecycleWorker(cast(Any, self), cast(Any, self), lambda: 0.0, lambda: self.now_ms)
+        self.worker = LifecycleWorker(cast(Any, self), cast(Any, self), lambda: 0.0, lambda: self.now_ms, lambda: NOW)
 
     def read(self, query: Callable[[RaftStorage], T]) -> T:
         return query(self.ledger)
