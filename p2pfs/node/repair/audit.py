@@ -315,6 +315,8 @@ class Audit(Worker):
                 self._schedule.walk_when_affordable(time.monotonic())
             else:  # the walk of a small store is cheap, even if a busy machine made the last one long
                 self.backlog.add(AuditWork.WALK)
+        if self._cluster.is_draining and self.surplus.blocks and not self._schedule.covers_removals:
+            self.backlog.add(AuditWork.WALK, self._schedule.verify_s)  # nobody fetches the blocks of a removed pin
         if blocker and not report.unreadable:
             report.gc_blocker = blocker
         if not report.gc_blocker:

@@ -7,7 +7,7 @@ import gevent
 import pytest
 
 from devtools.sim.census import Losses
-from devtools.sim.cluster import until
+from devtools.sim.cluster import HOUR_S, pass_time, until
 from devtools.sim.gate import Gate, before
 from devtools.sim.loop import in_background
 from devtools.sim.network import NETWORK
@@ -192,3 +192,16 @@ def test_a_draining_disk_replaces_a_recent_copy_that_looks_surplus(folder):
         a.call(lambda: a.services.stripes.here.put_replicas(block_of(leaf), memoryview(leaf), 3))
         drain_disk_with(a, leaf)
         assert sum(block_of(leaf) in it.blocks for it in a.drives) == 3
+
+
+def test_a_drain_does_not_wait_a_day_for_the_blocks_of_a_removed_pin(folder):
+    """Nobody fetches them, and the draining node's last walk was so long that its next is far off."""
+    a, b = cluster = start(folder, [0, 0], cluster__replicas="1")
+    store(a, leaf_on(b))
+    cluster.settle()
+    b.services.audit.backlog.schedule._walk_s = 3 * HOUR_S
+    a.ask("remove", "file")
+    gevent.sleep(20)
+    until(lambda: b.ask("drain", wait=False).left_blocks, "it waits")
+    pass_time(HOUR_S)
+    until(lambda: b.ask("drain", wait=False).is_drained, "it is drained")
