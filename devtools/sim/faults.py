@@ -173,6 +173,18 @@ class Faults:
             log.info("--- a machine joins")
             self._cluster.add_machine(self._rng.choice([0, 0, 2]), self._layout.size_bytes)
 
+    def _join_amid_scrub(self, machine: Machine) -> None:
+        """A new machine stalls at once. This one notices it late, and meanwhile looks at all its blocks."""
+        self._hurry(machine)
+        with Gate(machine.services.disk_manager._needs, "refresh"):
+            self._join(machine)
+            until(machine.services.cluster.live_peers, "they have met")
+            with self._taking(new := self._cluster.machines[-1], "pause"):
+                new.pause()
+                machine.ask("scrub")
+                gevent.sleep(2)
+                new.resume()
+
     def _drain(self, machine: Machine) -> None:
         if self._can_leave(machine):
             self._promises.limit_nodes(self._layout.nodes_survived(len(self._cluster.machines) - 1))

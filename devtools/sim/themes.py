@@ -99,7 +99,8 @@ CATALOG = Theme("catalog", {}, {}, [], 0, 0)
 THEMES = (
     Theme("anything", _ANY, _ACTIONS, [(4, _FAULTS), (2, _FAULTS), (2, _CHANGES)], 20, 2, is_thorough=True),
     Theme("growth", {Layout((2,), 2, 1): 2, Layout((3,), 2, 1): 1}, {"store": 5, "collect": 2, "convert": 1, "read": 1},
-          [(1, {"join": 1}), (1, {"add_disk": 1}), (2, {"hurry": 1})], 5, 0.5, ((0, 0), (1, 0.05)), ("",)),
+          [(1, {"join": 2, "join_amid_scrub": 1}), (1, {"add_disk": 1}), (2, {"hurry": 1})], 5, 0.5,
+          ((0, 0), (1, 0.05)), ("",)),
     Theme("stripes", {Layout((0, 0, 0), 2, 1, True): 1, Layout((3,), 2, 1, True): 1},
           {"recode": 2, "overtake": 3, "collect": 1}, [(4, {"hurry": 1})], 0, 0.5, ((0, 0),), ("", "audit")),
     Theme("garbage", _ONE_MACHINE | dict.fromkeys(_THREE, 3),
