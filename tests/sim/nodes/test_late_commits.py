@@ -20,10 +20,22 @@ from p2pfs.core.protocol import object_batch
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.node.content import commit_uploads, snapshot_builder
 from p2pfs.node.conversion import convert_record
+from p2pfs.node.stripes.coded_ingest import CodedIngest
 from p2pfs.node.transfer.uncommitted import IDLE_S
 from tests.sim.nodes.blocks import delete, plant_garbage
 from tests.sim.nodes.buckets import put, with_bucket
-from tests.sim.nodes.clusters import LEAF_BYTES, audit_all, leaf_on, leaves, read, start, store, stripes_of, survival
+from tests.sim.nodes.clusters import (
+    LEAF_BYTES,
+    audit_all,
+    kill,
+    leaf_on,
+    leaves,
+    read,
+    start,
+    store,
+    stripes_of,
+    survival,
+)
 
 KEY, DATA = RowKey(OBJECT, "bkt", "late"), leaves(2)
 SHORT = {"storage__gc_grace": "8s"}
@@ -304,3 +316,12 @@ def test_a_snapshot_is_not_acknowledged_if_an_object_was_deleted_and_its_block_h
         a.ask("snapshot", "bkt")
     a.cli(*str(raised.value).split("`")[1].split()[1:])
     assert not a.ask("pins")
+
+
+def test_an_upload_that_cannot_read_back_its_leaves_may_be_tried_again(folder):
+    a, *others = cluster = with_bucket(folder, [0, 0, 0], cluster__parity="2+1", **SHORT)
+    before(CodedIngest, "_finish_map", lambda: gevent.sleep(3))
+    before(CodedIngest, "_replicate_weak_stripes", lambda: gevent.sleep(1) or [kill(cluster, it) for it in others])
+    CodedIngest._replicate_leaf = lambda *_: None  # the leaf that is here would fail first, for lack of a quorum
+    response = a.s3("PUT", "/bkt/key", DATA)
+    assert response.status == 503 and b"blocks of its stripe" in response.body

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Iterator
 from typing import Any
 
 from p2pfs import errors
@@ -38,7 +40,7 @@ def store(services: Services, session: Session, line: Line) -> None:
     intake = new_intake(services, session)
     policy = _policy_of_bucket(services, options) or requested_policy(services, options)
     ingest = intake.ingest = new_ingest(services, options, policy)
-    with run_ingest(session, ingest):
+    with _reading_own_blocks(), run_ingest(session, ingest):
         _preload_previous_version(services, options.get("name", ""))
         parser = RecordParser(session, ingest, intake, options.get("sha256", True))
         link, sha256 = parser.read()
@@ -66,6 +68,15 @@ def store(services: Services, session: Session, line: Line) -> None:
             if replicas := written_replicas(services, ingest):
                 receipt["disk_replicas"] = replicas
     session.reply(wire.dump_json(receipt))
+
+
+@contextlib.contextmanager
+def _reading_own_blocks() -> Iterator[None]:
+    """A store reads back only what its client has sent, so another try can replace a block that is out of reach."""
+    try:
+        yield
+    except errors.NotFound as error:
+        raise errors.TooFewNodes(f"{error}; store it again") from error
 
 
 def _policy_of_bucket(services: Services, options: dict[str, Any]) -> Redundancy | None:
