@@ -34,9 +34,7 @@ def ensure_replicated(services: Services, ingest: Ingest, root: CID) -> int:
                 f"{root} is not complete: {len(missing)} blocks or more are missing, the first is {missing[0]}; "
                 "the existing blocks are kept, but the root is not pinned"
             )
-        for node, holders in zip(batch, holder_sets, strict=True):
-            _include(services, ingest, node, holders)
-        ingest.join()
+        _include(services, ingest, zip(batch, holder_sets, strict=True))
         blocks += len(batch)
     return blocks
 
@@ -47,9 +45,7 @@ def ensure_all_replicated(services: Services, ingest: Ingest, roots: list[CID]) 
     """
     incomplete: dict[CID, str] = {}
     for batch in _locate(services, roots, incomplete, "renew"):
-        for node, holders in batch:
-            _include(services, ingest, node, holders)
-        ingest.join()
+        _include(services, ingest, batch)
     return incomplete
 
 
@@ -57,9 +53,7 @@ def ensure_quorum(services: Services, ingest: Ingest, cids: Iterable[CID]) -> No
     """Renew these blocks, and replicate those that lack a write quorum. Raises NotFound, TooFewNodes, NoSpace."""
     stored = (it for it in cids if not it.is_identity)
     while batch := list(islice(stored, BATCH_SIZE)):
-        for cid, holders in zip(batch, services.fetcher.holders(batch, "renew")[0], strict=True):
-            _ensure_quorum(services, ingest, cid, holders)
-        ingest.join()
+        _ensure_quorum(services, ingest, [*zip(batch, services.fetcher.holders(batch, "renew")[0], strict=True)])
 
 
 def find_incomplete(services: Services, roots: list[CID], check: Callable[[], None] = lambda: None) -> dict[CID, str]:
@@ -112,20 +106,34 @@ def find_blocks(services: Services, cids: Sequence[CID], mode: str = "renew") ->
     return holder_sets, [cid for cid in absent if cid.multihash not in rebuildable]
 
 
-def _include(services: Services, ingest: Ingest, node: dag.WalkedBlock, holders: set[str]) -> None:
-    if ingest.is_striped(node.cid, node.size):
-        ingest.add_stored_leaf(node.cid)
-    else:
-        _ensure_quorum(services, ingest, node.cid, holders)
+def _include(services: Services, ingest: Ingest, batch: Iterable[tuple[dag.WalkedBlock, set[str]]]) -> None:
+    replicated = []
+    for node, holders in batch:
+        if ingest.is_striped(node.cid, node.size):
+            ingest.add_stored_leaf(node.cid)
+        else:
+            replicated.append((node.cid, holders))
+    _ensure_quorum(services, ingest, replicated)
 
 
-def _ensure_quorum(services: Services, ingest: Ingest, cid: CID, holders: set[str]) -> None:
-    # As in a store, replicas on draining members do not count, because those members are leaving.
-    replicas = len(holders.intersection(services.cluster.ranks(cid.shard)))
-    if replicas < ingest.quorum:
-        _rereplicate(services, ingest, cid)
-    else:
-        ingest.add_existing(cid, replicas)
+def _ensure_quorum(services: Services, ingest: Ingest, batch: Sequence[tuple[CID, set[str]]]) -> None:
+    short = _on_too_few_disks(services, [cid for cid, _ in batch if not cid.is_identity])
+    for cid, holders in batch:
+        # As in a store, replicas on draining members do not count, because those members are leaving.
+        replicas = len(holders.intersection(services.cluster.ranks(cid.shard)))
+        if replicas < ingest.quorum or cid in short:
+            _rereplicate(services, ingest, cid)
+        else:
+            ingest.add_existing(cid, replicas)
+    ingest.join()
+
+
+def _on_too_few_disks(services: Services, cids: list[CID]) -> set[CID]:
+    """Return the blocks that lack the write quorum of a single machine, which counts disks."""
+    if (quorum := min(services.disk_reports.quorum(), services.config.cluster.replicas)) == 1:
+        return set()
+    counts = services.local.count_copies([it.multihash for it in cids])
+    return {cid for cid, count in zip(cids, counts, strict=True) if count < quorum}
 
 
 def renew_leases(services: Services, ingest: Ingest) -> None:

@@ -3,11 +3,13 @@
 import os
 
 import gevent
+import pytest
 
 from devtools.sim.cluster import HOUR_S, MINUTE_S, pass_time, until
 from devtools.sim.gate import Gate
 from devtools.sim.machines import MIB
-from tests.sim.nodes.clusters import LEAF_BYTES, Moves, await_disk, block_of, leaves, read, start, store
+from tests.sim.nodes.blocks import delete
+from tests.sim.nodes.clusters import LEAF_BYTES, Moves, await_disk, block_of, leaves, read, start, store, survival
 
 
 def store_files(machine, name, count=20):
@@ -117,3 +119,15 @@ def test_the_audit_finds_a_second_copy_of_a_striped_leaf_on_another_disk(folder)
         pass_time(HOUR_S + MINUTE_S)
         gevent.sleep(15)
     assert len(bays_with(a, block)) == 1
+
+
+@pytest.mark.parametrize("parity", [None, "2+1"])
+def test_a_restore_replaces_the_copies_that_a_disk_has_lost_meanwhile(folder, parity):
+    (a,) = cluster = start(folder, [4])
+    cid = store(a, leaves(8) + b"tail" * 99, parity=parity).cid
+    a.ask("remove", "file")
+    gevent.sleep(20)
+    delete([next(it for it in a.drives if cid.multihash in it.blocks)], lambda *_: True)
+    with Gate(a.services.audit.passes, "run"):
+        a.ask("restore", "file")
+        assert survival(cluster, cid).disks == 1
