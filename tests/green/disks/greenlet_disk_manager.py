@@ -28,8 +28,8 @@ def site(tmp_path):
             request=lambda: site.requests.append(1),
         )
         audit = SimpleNamespace(
-            horizon=site.horizon, backlog=Backlog(), live_set=None, remover=SimpleNamespace(remove=remove),
-            disks_changed=lambda: None,
+            horizon=site.horizon, backlog=Backlog(), live_set=SimpleNamespace(version=0),
+            remover=SimpleNamespace(remove=remove), disks_changed=lambda: None,
         )
         site.manager = DiskManager(
             SimpleNamespace(run=lambda call, *args: call(*args), store=machine.store), machine.disks, None, Config,
