@@ -93,6 +93,7 @@ class HedgedRead:
             if number:
                 metrics.HEDGES.inc()
             self._latency_s = peer.mean_transfer_s
+            self._pending[peer] = time.monotonic()  # before the timer for the hedge starts
             yield functools.partial(self._attempt, self._spare.pop(), peer)
         self._search = HolderSearch(self._cluster, self._cid, self._queried, group)
         while not self._search.is_exhausted:
@@ -147,7 +148,7 @@ class HedgedRead:
 
     def _get(self, peer: PeerClient, buffer: memoryview) -> int:
         self._queried[peer.member.id] = None
-        self._pending[peer] = time.monotonic()
+        self._pending.setdefault(peer, time.monotonic())
         try:
             length = peer.get_block(self._cid, buffer)
             self._pending.pop(peer, None)  # a peer may be asked twice at once: as an owner and as a search result

@@ -78,7 +78,13 @@ def test_hung_non_owner_does_not_delay_search() -> None:
     world.close()
 
 
-def test_hung_owner_is_avoided_after_lost_hedges() -> None:
+def test_hung_owner_is_avoided_after_lost_hedges(monkeypatch) -> None:
+    def start_late(self, buffer, peer):  # as on a busy machine, while the timer for the hedge is running
+        green.sleep(0.05 * peer.hangs)
+        return attempt(self, buffer, peer)
+
+    attempt = hedged_read.HedgedRead._attempt
+    monkeypatch.setattr(hedged_read.HedgedRead, "_attempt", start_late)
     world = ScriptedCluster(6)
     blocks = []
     while len(blocks) < 8:
