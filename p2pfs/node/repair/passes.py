@@ -54,7 +54,7 @@ class Passes:
         self._on_compared = on_compared
         self.gc = GarbageCollector(self._local, self._cluster, anti_entropy, gc_roots.refresh)
         self._sweep = Sweep(
-            self.gc, remover, horizon, ExpiredMaps(stripes, gc_roots, live_set.look_up), self._schedule,
+            self.gc, remover, horizon, ExpiredMaps(stripes, gc_roots.removed, live_set.look_up), self._schedule,
             self._apply_update, self._repair_if_urgent,
         )
         self.report = AuditReport()

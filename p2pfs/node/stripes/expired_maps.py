@@ -17,29 +17,29 @@ from p2pfs.core.placement import copies_on_member
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.placement import Topology
-from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.stripes.components import StripeStore
 
 log = logging.getLogger(__name__)
 
 PAGE = 250
 
+Removed = Callable[[int, int], Iterable[list[Pin]]]
 LookUp = Callable[[Iterable[Multihash]], Mapping[Multihash, LiveBlock]]
 
 
 class ExpiredMaps:
     """Reads the stripe maps that are about to be collected."""
 
-    def __init__(self, stripes: StripeStore, gc_roots: GcRoots, look_up: LookUp) -> None:
-        """`look_up` returns the blocks' records in the live set, and is called in a native thread."""
+    def __init__(self, stripes: StripeStore, removed: Removed, look_up: LookUp) -> None:
+        """The functions are `GcRoots.removed` and `LiveSet.look_up`."""
         self._stripes, self._local = stripes, stripes.here.local
-        self._gc_roots = gc_roots
+        self._removed = removed
         self._look_up = look_up
 
     def still_needed(self) -> list[Pin]:
         """Return tombstones for the maps that have to stay. Raises P2pfsError, OSError."""
         needed: list[Pin] = []
-        for page in self._gc_roots.removed(0, PAGE) if self._stripes.here.has_parity else ():
+        for page in self._removed(0, PAGE) if self._stripes.here.has_parity else ():
             pins = {pin.coding.map: pin._replace(cid=pin.coding.map) for pin in page if pin.coding and pin.coding.map}
             needed += (pins[it] for it in self._local.run(self._garbage_among, list(pins)) if self._is_needed(it))
         return needed
