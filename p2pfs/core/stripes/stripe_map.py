@@ -75,13 +75,22 @@ def _stripe(cid: CID, value: Any) -> Stripe:
     raise errors.Malformed(f"the stripe map {cid} has an invalid stripe")
 
 
-def walk(load: Callable[[CID], bytes], roots: Iterable[CID]) -> Iterator[tuple[CID, MapBlock]]:
-    """Yield each block of these maps once. Raises Malformed, and what `load` raises."""
+def walk(
+    load: Callable[[CID], bytes], roots: Iterable[CID],
+    on_unreadable: Callable[[CID, errors.P2pfsError], None] | None = None,
+) -> Iterator[tuple[CID, MapBlock]]:
+    """Yield each block of these maps once. Raises Malformed and what `load` raises, or else tells `on_unreadable`."""
     pending, seen = list(roots), set[CID]()
     while pending:
         if (cid := pending.pop()) not in seen:
             seen.add(cid)
-            content = decode(cid, load(cid))
+            try:
+                content = decode(cid, load(cid))
+            except errors.P2pfsError as error:
+                if on_unreadable is None:
+                    raise
+                on_unreadable(cid, error)
+                continue
             yield cid, content
             pending += reversed(content.maps)
 

@@ -49,15 +49,21 @@ class ExpiredMaps:
         return [it for it in maps if it.multihash not in marked and self._stripes.here.is_indexed(it.multihash)]
 
     def _is_needed(self, root: CID) -> bool:
-        try:
-            for _, content in stripe_map.walk(self._stripes.fetcher.branch, [root]):
-                live = self._local.run(self._look_up, [leaf for it in content.stripes for leaf in it.leaves])
-                leaves = [it for it in live.values() if it.fallback and it.replicas]
-                if leaves and self._lack_copies(leaves):
-                    return True
-        except (errors.NotFound, errors.Corrupt, errors.Malformed) as error:
-            log.info("the rest of the stripe map %s is gone already: %s", root, error)
+        for _, content in stripe_map.walk(self._stripes.fetcher.branch, [root], self._skip_if_gone):
+            live = self._local.run(self._look_up, [leaf for it in content.stripes for leaf in it.leaves])
+            leaves = [it for it in live.values() if it.fallback and it.replicas]
+            if leaves and self._lack_copies(leaves):
+                return True
         return False
+
+    def _skip_if_gone(self, cid: CID, error: errors.P2pfsError) -> None:
+        """Raise the error if the block may still be read later. A silent member also causes NotFound."""
+        if not isinstance(error, errors.Malformed):
+            exchange = self._stripes.exchange
+            located = exchange.ask([(id, cid.multihash) for id in exchange.topology().hosts], "check")
+            if located.unresponsive or located.copies[cid.multihash]:
+                raise error
+        log.info("the block %s of a removed stripe map is skipped: %s", cid, error)
 
     def _lack_copies(self, leaves: list[LiveBlock]) -> bool:
         topology = self._stripes.exchange.topology()

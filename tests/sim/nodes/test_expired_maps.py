@@ -6,11 +6,13 @@ import pytest
 from devtools.sim.census import Losses
 from devtools.sim.cluster import DAY_S, HOUR_S, pass_time, until
 from devtools.sim.gate import Gate
+from p2pfs.core.stripes import stripe_map
 from p2pfs.node.disks.disk_manager import DiskManager
 from p2pfs.node.repair.resync import Resync
 from p2pfs.node.repair.stripe_tidy import StripeTidy
+from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import put, with_bucket
-from tests.sim.nodes.clusters import block_of, boot, leaves, stop, store
+from tests.sim.nodes.clusters import LEAF_BYTES, block_of, boot, leaves, stop, store
 
 
 def copies(cluster, leaf):
@@ -22,7 +24,7 @@ def collect(cluster):
     until(lambda: not any(it.ask("gc").held_up for it in cluster), "all have collected")
 
 
-def remove_and_stop(folder, disks, name):
+def remove_and_stop(folder, disks, name, prefix=b""):
     """Return the cluster, the CID of the shared leaf, and the other leaf of its stripe."""
     cluster, shared, other = with_bucket(folder, disks, cluster__parity="2+1"), leaves(1), leaves(1)
     a = cluster[0]
@@ -30,7 +32,7 @@ def remove_and_stop(folder, disks, name):
     put(a, "large", leaves(2))
     cid = a.ask("stat", "s3://bkt/small").cid
     a.ask("snapshot", "bkt")
-    store(a, shared + other, name)
+    store(a, prefix + shared + other, name)
     a.ask("remove", "s3://bkt/small")
     until(lambda: copies(cluster, shared) == 1, "it counts on the stripe", HOUR_S)
     a.ask("remove", name)
@@ -61,3 +63,14 @@ def test_full_disks_do_not_wait_for_those(folder):
     boot(*cluster)
     collect(cluster)
     assert not copies(cluster, other)
+
+
+def test_a_lost_block_of_the_map_does_not_hide_the_stripes_in_the_others(folder):
+    stripe_map.MAX_STRIPES = 1
+    cluster, _, other = remove_and_stop(folder, [3], "pin", first := leaves(2))
+    (stripe,) = cluster.promises.census._stripes[block_of(first[:LEAF_BYTES])]
+    delete(cluster.drives, lambda block, _: block == stripe.map_block)
+    with Gate(Resync, "_fetch"), Gate(StripeTidy, "arrange"), Gate(DiskManager, "_balance"):
+        boot(*cluster)
+        collect(cluster)
+        assert copies(cluster, other)
