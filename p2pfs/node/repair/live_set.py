@@ -75,6 +75,10 @@ class LiveSet:
         self._buffers = buffers
         self._folder = folder
         self._walks = 0
+        self._revision = 0
+        """Counts the walks that may have lost a record. While the index is in use, it counts its own changes."""
+        self._has_skipped_pins = False
+        """Whether queued pins were left to a walk that has not ended yet."""
         self._verified: dict[Callable[[], None], int] = {}
         """For each check of the metadata, the last walk after which it has passed."""
         self._verify_s = 0.0
@@ -123,8 +127,8 @@ class LiveSet:
 
     @property
     def version(self) -> object:
-        """A value that changes with each walk, and when the set becomes outdated. Otherwise records are only added."""
-        return self._walks, self._gc_roots.basis
+        """A value that changes when a walk changes the set, or it becomes outdated. Else records are only added."""
+        return self._revision, self._index.revision, self._gc_roots.basis
 
     @property
     def retains_since_ms(self) -> int:
@@ -221,6 +225,7 @@ class LiveSet:
         self._since_ms, obsolete = since_ms, self._take_new_pins()
         self._walk_basis = self._gc_roots.basis
         self._next_low_replica_pins, self.oldest_removal_ms = LowReplicaPins(self._replicas()), math.inf
+        self._has_skipped_pins |= obsolete.count > 0 or obsolete.has_lost_pins
         obsolete.close()
         generation = (self._walks + 1) % 2  # the current live set stays in use until the new one is complete
         table = self._local.run(LiveTable, self._folder / f"inventory-{generation}", MAX_MEMORY_BYTES)
@@ -237,6 +242,9 @@ class LiveSet:
         if changed is not None and self.table is not None and table.size < MIN_INDEXED_BLOCKS:
             with contextlib.suppress(OSError):
                 self._changed = changed | self._local.run(table.differing_shards, self.table)
+        # A walk that changes nothing must not void removals: a script that repeats `gc` would prevent them all.
+        self._revision += self._has_skipped_pins or not (self.is_indexed or self._changed == set())
+        self._has_skipped_pins = False
         replaced, self._has_uncounted_pins = self.table, False
         self.table, self._mark_cache, self.low_replica_pins = table, mark_cache, self._next_low_replica_pins
         self._walks, self.has_gaps = self._walks + 1, has_gaps

@@ -43,6 +43,8 @@ class LiveIndex(SqliteCache):
         """Nothing is opened until `load` or `create`."""
         super().__init__(path, LiveIndexLost)
         self._checksums = [0] * SHARDS
+        self.revision = 0
+        """It rises before any change but `add`."""
 
     @property
     def is_open(self) -> bool:
@@ -89,6 +91,7 @@ class LiveIndex(SqliteCache):
             self._drop()
 
     def _drop(self) -> None:
+        self.revision += self.is_open
         self._checksums = [0] * SHARDS
         self._remove()
 
@@ -109,6 +112,7 @@ class LiveIndex(SqliteCache):
         if checksum == self._checksums[shard] and self.is_open:
             return False
         with self._opened() as db:
+            self.revision += 1
             before = set(self._keys(db, shard))
             with transaction(db):
                 db.executemany("DELETE FROM live WHERE key = ?", zip(sorted(before - keys)))

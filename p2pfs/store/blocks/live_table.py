@@ -189,7 +189,7 @@ class LiveTable:
         """Return the shards in which the tables have other blocks, or other demands for one. Raises OSError."""
         return {
             shard_of(live.block) for number in {it // SHARDS_PER_PARTITION for it in self.shards() | other.shards()}
-            for live in set(self.partition(number).values()) ^ set(other.partition(number).values())
+            for live in set(self.demands(number)) ^ set(other.demands(number))
         }
 
     def records(self, shard: int) -> Iterator[bytes]:

@@ -1,14 +1,17 @@
 """Surplus copies go in the end, and none goes too early (docs/internals/REMOVAL.md)."""
 
 import contextlib
+import time
 
 import gevent
+import pytest
 
 from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, pass_time, until
 from devtools.sim.gate import Gate, before
 from devtools.sim.loop import in_background
 from p2pfs import errors
-from tests.sim.nodes.clusters import block_of, leaf_on, leaves, promise, start, store
+from p2pfs.node.repair import live_set
+from tests.sim.nodes.clusters import LEAF_BYTES, block_of, leaf_on, leaves, promise, start, store
 
 
 def test_a_drain_keeps_the_replicas_of_a_pin_that_its_audit_has_not_seen_yet(folder):
@@ -133,3 +136,18 @@ def test_a_replica_stays_while_fewer_than_write_quorum_members_have_its_pin(fold
         d.ask("audit", wait=True)
         gevent.sleep(15)
         assert block_of(content) in d.system.blocks
+
+
+@pytest.mark.parametrize("indexed_from", [1, live_set.MIN_INDEXED_BLOCKS])
+def test_surplus_copies_go_while_gc_is_run_again_and_again(folder, indexed_from):
+    live_set.MIN_INDEXED_BLOCKS = indexed_from
+    (a,) = cluster = start(folder, [3])
+    content = leaves(4)
+    store(a, content)
+    blocks = {block_of(content[it : it + LEAF_BYTES]) for it in range(0, len(content), LEAF_BYTES)}
+    a.ask("convert", parity="2+1", wait=True)
+    end = time.monotonic() + 40
+    while sum(len(blocks.intersection(it.blocks)) for it in cluster.drives) > len(blocks):
+        assert time.monotonic() < end
+        a.call(a.services.audit.horizon.request)
+        a.ask("gc")
