@@ -322,13 +322,14 @@ class AntiEntropy(Worker):
             pin._replace(removed=True, stamp=pin.stamp + 1, origin=ours, expires=None) for pin in records
         ])
 
-    def purge(self, lifetime_s: float) -> int:
-        """Purge tombstones older than `lifetime_s` seconds, and return their number.
+    def purge(self, lifetime_s: float, needed_ms: float = math.inf) -> int:
+        """Purge tombstones older than `lifetime_s` seconds and than the time `needed_ms`, and return their number.
 
         Nothing is purged while a member is absent or a sync fails, because that member may have missed the removal.
         Nothing is purged without a confirmed time either.
         """
-        until_ms = pins.horizon_ms(self.replicated_catalog.clock.confirmed_ms() or 0, lifetime_s)
+        now_ms = self.replicated_catalog.clock.confirmed_ms() or 0
+        until_ms = pins.horizon_ms(int(min(now_ms, needed_ms + 1000 * lifetime_s)), lifetime_s)
         oldest = self.replicated_catalog.run(self._catalog.oldest_removed)
         if oldest is None or not pins.is_purgeable(oldest, until_ms) or self._cluster.dead_members():
             return 0

@@ -38,6 +38,7 @@ from p2pfs.node.repair.resync import Resync
 from p2pfs.node.repair.resync_queue import Amount
 from p2pfs.node.repair.stripe_audit import StripeAudit
 from p2pfs.node.stripes.components import StripeStore
+from p2pfs.node.stripes.expired_maps import ExpiredMaps
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.worker import Worker
@@ -85,7 +86,8 @@ class Audit(Worker):
             local, fetcher, gc_roots, buffers, data_dir / TEMP, lambda: config().cluster.replicas,
             data_dir / INDEX / "live.sqlite",
         )
-        self.horizon = Horizon(cluster, anti_entropy, gc_roots, self.live_set, backlog, replicator, config)
+        expired = ExpiredMaps(stripes, gc_roots.removed, self.live_set.look_up)
+        self.horizon = Horizon(cluster, anti_entropy, gc_roots, self.live_set, backlog, replicator, expired, config)
         self.remover = Remover(stripes, self.live_set, self.horizon, lambda: config().cluster.replicas)
         self.diff = DiskDiff(
             local, cluster, self.resync.queue, stripes.loader, self.remover,
@@ -96,7 +98,7 @@ class Audit(Worker):
         )
         self.passes = Passes(
             stripes, anti_entropy, gc_roots, config, backlog, self.live_set, self.diff, self.resync, self.remover,
-            self.horizon, self._find_lost_pins,
+            self.horizon, expired, self._find_lost_pins,
         )
         self._lost_pin_finder = LostPinFinder(local, fetcher, gc_roots, buffers)
         loss_watch = LossWatch(local, cluster, backlog.blocks_lost, self._lost_on_peer)
@@ -320,7 +322,7 @@ class Audit(Worker):
         if blocker and not report.unreadable:
             report.gc_blocker = blocker
         if not report.gc_blocker:
-            self._anti_entropy.purge(config.cluster.tombstone_life)
+            self._anti_entropy.purge(config.cluster.tombstone_life, self.live_set.oldest_removal_ms)
 
     def _serve(self, request: AuditRequest) -> AuditReport:
         if not request.is_stop_check:

@@ -23,6 +23,7 @@ from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.backlog import Backlog
 from p2pfs.node.repair.live_set import LiveSet
+from p2pfs.node.stripes.expired_maps import ExpiredMaps
 from p2pfs.node.transfer.block_leases import lease_s
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.worker import Worker
@@ -43,7 +44,7 @@ class Horizon(Worker):
 
     def __init__(
         self, cluster: Cluster, anti_entropy: AntiEntropy, gc_roots: GcRoots, live_set: LiveSet, backlog: Backlog,
-        replicator: Replicator, config: Callable[[], Config],
+        replicator: Replicator, expired_maps: ExpiredMaps, config: Callable[[], Config],
     ) -> None:
         super().__init__("horizon")
         self._cluster = cluster
@@ -52,6 +53,7 @@ class Horizon(Worker):
         self._live_set = live_set
         self._backlog = backlog
         self._replicator = replicator
+        self._expired_maps = expired_maps
         self._config = config
         self._since_boot_ns: int | None = None
         self.cutoff_at = -math.inf
@@ -92,7 +94,7 @@ class Horizon(Worker):
     def _step(self) -> float:
         if not self._cluster.is_draining:
             self._wanted.wait()
-        elif self.covers_placement and not self._wanted.wait(POLL_S):
+        elif self.covers_placement and not self.unsynced and not self._wanted.wait(POLL_S):
             return 0.0
         self._wanted.clear()
         if self.advance():
@@ -122,6 +124,9 @@ class Horizon(Worker):
                 return False
             if is_draining:  # it may end without any removal, which would do this
                 self._live_set.verify()
+                if not self.covers_placement and self._expired_maps.still_needed(is_leaving=True):
+                    self.waits_for = "the replicas of blocks that only the parity of removed content protects"
+                    return False
         except errors.P2pfsError as error:
             log.info("surplus copies have to wait: %s", error)
             self.waits_for = f"the catalog and the ledger: {error}"

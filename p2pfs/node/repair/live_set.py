@@ -243,7 +243,8 @@ class LiveSet:
             with contextlib.suppress(OSError):
                 self._changed = changed | self._local.run(table.differing_shards, self.table)
         # A walk that changes nothing must not void removals: a script that repeats `gc` would prevent them all.
-        self._revision += self._has_skipped_pins or not (self.is_indexed or self._changed == set())
+        stays_indexed = self.is_indexed and table.size >= MIN_INDEXED_BLOCKS
+        self._revision += self._has_skipped_pins or not (stays_indexed or self._changed == set())
         self._has_skipped_pins = False
         replaced, self._has_uncounted_pins = self.table, False
         self.table, self._mark_cache, self.low_replica_pins = table, mark_cache, self._next_low_replica_pins

@@ -41,7 +41,7 @@ class Passes:
     def __init__(
         self, stripes: StripeStore, anti_entropy: AntiEntropy, gc_roots: GcRoots, config: Callable[[], Config],
         backlog: Backlog, live_set: LiveSet, diff: DiskDiff, resync: Resync, remover: Remover, horizon: Horizon,
-        on_compared: Callable[[], None],
+        expired_maps: ExpiredMaps, on_compared: Callable[[], None],
     ) -> None:
         self._local, self._cluster, self._maps = stripes.here.local, stripes.exchange.cluster, stripes.loader
         self._anti_entropy = anti_entropy
@@ -54,8 +54,7 @@ class Passes:
         self._on_compared = on_compared
         self.gc = GarbageCollector(self._local, self._cluster, anti_entropy, gc_roots.refresh)
         self._sweep = Sweep(
-            self.gc, remover, horizon, ExpiredMaps(stripes, gc_roots.removed, live_set.look_up), self._schedule,
-            self._apply_update, self._repair_if_urgent,
+            self.gc, remover, horizon, expired_maps, self._schedule, self._apply_update, self._repair_if_urgent
         )
         self.report = AuditReport()
         """The report of the running walk, or else of the last one."""
@@ -222,7 +221,7 @@ class Passes:
             self.space_freed()
         if not report.gc_blocker:
             self.collected_ms = self._live_set.retains_since_ms
-            self._anti_entropy.purge(self._config().cluster.tombstone_life)
+            self._anti_entropy.purge(self._config().cluster.tombstone_life, self._live_set.oldest_removal_ms)
         if report.has_more_garbage:
             self._schedule.walk_when_affordable(time.monotonic())
 

@@ -35,7 +35,9 @@ class Sweep:
     def run(self, live_set: LiveSet, gc_result: GcResult, report: AuditReport, is_dry: bool) -> None:
         """Delete the garbage that is old enough, unless something blocks garbage collection, and fill in `report`."""
         assert live_set.table is not None
-        report.gc_blocker = self._blocker(live_set, gc_result, report) or self._spare_stripes(live_set, gc_result)
+        blocker = self._blocker(live_set, gc_result, report)
+        unread_stripes = self._spare_stripes(live_set)  # also if nothing is collected: reads and repair need them
+        report.gc_blocker = blocker or unread_stripes
         waiting = [gc_result.too_recent, gc_result.deferred]
         if report.gc_blocker:
             waiting.append(Amount(len(gc_result.candidates), sum(info.size for _, info in gc_result.candidates)))
@@ -104,12 +106,10 @@ class Sweep:
             return str(error)
         return ""
 
-    def _spare_stripes(self, live_set: LiveSet, gc_result: GcResult) -> str:
+    def _spare_stripes(self, live_set: LiveSet) -> str:
         """Keep removed content whose stripes a live leaf still needs. Returns why that is not possible."""
-        if not gc_result.candidates:
-            return ""
         try:
-            live_set.retain(self._expired_maps.still_needed())
+            live_set.retain(needed := self._expired_maps.still_needed())
         except errors.P2pfsError as error:
             return f"cannot read the stripes of removed content: {error}"
-        return self._add_new_pins(live_set)
+        return self._add_new_pins(live_set) if needed else ""

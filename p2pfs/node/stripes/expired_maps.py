@@ -6,8 +6,9 @@ replicas while a stripe of other content contains it, and gets them only after a
 
 from __future__ import annotations
 
+import itertools
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Set
 
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
@@ -17,6 +18,9 @@ from p2pfs.core.placement import copies_on_member
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.placement import Topology
+from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.core.stripes.survival import Location
+from p2pfs.node.stripes.block_exchange import Located
 from p2pfs.node.stripes.components import StripeStore
 
 log = logging.getLogger(__name__)
@@ -36,45 +40,61 @@ class ExpiredMaps:
         self._removed = removed
         self._look_up = look_up
 
-    def still_needed(self) -> list[Pin]:
-        """Return tombstones for the maps that have to stay. Raises P2pfsError, OSError."""
+    def still_needed(self, is_leaving: bool = False) -> list[Pin]:
+        """Return tombstones for the maps that have to stay. Raises P2pfsError, OSError.
+
+        A node that `is_leaving` takes the stripes of all removed maps with it, also those within `gc_grace`.
+        """
         needed: list[Pin] = []
         for page in self._removed(0, PAGE) if self._stripes.here.has_parity else ():
             pins = {pin.coding.map: pin._replace(cid=pin.coding.map) for pin in page if pin.coding and pin.coding.map}
-            needed += (pins[it] for it in self._local.run(self._garbage_among, list(pins)) if self._is_needed(it))
+            needed += (pins[it] for it in self._local.run(self._going, list(pins), is_leaving) if self._is_needed(it))
         return needed
 
-    def _garbage_among(self, maps: list[CID]) -> list[CID]:
+    def _going(self, maps: list[CID], is_leaving: bool) -> list[CID]:
         marked = self._look_up(it.multihash for it in maps)
-        return [it for it in maps if it.multihash not in marked and self._stripes.here.is_indexed(it.multihash)]
+        staying = {block for block, it in marked.items() if it.is_live or not is_leaving}
+        return [it for it in maps if it.multihash not in staying and self._stripes.here.is_indexed(it.multihash)]
 
     def _is_needed(self, root: CID) -> bool:
         for _, content in stripe_map.walk(self._stripes.fetcher.branch, [root], self._skip_if_gone):
             live = self._local.run(self._look_up, [leaf for it in content.stripes for leaf in it.leaves])
-            leaves = [it for it in live.values() if it.fallback and it.replicas]
-            if leaves and self._lack_copies(leaves):
+            leaves = {block: it for block, it in live.items() if it.fallback and it.replicas}
+            stripes = [it for it in content.stripes if not leaves.keys().isdisjoint(it.leaves)]
+            if stripes and self._protect_any(stripes, leaves):
                 return True
         return False
 
     def _skip_if_gone(self, cid: CID, error: errors.P2pfsError) -> None:
         """Raise the error if the block may still be read later. A silent member also causes NotFound."""
         if not isinstance(error, errors.Malformed):
-            exchange = self._stripes.exchange
-            located = exchange.ask([(id, cid.multihash) for id in exchange.topology().hosts], "check")
+            located = self._ask_all([cid.multihash])
             if located.unresponsive or located.copies[cid.multihash]:
                 raise error
         log.info("the block %s of a removed stripe map is skipped: %s", cid, error)
 
-    def _lack_copies(self, leaves: list[LiveBlock]) -> bool:
+    def _protect_any(self, stripes: list[Stripe], leaves: Mapping[Multihash, LiveBlock]) -> bool:
+        """Return whether one of the stripes has a leaf that lacks replicas, and is not beyond repair itself."""
         topology = self._stripes.exchange.topology()
-        copies = self._stripes.exchange.ask([(id, it.block) for it in leaves for id in topology.hosts], "check").copies
-        return any(len(copies[it.block]) < _possible_copies(topology, it) for it in leaves)
+        located = self._ask_all({block for it in stripes for block in it.blocks})
+        short = {block for block, it in leaves.items() if _lacks_copies(topology, it, located.copies[block])}
+        is_certain = not located.unresponsive and not topology.lacks_disk
+        return any(
+            not is_certain or sum(map(bool, located.of(it))) >= len(it.leaves)
+            for it in stripes if not short.isdisjoint(it.leaves)
+        )
+
+    def _ask_all(self, blocks: Iterable[Multihash]) -> Located:
+        hosts = self._stripes.exchange.topology().hosts
+        away = {id for id, it in hosts.items() if not it.is_reachable}
+        located = self._stripes.exchange.ask(itertools.product(hosts.keys() - away, blocks), "check")
+        return located._replace(unresponsive=located.unresponsive | away)
 
 
-def _possible_copies(topology: Topology, leaf: LiveBlock) -> int:
-    """Leave out full disks: they may get space only by this collection."""
-    owners = topology.owners(shard_of(leaf.block))
-    return sum(
-        min(it.free_disks, copies_on_member(leaf.fallback, len(owners), rank))
-        for rank, it in enumerate(owners[: leaf.fallback])
-    )
+def _lacks_copies(topology: Topology, leaf: LiveBlock, copies: Set[Location]) -> bool:
+    """Expect no new copy on a full disk: it may get space only by this collection."""
+    owners, possible = topology.owners(shard_of(leaf.block)), 0
+    for rank, host in enumerate(owners[: leaf.fallback]):
+        on_full = sum(it.member == host.id and (host.is_full or it.disk in host.full_disks) for it in copies)
+        possible += min(host.free_disks + on_full, copies_on_member(leaf.fallback, len(owners), rank))
+    return len(copies) < max(1, possible)

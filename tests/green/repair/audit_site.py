@@ -54,7 +54,7 @@ class Site:
             clock=fake_clock(lambda: age_clock.now_ns() // 1_000_000),
         )
         anti_entropy: Any = SimpleNamespace(
-            replicated_catalog=replicated, sync_all=lambda *_: {}, purge=lambda _: self.calls.update(["purges"])
+            replicated_catalog=replicated, sync_all=lambda *_: {}, purge=lambda *_: self.calls.update(["purges"])
         )
         ledger: Any = EmptyLedger()
         ledger.applied, ledger.digest_at = SimpleNamespace(seq=0), lambda seq: 0

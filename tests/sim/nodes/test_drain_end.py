@@ -205,3 +205,20 @@ def test_a_drain_does_not_wait_a_day_for_the_blocks_of_a_removed_pin(folder):
     until(lambda: b.ask("drain", wait=False).left_blocks, "it waits")
     pass_time(HOUR_S)
     until(lambda: b.ask("drain", wait=False).is_drained, "it is drained")
+
+
+def test_a_drain_syncs_again_with_a_faulty_member(folder):
+    a, b, c, _ = cluster = start(folder, [0, 0, 0, 0])
+    store(a, leaf_on(b), "removed")
+    a.ask("remove", "removed")
+    cluster.settle()
+    b.ask("gc")
+    c.services.local.store.fault = lambda: "the file system is read-only"
+    until(lambda: any(it.fault for it in b.services.cluster.members()), "the fault is known")
+    anti_entropy = b.services.anti_entropy
+    anti_entropy.pull_all = lambda: [b.services.cluster.member(c.services.cluster.id)]
+    until(lambda: "the pins of c" in b.ask("drain", wait=False).waits_for, "it waits")
+    gevent.sleep(20)
+    del anti_entropy.pull_all
+    b.ask("gc")
+    until(lambda: b.ask("drain", wait=False).is_drained, "it is drained", 30)

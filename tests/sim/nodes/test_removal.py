@@ -13,6 +13,7 @@ from devtools.sim.loop import in_background
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.core.repair.removal import Hold, Proposal
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.node.repair import live_set
 from p2pfs.node.repair.mark_cache import MarkCache
 from tests.sim.nodes.buckets import by_role, put, with_bucket, without_rows
 from tests.sim.nodes.catalogs import hide_oldest_of_three_pins
@@ -256,3 +257,22 @@ def test_the_horizon_gives_up_on_an_audit_that_is_stuck(folder):
         store(a, b"new")
         assert not a.call(lambda: audit.horizon.advance(5))
     assert a.call(lambda: audit.horizon.advance(60))
+
+
+def test_a_walk_that_gives_up_the_index_voids_the_horizon_at_once(folder):
+    live_set.MIN_INDEXED_BLOCKS = 1
+    a, _, c = cluster = start(folder, [0, 0, 0])
+    store(a, content := leaf_on(a, c), "one", replicas=1)
+    promise(cluster, store(a, content, "two").cid)
+    c.ask("gc")
+    advance(c)
+    audit, live_set.MIN_INDEXED_BLOCKS = c.services.audit, 1000  # as if the set had shrunk below it
+    c.services.replicated_catalog.catalog.max_records, client = 2, NodeClient(str(a.control))
+    with Gate(audit.live_set._index, "remove") as removing:
+        with Gate(audit.live_set, "_mark_live") as marking:
+            c.ask("audit", wait=False)
+            marking.wait()
+            client._calls.request(client._deadline(), "REPIN", body=json.dumps({"name": "two", "to": "new"}).encode())
+            gevent.sleep(3)
+        removing.wait()
+        c.call(lambda: audit.remover.remove([Proposal(block_of(content))]))
