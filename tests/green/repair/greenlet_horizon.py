@@ -28,7 +28,7 @@ def site(monkeypatch):
         monkeypatch.setattr(world.peers["n0"], "call", lambda *_: json.dumps(site.health).encode())
         site.horizon = Horizon(
             world.cluster, SimpleNamespace(pull_all=lambda: site.unsynced), roots,
-            SimpleNamespace(is_outdated=False, version=0), backlog, world.replicator, lambda: load(None, [], {}),
+            SimpleNamespace(is_outdated=False, version=0), backlog, world.replicator, None, lambda: load(None, [], {}),
         )
         run_pass(site.schedule, AuditWork.WALK)
         yield site
