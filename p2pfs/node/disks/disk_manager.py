@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from p2pfs import errors, green
 from p2pfs.config import Config
@@ -25,6 +25,7 @@ from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.live_index import LiveIndexLost
 from p2pfs.store.blocks.stripe_index import StripeIndexLost
+from p2pfs.store.dirty_blocks import DirtyBlocks, Scope
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.rebalance import Move, Rebalancer, ShardPlan
@@ -40,6 +41,7 @@ RETRY_PAUSE_FACTOR = 20
 CONCURRENT_MOVES = 16
 """Concurrent moves share syncs."""
 SHARDS_PER_JOB = 16
+BLOCKS_PER_JOB = 256
 MOVES_PER_ROUND = 128
 """The old copies are removed after this many moves, or fewer if space is short."""
 
@@ -188,28 +190,31 @@ class DiskManager(Worker):
             pending &= self._local.run(rebalancer.occupied_shards) | self._unsettled.keys()
         written_at = store.short_write_at
         knows_pin = self._knows_pin(written_at)
-        self._audit.backlog.stripe_blocks.update(_take(store.duplicated_shards, SHARDS))
-        store.misplaced_shards.update(self._take_changes())
-        misplaced, shards = (_take(it, SHARDS_PER_JOB) for it in (store.misplaced_shards, pending))
-        is_last = knows_pin and not store.misplaced_shards
+        self._audit.backlog.stripe_blocks.include(store.duplicated.take())
+        self._add_changes(store.misplaced)
+        misplaced, shards = store.misplaced.take(SHARDS_PER_JOB, BLOCKS_PER_JOB), _take(pending, SHARDS_PER_JOB)
+        is_last = knows_pin and not store.misplaced
         pending.update(shards)
         if misplaced or shards:
-            self._balance(rebalancer, sorted({*misplaced, *shards}))
+            self._balance(rebalancer, misplaced | dict.fromkeys(shards))
             pending.difference_update(shards)  # a change of the disks meanwhile has replaced the set
         if is_last:
             self._counted_write_at = written_at
-        is_busy = shards or (store.misplaced_shards and time.monotonic() < self._retry_at)
+        is_busy = shards or (store.misplaced and time.monotonic() < self._retry_at)
         return 0.0 if is_busy else self._when_idle(rebalancer)
 
-    def _take_changes(self) -> set[int]:
-        """Return the shards whose blocks need other copies than before, or no longer wait for the horizon."""
-        repinned, recounted = self._audit.backlog.repinned, self._stripes.loader.changed_replicas
-        shards = (repinned & self._with_unpinned) | recounted
-        repinned.clear()
-        recounted.clear()
+    def _add_changes(self, dirty: DirtyBlocks) -> None:
+        """Add the blocks that need other copies than before, or no longer wait for the horizon."""
+        horizon, repinned = self._audit.horizon, self._audit.backlog.repinned.take()
+        dirty.include({shard: blocks for shard, blocks in repinned.items() if shard in self._with_unpinned})
+        dirty.include(self._stripes.loader.changed_replicas.take())
+        dirty.include(self._open(shard for shard, at in self._waiting.items() if at <= horizon.cutoff_at))
         if self._waiting:
-            self._audit.horizon.request()
-        return shards.union(shard for shard, at in self._waiting.items() if at <= self._audit.horizon.cutoff_at)
+            horizon.request()
+
+    def _open(self, shards: Iterable[int]) -> Scope:
+        """Return the blocks that the last plans of these shards have left to do."""
+        return {shard: self._unsettled[shard].open_blocks for shard in shards if shard in self._unsettled}
 
     def _knows_pin(self, written_at: float) -> bool:
         """Return whether the audit has seen the pin of a block from this time. Until then it is not counted."""
@@ -238,31 +243,42 @@ class DiskManager(Worker):
         for first in range(0, len(shards), SHARDS_PER_JOB):
             if self._pending:  # the disks have changed, and all shards are planned again
                 return
-            self._balance(rebalancer, shards[first : first + SHARDS_PER_JOB])
+            self._balance(rebalancer, self._open(shards[first : first + SHARDS_PER_JOB]))
 
-    def _balance(self, rebalancer: Rebalancer, shards: list[int]) -> None:
+    def _balance(self, rebalancer: Rebalancer, scope: Scope) -> None:
+        left = self._open(scope)  # with these, a plan for some blocks gives the counts of their whole shard
+        scope = {shard: blocks and blocks.union(left.get(shard) or ()) for shard, blocks in sorted(scope.items())}
+        partial = {shard for shard, blocks in left.items() if blocks is None and scope[shard]}
         waiting: set[int] = set()
-        if moves := self._plan(rebalancer, shards):
+        if moves := self._plan(rebalancer, scope, partial):
             while moves:
                 # Each move sees the free space without the others, and together they would overfill a small disk.
                 fills = [it.fill for it in self.disks.disks if it.is_writable and not it.fill.is_full]
                 count = min(MOVES_PER_ROUND, 1 + min((it.free for it in fills), default=0) // (8 * MAX_BLOCK))
                 moves[-count:] = self._run_moves(rebalancer, moves[-count:], waiting)
-            self._plan(rebalancer, shards)
-        for shard in shards:
+            self._plan(rebalancer, scope, partial)
+        for shard in scope.keys() - partial:
             self._waiting.pop(shard, None)
-        self._waiting |= dict.fromkeys(waiting, time.monotonic())
+        self._waiting = dict.fromkeys(waiting & self._unsettled.keys(), time.monotonic()) | self._waiting
 
-    def _plan(self, rebalancer: Rebalancer, shards: list[int]) -> list[Move]:
+    def _plan(self, rebalancer: Rebalancer, scope: Scope, partial: set[int]) -> list[Move]:
+        """The `partial` shards have more to do than `scope` covers, so their counts do not fall."""
         # A plan for fewer copies erases what was known about the others, as between `disk forget` and a new disk.
         self._checked = self._checked[0], min(self._checked[1], self._redundancy()[1])
         moves: list[Move] = []
-        for shard, plan in zip(shards, self._local.run(lambda: [*map(rebalancer.plan, shards)]), strict=True):
+        for shard, plan in self._local.run(lambda: {it: rebalancer.plan(it, scope[it]) for it in scope}).items():
             moves += plan.moves
-            self._unsettled.pop(shard, None)
-            if plan.moves or not plan.is_settled:
+            if (last := self._unsettled.pop(shard, None)) and shard in partial:
+                self._unsettled[shard] = last._replace(
+                    short_blocks=max(last.short_blocks, plan.short_blocks),
+                    single_blocks=max(last.single_blocks, plan.single_blocks),
+                )
+            elif plan.moves or not plan.is_settled:
                 self._unsettled[shard] = plan._replace(moves=[])
-            (self._with_unpinned.add if plan.has_unpinned else self._with_unpinned.discard)(shard)
+            if plan.has_unpinned:
+                self._with_unpinned.add(shard)
+            elif scope[shard] is None:
+                self._with_unpinned.discard(shard)
         return moves
 
     def _run_moves(self, rebalancer: Rebalancer, moves: list[Move], waiting: set[int]) -> list[Move]:

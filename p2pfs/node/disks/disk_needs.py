@@ -13,6 +13,7 @@ from p2pfs.node.repair.stripe_tidy import disk_copies
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.store.blocks.stripe_index import StripeIndexLost
 from p2pfs.store.disks.disk_set import Copies
+from p2pfs.store.disks.rebalance import Among
 
 
 class DiskNeeds:
@@ -40,18 +41,18 @@ class DiskNeeds:
         quorum = settings.write_quorum if members == 1 else 1
         return Copies(copies_on_member(settings.replicas, members, rank), quorum)
 
-    def exceptions(self, shard: int) -> dict[Multihash, int]:
+    def exceptions(self, shard: int, among: Among) -> dict[Multihash, int]:
         """See `Needs.exceptions`. Raises StripeIndexLost, rather than treat blocks of stripes as replicas."""
         index, order = self._stripes.here.index, self._cluster.order(shard)
-        replicas, usual = index.replicas(shard), self.copies(shard)
+        replicas, usual = index.replicas(shard, among), self.copies(shard)
         least = min(usual) if self.members == 1 else usual.target  # a running store may rely on that many
         copies = {block: max(least, disk_copies(order, self._cluster.id, count)) for block, count in replicas.items()}
-        copies |= dict.fromkeys(index.striped_blocks(shard), 0)
+        copies |= dict.fromkeys(index.striped_blocks(shard, among), 0)
         if not self._stripes.loader.is_loaded:
             raise StripeIndexLost("the stripes are being indexed")
         return copies
 
     def replicated(self, shard: int, blocks: Collection[Multihash]) -> list[Multihash]:
         """See `Needs.replicated`. With parity, a block waits until `exceptions` knows how many copies it needs."""
-        known, live = self._stripes.here.index.replicas(shard), self._live_set.look_up(blocks)
+        known, live = self._stripes.here.index.replicas(shard, blocks), self._live_set.look_up(blocks)
         return [block for block, it in live.items() if it.replicas and (not it.fallback or block in known)]

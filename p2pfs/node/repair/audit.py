@@ -164,7 +164,7 @@ class Audit(Worker):
 
     def _on_healed(self, block: Multihash, is_replaced: bool) -> None:
         if is_replaced:  # it was written like a replica, and so may share a disk with another block of its stripe
-            self.backlog.stripe_blocks.add(shard_of(block))
+            self.backlog.stripe_blocks.add(block)
         else:
             self.backlog.blocks_lost(self._local.store.take_changed_shards() | {shard_of(block)}, RECHECK_S)
 

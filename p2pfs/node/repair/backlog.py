@@ -8,13 +8,14 @@ from collections.abc import Collection
 
 from p2pfs import green
 from p2pfs.core.repair.audit_schedule import DEBOUNCE_S, URGENT_S, AuditSchedule, AuditWork
+from p2pfs.store.dirty_blocks import DirtyBlocks
 
 URGENT_SHARDS = 16
 """A loss in at least this many shards is compared without the usual pause."""
 
 
 class Backlog:
-    """The schedule of the audit's passes, and sets of shards. Each set is emptied by the worker that acts on it."""
+    """The schedule of the audit's passes, and sets of shards and blocks. Each is emptied by its worker."""
 
     def __init__(self) -> None:
         self.schedule = AuditSchedule(time.monotonic())
@@ -28,9 +29,9 @@ class Backlog:
         """For the next comparison, if their local blocks are not the expected ones."""
         self.stripes: set[int] = set()
         """For the audit of stripes."""
-        self.stripe_blocks: set[int] = set()
-        """For the audit of stripes, which checks the stripes that have a block in one of these."""
-        self.repinned: set[int] = set()
+        self.stripe_blocks = DirtyBlocks()
+        """For the audit of stripes, which checks the stripes that have one of these blocks."""
+        self.repinned = DirtyBlocks()
         """For the rebalancer: the live set has changed, so blocks that had no pin may need copies now."""
 
     def add(self, work: AuditWork, delay_s: float = 0.0) -> None:
@@ -57,7 +58,7 @@ class Backlog:
     def blocks_lost(self, shards: Collection[int], delay_s: float = DEBOUNCE_S) -> None:
         """Note that local blocks of these shards have vanished, or are corrupt."""
         self.suspect.update(shards)
-        self.stripe_blocks.update(shards)
+        self.stripe_blocks.shards.update(shards)
         self._lost(len(shards), delay_s)
 
     def _lost(self, shards: int, delay_s: float) -> None:

@@ -13,7 +13,6 @@ from collections.abc import Callable, Collection
 
 from p2pfs import metrics
 from p2pfs.config import Config
-from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.audit_schedule import DEBOUNCE_S, AuditWork
 from p2pfs.node.meta.anti_entropy import AntiEntropy
@@ -137,7 +136,7 @@ class Passes:
             self._live_set.update_index(changed.update, self._repair_if_urgent)
         finally:
             self._backlog.stale |= changed
-            self._backlog.repinned |= changed
+            self._backlog.repinned.shards |= changed
 
     def check_new_pins(self) -> bool:
         """Check only the blocks of pins added since the last walk. Returns False if a full walk is needed."""
@@ -151,7 +150,8 @@ class Passes:
         if update.raised_shards:
             self._backlog.stale |= update.raised_shards
             self._backlog.add(AuditWork.COMPARE, DEBOUNCE_S)
-        self._backlog.repinned.update(update.raised_shards, map(shard_of, update.new))
+        self._backlog.repinned.shards |= update.raised_shards
+        self._backlog.repinned.update(update.new)
         self._diff.add(update.new)
 
     # --- comparisons ---------------------------------------------------------------------------------

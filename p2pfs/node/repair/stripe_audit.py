@@ -1,4 +1,4 @@
-"""Checks the live stripes, shard by shard, whenever something has changed for them (docs/internals/PARITY.md).
+"""Checks the live stripes, singly or by shard, whenever something has changed for them (docs/internals/PARITY.md).
 
 Every node checks its own blocks against its block index. A stripe's coordinator also asks where all its blocks are,
 counts it, and queues its repair. A node that misses a block says so in HEALTH, which makes the coordinator look.
@@ -9,8 +9,7 @@ from __future__ import annotations
 import contextlib
 import math
 import time
-from collections.abc import Callable, Collection, Iterator
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Iterator, Mapping
 
 from p2pfs import errors
 from p2pfs.config import Config
@@ -24,18 +23,19 @@ from p2pfs.core.stripes.decisions import Assessment, assess
 from p2pfs.core.stripes.placement import Host, Topology, place
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations, survival_of
-from p2pfs.node.members.own_disks import PresentDisks, present_disks
+from p2pfs.node.members.own_disks import present_disks
 from p2pfs.node.repair.backlog import Backlog
 from p2pfs.node.repair.horizon import Horizon
 from p2pfs.node.repair.remover import Remover
-from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
+from p2pfs.node.repair.resync_queue import Amount
 from p2pfs.node.repair.stripe_plan import plan_repair
 from p2pfs.node.repair.stripe_repair import StripeRepair
 from p2pfs.node.repair.stripe_tidy import LocalView, StripeTidy, disk_copies, group_on
+from p2pfs.node.stripes.audit_results import Result, Results
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.block_leases import interval_s
 from p2pfs.node.worker import Worker
-from p2pfs.store.blocks.stripe_index import StripeIndexLost
+from p2pfs.store.blocks.stripe_index import IndexedStripe, StripeIndexLost
 
 STEP_S = 0.5
 FREE_SPACE_S = 2.0
@@ -45,19 +45,6 @@ MAX_RECHECK_S = 30.0
 """The limit of the backoff while nothing changes in shards that are not settled."""
 MAX_LOST_PER_SHARD = 12
 """Lost leaves remembered to find the affected pins. All lost stripes are counted."""
-
-
-@dataclass(slots=True)
-class _ShardResult:
-    counts: list[StripeCounts] = field(default_factory=list)
-    lost: list[LiveBlock] = field(default_factory=list)
-    surplus: Amount = ZERO_AMOUNT
-    temporary_bytes: int = 0
-    waits_for_stores: bool = False
-    is_missing_here: bool = False
-    is_settled: bool = True
-    lost_with: PresentDisks | None = None
-    """If stripes are lost, the disks that were there when they were counted."""
 
 
 class StripeAudit(Worker):
@@ -80,7 +67,7 @@ class StripeAudit(Worker):
         self.repair = StripeRepair(self._exchange, throttle, self.recheck_soon)
         self.parts = (self.repair,)
         self._tidy = StripeTidy(self._exchange, remover, horizon, throttle)
-        self._results: dict[int, _ShardResult] = {}
+        self._results = Results()
         self._is_checking_changes = False
         self._checked_basis: object = None
         self._rechecked_at, self._recheck_s, self._pause_s = 0.0, RECHECK_S, 0.0
@@ -97,7 +84,8 @@ class StripeAudit(Worker):
         self._recheck_s = RECHECK_S
 
     def _basis(self) -> object:
-        return self._exchange.topology(), self._here.disks.topology(), self._here.disks.pressures()
+        resets = self._here.index.resets
+        return self._exchange.topology(), self._here.disks.topology(), self._here.disks.pressures(), resets
 
     # --- results -------------------------------------------------------------------------------------
 
@@ -106,7 +94,7 @@ class StripeAudit(Worker):
         """Whether the counts reflect every change that this node knows of."""
         if not self._stripes.loader.is_loaded:
             return False
-        changed = self._backlog.stripes, self._backlog.stripe_blocks, self._stripes.loader.changed_stripes
+        changed = self._backlog.stripes, self._backlog.stripe_blocks, self._here.index.has_changes
         is_busy = any(changed) or self._is_checking_changes
         return not self._here.index.is_used or (not is_busy and self._checked_basis == self._basis())
 
@@ -124,41 +112,44 @@ class StripeAudit(Worker):
     @property
     def counts(self) -> StripeCounts:
         """The state of the stripes that this node coordinates."""
-        counts = total_counts(it for result in self._results.values() for it in result.counts)
+        counts = total_counts(it.counts for it in self._results)
         doubtful = self.doubtful_losses() if counts.lost else 0
         return counts._replace(lost=counts.lost - doubtful, unreachable=counts.unreachable + doubtful)
 
     def doubtful_losses(self) -> int:
         """Return the number of lost stripes that a disk may complete which has arrived since they were counted."""
         present = present_disks(self._cluster, self._here.disks)
-        results = (it for it in self._results.values() if it.lost_with is not None and not present <= it.lost_with)
-        return sum(counts.lost for it in results for counts in it.counts)
+        results = (it for it in self._results if it.lost_with is not None and not present <= it.lost_with)
+        return sum(it.counts.lost for it in results)
 
     @property
     def counts_by_shard(self) -> dict[int, StripeCounts]:
         """`counts`, for each shard that has stripes."""
-        return {shard: total_counts(it.counts) for shard, it in self._results.items() if it.counts}
+        by_shard: dict[int, list[StripeCounts]] = {}
+        for it in self._results:
+            if it.counts.stripes:
+                by_shard.setdefault(it.shard, []).append(it.counts)
+        return {shard: total_counts(counts) for shard, counts in by_shard.items()}
 
     @property
     def surplus(self) -> Amount:
         """Local blocks that belong on other nodes, and cannot be dropped yet."""
-        amounts = [it.surplus for it in self._results.values()]
-        return Amount(sum(it.blocks for it in amounts), sum(it.bytes for it in amounts))
+        return Amount(sum(it.surplus_blocks for it in self._results), sum(it.surplus_bytes for it in self._results))
 
     @property
     def temporary_bytes(self) -> int:
         """The size of the local copies of blocks that are also where they belong, and will be dropped."""
-        return sum(it.temporary_bytes for it in self._results.values())
+        return sum(it.temporary_bytes for it in self._results)
 
     @property
     def missing_shards(self) -> set[int]:
         """The shards of the stripes of which this node misses a block."""
-        return {shard for shard, it in self._results.items() if it.is_missing_here}
+        return {it.shard for it in self._results if it.is_missing_here}
 
     @property
     def lost(self) -> dict[Multihash, LiveBlock]:
         """Leaves that no member has, and that cannot be rebuilt."""
-        return {live.block: live for it in self._results.values() for live in it.lost}
+        return {live.block: live for it in self._results for live in it.lost}
 
     def needed_here(self) -> Iterator[list[LiveBlock]]:
         """Yield the leaves of each live stripe that could not be read without this node. Raises Unready, OSError."""
@@ -167,7 +158,7 @@ class StripeAudit(Worker):
         topology = self._exchange.topology()
         shards = sorted(self._here.local.run(self._here.index.occupied_shards))
         while shards:
-            _, views = self._here.local.run(self._local_views, topology, shards)
+            _, views = self._here.local.run(self._shard_views, topology, shards, self._here.index.stripes)
             stripes = [it.stripe for it in views if it.is_live and it.local]
             located = self._exchange.locate(topology, stripes)
             for stripe in stripes:
@@ -202,7 +193,7 @@ class StripeAudit(Worker):
             patience_s = 0.0
             self._backlog.schedule.space_is_short(now)
             self._backlog.wake.set()
-        is_waiting = any(it.waits_for_stores for it in self._results.values())
+        is_waiting = any(it.waits_for_stores for it in self._results)
         self._surplus_since = min(self._surplus_since, now) if is_waiting else math.inf
         if now >= self._surplus_since + patience_s:
             self._surplus_since = math.inf
@@ -214,12 +205,17 @@ class StripeAudit(Worker):
         self._is_checking_changes = True
         try:
             if (basis := self._basis()) != self._checked_basis:
-                backlog.stripes.update(run(index.occupied_shards), self._results)
+                backlog.stripes.update(run(index.occupied_shards), self._results.shards)
                 self._checked_basis = basis
-            if block_shards := _take(backlog.stripe_blocks):
-                backlog.stripes.update(run(index.shards_with_blocks_in, block_shards))
-            if shards := _take(backlog.stripes) | _take(self._stripes.loader.changed_stripes):
-                self._check(shards)
+            if backlog.stripe_blocks:
+                run(index.touch, backlog.stripe_blocks.take())
+            if index.has_changes or backlog.stripes:
+                self._check(run(index.take_changed_shards) | _take(backlog.stripes))
+                while changed := run(index.take_changed, BATCH_STRIPES):
+                    self._check_single(changed)
+                    if len(changed) < BATCH_STRIPES or basis != self._basis():
+                        break
+                self._check(_take(backlog.stripes))
                 self.recheck_soon()
         finally:
             self._is_checking_changes = False
@@ -232,7 +228,11 @@ class StripeAudit(Worker):
         if begin >= self._rechecked_at + max(self._recheck_s, self._pause_s):
             self._recheck_s = min(MAX_RECHECK_S, 2 * self._recheck_s)
             self._stripes.loader.retry()
-            self._check({shard for shard, it in self._results.items() if not it.is_settled})
+            self._check({shard for shard, it in self._results.shards.items() if not it.is_settled})
+            single = [stripe for stripe, it in self._results.single.items() if not it.is_settled]
+            for first in range(0, len(single), BATCH_STRIPES):
+                found = self._here.local.run(self._here.index.find, single[first : first + BATCH_STRIPES])
+                self._check_single(dict.fromkeys(found, False))
             self._rechecked_at = time.monotonic()
             self._pause_s = pause_after(self._rechecked_at - begin, PAUSE_FACTOR)
 
@@ -241,13 +241,11 @@ class StripeAudit(Worker):
         pending, unchecked = sorted(shards, key=lambda it: (it - self._last_shard) % SHARDS), set(shards)
         try:
             while pending and self._checked_basis == self._basis():  # after a change, all shards are checked anyway
-                topology, present = self._exchange.topology(), present_disks(self._cluster, self._here.disks)
-                batch, views = self._here.local.run(self._local_views, topology, pending)
-                results = self._check_batch(topology, views)
-                for result in results.values():
-                    result.lost_with = present if result.lost else None
-                replaced = [self._results.pop(shard) for shard in batch if shard in self._results]
-                self._results.update(results)
+                topology = self._exchange.topology()
+                batch, views = self._here.local.run(self._shard_views, topology, pending, self._here.index.take_shard)
+                results = {it.stripe.shard: Result(it.stripe.shard) for it in views}
+                self._check_batch(topology, views, {it.stripe: results[it.stripe.shard] for it in views})
+                replaced = self._results.replace(set(batch), results.values())
                 unchecked.difference_update(batch)
                 self._last_shard = batch[-1]
                 if any(it.lost for it in (*replaced, *results.values())):
@@ -255,46 +253,63 @@ class StripeAudit(Worker):
         finally:
             self._backlog.stripes |= unchecked
 
-    def _local_views(self, topology: Topology, pending: list[int]) -> tuple[list[int], list[LocalView]]:
+    def _check_single(self, stripes: Mapping[IndexedStripe, bool]) -> None:
+        """Check stripes without the rest of their shards. Each value says whether the stripe has become live."""
+        topology, results = self._exchange.topology(), {it.stripe: Result(it.stripe.shard) for it in stripes}
+        try:
+            views = self._here.local.run(lambda: [self._local_view(topology, *it) for it in stripes])
+            self._check_batch(topology, views, results)
+        except BaseException:
+            self._backlog.stripes.update(it.shard for it in results)
+            raise
+        for (stripe, _), is_new in stripes.items():
+            if not self._results.update(stripe, results[stripe], is_new):
+                self._backlog.stripes.add(stripe.shard)
+
+    def _shard_views(
+        self, topology: Topology, pending: list[int], read: Callable[[int], list[IndexedStripe]]
+    ) -> tuple[list[int], list[LocalView]]:
         """Take some shards from `pending`, and return them with their stripes. Runs in a native thread."""
         shards: list[int] = []
         views: list[LocalView] = []
-        disks = self._here.several_disks
         while pending and len(views) < BATCH_STRIPES:
             shards.append(pending.pop())
-            for stripe, is_live in self._here.index.stripes(shards[-1]):
-                members = place(topology, stripe)
-                local = [position for position, block in enumerate(stripe.blocks) if self._here.is_indexed(block)]
-                # The blocks of a stripe that is not live only have to leave a draining disk.
-                group = group_on(self._cluster.id, stripe, members) if is_live else []
-                others = [stripe.blocks[it] for it in local if stripe.blocks[it] not in group]
-                is_arranged = disks is None or not local or disks.is_arranged(group, others)
-                if is_arranged and disks is not None:  # a pin without parity, or on its way there, needs replicas too
-                    blocks = [stripe.blocks[it] for it in local]
-                    is_arranged = all(self._disk_copies(topology, it) <= len(disks.holders(it)) for it in blocks)
-                views.append(LocalView(stripe, is_live, members, local, is_arranged))
+            views += (self._local_view(topology, *it) for it in read(shards[-1]))
         return shards, views
+
+    def _local_view(self, topology: Topology, stripe: Stripe, is_live: bool) -> LocalView:
+        disks, members = self._here.several_disks, place(topology, stripe)
+        local = [position for position, block in enumerate(stripe.blocks) if self._here.is_indexed(block)]
+        # The blocks of a stripe that is not live only have to leave a draining disk.
+        group = group_on(self._cluster.id, stripe, members) if is_live else []
+        others = [stripe.blocks[it] for it in local if stripe.blocks[it] not in group]
+        is_arranged = disks is None or not local or disks.is_arranged(group, others)
+        if is_arranged and disks is not None:  # a pin without parity, or on its way there, needs replicas too
+            blocks = [stripe.blocks[it] for it in local]
+            is_arranged = all(self._disk_copies(topology, it) <= len(disks.holders(it)) for it in blocks)
+        return LocalView(stripe, is_live, members, local, is_arranged)
 
     def _disk_copies(self, topology: Topology, block: Multihash) -> int:
         order = topology.placement.order(shard_of(block))
         return disk_copies(order, self._cluster.id, self._here.index.replicas_of(block))
 
-    def _check_batch(self, topology: Topology, views: list[LocalView]) -> dict[int, _ShardResult]:
-        me = self._cluster.id
+    def _check_batch(self, topology: Topology, views: list[LocalView], results: Mapping[Stripe, Result]) -> None:
+        """Add the state of each stripe to its result, which it may share with others."""
+        me, present = self._cluster.id, present_disks(self._cluster, self._here.disks)
         coordinated = {it.stripe for it in views if it.is_live and topology.coordinator(it.stripe.shard) == me}
         irregular = {it.stripe for it in views if it.is_live and _is_irregular(it, topology.hosts[me])}
         located = self._exchange.locate(topology, coordinated | irregular)
         dead = {it.id for it in self._cluster.dead_members()}
         is_certain = not located.unresponsive and all(it.is_reachable for it in topology.hosts.values())
-        results = {it.stripe.shard: _ShardResult() for it in views}
         half_full = self._exchange.half_full()
         assessments = {it: assess(topology, it, located.of(it), half_full) for it in coordinated | irregular}
         for stripe in coordinated:
-            result, assessment = results[stripe.shard], assessments[stripe]
+            result, assessment = results[stripe], assessments[stripe]
             counts = count_stripe(stripe, assessment, is_certain)
-            result.counts = [total_counts([*result.counts, counts])]
+            result.counts = total_counts([result.counts, counts])
             if counts.lost and len(result.lost) < MAX_LOST_PER_SHARD:
                 result.lost += _absent_leaves(stripe, located.of(stripe))
+                result.lost_with = present
             if assessment.absent and plan_repair(
                 topology, stripe, located.of(stripe), dead, located.unresponsive, half_full
             ).transfers:
@@ -303,13 +318,12 @@ class StripeAudit(Worker):
             is_done = not assessment.absent and assessment.survival.covers(assessment.planned)
             result.is_settled &= is_done or (assessment.lacks_space and not located.unresponsive)
         for view in views:
-            result, locations = results[view.stripe.shard], located.of(view.stripe)
+            result, locations = results[view.stripe], located.of(view.stripe)
             self._tidy_up(topology, view, assessments.get(view.stripe), locations, result)
-        return results
 
     def _tidy_up(
         self, topology: Topology, view: LocalView, assessment: Assessment | None, locations: Locations,
-        result: _ShardResult,
+        result: Result,
     ) -> None:
         members = assessment.members if assessment else view.members
         is_in_place = assessment is None or not assessment.absent
@@ -318,7 +332,8 @@ class StripeAudit(Worker):
             waiting = self._tidy.hand_over(view, members, locations)
             # Otherwise a copy that comes back would give its shard the expected checksum again, and stay unnoticed.
             self._backlog.stale.update(map(shard_of, view.belonging_elsewhere(self._cluster.id, members)))
-            result.surplus = result.surplus.plus(len(waiting), sum(waiting))
+            result.surplus_blocks += len(waiting)
+            result.surplus_bytes += sum(waiting)
             result.temporary_bytes += sum(waiting) * is_in_place
             result.waits_for_stores |= bool(waiting) and is_in_place
             result.is_missing_here |= is_missing

@@ -18,6 +18,7 @@ from p2pfs.node.stripes.local_stripes import LocalStripes
 from p2pfs.node.stripes.read_maps import ReadMaps
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.store.blocks.stripe_index import StripeIndexLost
+from p2pfs.store.dirty_blocks import DirtyBlocks
 
 log = logging.getLogger(__name__)
 
@@ -43,12 +44,11 @@ class MapLoader:
         """Map blocks that could not be loaded, and whether each is live."""
         self.has_seen_parity = here.has_parity
         self.reads = ReadMaps(lambda: not self.is_loaded or bool(self._expected))
-        # Each of these sets of shards is emptied by the worker that acts on it.
-        self.changed_stripes: set[int] = set()
-        self.changed_replicas: set[int] = set()
-        """Their blocks may belong on other disks now."""
+        # Each of these is emptied by the worker that acts on it.
+        self.changed_replicas = DirtyBlocks()
+        """They may belong on other disks now."""
         self.stale: set[int] = set()
-        """They must be passed to `sync` again."""
+        """Shards that must be passed to `sync` again."""
 
     @property
     def is_loaded(self) -> bool:
@@ -100,17 +100,16 @@ class MapLoader:
             for shard, coded in shards.items():
                 if coded.maps or coded.replicas or shard in self._occupied:
                     self._occupied.discard(shard)
-                    new, changed = run(self._replace_shard, shard, coded)
+                    new = run(self._replace_shard, shard, coded)
                     for block in {it for it in self.unreadable if shard_of(it) == shard}.difference(new):
                         del self.unreadable[block]
-                    self.changed_replicas.add(shard)  # also if it has no such block any more
-                    self.changed_stripes.update(changed)
+                    self.changed_replicas.shards.add(shard)  # also if it has no such block any more
                     self._load(coded._replace(maps={block: coded.maps[block] for block in new}))
                     self._occupied.update([shard] if coded.maps else [])
                 self._unsynced.discard(shard)
             if index.is_used:
-                self.changed_replicas.update(run(index.take_released))  # the rebalancer has skipped their blocks
-                self.changed_stripes.update(run(index.shards_with_blocks_in, list(shards)))
+                self.changed_replicas.shards |= run(index.take_released)  # the rebalancer has skipped their blocks
+                run(index.touch, dict.fromkeys(shards))
 
     def sync_empty(self, shards: set[int], emptied: Iterable[int]) -> None:
         """Like `sync`, for shards without live blocks. `emptied` are those of them that had some."""
@@ -118,7 +117,7 @@ class MapLoader:
         self.sync(dict.fromkeys(known, CodedBlocks({}, {})))
         self._unsynced -= shards - known
 
-    def _replace_shard(self, shard: int, coded: CodedBlocks) -> tuple[list[Multihash], set[int]]:
+    def _replace_shard(self, shard: int, coded: CodedBlocks) -> list[Multihash]:
         result = self._here.index.sync_maps(shard, coded.maps)
         self._here.index.set_replicas(coded.replicas, shard)
         return result
@@ -128,6 +127,7 @@ class MapLoader:
         with contextlib.suppress(StripeIndexLost):
             if coded.replicas:
                 self._here.local.run(self._here.index.set_replicas, coded.replicas)
+                self.changed_replicas.update(coded.replicas)
             self._load(coded)
 
     def retry(self) -> None:
@@ -140,23 +140,20 @@ class MapLoader:
             self.stale.add(cid.shard)
 
     def _load(self, coded: CodedBlocks) -> None:
-        shards = set(map(shard_of, coded.replicas))
-        self._occupied |= shards
+        self._occupied.update(map(shard_of, coded.replicas))
         self.has_seen_parity |= bool(coded.maps or coded.replicas)
-        self.changed_replicas.update(shards)
         for block, is_live in coded.maps.items():
             cid = CID(DAG_JSON, block)
             try:
-                changed = self.index_block(cid, self._fetcher.branch(cid), is_live)
+                self.index_block(cid, self._fetcher.branch(cid), is_live, is_marked=True)
             except errors.P2pfsError as error:
                 log.info("the stripe map %s cannot be loaded: %s", cid, error)
                 self.unreadable[block] = is_live
             else:
                 self.unreadable.pop(block, None)
-                self.changed_stripes.update(changed)
 
-    def index_block(self, cid: CID, data: bytes, is_live: bool) -> set[int]:
-        """Add one map block, and return the shards of its stripes. Raises Malformed, StripeIndexLost."""
+    def index_block(self, cid: CID, data: bytes, is_live: bool, is_marked: bool = False) -> None:
+        """See `StripeIndex.add_map`. Raises Malformed, StripeIndexLost."""
         self._occupied.add(cid.shard)
-        index = self._here.index
-        return self._here.local.run(lambda: index.add_map(cid.multihash, stripe_map.decode(cid, data).stripes, is_live))
+        add = self._here.index.add_map
+        self._here.local.run(lambda: add(cid.multihash, stripe_map.decode(cid, data).stripes, is_live, is_marked))

@@ -12,16 +12,19 @@ import itertools
 import marshal
 import os
 import sqlite3
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.store.dirty_blocks import Scope
 from p2pfs.store.sqlite_cache import SqliteCache
 from p2pfs.store.sqlite_transaction import transaction
 
-_SHARDS_PER_QUERY = 64
+MAX_CHANGED_PER_SHARD = 32
+"""Beyond this many changed stripes, their whole shard counts as changed."""
+_BLOCKS_PER_QUERY = 64
 _PRAGMAS = "PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF; PRAGMA cache_size = -4096"
 _SCHEMA = """
 PRAGMA temp_store = MEMORY;
@@ -33,7 +36,6 @@ CREATE TABLE blocks (shard, block, stripe, PRIMARY KEY (shard, block, stripe)) W
 CREATE TABLE replicas (shard, block, replicas, PRIMARY KEY (shard, block)) WITHOUT ROWID;
 """
 """`listed` says which map block lists which stripe, and `blocks` which stripe contains which block."""
-_STRIPE_SHARDS = "SELECT DISTINCT substr(stripe, 1, 2) FROM blocks"
 _STRIPES = """
 SELECT record, EXISTS (SELECT 1 FROM listed JOIN maps USING (shard, block) WHERE stripe = id AND is_live) FROM stripes
 """
@@ -57,6 +59,9 @@ class StripeIndex(SqliteCache):
     def __init__(self, path: str | os.PathLike[str]) -> None:
         super().__init__(path, StripeIndexLost)
         self._released: set[int] = set()
+        self._changed: dict[int, dict[bytes, bool]] = {}
+        """By shard, the ids of the stripes that the audit has to check, and whether each has become live."""
+        self._changed_shards: set[int] = set()
         self.resets = 0
         """How often the index was lost."""
         self._remove()  # a killed process leaves its file
@@ -92,38 +97,38 @@ class StripeIndex(SqliteCache):
 
     # --- changes -------------------------------------------------------------------------------------
 
-    def add_map(self, block: Multihash, stripes: Iterable[Stripe], is_live: bool) -> set[int]:
-        """Add a map block with its stripes, and return their shards. A live block stays live."""
-        key, shards = (shard_of(block), block), set()
+    def add_map(self, block: Multihash, stripes: Iterable[Stripe], is_live: bool, is_marked: bool = True) -> None:
+        """Add a map block with its stripes. A live block stays live. If the audit has marked it, it checks them."""
+        key = shard_of(block), block
         with self._opened() as db:
-            db.execute("INSERT OR IGNORE INTO maps VALUES (?, ?, 0)", key)
-            db.execute("UPDATE maps SET is_live = max(is_live, ?) WHERE shard = ? AND block = ?", (is_live, *key))
             for stripe in stripes:
                 id, record = _encode(stripe)
+                if is_marked:
+                    was_live = any(it for _, it in db.execute(f"{_STRIPES} WHERE id = ?", (id,)))
+                    self._note_change(id, is_live and not was_live)
                 db.execute("INSERT OR IGNORE INTO listed VALUES (?, ?, ?)", (*key, id))
                 if db.execute("INSERT OR IGNORE INTO stripes VALUES (?, ?)", (id, record)).rowcount:
                     db.executemany("INSERT INTO blocks VALUES (?, ?, ?)", _block_rows(stripe, id))
-                shards.add(stripe.shard)
-        return shards
+            db.execute("INSERT OR IGNORE INTO maps VALUES (?, ?, 0)", key)
+            db.execute("UPDATE maps SET is_live = max(is_live, ?) WHERE shard = ? AND block = ?", (is_live, *key))
 
-    def sync_maps(self, shard: int, maps: Mapping[Multihash, bool]) -> tuple[list[Multihash], set[int]]:
+    def sync_maps(self, shard: int, maps: Mapping[Multihash, bool]) -> list[Multihash]:
         """Make a shard's map blocks equal to `maps`, which says of each whether it is live.
 
-        Returns the blocks that the caller still has to add, and the shards of the stripes that have changed or share a
-        block with one that has: its copy may be surplus now.
+        Returns the blocks that the caller still has to add. A stripe also counts as changed if it shares a block with
+        one that has: its copy may be surplus now.
         """
-        changed: set[int] = set()
         with self._opened() as db:
             known = dict(db.execute("SELECT block, is_live FROM maps WHERE shard = ?", (shard,)).fetchall())
             for block in [block for block, is_live in known.items() if maps.get(block) != bool(is_live)]:
                 key = shard, block
                 ids = [id for (id,) in db.execute("SELECT stripe FROM listed WHERE shard = ? AND block = ?", key)]
-                changed.update(shard for id in ids for shard in _sharing_shards(db, id))
+                self._changed_shards.update(shard for id in ids for shard in _sharing_shards(db, id))
                 if block in maps:
                     db.execute("UPDATE maps SET is_live = ? WHERE shard = ? AND block = ?", (maps[block], *key))
                 else:
                     self._released |= _remove_map(db, key, ids)
-        return [block for block in maps if block not in known], changed
+        return [block for block in maps if block not in known]
 
     def take_released(self) -> set[int]:
         """Return the shards of the blocks of the stripes that `sync_maps` has removed since the last call."""
@@ -140,6 +145,48 @@ class StripeIndex(SqliteCache):
                 [(shard_of(block), block, count) for block, count in replicas.items()],
             )
 
+    # --- what the audit has to check -----------------------------------------------------------------
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether there is something to take. This does not block."""
+        return bool(self._changed or self._changed_shards)
+
+    def touch(self, scope: Scope) -> None:
+        """Count the stripes that have one of these blocks as changed."""
+        for shard, blocks in scope.items():
+            with self._lock:
+                for _, id in self._in_shard("SELECT block, stripe FROM blocks", shard, blocks):
+                    self._note_change(id, False)
+
+    def _note_change(self, id: bytes, is_new: bool) -> None:
+        changed = self._changed.setdefault(_shard_in(id), {})
+        if id in changed or len(changed) < MAX_CHANGED_PER_SHARD:
+            changed[id] = changed.get(id, False) or is_new
+        else:
+            self._changed_shards.add(_shard_in(id))
+
+    def take_changed_shards(self) -> set[int]:
+        """Return the shards that have changed as a whole since the last call."""
+        with self._lock:
+            shards, self._changed_shards = self._changed_shards, set()
+        return shards
+
+    def take_shard(self, shard: int) -> list[IndexedStripe]:
+        """Like `stripes`. They no longer count as changed, so that a new one is not counted twice."""
+        with self._lock:
+            self._changed.pop(shard, None)
+            return self.stripes(shard)
+
+    def take_changed(self, limit: int) -> dict[IndexedStripe, bool]:
+        """Return about `limit` of the single stripes that have changed, and whether each has become live."""
+        taken: dict[IndexedStripe, bool] = {}
+        with self._lock:
+            while self._changed and len(taken) < limit:
+                for id, is_new in self._changed.pop(next(iter(self._changed))).items():
+                    taken |= dict.fromkeys(self._with_id(id), is_new)
+        return taken
+
     # --- queries -------------------------------------------------------------------------------------
 
     def has_stripes(self) -> bool:
@@ -155,15 +202,12 @@ class StripeIndex(SqliteCache):
         where = "WHERE id IN (SELECT stripe FROM blocks WHERE shard = ? AND block = ?) ORDER BY 2 DESC, id"
         return _decoded(self._query(f"{_STRIPES} {where}", shard_of(block), block))
 
-    def shards_with_blocks_in(self, shards: Iterable[int]) -> set[int]:
-        """Return the shards of the stripes that have a block in one of these shards."""
-        found: set[int] = set()
-        shards = iter(shards)
-        while batch := list(itertools.islice(shards, _SHARDS_PER_QUERY)):
-            marks = ",".join("?" * len(batch))
-            rows = self._query(f"{_STRIPE_SHARDS} WHERE shard IN ({marks})", *batch)
-            found.update(_shard_in(id) for (id,) in rows)
-        return found
+    def find(self, stripes: Iterable[Stripe]) -> list[IndexedStripe]:
+        """Return those of the stripes that are still in the index."""
+        return [it for stripe in stripes for it in self._with_id(_encode(stripe)[0])]
+
+    def _with_id(self, id: bytes) -> list[IndexedStripe]:
+        return _decoded(self._query(f"{_STRIPES} WHERE id = ?", id))
 
     def occupied_shards(self) -> set[int]:
         """Return the shards that have stripes."""
@@ -173,18 +217,26 @@ class StripeIndex(SqliteCache):
             first = shard + 1
         return shards
 
-    def replicas(self, shard: int) -> dict[Multihash, int]:
-        """Return what `set_replicas` has recorded for a shard."""
-        return dict(self._query("SELECT block, replicas FROM replicas WHERE shard = ?", shard))
+    def replicas(self, shard: int, among: Collection[Multihash] | None = None) -> dict[Multihash, int]:
+        """Return what `set_replicas` has recorded for a shard, or for some of its blocks."""
+        return dict(self._in_shard("SELECT block, replicas FROM replicas", shard, among))
 
     def replicas_of(self, block: Multihash) -> int:
         """Return what `set_replicas` has recorded for a block, or 0."""
         query = "SELECT replicas FROM replicas WHERE shard = ? AND block = ?"
         return sum(count for (count,) in self._query(query, shard_of(block), block))
 
-    def striped_blocks(self, shard: int) -> set[Multihash]:
-        """Return the blocks of a shard that are in a stripe."""
-        return {block for (block,) in self._query("SELECT block FROM blocks WHERE shard = ?", shard)}
+    def striped_blocks(self, shard: int, among: Collection[Multihash] | None = None) -> set[Multihash]:
+        """Return the blocks of a shard, or those of some, that are in a stripe."""
+        return {block for (block,) in self._in_shard("SELECT block FROM blocks", shard, among)}
+
+    def _in_shard(self, select: str, shard: int, among: Collection[Multihash] | None) -> list[Any]:
+        if among is None:
+            return self._query(f"{select} WHERE shard = ?", shard)
+        rows, blocks = [], iter(among)
+        while batch := list(itertools.islice(blocks, _BLOCKS_PER_QUERY)):
+            rows += self._query(f"{select} WHERE shard = ? AND block IN ({','.join('?' * len(batch))})", shard, *batch)
+        return rows
 
 
 def _sharing_shards(db: sqlite3.Connection, id: bytes) -> set[int]:

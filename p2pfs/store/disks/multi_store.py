@@ -11,7 +11,7 @@ import contextlib
 import logging
 import math
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import TypeVar
 
 from p2pfs import errors, metrics
@@ -24,6 +24,7 @@ from p2pfs.store.blocks import direct_io
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.reflink import Clone
 from p2pfs.store.blocks.store_interface import BlockStat, PutResult, Usage, check_buffer, invalid_put
+from p2pfs.store.dirty_blocks import DirtyBlocks
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import Disk
@@ -67,10 +68,10 @@ class MultiDiskStore:
     def __init__(self, disks: DiskSet) -> None:
         self._disks = disks
         self._spare_buffers: collections.deque[memoryview] = collections.deque(maxlen=MAX_SPARE_BUFFERS)
-        self.misplaced_shards: set[int] = set()
-        """Shards in which a block was seen on the wrong disks, or on too few. `Rebalancer` empties this set."""
-        self.duplicated_shards: set[int] = set()
-        """Shards in which a write gave a block another copy, which no comparison of blocks shows."""
+        self.misplaced = DirtyBlocks()
+        """Blocks that were seen on the wrong disks, or on too few. `DiskManager` takes them."""
+        self.duplicated = DirtyBlocks()
+        """Blocks to which a write gave another copy, which no comparison of blocks shows."""
         self.short_write_at = -math.inf
         """When a block was last accepted with too few copies, on the monotonic clock."""
         self._move_versions: dict[int, object] = {}
@@ -116,7 +117,7 @@ class MultiDiskStore:
             results = self._on_each(disks, lambda store: store.has(block, renew))
             if any(results.values()):
                 if any(results.get(disk) is False for disk in indexed):
-                    self.misplaced_shards.add(shard_of(block))
+                    self.misplaced.add(block)
                 return True
         return False
 
@@ -176,7 +177,7 @@ class MultiDiskStore:
                     metrics.BLOCKS_CORRUPT.inc()
                     log.warning("%s", corrupt)
                 if corrupt is not None or disk is not [*listed, None][0]:
-                    self.misplaced_shards.add(shard_of(block))
+                    self.misplaced.add(block)
                 return length
         if corrupt is not None:
             raise corrupt
@@ -200,9 +201,9 @@ class MultiDiskStore:
             try:
                 lengths.append(self.read_from(disk, block, into))
             except errors.NotFound:
-                self.misplaced_shards.add(shard_of(block))
+                self.misplaced.add(block)
             except errors.Corrupt as error:
-                self.misplaced_shards.add(shard_of(block))
+                self.misplaced.add(block)
                 corrupt = error
             except DiskStalled:
                 raise errors.Busy(f"the disk {disk.path} does not respond") from None
@@ -227,7 +228,7 @@ class MultiDiskStore:
             except (DiskStalled, errors.NoSpace, errors.Refused):
                 blocks += ((store := disk.store) and store.index.blocks(shard)) or ()
         if blocks:
-            self.misplaced_shards.add(shard)  # the listing may have corrected an index
+            self.misplaced.shards.add(shard)  # the listing may have corrected an index
         return list(dict.fromkeys(blocks))
 
     def indexed(self, shard: int) -> set[Multihash]:
@@ -247,6 +248,14 @@ class MultiDiskStore:
             return disk.submit(lambda it: it.indexed(shard), is_long=True).result()
         except (DiskStalled, errors.NoSpace, errors.Refused):
             return set()
+
+    def held_by(self, disk: Disk, blocks: Collection[Multihash]) -> set[Multihash]:
+        """Like `indexed_on`, for some blocks."""
+        if (store := disk.store) is not None:
+            indexed = {it for it in blocks if it in store.index}
+            if store.index.is_complete:
+                return indexed
+        return self._on_each([disk], lambda it: set(filter(it.has, blocks))).get(disk, set())
 
     def occupied_shards(self, is_listing: bool = False) -> set[int]:
         """See `BlockStore.occupied_shards`."""
@@ -334,9 +343,9 @@ class MultiDiskStore:
     def _outcome(self, write: _Write, stamp: int) -> PutResult:
         shard, holders = shard_of(write.block), write.holders
         if set(holders) != set(self._disks.preferred(shard, holders)[: write.target]) or len(holders) < write.target:
-            self.misplaced_shards.add(shard)
+            self.misplaced.add(write.block)
         if write.existing and write.created:
-            self.duplicated_shards.add(shard)
+            self.duplicated.add(write.block)
         # A disk that is merely full still counts towards the quorum; one that has failed does not.
         working = sum(not disk.queue.stalled_s for disk in self._disks.ranked(shard))
         needed = max(1, min(self._disks.copies(shard).quorum, write.target, working))
@@ -360,7 +369,7 @@ class MultiDiskStore:
             copies = {disk: it for disk, it in copies.items() if it.token == token == youngest}
         is_removed = all(self._discard_on([disk], block, it.token) for disk, it in copies.items())
         if not is_removed:  # it was renewed, perhaps after some of its copies were removed
-            self.misplaced_shards.add(shard_of(block))
+            self.misplaced.add(block)
         return bool(copies) and is_removed
 
     def _discard_on(self, disks: list[Disk], block: Multihash, token: int) -> bool:

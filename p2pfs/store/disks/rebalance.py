@@ -19,11 +19,17 @@ from p2pfs.store.disks.registry import DRAINED, DRAINING
 
 log = logging.getLogger(__name__)
 
+MAX_OPEN_BLOCKS = 32
+"""The most blocks of a shard that are planned again one by one."""
+
+Among = Collection[Multihash] | None
+"""Some blocks of a shard, or None for all."""
+
 
 class Needs(Protocol):
     """What the pins ask of the blocks of a shard. Any thread may call these."""
 
-    def exceptions(self, shard: int) -> Mapping[Multihash, int]:
+    def exceptions(self, shard: int, among: Among) -> Mapping[Multihash, int]:
         """Return the blocks that need other numbers than `DiskSet.copies`; 0 for those that `stripe_disks.py` moves."""
 
     def replicated(self, shard: int, blocks: Collection[Multihash]) -> Collection[Multihash]:
@@ -53,6 +59,8 @@ class ShardPlan(NamedTuple):
     """False if some blocks wait for free space, or for a disk."""
     has_unpinned: bool = False
     """Whether blocks were left alone because no pin needs them. They may be garbage, or belong to a running store."""
+    open_blocks: set[Multihash] | None = None
+    """The blocks that have a move or are not settled. None if they are too many."""
 
 
 class Moved(NamedTuple):
@@ -79,17 +87,17 @@ class Rebalancer:
         """Return the shards that may have blocks."""
         return set().union(*map(self._store.occupied_on, self._disks.disks))
 
-    def plan(self, shard: int) -> ShardPlan:
-        """Compare a shard's blocks with where they belong. Only those that a pin needs get more copies."""
+    def plan(self, shard: int, among: Among = None) -> ShardPlan:
+        """Compare blocks of a shard with where they belong. Only those that a pin needs get more copies."""
         ranked = self._disks.ranked(shard)
         readable = set(self._disks.readable())
         moves: list[Move] = []
-        short, single, is_settled, has_unpinned = 0, 0, True, False
-        for disks, wanted, blocks in self._groups(shard, ranked):
+        short, single, unsettled, has_unpinned = 0, 0, set[Multihash](), False
+        for disks, wanted, blocks in self._groups(shard, among, ranked):
             available = readable.intersection(disks)
             removable = {it for it in available if not it.fault}
             if not wanted:
-                is_settled &= all(disk.is_writable for disk in available)
+                unsettled.update(() if all(disk.is_writable for disk in available) else blocks)
                 continue
             move = Move(blocks[0], disks, wanted)
             is_regular = {*ranked[:wanted]} == removable and len(available) >= wanted
@@ -100,14 +108,16 @@ class Rebalancer:
                 moves += [move._replace(block=it) for it in replicas] if self._improves(move, removable) else []
                 short += len(replicas) * (len(available) < wanted)
                 single += len(replicas) * (len(available) == 1 < wanted)
-                is_settled &= is_regular
+                unsettled.update(() if is_regular else replicas)
             if unpinned := set(blocks).difference(replicas):
                 has_unpinned = True
                 move = move._replace(copies=self._capped(min(len(available), len(ranked))), is_replica=False)
                 if not all(disk.is_writable for disk in available):
                     moves += [move._replace(block=it) for it in unpinned] if self._improves(move, removable) else []
-                    is_settled = False
-        return ShardPlan(moves, short, single, is_settled, has_unpinned)
+                    unsettled |= unpinned
+        open_blocks = unsettled.union(it.block for it in moves)
+        is_few = len(open_blocks) <= MAX_OPEN_BLOCKS
+        return ShardPlan(moves, short, single, not unsettled, has_unpinned, open_blocks if is_few else None)
 
     def _candidates(self, move: Move, holders: Collection[Disk]) -> list[Disk]:
         disks = self._disks.preferred(shard_of(move.block), holders)
@@ -117,11 +127,13 @@ class Rebalancer:
         targets = {*self._candidates(move, move.holders)[: move.copies]}
         return bool(len(targets) == move.copies and removable - targets) or not targets.issubset(move.holders)
 
-    def _groups(self, shard: int, ranked: list[Disk]) -> Iterator[tuple[tuple[Disk, ...], int, list[Multihash]]]:
+    def _groups(
+        self, shard: int, among: Among, ranked: list[Disk]
+    ) -> Iterator[tuple[tuple[Disk, ...], int, list[Multihash]]]:
         """Group a shard's blocks by the disks that have them and the copies they need, which are 0 in a stripe."""
-        wanted, exceptions = self._capped(self._disks.copies(shard).target), self._needs.exceptions(shard)
+        wanted, exceptions = self._capped(self._disks.copies(shard).target), self._needs.exceptions(shard, among)
         is_simple = ranked and not ranked[0].fill.pressure() and max(wanted, *exceptions.values(), 1) == 1
-        for disks, blocks in self._by_holders(shard, ranked[0] if is_simple else None).items():
+        for disks, blocks in self._by_holders(shard, among, ranked[0] if is_simple else None).items():
             if not exceptions:
                 yield disks, wanted, list(blocks)
                 continue
@@ -130,14 +142,16 @@ class Rebalancer:
                 by_copies[exceptions.get(block, wanted)].append(block)
             yield from ((disks, count and self._capped(count), it) for count, it in by_copies.items())
 
-    def _by_holders(self, shard: int, only_target: Disk | None) -> dict[tuple[Disk, ...], Collection[Multihash]]:
+    def _by_holders(
+        self, shard: int, among: Among, only_target: Disk | None
+    ) -> dict[tuple[Disk, ...], Collection[Multihash]]:
         """Group a shard's blocks by the disks that have them. The result is empty if only `only_target` has any."""
-        held = {
-            disk: blocks for disk in self._disks.disks
-            if disk is not only_target and (blocks := self._store.indexed_on(disk, shard))
-        }
+        def held_by(disk: Disk) -> set[Multihash]:
+            return self._store.indexed_on(disk, shard) if among is None else self._store.held_by(disk, among)
+
+        held = {disk: blocks for disk in self._disks.disks if disk is not only_target and (blocks := held_by(disk))}
         if held and only_target is not None:
-            held[only_target] = self._store.indexed_on(only_target, shard)
+            held[only_target] = held_by(only_target)
         groups: dict[tuple[Disk, ...], set[Multihash]] = {(): set().union(*held.values())}
         for disk, blocks in held.items():
             groups = {

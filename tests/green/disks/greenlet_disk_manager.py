@@ -11,6 +11,7 @@ from p2pfs.config import Config
 from p2pfs.node.disks.disk_manager import DiskManager
 from p2pfs.node.repair.backlog import Backlog
 from p2pfs.node.repair.remover import Kept
+from p2pfs.store.dirty_blocks import DirtyBlocks
 from tests.unit.store.disks.machine import NOW_NS, Machine
 
 
@@ -33,7 +34,7 @@ def site(tmp_path):
         )
         site.manager = DiskManager(
             SimpleNamespace(run=lambda call, *args: call(*args), store=machine.store), machine.disks, None, Config,
-            audit, SimpleNamespace(loader=SimpleNamespace(changed_replicas=set())),
+            audit, SimpleNamespace(loader=SimpleNamespace(changed_replicas=DirtyBlocks())),
         )
         site.manager._needs = SimpleNamespace(
             members=1, copies=machine.disks.copies, exceptions=machine.exceptions, replicated=machine.replicated

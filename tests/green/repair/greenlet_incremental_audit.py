@@ -68,9 +68,9 @@ def test_only_garbage_of_age_or_verification_ends_idleness(site: Site, monkeypat
 
 def test_walk_of_a_small_store_reports_only_changed_shards(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     def changed_by_walk() -> set[int]:
-        site.audit.backlog.repinned.clear()
+        site.audit.backlog.repinned.shards.clear()
         site.audit.passes.run(AuditWork.WALK, is_dry=False)
-        return site.audit.backlog.repinned
+        return site.audit.backlog.repinned.shards
 
     monkeypatch.setattr(live_set, "MIN_INDEXED_BLOCKS", 1000)
     _, raised, removed = (site.put(name, 1) for name in ("kept", "raised", "removed"))

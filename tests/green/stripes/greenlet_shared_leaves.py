@@ -17,6 +17,7 @@ from p2pfs.core.repair.audit_schedule import AuditWork
 from p2pfs.core.repair.block_decisions import CodedBlocks
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.node.stripes.audit_results import Result
 from p2pfs.store import age_clock
 from tests.green.repair.audit_site import Site
 
@@ -69,7 +70,7 @@ def test_no_replica_is_dropped_while_its_stripe_leaves_the_index(
     audit, loader = site.audit.stripes, site.audit.stripes._stripes.loader
     audit._step()
     topology, shards, sync = audit._exchange.topology(), audit._here.index.occupied_shards(), loader.sync
-    _, views = audit._local_views(topology, list(shards))
+    _, views = audit._shard_views(topology, list(shards), audit._here.index.stripes)
     assert len(views) == 20 and all(it.is_live for it in views)
 
     def sync_and_check(coded: dict[int, CodedBlocks]) -> None:
@@ -83,7 +84,7 @@ def test_no_replica_is_dropped_while_its_stripe_leaves_the_index(
     site.audit.passes.run(AuditWork.WALK, is_dry=True)
     assert not audit._here.index.occupied_shards()
     if is_assessed_before:
-        audit._check_batch(topology, views)
+        audit._check_batch(topology, views, {it.stripe: Result(it.stripe.shard) for it in views})
     assert all(map(site.world.local.store.has, leaves))
 
 
@@ -109,18 +110,18 @@ def test_the_disks_are_planned_again_when_a_stripe_that_was_never_pinned_is_forg
     leaves = [site.put(name, replicas=2) for name in "ab"]
     site.work()
     stripes = site.audit.stripes._stripes
-    stripes.loader.changed_replicas.clear()
+    stripes.loader.changed_replicas.shards.clear()
     stripe = Stripe(POLICY, (*leaves, site.put("parity")), (1, 1))
     stripes.add_unpinned_map(*stripe_map.encode(stripe_map.MapBlock([stripe])))
     site.audit.passes.run(AuditWork.WALK, is_dry=True, is_listing=True)
     assert not stripes.reader.stripes_of(leaves[0])
-    assert stripes.loader.changed_replicas.issuperset(map(shard_of, leaves))
+    assert stripes.loader.changed_replicas.shards.issuperset(map(shard_of, leaves))
 
 
 def test_the_disks_are_planned_again_when_a_block_no_longer_belongs_to_content_with_parity(site: Site) -> None:
     """It then needs as many copies as the cluster's setting says."""
     loader, block = site.audit.stripes._stripes.loader, site.put("leaf")
     loader.sync({shard_of(block): CodedBlocks({}, {block: 2})})
-    loader.changed_replicas.clear()
+    loader.changed_replicas.shards.clear()
     loader.sync({shard_of(block): CodedBlocks({}, {})})
-    assert loader.changed_replicas == {shard_of(block)}
+    assert loader.changed_replicas.shards == {shard_of(block)}

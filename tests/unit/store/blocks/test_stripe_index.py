@@ -21,13 +21,14 @@ def test_a_stripe_stays_while_any_map_lists_it(tmp_path: Path) -> None:
     index.add_map(OLD_MAP, [SHARED, ONLY_OLD], is_live=True)
     index.add_map(NEW_MAP, [SHARED], is_live=True)
     index.add_map(NEW_MAP, [SHARED], is_live=False)
-    assert index.shards_with_blocks_in([shard_of(A)]) == index.occupied_shards() == {SHARED.shard, ONLY_OLD.shard}
-    assert index.sync_maps(shard_of(OLD_MAP), {OLD_MAP: False}) == ([], {SHARED.shard, ONLY_OLD.shard})
+    assert index.occupied_shards() == {SHARED.shard, ONLY_OLD.shard}
+    assert index.sync_maps(shard_of(OLD_MAP), {OLD_MAP: False}) == []
+    assert index.take_changed_shards() == {SHARED.shard, ONLY_OLD.shard}
     assert index.containing(A) == [(SHARED, True), (ONLY_OLD, False)]
     index.sync_maps(shard_of(OLD_MAP), {})
     assert index.containing(A) == index.stripes(SHARED.shard) == [(SHARED, True)]
     assert index.striped_blocks(shard_of(D)) == set()
-    assert index.sync_maps(shard_of(OLD_MAP), {OLD_MAP: True}) == ([OLD_MAP], set())
+    assert index.sync_maps(shard_of(OLD_MAP), {OLD_MAP: True}) == [OLD_MAP]
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
@@ -46,3 +47,16 @@ def test_without_a_writable_file_it_reports_the_loss_and_uses_memory(tmp_path: P
         index.add_map(NEW_MAP, [SHARED], is_live=True)
     index.add_map(NEW_MAP, [SHARED], is_live=True)
     assert (index.resets, index.containing(B)) == (1, [(SHARED, True)])
+
+
+def test_a_stripe_is_new_exactly_once(tmp_path):
+    index = StripeIndex(tmp_path / "index")
+    index.add_map(OLD_MAP, [SHARED, ONLY_OLD], is_live=False, is_marked=False)
+    assert not index.has_changes
+    index.add_map(OLD_MAP, [SHARED, ONLY_OLD], is_live=True)
+    index.touch({shard_of(A): None})
+    assert index.take_shard(ONLY_OLD.shard) == [(ONLY_OLD, True)]
+    assert index.take_changed(9) == {(SHARED, True): True}
+    index.add_map(NEW_MAP, [SHARED], is_live=True)
+    index.touch({shard_of(D): {D}})
+    assert index.take_changed(9) == {(SHARED, True): False, (ONLY_OLD, True): False}

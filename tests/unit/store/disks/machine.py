@@ -46,7 +46,7 @@ class Machine:
         self.is_pinned = True
         self.reload()
 
-    def exceptions(self, shard):
+    def exceptions(self, shard, among):
         return {}
 
     def replicated(self, shard, blocks):

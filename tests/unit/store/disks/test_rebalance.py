@@ -111,7 +111,7 @@ def test_a_lookup_that_misses_one_copy_schedules_its_repair(start):
     (block,) = machine.put(1)
     machine.files(block)[0].unlink()
     assert machine.store.has(block)
-    assert machine.store.misplaced_shards == {shard_of(block)}
+    assert machine.store.misplaced.take() == {shard_of(block): {block}}
     machine.rebalance([block])
     assert len(machine.files(block)) == 2
 
