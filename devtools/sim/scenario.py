@@ -19,6 +19,7 @@ from devtools.sim.loop import LOOP, Process, in_background
 from devtools.sim.themes import CATALOG, choose, some_of, theme_of
 from devtools.sim.workload import Workload
 from p2pfs import errors
+from p2pfs.node.repair import live_set
 
 log = logging.getLogger("sim")
 
@@ -47,6 +48,8 @@ class Scenario:
         self._workload = Workload(cluster, layout, actions, random.Random(f"{seed} workload"))
         self._checks = Checks(cluster, layout, self._workload, self._rng)
         self._is_calm = False
+        if random.Random(f"{seed} size").random() < 0.5:  # the nodes then behave as those of a large store
+            live_set.MIN_INDEXED_BLOCKS = 1
         log.info("=== %s: %s; %s", self._theme.name, layout, " ".join(actions))
 
     def run(self) -> None:

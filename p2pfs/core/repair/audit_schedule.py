@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import enum
 import math
+from typing import NamedTuple
 
 from p2pfs.core.repair.rate_limit import pause_after
 
@@ -45,6 +46,15 @@ class AuditWork(enum.Enum):
     """Check the blocks of recently added pins."""
 
 
+class WalkHistory(NamedTuple):
+    """The part of the schedule that survives a restart. Times are Unix times."""
+
+    walk_s: float
+    walked_at: float
+    removed_at: float
+    """The first removal that no walk has seen, or infinity."""
+
+
 class AuditSchedule:
     """Tracks when each kind of pass is due, and which changes the completed passes cover."""
 
@@ -66,6 +76,11 @@ class AuditSchedule:
         """How long removals wait for the verification after a walk. Without a longer pause, they would never come."""
         self._removed_at = math.inf
         """When the first pin was removed since the last walk began."""
+        self._walked_removal_at = math.inf
+        """What that was when the open walk began."""
+        self.period_s = 0.0
+        """How long the walk after a removal waits, and how far apart those for garbage are. 0 in a small store."""
+        self._lost_since = math.inf
         self._has_replaced_replicas = False
         """Whether parity has replaced replicas since the last walk began."""
         self._is_walk_open = False
@@ -102,6 +117,10 @@ class AuditSchedule:
         pause_s = self._walk_pause_s if self._is_walk_long else 0.0
         self.schedule(AuditWork.WALK, max(at, self._walked_at + pause_s))
 
+    def walk_in_turn(self, now: float) -> None:
+        """Schedule a walk that nothing but garbage waits for."""
+        self.walk_when_affordable(max(now, self._walked_at + self.period_s))
+
     @property
     def _walk_pause_s(self) -> float:
         return pause_after(self._walk_s + self.verify_s, UNPIN_PAUSE_FACTOR, MAX_WALK_PAUSE_S)
@@ -110,10 +129,16 @@ class AuditSchedule:
     def _is_walk_long(self) -> bool:
         return self._walk_s + self.verify_s > SHORT_WALK_S
 
-    def resume(self, now: float, walk_s: float) -> None:
-        """Replace the first walk with a comparison, because the live set of a walk that took `walk_s` was restored."""
-        self._due[AuditWork.WALK], self._walk_s = math.inf, walk_s
-        self._walked_at = now - self._walk_pause_s
+    def history(self, offset_s: float) -> WalkHistory:
+        """Return what `resume` needs. Adding `offset_s` turns a time into a Unix time."""
+        return WalkHistory(self._walk_s, self._walked_at + offset_s, self._unwalked_since + offset_s)
+
+    def resume(self, now: float, history: WalkHistory, offset_s: float) -> None:
+        """Replace the first walk with a comparison, because the live set was restored."""
+        self._due[AuditWork.WALK], self._walk_s = math.inf, history.walk_s
+        self._walked_at = min(now, history.walked_at - offset_s)
+        if history.removed_at < math.inf:
+            self.pins_removed(min(now, history.removed_at - offset_s))
         self.schedule(AuditWork.COMPARE, now + DEBOUNCE_S)
 
     def pins_added(self, now: float, are_tracked: bool) -> None:
@@ -126,9 +151,31 @@ class AuditSchedule:
             self.schedule(AuditWork.WALK, now)
 
     def pins_removed(self, now: float) -> None:
-        """Schedule a walk after pins were removed."""
+        """Schedule a walk after pins were removed. In a large store, it waits until it can free their blocks."""
         self._removed_at = min(self._removed_at, now)
-        self.schedule(AuditWork.WALK, max(now + UNPIN_DELAY_S, self._walked_at + self._walk_pause_s))
+        self._walk_for_removals(0.0 if self._has_replaced_replicas else self.period_s)
+
+    def removals_matter(self) -> None:
+        """Do not wait for `period_s`, because removed content may be what holds something up."""
+        self._walk_for_removals(0.0)
+
+    def _walk_for_removals(self, wait_s: float) -> None:
+        due = self._removed_at + wait_s + UNPIN_DELAY_S
+        self.schedule(AuditWork.WALK, max(due, self._walked_at + self._walk_pause_s))
+
+    def note_losses(self, now: float, has_losses: bool) -> None:
+        """Record whether any block counts as lost. If it may be removed content, walk at once."""
+        self._lost_since = min(self._lost_since, now) if has_losses else math.inf
+        if has_losses and self.period_s and self._removed_at < self._lost_since:
+            self.schedule(AuditWork.WALK, now)
+
+    def doubts_losses(self) -> bool:
+        """Return whether the lost blocks may have been removed before they were missed."""
+        return bool(self.period_s) and self._unwalked_since < self._lost_since
+
+    @property
+    def _unwalked_since(self) -> float:
+        return min(self._removed_at, self._walked_removal_at)
 
     def hurry_removals(self, now: float, within_s: float) -> bool:
         """Drop the delay of the walk after a removal, if it may end `within_s`. Returns whether it may."""
@@ -140,6 +187,7 @@ class AuditSchedule:
     def replicas_replaced(self) -> None:
         """Record that a conversion has made replicas unnecessary."""
         self._has_replaced_replicas = True
+        self.removals_matter()
 
     def space_is_short(self, now: float) -> None:
         """Walk at once if that frees the space of replicas. Other removals free none before `gc_grace`."""
@@ -177,6 +225,7 @@ class AuditSchedule:
         self._was_compared = math.isinf(self._due[AuditWork.COMPARE])
         if work is AuditWork.WALK:
             self._due[AuditWork.WALK] = self._due[AuditWork.RECENT] = math.inf
+            self._walked_removal_at = self._unwalked_since
             self._needs_walk, self._removed_at, self._is_walk_open = False, math.inf, True
             self._has_replaced_replicas = self._has_missed_pins = False
         if work in (AuditWork.WALK, AuditWork.COMPARE):
@@ -220,6 +269,7 @@ class AuditSchedule:
             self._pins_checked_at = self._started_at if covers_all else self._pins_checked_at
         if work is AuditWork.WALK:
             self._walked_at, self._walk_s, self._is_walk_open = now, elapsed_s, False
+            self._walked_removal_at = math.inf
             if self._is_walk_long and not self._needs_walk:  # pins were removed during it, say
                 self._due[AuditWork.WALK] = max(self._due[AuditWork.WALK], now + self._walk_pause_s)
             self.schedule(AuditWork.WALK, now + interval_s)
@@ -227,16 +277,6 @@ class AuditSchedule:
             self.schedule(AuditWork.SETTLE, now + RECHECK_S)
 
     # --- progress --------------------------------------------------------------------------------------
-
-    @property
-    def walk_s(self) -> float:
-        """The duration of the last walk."""
-        return self._walk_s
-
-    @property
-    def covers_pins(self) -> bool:
-        """Whether no change of the pins is waiting for a pass."""
-        return math.isinf(min(self._due[AuditWork.WALK], self._due[AuditWork.RECENT]))
 
     def covers_pins_up_to(self, at: float) -> bool:
         """Return whether completed passes have seen the pins that had arrived by this time."""

@@ -25,3 +25,8 @@ def present_disks(cluster: Cluster, disks: DiskSet) -> PresentDisks:
     own = ((disk.id, disk.rebuilds) for disk in disks.readable())
     peers = (it for it in cluster.members() if it.id != cluster.id and not it.fault)
     return frozenset((*own, *((it.id, number) for it in peers for number in range(max(1, it.disks)))))
+
+
+def is_short_of_space(cluster: Cluster, disks: DiskSet) -> bool:
+    """Return whether this node should free what it can without the usual delays."""
+    return disks.is_short if disks.is_used else cluster.membership.me.fill.is_short

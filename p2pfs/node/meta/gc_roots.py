@@ -47,6 +47,20 @@ class Basis(NamedTuple):
     """`[cluster] replicas`, which objects follow."""
 
 
+class Position(NamedTuple):
+    """Identifies the roots at one moment, also after a restart."""
+
+    fingerprint: str
+    """Covers the pins, the ledger's history, and `[cluster] replicas`."""
+    seq: int
+    digest: int
+    """That of the ledger's rows after the change `seq`."""
+
+    def leads_to(self, later: Position) -> bool:
+        """Return whether the only roots that `later` adds are the ledger's rows after `seq`."""
+        return self == later or (self.fingerprint == later.fingerprint and self.seq < later.seq)
+
+
 class GcRoots:
     """Reads the roots from the catalog and the ledger, for use from greenlets."""
 
@@ -124,13 +138,14 @@ class GcRoots:
         return Basis(self.replicated_catalog.catalog.quarantined, self._raft_node.generation, self._replicas())
 
     @property
-    def fingerprint(self) -> str | None:
-        """A digest of all roots that is the same after a restart, or None while some may be unknown. Needs no I/O."""
-        catalog = self.replicated_catalog.catalog
-        ledger = self._raft_node.digest_at(self._raft_node.applied.seq)
-        if ledger is None or catalog.is_damaged or catalog.lacks_records():
+    def position(self) -> Position | None:
+        """The current position, or None while some roots may be unknown. Needs no I/O."""
+        catalog, raft_node = self.replicated_catalog.catalog, self._raft_node
+        digest = raft_node.digest_at(raft_node.applied.seq)
+        if digest is None or catalog.is_damaged or catalog.lacks_records():
             return None
-        return xxhash.xxh3_128_hexdigest(repr((catalog.digests().buckets, ledger, self._replicas())).encode())
+        rest = catalog.digests().buckets, raft_node.ledger.history, self._replicas()
+        return Position(xxhash.xxh3_128_hexdigest(repr(rest).encode()), raft_node.applied.seq, digest)
 
     def removed(self, since_ms: int, limit: int) -> Iterator[list[Pin]]:
         """Yield the roots that were removed since `since_ms`, as tombstones."""

@@ -19,10 +19,10 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
 from p2pfs.core.repair.affected_shards import format_shards
-from p2pfs.core.repair.audit_schedule import RECHECK_S, AuditWork
+from p2pfs.core.repair.audit_schedule import MAX_WALK_PAUSE_S, RECHECK_S, AuditWork, WalkHistory
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.repair.verification import Verification
-from p2pfs.node.members.own_disks import present_disks
+from p2pfs.node.members.own_disks import is_short_of_space, present_disks
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.audit_report import AuditQueue, AuditReport, AuditRequest
@@ -43,6 +43,7 @@ from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.live_index import LiveIndexLost
+from p2pfs.store.disks.registry import DRAINING
 from p2pfs.store.layout import INDEX, TEMP
 
 BUFFERS = 5
@@ -52,6 +53,8 @@ MEMBERS_TIMEOUT_S = 5.0
 cause needless fetches and drops.
 """
 MEMBERS_POLL_S = 0.5
+WATCH_S = 15.0
+"""Repair counts as stuck if it makes no progress for this long."""
 REMOVALS_POLL_S = 0.02
 MAX_SEARCH_BLOCKS = 1000
 """The approximate limit on blocks held only by this node for which the affected pins are looked up."""
@@ -70,7 +73,7 @@ class Audit(Worker):
     ) -> None:
         super().__init__("audit")
         local, cluster, fetcher = stripes.here.local, stripes.exchange.cluster, stripes.fetcher
-        self._local, self._cluster, self._maps = local, cluster, stripes.loader
+        self._local, self._cluster, self._maps, self._disks = local, cluster, stripes.loader, stripes.here.disks
         self._anti_entropy = anti_entropy
         self._gc_roots = gc_roots
         self._config = config
@@ -91,7 +94,7 @@ class Audit(Worker):
         self.remover = Remover(stripes, self.live_set, self.horizon, lambda: config().cluster.replicas)
         self.diff = DiskDiff(
             local, cluster, self.resync.queue, stripes.loader, self.remover,
-            lambda: present_disks(cluster, stripes.here.disks),
+            lambda: present_disks(cluster, self._disks), self._schedule.doubts_losses,
         )
         self.stripes = StripeAudit(
             stripes, backlog, self.remover, self.horizon, config, self.resync.throttle, self._find_lost_pins
@@ -101,18 +104,25 @@ class Audit(Worker):
             self.horizon, expired, self._find_lost_pins,
         )
         self._lost_pin_finder = LostPinFinder(local, fetcher, gc_roots, buffers)
-        loss_watch = LossWatch(local, cluster, backlog.blocks_lost, self._lost_on_peer)
+        loss_watch = LossWatch(local, cluster, backlog.blocks_lost, self._lost_on_peer, backlog.removals_matter)
         self.parts = self.resync, self._lost_pin_finder, loss_watch, self.stripes, self.horizon
         self._requests = AuditQueue(backlog.wake)
         self._members_deadline = 0.0
-        self._checked_at = time.monotonic()
-        self._verification = Verification(0, time.time())
+        self._checked_at = self._searched_at = time.monotonic()
+        self._verification = self._saved_verification = Verification(0, time.time())
+        self._shortfall = 0
+        self.is_stuck = False
+        """Whether repair makes no progress although all members are up. They may disagree on what was removed."""
 
     def start(self) -> None:
         """Start the worker. Its first pass is a walk, unless the saved live set is still valid."""
         if saved := self.live_set.restore():
             self._verification = Verification(*saved["verification"])
-            self._schedule.resume(time.monotonic(), saved["walk_s"])
+            history = WalkHistory(*saved["history"])
+            if self.live_set.has_missed_rows:  # some may have replaced others
+                history = history._replace(removed_at=min(history.removed_at, saved["at"]))
+            self._set_period()
+            self._schedule.resume(time.monotonic(), history, time.time() - time.monotonic())
         if self._cluster.size > 1 or self._config().cluster.seeds:
             self._members_deadline = time.monotonic() + MEMBERS_TIMEOUT_S
         self._cluster.on_change = self._members_changed
@@ -120,6 +130,7 @@ class Audit(Worker):
         self._local.on_corrupt = self.resync.heal
         super().start()
         self._group.loop("worker", self._step)
+        self._group.loop("watch", self._watch)
 
     def progress(self) -> str:
         """Return the phase of the running pass."""
@@ -135,7 +146,7 @@ class Audit(Worker):
 
     def _members_changed(self) -> None:
         self.resync.reset_backoff()
-        self._schedule.members_changed(time.monotonic(), bool(self.passes.report.gc_blocker))
+        self._schedule.members_changed(time.monotonic(), self._owes_sweep)
         self.backlog.hurry()
         if self._cluster.is_draining:
             self.backlog.suspect |= self._local.store.take_changed_shards()  # for the blocks without a known pin
@@ -169,7 +180,10 @@ class Audit(Worker):
             self.backlog.blocks_lost(self._local.store.take_changed_shards() | {shard_of(block)}, RECHECK_S)
 
     def _find_lost_pins(self) -> None:
-        self._lost_pin_finder.set_lost(self.diff.lost | self.stripes.lost)
+        self._lost_pin_finder.set_lost(lost := self.diff.lost | self.stripes.lost)
+        self._schedule.note_losses(time.monotonic(), bool(lost))
+        if lost:
+            self.backlog.wake.set()
 
     # --- requests ------------------------------------------------------------------------------------
 
@@ -264,7 +278,32 @@ class Audit(Worker):
 
     # --- the worker ----------------------------------------------------------------------------------
 
+    def _set_period(self) -> None:
+        period_s = min(MAX_WALK_PAUSE_S, self._config().storage.gc_grace)
+        self._schedule.period_s = period_s if self.live_set.is_indexed else 0.0
+
+    @property
+    def _owes_sweep(self) -> bool:
+        """Whether to walk when collection is no longer blocked."""
+        return self.passes.was_blocked if self.live_set.is_indexed else bool(self.report.gc_blocker)
+
+    def _watch(self) -> float:
+        """Bring the walk for removed pins forward if their blocks may be what is missing or in the way."""
+        cluster, blocks, stripes = self._cluster, self.diff.counts, self.stripes.counts
+        shortfall = blocks.below_blocks + blocks.missing_blocks + stripes.degraded + stripes.at_risk
+        self.is_stuck = 0 < self._shortfall <= shortfall and not cluster.dead_members()
+        self._shortfall = shortfall
+        is_unreadable = blocks.lost_blocks or blocks.silent_blocks or stripes.lost or stripes.unreachable
+        drains = cluster.membership.me.drains or any(it.mode == DRAINING for it in self._disks.disks)
+        is_full = any(it.is_full or it.full_disks for it in cluster.members())
+        if self.is_stuck or is_unreadable or self.live_set.has_gaps or drains or is_full or not self._schedule.period_s:
+            self.backlog.removals_matter()
+        if self.report.gc_blocker and not self._owes_sweep and not self.passes.phase:
+            self.report.gc_blocker = self.passes.gc.blocker()
+        return WATCH_S
+
     def _step(self) -> float:
+        self._set_period()
         now, wait_s = time.monotonic(), 0.0
         check_at = max(self._checked_at, self.passes.walked_at) + self._config().repair.audit_interval
         try:
@@ -289,9 +328,12 @@ class Audit(Worker):
 
     def _save(self, now: float) -> bool:
         """Save the live set if it is complete. Returns False if this must be tried again soon."""
-        if not self._schedule.covers_pins or self.report.unreadable:
+        if self.report.unreadable:
             return True
-        return self.live_set.save_if_due(now, {"verification": self._verification, "walk_s": self._schedule.walk_s})
+        history = self._schedule.history(time.time() - now)
+        state = {"verification": self._verification, "history": history, "at": time.time()}
+        is_new, self._saved_verification = self._verification != self._saved_verification, self._verification
+        return self.live_set.save_if_due(now, self._schedule.covers_pins_up_to, state, is_new)
 
     def _check(self) -> None:
         """Run the regular audit: compare what has changed or is due for verification, and decide whether to walk."""
@@ -300,23 +342,27 @@ class Audit(Worker):
         verification, due = self._verification.advance(time.time(), config.storage.scrub_period)
         cutoff_ms = gc.begin_walk(config.storage.gc_grace)
         blocker = gc.blocker()
-        # Garbage may have been renewed or pinned since it was found, so look again before paying for a walk.
-        self.backlog.stale.update(due, () if blocker else self.diff.with_garbage(cutoff_ms * 1_000_000))
-        self.backlog.suspect |= self._local.store.take_changed_shards()
+        is_short = is_short_of_space(self._cluster, self._disks)
+        self.backlog.stale.update(due)
+        if is_short or self._checked_at >= max(self._searched_at, self.passes.walked_at) + self._schedule.period_s:
+            self._searched_at = self._checked_at
+            # Garbage may have been renewed or pinned since it was found, so look again before paying for a walk.
+            self.backlog.stale.update(self.diff.repinned, () if blocker else self.diff.with_garbage(cutoff_ms * 10**6))
+            self.backlog.suspect |= self._local.store.take_changed_shards()
         self.passes.run(AuditWork.COMPARE)
         self._verification, self._checked_at = verification, time.monotonic()
         if report is not self.report:  # it became a walk
             return
         report.waiting = self.diff.waiting
         has_garbage = self.live_set.oldest_removal_ms < cutoff_ms or self.diff.with_garbage(cutoff_ms * 1_000_000)
-        if (
-            due.stop == SHARDS or report.unreadable or self.live_set.is_outdated
-            or (not blocker and (has_garbage or report.gc_blocker))
-        ):
-            if self.live_set.is_indexed:
-                self._schedule.walk_when_affordable(time.monotonic())
-            else:  # the walk of a small store is cheap, even if a busy machine made the last one long
+        is_urgent = report.unreadable or self.live_set.is_outdated or (not blocker and self._owes_sweep)
+        if is_urgent or due.stop == SHARDS or (not blocker and has_garbage):
+            if not self.live_set.is_indexed:  # the walk of a small store is cheap, even if the last one was long
                 self.backlog.add(AuditWork.WALK)
+            elif is_urgent or is_short:
+                self._schedule.walk_when_affordable(time.monotonic())
+            else:
+                self._schedule.walk_in_turn(time.monotonic())
         if self._cluster.is_draining and self.surplus.blocks and not self._schedule.covers_removals:
             self.backlog.add(AuditWork.WALK, self._schedule.verify_s)  # nobody fetches the blocks of a removed pin
         if blocker and not report.unreadable:

@@ -44,6 +44,11 @@ class Backlog:
         self.schedule.pins_added(time.monotonic(), are_tracked=False)
         self.wake.set()
 
+    def removals_matter(self) -> None:
+        """See `AuditSchedule.removals_matter`."""
+        self.schedule.removals_matter()
+        self.wake.set()
+
     def hurry(self) -> None:
         """Compare soon, even during a long pass."""
         self.schedule.hurry(time.monotonic())

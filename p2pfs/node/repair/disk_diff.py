@@ -66,8 +66,9 @@ class DiskDiff:
 
     def __init__(
         self, local: LocalStore, cluster: Cluster, queue: ResyncQueue, maps: MapLoader, remover: Remover,
-        present_disks: Callable[[], PresentDisks] = frozenset,
+        present_disks: Callable[[], PresentDisks] = frozenset, doubts_losses: Callable[[], bool] = bool,
     ) -> None:
+        self._doubts_losses = doubts_losses
         self._present_disks = present_disks
         self._lost_with: dict[int, PresentDisks] = {}
         """For each shard with lost blocks, the disks that were there when it was counted."""
@@ -84,6 +85,8 @@ class DiskDiff:
         self._repairable: set[int] = set()
         self._irregular: set[int] = set()
         """Shards that the next full pass compares, whatever has changed."""
+        self.repinned: set[int] = set()
+        """Shards whose `waiting` may be too high, because a new pin may refer to some of that."""
         self._surplus: dict[int, _Surplus] = {}
         self._lost: dict[int, list[LiveBlock]] = {}
         self._states: dict[int, str] = {}
@@ -104,9 +107,9 @@ class DiskDiff:
         )
 
     def doubtful_losses(self) -> list[int]:
-        """Return the shards whose lost blocks may be on a disk that has arrived since they were counted."""
+        """Return the shards whose lost blocks may be removed content, or on a disk that has arrived since."""
         present = self._present_disks() if self._lost_with else frozenset()
-        return [shard for shard, disks in self._lost_with.items() if not present <= disks]
+        return [shard for shard, disks in self._lost_with.items() if not present <= disks or self._doubts_losses()]
 
     @property
     def shards(self) -> str:
@@ -171,6 +174,7 @@ class DiskDiff:
         changed = self._local.run(
             lambda: {it for it, basis in bases.items() if not _is_valid(basis, placement(it), conditions)}
         )
+        changed.update(self.repinned if conditions.is_draining else ())
         return changed | self._uncompared | self._irregular | self._surplus.keys() | self._queue.incomplete_shards
 
     def _conditions(self) -> Conditions:
@@ -242,6 +246,7 @@ class DiskDiff:
     def _forget_counts(self, shards: Collection[int]) -> None:
         self._repairable.difference_update(shards)
         self._irregular.difference_update(shards)
+        self.repinned.difference_update(shards)
         self._total = None
         for by_shard in (self._counts, self._lost, self._lost_with, self._surplus, self._states):
             for shard in shards:
@@ -313,7 +318,7 @@ class DiskDiff:
                 basis.replicas = max(basis.replicas, live.replicas)
                 basis.checksum += checksum([block] if block in expected else [])
                 if basis.waiting.blocks:  # this may be one of them
-                    self._irregular.add(shard)
+                    self.repinned.add(shard)
         # Drop surplus right away, or each new branch would keep a draining node undrained until the next comparison.
         kept = self._remover.remove([Proposal(it.block) for it in comparison.surplus])
         self._record_surplus(comparison.surplus, kept)

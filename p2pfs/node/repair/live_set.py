@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import itertools
 import math
 import time
 from collections.abc import Callable, Iterable
@@ -19,7 +20,7 @@ from p2pfs.core.ipld.multihash import Multihash, digest_of, shard_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import LiveBlock
-from p2pfs.node.meta.gc_roots import Basis, GcRoots
+from p2pfs.node.meta.gc_roots import Basis, GcRoots, Position
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.low_replica_pins import LowReplicaPins
 from p2pfs.node.repair.mark import PAGE, Marker
@@ -35,13 +36,13 @@ from p2pfs.store.blocks.live_table import LiveTable
 MAX_MEMORY_BYTES = 8 * 1024 * 1024
 """Memory limit of the live set, about 200,000 blocks. The rest spills to files in `temp`."""
 SAVE_S = 2.0
-"""The live set is saved once the pins have not changed for this long, so that none is still on its way to the audit."""
-MIN_INDEXED_BLOCKS = 50_000
-"""A smaller live set is not saved: a walk rebuilds it in about a second."""
+"""A position is saved once the audit has the pins that arrived this much later, so that none is still on its way."""
+MIN_INDEXED_BLOCKS = 5_000
+"""A smaller live set is not saved, and is rebuilt soon after each removal: that takes about a second."""
 JOB_BLOCKS = 20_000
 """Blocks to copy to the index in one native job."""
 MAX_NEW_PINS = 10_000
-"""If more new pins are queued than this, and than the last walk visited, another walk is cheaper than adding them."""
+"""If more new pins are queued than this, and than were marked so far, another walk is cheaper than adding them."""
 BATCH_BLOCKS = 1024
 """Blocks of new pins to add in one batch. Each takes a few KiB while it is processed."""
 
@@ -91,7 +92,7 @@ class LiveSet:
         """Content removed before this time is no longer retained."""
         self._group = green.Group("live-set")
         self._new_pins = PinQueue(local, self._group, folder)
-        self._walked_pins = 0
+        self._marked_pins = 0
         self.table: LiveTable | None = None
         self.has_gaps = False
         """Whether it may lack blocks of a live pin, because a branch was unreadable."""
@@ -107,13 +108,26 @@ class LiveSet:
         self._replicas = replicas
         self.low_replica_pins = self._next_low_replica_pins = LowReplicaPins(1)  # empty until the first walk
         self._saved: object = None
-        self._fingerprint: tuple[str | None, float] = (None, 0.0)
-        """The last `GcRoots.fingerprint`, and when it was first seen."""
+        self._candidate: tuple[Position, float] | None = None
+        """The position to save next, and when it was read."""
+        self._missed = 0, 0
+        """The range of the ledger's changes that came after the restored position."""
+        self._walked_blocks = 0
 
     @property
     def is_indexed(self) -> bool:
         """Whether the live set is in the index."""
         return self._is_indexed and self._index.is_open
+
+    @property
+    def has_outgrown_table(self) -> bool:
+        """Whether new pins have made a small set large, so that a walk should index it."""
+        return self.table is not None and self._walked_blocks < MIN_INDEXED_BLOCKS <= self.table.size
+
+    @property
+    def has_missed_rows(self) -> bool:
+        """Whether the restored set lacks changes of the ledger, which `add_new_pins` adds."""
+        return self._missed[0] < self._missed[1]
 
     @property
     def blocks(self) -> LiveBlocks | None:
@@ -147,14 +161,17 @@ class LiveSet:
         raise LiveIndexLost("the live set is being built")
 
     def restore(self) -> dict[str, Any] | None:
-        """Open the saved live set if it is that of the current pins, and return the state that was saved with it.
+        """Open the saved live set if it lacks at most the latest rows, and return the state saved with it.
 
         This does not yield, so that no pin arrives between the check and the first call of `queue_pins`.
         """
-        saved = self._index.load()
-        if saved is None or saved["fingerprint"] != self._gc_roots.fingerprint:
-            self._index.close()
+        saved, position = self._index.load(), self._gc_roots.position
+        if saved is None or position is None or not (earlier := Position(*saved["position"])).leads_to(position):
+            self._index.remove()  # another history may reach its position later
             return None
+        if earlier.digest != position.digest:
+            self._missed = earlier.seq, position.seq
+        self._marked_pins = saved["pins"]
         self._is_indexed, self._since_ms, self.oldest_removal_ms = True, saved["since_ms"], saved["oldest_removal_ms"]
         self._basis = self._gc_roots.basis
         self.low_replica_pins = self._next_low_replica_pins = LowReplicaPins(self._replicas())
@@ -168,24 +185,29 @@ class LiveSet:
                 self.low_replica_pins.update(page)
             self._has_uncounted_pins = False
 
-    def save_if_due(self, now: float, state: dict[str, Any]) -> bool:
-        """Record that the index is the live set of all pins. Returns False if this must be tried again after SAVE_S."""
-        if not self.is_indexed or self.is_outdated:
+    def save_if_due(self, now: float, covers: Callable[[float], bool], state: dict[str, Any], is_new: bool) -> bool:
+        """Record up to which position the index has all roots. Returns False if this must be repeated after SAVE_S.
+
+        `covers` says whether the pins that had arrived by a time were added, and `is_new` whether `state` has changed.
+        """
+        if is_new:
+            self._saved = None
+        if not self.is_indexed or self.is_outdated or self.has_gaps or (current := self._gc_roots.position) is None:
+            self._candidate = None
             return True
-        fingerprint = self._gc_roots.fingerprint
-        if fingerprint != self._fingerprint[0]:
-            self._fingerprint = fingerprint, now
-        if fingerprint is None or self._saved == (fingerprint, state):
+        if self._saved == current:
             return True
-        if now < self._fingerprint[1] + SAVE_S:
+        position, read_at = self._candidate = self._candidate or (current, now)
+        if now < read_at + SAVE_S or not covers(read_at + SAVE_S):
             return False
         with contextlib.suppress(LiveIndexLost):  # the next pass uses the table, or walks
             self._local.run(self._index.save, {
-                "fingerprint": fingerprint, "since_ms": self._since_ms, "oldest_removal_ms": self.oldest_removal_ms,
-                "has_low_replica_pins": self._has_uncounted_pins or self.low_replica_pins.count > 0, "audit": state,
+                "position": position, "since_ms": self._since_ms, "oldest_removal_ms": self.oldest_removal_ms,
+                "has_low_replica_pins": self._has_uncounted_pins or self.low_replica_pins.count > 0,
+                "pins": self._marked_pins, "audit": state,
             })
-        self._saved = fingerprint, state
-        return True
+        self._saved, self._candidate = position, None if position == current else (current, now)
+        return position == current
 
     def queue_pins(self, pins: list[Pin]) -> bool:
         """Queue new records for `add_new_pins`. Returns False if a full walk should run instead.
@@ -197,7 +219,7 @@ class LiveSet:
         pins = [pin for pin in pins if not pin.removed or pin.removed_ms >= self._since_ms]
         self._note_removals(pins)
         self._new_pins.add(pins)
-        return not self._new_pins.has_lost_pins and self._new_pins.count <= max(MAX_NEW_PINS, self._walked_pins)
+        return not self._new_pins.has_lost_pins and self._new_pins.count <= max(MAX_NEW_PINS, self._marked_pins)
 
     def retain(self, removed: list[Pin]) -> None:
         """Queue tombstones for `add_new_pins`, however old they are. Their blocks then stay until the next walk."""
@@ -216,16 +238,16 @@ class LiveSet:
 
         `progress` is called with the number of pins walked. Call `update_index` next.
         """
-        self._saved = None
         def count(pins: int) -> None:
             report.pins += pins
-            self._walked_pins = report.pins
+            self._marked_pins = report.pins
             progress(report.pins)
 
+        self._saved = self._candidate = None
         self._since_ms, obsolete = since_ms, self._take_new_pins()
         self._walk_basis = self._gc_roots.basis
         self._next_low_replica_pins, self.oldest_removal_ms = LowReplicaPins(self._replicas()), math.inf
-        self._has_skipped_pins |= obsolete.count > 0 or obsolete.has_lost_pins
+        self._has_skipped_pins |= obsolete.count > 0 or obsolete.has_lost_pins or self.has_missed_rows
         obsolete.close()
         generation = (self._walks + 1) % 2  # the current live set stays in use until the new one is complete
         table = self._local.run(LiveTable, self._folder / f"inventory-{generation}", MAX_MEMORY_BYTES)
@@ -248,7 +270,7 @@ class LiveSet:
         self._has_skipped_pins = False
         replaced, self._has_uncounted_pins = self.table, False
         self.table, self._mark_cache, self.low_replica_pins = table, mark_cache, self._next_low_replica_pins
-        self._walks, self.has_gaps = self._walks + 1, has_gaps
+        self._walks, self.has_gaps, self._walked_blocks, self._missed = self._walks + 1, has_gaps, table.size, (0, 0)
         if replaced is not None:
             self._local.run(replaced.close)
 
@@ -326,7 +348,8 @@ class LiveSet:
             return False
         with contextlib.closing(self._take_new_pins()) as queue:
             try:
-                is_readable = not queue.count or self.blocks is None or self._add(queue, on_update)
+                is_empty = not queue.count and not self.has_missed_rows
+                is_readable = is_empty or self.blocks is None or self._add(queue, on_update)
             except BaseException:
                 self._new_pins.has_lost_pins = True
                 raise
@@ -338,13 +361,15 @@ class LiveSet:
         try:
             with self._buffers.buffer() as view:
                 marker = Marker(self._local, self._fetcher, view, additions.add)
-                for page in queue.pages():
+                missed = self._gc_roots.ledger_pages(*self._missed, PAGE) if self.has_missed_rows else ()
+                for page in itertools.chain((it.pins for it in missed), queue.pages()):
                     marker.mark(page)
+                    self._marked_pins += sum(not it.removed for it in page)
             changed, self._changed = self._changed, None  # a failure may leave additions unreported
             for partitions in additions.batches(BATCH_BLOCKS):
                 index = self._index if self.is_indexed else None
                 on_update(self._local.run(_merge, self.table, index, additions, partitions))
-            self._changed = changed
+            self._changed, self._missed = changed, (0, 0)
         finally:
             self._local.run(additions.close)
         self.has_gaps |= bool(marker.unreadable)

@@ -30,14 +30,15 @@ class LossWatch(Worker):
 
     def __init__(
         self, local: LocalStore, cluster: Cluster, on_local_loss: Callable[[Collection[int]], None],
-        on_peer_loss: Callable[[Collection[int]], None],
+        on_peer_loss: Callable[[Collection[int]], None], on_peer_stuck: Callable[[], object] = bool,
     ) -> None:
-        """The callbacks get the affected shards, and must not block."""
+        """The callbacks must not block. The first two get the affected shards; the last means `Audit.is_stuck`."""
         super().__init__("loss-watch")
         self._local = local
         self._cluster = cluster
         self._on_local_loss = on_local_loss
         self._on_peer_loss = on_peer_loss
+        self._on_peer_stuck = on_peer_stuck
         self._reported: dict[str, set[int]] = {}
         self._turn = 0
         self._add_loop("local", self._check_local, delay_s=STEP_S)
@@ -56,7 +57,7 @@ class LossWatch(Worker):
         self._turn += 1
         peer = peers[self._turn % len(peers)]
         try:
-            shards = _missing_shards(peer)
+            shards = self._missing_shards(peer)
         except errors.P2pfsError as error:
             log.debug("%s does not report its missing blocks: %s", peer.member.name, error)
         else:
@@ -65,12 +66,13 @@ class LossWatch(Worker):
                 self._on_peer_loss(shards - before)
         return max(STEP_S, ROUND_S / len(peers))
 
-
-def _missing_shards(peer: PeerClient) -> set[int]:
-    if peer.member.fault:  # it fetches nothing, and so reports nothing as missing
-        return set(range(SHARDS))
-    response = wire.parse_json(peer.call("probe", lambda it: it.request("HEALTH"), TIMEOUT_S), dict)
-    if "missing_shards" in response:
-        return parse_shards(response["missing_shards"])
-    # An older node does not say where.
-    return set(range(SHARDS)) if decode(AuditCounts, response).missing_blocks else set()
+    def _missing_shards(self, peer: PeerClient) -> set[int]:
+        if peer.member.fault:  # it fetches nothing, and so reports nothing as missing
+            return set(range(SHARDS))
+        response = wire.parse_json(peer.call("probe", lambda it: it.request("HEALTH"), TIMEOUT_S), dict)
+        if response.get("is_stuck"):
+            self._on_peer_stuck()
+        if "missing_shards" in response:
+            return parse_shards(response["missing_shards"])
+        # An older node does not say where.
+        return set(range(SHARDS)) if decode(AuditCounts, response).missing_blocks else set()

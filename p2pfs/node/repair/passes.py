@@ -62,6 +62,8 @@ class Passes:
         """When the last walk or comparison ended, as a Unix time."""
         self.walked_at = -math.inf
         """When the last walk ended, on the monotonic clock."""
+        self.was_blocked = False
+        """Whether the last sweep was blocked."""
         self.collected_ms = 0
         """A sweep has dealt with the content that was removed before this time."""
 
@@ -74,7 +76,8 @@ class Passes:
 
     def _try(self, work: AuditWork, is_dry: bool, is_listing: bool) -> AuditReport:
         begin, report = time.monotonic(), AuditReport()
-        if self._live_set.blocks is None:
+        lacks_rows = work is not AuditWork.WALK and self._live_set.has_missed_rows
+        if self._live_set.blocks is None or (lacks_rows and not self.check_new_pins()):
             work = AuditWork.WALK
         self._schedule.begin(work, begin)
         on_indexed = self._maps.take_expected()
@@ -99,6 +102,8 @@ class Passes:
         self._schedule.end(work, now, bool(self._diff.unsettled), math.inf)  # the regular audit decides on walks
         if (counts.below_blocks or counts.missing_blocks) and not self._cluster.dead_members():
             self._schedule.replicas_are_short(now, self._config().storage.gc_grace)
+        if self._live_set.has_outgrown_table:
+            self._schedule.walk_when_affordable(now)
         if self._cluster.is_draining and self._live_set.has_gaps:
             self._schedule.walk_when_affordable(now + GAPS_RETRY_S)
         return report
@@ -215,6 +220,7 @@ class Passes:
     def _collect(self, gc_result: GcResult, report: AuditReport, is_dry: bool) -> None:
         self.begin_phase("collect", len(gc_result.candidates))
         self._sweep.run(self._live_set, gc_result, report, is_dry)
+        self.was_blocked = bool(report.gc_blocker)
         if is_dry:
             return
         if report.collected.blocks:

@@ -23,7 +23,7 @@ from p2pfs.core.stripes.decisions import Assessment, assess
 from p2pfs.core.stripes.placement import Host, Topology, place
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations, survival_of
-from p2pfs.node.members.own_disks import present_disks
+from p2pfs.node.members.own_disks import is_short_of_space, present_disks
 from p2pfs.node.repair.backlog import Backlog
 from p2pfs.node.repair.horizon import Horizon
 from p2pfs.node.repair.remover import Remover
@@ -117,9 +117,9 @@ class StripeAudit(Worker):
         return counts._replace(lost=counts.lost - doubtful, unreachable=counts.unreachable + doubtful)
 
     def doubtful_losses(self) -> int:
-        """Return the number of lost stripes that a disk may complete which has arrived since they were counted."""
-        present = present_disks(self._cluster, self._here.disks)
-        results = (it for it in self._results if it.lost_with is not None and not present <= it.lost_with)
+        """Return the number of lost stripes that may be removed content, or that a new disk may complete."""
+        present, doubts = present_disks(self._cluster, self._here.disks), self._backlog.schedule.doubts_losses()
+        results = (it for it in self._results if it.lost_with is not None and (doubts or not present <= it.lost_with))
         return sum(it.counts.lost for it in results)
 
     @property
@@ -187,9 +187,7 @@ class StripeAudit(Worker):
     def _free_space(self) -> float:
         """Advance the horizon for surplus copies: at once while space is short, and otherwise for many together."""
         now, patience_s = time.monotonic(), interval_s(self._config().storage.gc_grace)
-        disks = self._here.disks
-        is_short = disks.is_short if disks.is_used else self._cluster.membership.me.fill.is_short
-        if is_short and self._here.index.is_used:
+        if is_short_of_space(self._cluster, self._here.disks) and self._here.index.is_used:
             patience_s = 0.0
             self._backlog.schedule.space_is_short(now)
             self._backlog.wake.set()

@@ -24,11 +24,13 @@ from p2pfs.store.blocks.live_table import by_block, pack
 from p2pfs.store.sqlite_cache import SqliteCache
 from p2pfs.store.sqlite_transaction import transaction
 
-VERSION = 3
+VERSION = 4
 _KEYS = {46: struct.Struct(">32sHI?HB??2s"), 78: struct.Struct(">64sHI?HB??2s")}
 """A key, by its length: a record of `live_table.py` with the multihash's prefix moved to the end."""
 _LAST = b"\xff" * 80
 _MODULUS = 2**64
+_TOTAL = -1
+"""The row of `checksums` that has the sum of the others. Without it, a lost row would look like an empty shard."""
 _PRAGMAS = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA cache_size = -2048"
 
 
@@ -59,11 +61,23 @@ class LiveIndex(SqliteCache):
                 for text, checksum in self._connect(_PRAGMAS).execute("SELECT value, checksum FROM state").fetchall():
                     if checksum != str(xxh3_64_intdigest(text)):
                         raise ValueError("its state does not match its checksum")
-                    version, self._checksums, state = json.loads(text)
+                    version, *_, state = json.loads(text)
                     if version == VERSION:
+                        self._load_checksums()
                         return dict(state)
         self.remove()
         return None
+
+    def _load_checksums(self) -> None:
+        assert self._db is not None
+        saved = {shard: int.from_bytes(value) for shard, value in self._db.execute("SELECT * FROM checksums")}
+        self._checksums = [saved.get(shard, 0) for shard in range(SHARDS)]
+        if sum(self._checksums) % _MODULUS != saved.get(_TOTAL, 0):
+            raise ValueError("the checksum of a shard is missing or damaged")
+
+    def _save_checksums(self, db: sqlite3.Connection, shards: Iterable[int]) -> None:
+        values = {it: self._checksums[it] for it in shards} | {_TOTAL: sum(self._checksums) % _MODULUS}
+        db.executemany("REPLACE INTO checksums VALUES (?, ?)", [(it, values[it].to_bytes(8)) for it in values])
 
     def create(self) -> None:
         """Start an empty index."""
@@ -72,12 +86,13 @@ class LiveIndex(SqliteCache):
             os.makedirs(os.path.dirname(self._path), 0o700, exist_ok=True)
             db = self._connect(_PRAGMAS)
             db.execute("CREATE TABLE live (key BLOB PRIMARY KEY) WITHOUT ROWID")
+            db.execute("CREATE TABLE checksums (shard INTEGER PRIMARY KEY, value)")
             db.execute("CREATE TABLE state (value, checksum)")
 
     def save(self, state: dict[str, Any]) -> None:
-        """Save a JSON-compatible state with the current checksums. A shard that changes later fails after `load`."""
+        """Save a JSON-compatible state. It outlasts `add`, but not a `replace` that changes something."""
         with self._opened() as db, transaction(db):
-            text = json.dumps([VERSION, self._checksums, state]).encode()
+            text = json.dumps([VERSION, state]).encode()
             db.execute("DELETE FROM state")
             db.execute("INSERT INTO state VALUES (?, ?)", (text, str(xxh3_64_intdigest(text))))
 
@@ -117,7 +132,9 @@ class LiveIndex(SqliteCache):
             with transaction(db):
                 db.executemany("DELETE FROM live WHERE key = ?", zip(sorted(before - keys)))
                 db.executemany("INSERT INTO live VALUES (?)", zip(sorted(keys - before)))
-            self._checksums[shard] = checksum
+                db.execute("DELETE FROM state")
+                self._checksums[shard] = checksum
+                self._save_checksums(db, [shard])
             return True
 
     def add(self, live_blocks: Iterable[LiveBlock]) -> None:
@@ -127,6 +144,7 @@ class LiveIndex(SqliteCache):
             for shard, key in keys:
                 if db.execute("INSERT OR IGNORE INTO live VALUES (?)", (key,)).rowcount:
                     self._checksums[shard] = (self._checksums[shard] + xxh3_64_intdigest(key)) % _MODULUS
+            self._save_checksums(db, {shard for shard, _ in keys})
 
     # --- queries -------------------------------------------------------------------------------------
 

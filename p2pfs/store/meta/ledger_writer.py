@@ -31,6 +31,8 @@ from p2pfs.store.meta.ledger_schema import KEY_COLUMNS, with_checksum
 from p2pfs.store.meta.promoted_buckets import PromotedBuckets
 from p2pfs.store.sqlite_transaction import transaction
 
+CLEARED_KEY = "cleared"
+"""A `meta` key that gets a new value whenever all rows are replaced."""
 DAY_MARKS_KEY = "marks"
 """A `meta` key: for each day, the applied seq at its start."""
 
@@ -175,7 +177,7 @@ class Ledger(LedgerReader):
         """Remove all rows. Call this inside `writing`."""
         for table in ("rows", "gone", "usage"):
             self._db.execute(f"DELETE FROM {table}")
-        self.set_meta({schema.DIGEST: "0"})
+        self.set_meta({schema.DIGEST: "0", CLEARED_KEY: schema.new_id()})
 
     def _insert(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
         """Insert many rows per statement, because this thread must reacquire the GIL after each statement."""

@@ -31,7 +31,7 @@ from p2pfs.store.meta.ledger_journal import JournalDraft, JournalState, LedgerJo
 from p2pfs.store.meta.ledger_reader import WriteResult
 from p2pfs.store.meta.ledger_reserve import RESERVE_BYTES, TERM_RESERVE_BYTES, LedgerReserve
 from p2pfs.store.meta.ledger_schema import with_checksum
-from p2pfs.store.meta.ledger_writer import Ledger
+from p2pfs.store.meta.ledger_writer import CLEARED_KEY, Ledger
 
 T = TypeVar("T")
 
@@ -62,6 +62,8 @@ class RaftStorage(Ledger):
         self.is_partial = False
         self.id = ""
         """Changes when the file is recreated or copied, since it may have lost votes and acknowledged entries."""
+        self.history = ""
+        """While it stays the same, also across restarts, a row with an old seq can vanish but not appear."""
         self.alerts = Alerts()
         self.backlogs: dict[str, Backlog] = {}
         """The queue of each webhook that ever had an event. Replaced as a whole, so any thread may read it."""
@@ -211,6 +213,7 @@ class RaftStorage(Ledger):
         self.reserve.refill()
 
     def _read_summaries(self) -> None:
+        self.history = f"{self.id} {self.get_meta(CLEARED_KEY)}"
         groups = self.usage_by_bucket()
         count = sum(usage.rows for (kind, _), usage in groups.items() if kind.startswith(ledger_conflicts.PREFIX))
         self.backlogs = {target: read_backlog(self, target) for kind, target in groups if kind in events.KINDS}
