@@ -30,7 +30,10 @@ class SqliteCache(abc.ABC):
     def _connect(self, pragmas: str, path: str = "") -> sqlite3.Connection:
         db = self._db = sqlite3.connect(path or self._path, timeout=0, isolation_level=None, check_same_thread=False)
         # Exclusive locking avoids the shared-memory file, which a full disk would turn into SIGBUS.
-        db.executescript(f"PRAGMA locking_mode = EXCLUSIVE; {pragmas}; PRAGMA journal_size_limit = 1048576")
+        db.execute("PRAGMA locking_mode = EXCLUSIVE")
+        if not db.execute("PRAGMA page_count").fetchone()[0]:  # a new file is to shrink with its content
+            db.executescript("PRAGMA synchronous = OFF; PRAGMA auto_vacuum = FULL")
+        db.executescript(f"{pragmas}; PRAGMA journal_size_limit = 1048576")
         return db
 
     @contextlib.contextmanager

@@ -228,6 +228,10 @@ class Backend:
             return settings, current, current
         candidates: Iterable[Object | None] = older
         if settings.versioning and (version_id == rows.NULL_VERSION or rows.is_foreign_id(version_id)):
+            if number := self._ledger.rows(allow_stale=True, alias=(bucket, key, version_id)).get("alias"):
+                settings, (current, *older) = self.read_rows(bucket, *version_row_keys(bucket, key, f"{number:016x}"))
+                if found := next((it for it in (current, *older) if it and it.version_id == version_id), None):
+                    return settings, current, found
             # It may become current during the search. A transaction notices that when it commits.
             candidates = (self.history if self._rows is self._ledger else self.versions)(bucket, key)
         return settings, current, next((it for it in candidates if it and it.version_id == version_id), None)

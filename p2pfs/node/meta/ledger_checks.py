@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import random
 import time
 from collections.abc import Callable, Iterable
@@ -18,7 +19,7 @@ from p2pfs.node.meta.raft_transport import member_of
 from p2pfs.store.age_clock import since_boot_s
 from p2pfs.store.meta.ledger_reader import LedgerReader
 from p2pfs.store.meta.ledger_recovery import SMALL_BYTES
-from p2pfs.store.meta.raft_storage import require_mounted
+from p2pfs.store.meta.raft_storage import VERIFIED_KEY, require_mounted
 
 log = logging.getLogger(__name__)
 
@@ -27,6 +28,7 @@ Fields = dict[str, Any]
 
 MAINTAIN_S = 1.0
 VERIFY_S = 24 * 3600.0
+SHRINK_S = 5.0
 COMPARE_S = 15.0
 QUERY_TIMEOUT_S = 2.0
 WITNESSES = 3
@@ -43,8 +45,10 @@ class LedgerChecks:
         self._thread = green.NativePool("ledger-checks", 1)
         self._lock = green.Semaphore(1)
         self._is_stopping = False
-        self._verified_at = time.monotonic()
-        raft_node.is_verification_due = raft_node.path.stat().st_size > SMALL_BYTES  # small files are verified on open
+        self._verified_at = self._shrunk_at = time.monotonic()
+        if raft_node.path.stat().st_size > SMALL_BYTES:  # small files are verified on open
+            age_s = time.time() - raft_node.ledger.verified_at
+            self._verified_at -= age_s if age_s >= 0 else math.inf
 
     def start(self) -> None:
         """Start the periodic checks in the Raft node's greenlet group."""
@@ -69,6 +73,7 @@ class LedgerChecks:
         """Verify the whole file and rewrite its journal. If it is damaged, starts a rebuild and raises Unready."""
         self._read_from_disk(LedgerReader.verify)
         self._verified_at, self._raft_node.is_verification_due = time.monotonic(), False
+        self._raft_node.run(lambda: self._raft_node.ledger.save_hint(VERIFIED_KEY, str(int(time.time()))))
         self._rewrite_journal()
 
     def check_complete(self) -> None:
@@ -95,11 +100,18 @@ class LedgerChecks:
         with contextlib.suppress(errors.Unready, errors.Interrupted):  # ledger being replaced, or node stopping
             raft_node.run(ledger.reserve.refill)
             raft_node.is_disk_full = raft_node.run(ledger.reserve.is_needed)
+            if not raft_node.is_disk_full and self._shrunk_at + SHRINK_S < time.monotonic():
+                self._shrink()
             if raft_node.is_verification_due or time.monotonic() > self._verified_at + VERIFY_S:
                 self.verify()
             elif raft_node.run(lambda: ledger.journal.needs_rewrite):
                 self._rewrite_journal()
         return MAINTAIN_S
+
+    def _shrink(self) -> None:
+        ledger, self._shrunk_at = self._raft_node.ledger, time.monotonic()
+        with contextlib.suppress(errors.NoSpace):
+            self._raft_node.run(lambda: ledger.shrink(ledger.reserve.free_bytes()))
 
     def _rewrite_journal(self) -> None:
         with self._lock:

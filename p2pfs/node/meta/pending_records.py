@@ -10,7 +10,7 @@ from typing import NamedTuple
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.rows import OBJECT, VERSION
 from p2pfs.core.conversion import Backlog, Protection
-from p2pfs.core.meta.ledger import MAX_SEQ, Row, RowKey, Txn, value_of
+from p2pfs.core.meta.ledger import Row, RowKey, Txn, value_of
 from p2pfs.core.meta.pins import PARTITIONS, Pin
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.meta.gc_roots import rows_as_pins
@@ -75,12 +75,14 @@ class PendingRecords:
         raft_node = self._raft_node
         generation, last = raft_node.generation, raft_node.complete_up_to
         after, is_clean = self._clean_rows[1] if self._clean_rows[0] == generation else 0, True
-        while after < last and (rows := raft_node.read_any(methodcaller("written", after, MAX_SEQ, PAGE))):
+        while after < last and (rows := raft_node.read_any(methodcaller("pending", after, PAGE))):
             pending = [it for it in rows if it.row_key.kind in (OBJECT, VERSION) and _is_pending(it)]
             after, is_clean = rows[-1].seq, is_clean and not pending
             if is_clean:
                 self._clean_rows = generation, min(after, last)
             yield from pending
+        if is_clean:
+            self._clean_rows = generation, last
 
     def of_rows(self, rows: Iterable[Row]) -> Iterator[Record]:
         """Yield the records of the rows that have content. Raises Corrupt."""

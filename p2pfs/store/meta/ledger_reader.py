@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager
-from itertools import chain, islice
+from itertools import chain, groupby, islice
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -127,10 +127,31 @@ class LedgerReader:
         records = self._select(_BEFORE, kind, bucket, key, MAX_SEQ)
         return int(records[0][3]) if records and records[0][:3] == (kind, bucket, key) else 0
 
+    def aliased(self, bucket: str, key: str, alias: str) -> int | None:
+        """Return the `id` of the noncurrent version that clients know as `null`, or by another server's ID.
+
+        This is only a hint, from an index that may be missing or damaged.
+        """
+        query = (
+            f"SELECT -version FROM rows INDEXED BY rows_by_alias WHERE {schema.HAS_ALIAS} "
+            f"AND bucket = ? AND key = ? AND {schema.ALIAS} = ?"
+        )
+        with self._errors():
+            if not self._db.execute("SELECT 1 FROM sqlite_master WHERE name = 'rows_by_alias'").fetchall():
+                return None
+            return max((id for (id,) in self._db.execute(query, (bucket, key, alias)) if type(id) is int), default=None)
+
     def written(self, after: int, up_to: int, min_rows: int) -> list[Row]:
         """Return the oldest rows with `after < seq <= up_to`, in whole changes, until there are `min_rows` rows."""
-        last = "SELECT seq FROM rows WHERE seq > ? AND seq <= ? ORDER BY seq LIMIT 1 OFFSET ?"
-        query = f"SELECT {_ROW} FROM rows WHERE seq > ? AND seq <= coalesce(({last}), ?) ORDER BY seq"
+        return self._written("1", after, up_to, min_rows)
+
+    def pending(self, after: int, min_rows: int) -> list[Row]:
+        """Like `written`, but only rows that may wait for a conversion."""
+        return self._written(schema.IS_PENDING, after, MAX_SEQ, min_rows)
+
+    def _written(self, condition: str, after: int, up_to: int, min_rows: int) -> list[Row]:
+        last = f"SELECT seq FROM rows WHERE {condition} AND seq > ? AND seq <= ? ORDER BY seq LIMIT 1 OFFSET ?"
+        query = f"SELECT {_ROW} FROM rows WHERE {condition} AND seq > ? AND seq <= coalesce(({last}), ?) ORDER BY seq"
         return list(map(_row, self._select(query, after, after, up_to, min_rows - 1, up_to)))
 
     def newest(self, limit: int) -> list[Row]:
@@ -167,6 +188,15 @@ class LedgerReader:
             f"SELECT {_ROW} FROM rows WHERE seq > ? "
             f"UNION ALL SELECT {schema.columns('gone')} FROM gone WHERE seq > ? ORDER BY seq", since, since,
         ))
+
+    def next_changes(self, since: int, min_rows: int) -> list[Row]:
+        """Return the first of `changes`, in whole changes, until there are `min_rows` rows."""
+        rows: list[Row] = []
+        for _, change in groupby(self.changes(since), lambda row: row.seq):
+            if len(rows) >= min_rows:
+                break
+            rows += change
+        return rows
 
     def snapshot_chunk(self, since: int, is_full_transfer: bool = False) -> tuple[SnapshotChunk, list[Row]]:
         """Return a snapshot chunk: the oldest whole changes after `since`, as many as fit into one message.

@@ -29,6 +29,18 @@ CHECKSUMMED = {
 DIGEST = "digest"
 """A `meta` key: the sum of all row checksums."""
 
+ALIAS = (
+    "CASE WHEN NOT json_valid(value) THEN NULL WHEN json_extract(value, '$.is_null') THEN 'null' "
+    "ELSE json_extract(value, '$.foreign_id') END"
+)
+HAS_ALIAS = "kind = 'version' AND instr(value, 'is_null') + instr(value, 'foreign_id')"
+IS_PENDING = """instr(value, ',pending"')"""
+OPTIONAL_INDEXES = (
+    f"CREATE INDEX IF NOT EXISTS rows_by_alias ON rows (bucket, key, {ALIAS}) WHERE {HAS_ALIAS}",
+    f"CREATE INDEX IF NOT EXISTS rows_pending ON rows (seq) WHERE {IS_PENDING}",
+)
+"""They only save time, and are no part of the format: SQLite keeps them current for older versions too."""
+
 _FORMAT_1 = f"""
 CREATE TABLE rows (
     kind TEXT NOT NULL, bucket TEXT NOT NULL, key TEXT NOT NULL, version INTEGER NOT NULL,

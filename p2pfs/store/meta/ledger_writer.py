@@ -8,7 +8,7 @@ import functools
 import json
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import chain, starmap
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -27,10 +27,16 @@ from p2pfs.store.meta import ledger_schema as schema
 from p2pfs.store.meta.bucket_quotas import Quotas
 from p2pfs.store.meta.event_outbox import MAX_BACKLOG, Outbox
 from p2pfs.store.meta.ledger_reader import PURGED_KEY, STATEMENT_ROWS, DroppedContent, LedgerReader, WriteResult, values
+from p2pfs.store.meta.ledger_reserve import WAL_BYTES
 from p2pfs.store.meta.ledger_schema import KEY_COLUMNS, with_checksum
 from p2pfs.store.meta.promoted_buckets import PromotedBuckets
 from p2pfs.store.sqlite_transaction import transaction
 
+SPARE_PAGES = 256
+SHRINK_PAGES = 1000
+"""The most pages that one call of `shrink` frees. Writes wait meanwhile."""
+MAX_REWRITTEN_BYTES = 64 * 1024**2
+"""A file from before 0.9 shrinks only by a rewrite, which takes this much memory, and about a second."""
 CLEARED_KEY = "cleared"
 """A `meta` key that gets a new value whenever all rows are replaced."""
 DAY_MARKS_KEY = "marks"
@@ -50,12 +56,18 @@ class Ledger(LedgerReader):
             with self._errors():
                 self.found_format = schema.format_version(self._db, path)
                 """The format on opening, or 0 if the file was missing or empty."""
+                if not self.found_format:
+                    self._db.execute("PRAGMA auto_vacuum = INCREMENTAL")
                 self._db.execute("PRAGMA journal_mode = WAL")
+                self._db.execute(f"PRAGMA journal_size_limit = {2 * WAL_BYTES}")
             if 0 < self.found_format < schema.SCHEMA:
                 self.check_structure()  # otherwise the migration would give damaged data valid checksums
             if self.found_format < schema.SCHEMA:
                 with self.writing(is_synced=self.found_format > 0):  # a new file has nothing to make durable yet
                     schema.upgrade(self._db, self.found_format)
+            with suppress(errors.NoSpace), self.writing(is_synced=False):  # the next start tries again
+                for statement in schema.OPTIONAL_INDEXES:
+                    self._db.execute(statement)
         except BaseException:
             self._db.close()
             raise
@@ -71,6 +83,11 @@ class Ledger(LedgerReader):
     def set_meta(self, meta: dict[str, str]) -> None:
         """Set metadata values. Call this inside `writing`."""
         self._insert("meta", [with_checksum(*item) for item in meta.items()])
+
+    def save_hint(self, key: str, value: str) -> None:
+        """Set a metadata value whose loss only causes work to be repeated."""
+        with suppress(errors.NoSpace), self.writing(is_synced=False):
+            self.set_meta({key: value})
 
     def save_applied(self, applied: AppliedState, with_terms: bool = True) -> None:
         """Record the applied state, inside `writing`. The terms can be left out: they may be many and rarely change."""
@@ -203,6 +220,24 @@ class Ledger(LedgerReader):
                     )
                 }
             )
+
+    def shrink(self, free_bytes: int) -> None:
+        """Give some unused pages back to the file system, which has `free_bytes`. Call this regularly."""
+        with self._errors():
+            pages, unused, page_bytes, is_incremental = (
+                self._db.execute(f"PRAGMA {it}").fetchone()[0]
+                for it in ("page_count", "freelist_count", "page_size", "auto_vacuum")
+            )
+            used_bytes = (pages - unused) * page_bytes
+            if unused <= max(SPARE_PAGES, pages // 10):
+                return
+            if is_incremental:
+                self._db.executescript(f"PRAGMA incremental_vacuum({min(SHRINK_PAGES, unused - SPARE_PAGES)})")
+            elif 2 * unused > pages and used_bytes <= min(MAX_REWRITTEN_BYTES, free_bytes // 4):
+                self._db.executescript("PRAGMA temp_store = MEMORY; PRAGMA auto_vacuum = INCREMENTAL; VACUUM")
+            else:
+                return
+            self._db.execute("PRAGMA wal_checkpoint(PASSIVE)")
 
 
 class _Content(NamedTuple):

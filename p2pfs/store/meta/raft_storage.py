@@ -41,6 +41,8 @@ FINGERPRINT_KEY = "files"
 """A `meta` key: the value of `fingerprint` when the voter got its id."""
 PARTIAL_KEY = "partial"
 """A `meta` key that is `yes` while the table is salvaged and may be missing rows."""
+VERIFIED_KEY = "verified"
+"""A `meta` key: the Unix time of the last verification of the whole file."""
 FULL_DISK_BACKLOG = 1000
 """The limit on a webhook's undelivered events once half of the reserve is used. Deletions need the rest."""
 
@@ -72,6 +74,8 @@ class RaftStorage(Ledger):
         self._is_dir_marked = False
         try:
             self.reload()
+            self.verified_at = int(self.get_meta(VERIFIED_KEY) or 0)
+            """As of the opening."""
         except BaseException:
             super().close()
             raise

@@ -30,6 +30,7 @@ def rows(services: Services, session: Session, line: Line) -> None:
       fit.
     - `versions`: the arguments of `read_versions`. The response has `has_more` unless these are all.
     - `last_version`: the highest `version` among the rows of a kind, bucket and key, or 0.
+    - `alias`: the arguments of `LedgerReader.aliased`.
     - `usage`: the number and total bytes of a bucket's rows of one kind.
     - `records`: the names of the records that STORE accepts.
     - `policy`: the redundancy policy for new objects of this bucket, as `[data, parity]`.
@@ -94,6 +95,8 @@ def _run_queries(reader: LedgerReader, request: dict[str, Any]) -> dict[str, Any
             response |= {"versions": page, "has_more": len(page) == limit}
         if "last_version" in request:
             response["last_version"] = reader.last_version(*request["last_version"])
+        if "alias" in request:
+            response["alias"] = reader.aliased(*map(str, request["alias"]))
         if "usage" in request:
             response["usage"] = reader.usage(*request["usage"])
     except (TypeError, ValueError, OverflowError) as error:
