@@ -1,48 +1,32 @@
 """Applies S3 lifecycle rules: expires objects and old versions, and aborts incomplete multipart uploads.
 
-Only the leader does this, so that it happens once, and only with a confirmed time. A row that changed after it was read
-is kept.
+Only the leader does this, so that it happens once, and only with a confirmed time. It reads a whole bucket once a day
+and when its settings change, and otherwise only the keys that were written.
 """
 
 from __future__ import annotations
 
-import collections
-import functools
-import itertools
 import logging
 import math
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from operator import methodcaller
 
 from p2pfs import errors, green
 from p2pfs.core.buckets import events
 from p2pfs.core.buckets.lifecycle import (
     DAY_MS,
-    Rule,
-    active_rules,
-    due_ms,
-    expiration_ms,
-    is_noncurrent_due,
-    removes_markers,
-    removes_noncurrent,
 )
 from p2pfs.core.buckets.rows import (
     BUCKET,
-    OBJECT,
-    PART,
-    UPLOAD,
-    VERSION,
-    BucketInfo,
-    Object,
+    VERSION_KINDS,
     bucket_of,
-    object_of,
-    upload_id,
 )
-from p2pfs.core.buckets.transactions import KeyState, delete
-from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey, Txn, prefix_end
+from p2pfs.core.meta.ledger import RowKey, Txn
+from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.node.buckets import orphaned_uploads
-from p2pfs.node.meta.ledger_bulk import scan_rows
+from p2pfs.node.buckets.expiry import PAGE, Expiry, Step
+from p2pfs.node.meta.ledger_bulk import commit_merged, scan_rows
 from p2pfs.node.meta.proposer import Proposer
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.worker import Worker
@@ -52,11 +36,10 @@ log = logging.getLogger(__name__)
 SCAN_INTERVAL_S = 600.0
 """Interval between passes. A pass also runs after midnight UTC, and when this node becomes the leader."""
 TICK_S = 2.0
-PAGE = 500
-ABORT_DAYS = 7
-"""Days after which a multipart upload is aborted, unless a rule of its bucket says otherwise."""
-MAX_WITNESSES = 101
-"""Limit on the kept versions that a removal checks. Amazon S3 keeps up to 100."""
+PAUSE_FACTOR = 2
+"""After each batch, other writers have the ledger to themselves for this multiple of its duration."""
+PROGRESS_KEY = "expired"
+"""A `meta` key of this node's ledger: the day and the last change that its passes have covered."""
 TOMBSTONE_DAYS = 7
 """Days for which row deletions are remembered. A node that was down for longer refetches all rows."""
 
@@ -78,6 +61,7 @@ class LifecycleWorker(Worker):
         self._scanned_at = -math.inf
         self._scanned_as: tuple[bool, int | None] = (False, None)
         """Whether this node was the leader at the last pass, and the confirmed day."""
+        self._purged: object = None
         self._add_loop("expire", self._tick, delay_s=TICK_S)
 
     def _tick(self) -> float:
@@ -89,112 +73,65 @@ class LifecycleWorker(Worker):
         self._scanned_as, self._scanned_at = state, time.monotonic()
         try:
             if is_leader:
-                self.expire()
+                self._continue(state[1])
             if raft_node.raft.voters and now_ms is not None:
-                kept_ms = max(int(self._grace_s() * 1000), now_ms - self._collected_ms())
-                raft_node.run(raft_node.ledger.purge, now_ms, kept_ms, TOMBSTONE_DAYS)
+                self._purge(now_ms)
         except (errors.Unreachable, errors.NoSpace) as error:
             log.info("lifecycle expiry continues in the next pass: %s", error)
         return TICK_S
 
-    def expire(self) -> int:
-        """Remove what has expired in all buckets, and the uploads of deleted buckets. Returns the number of rows."""
+    def _purge(self, now_ms: int) -> None:
+        """Purge old records of removals. That reads them all, so it waits for a new day or a sweep."""
+        raft_node, collected_ms = self._raft_node, self._collected_ms()
+        if (state := (now_ms // DAY_MS, collected_ms)) != self._purged:
+            kept_ms = max(int(self._grace_s() * 1000), now_ms - collected_ms)
+            raft_node.run(raft_node.ledger.purge, now_ms, kept_ms, TOMBSTONE_DAYS)
+            self._purged = state
+
+    def _continue(self, day: int | None) -> None:
+        raft_node, ledger = self._raft_node, self._raft_node.ledger
+        seq, saved = raft_node.complete_up_to, raft_node.read(methodcaller("get_meta", PROGRESS_KEY)) or ""
+        today = f"{ledger.history} {day} "
+        self.expire(int(saved.removeprefix(today)) if saved.startswith(today) else 0)
+        if self._confirmed_ms() is not None and saved != f"{today}{seq}" and ledger is raft_node.ledger:
+            raft_node.run(ledger.save_hint, PROGRESS_KEY, f"{today}{seq}")
+
+    def expire(self, after: int = 0) -> int:
+        """Remove what has expired in all buckets, and the uploads of deleted buckets. Returns how many items that was.
+
+        An earlier pass of this day has covered the changes up to `after`. Raises Unready if the time becomes doubtful.
+        """
         self._proposer.refresh()
         count = orphaned_uploads.remove_all_orphans(self._raft_node, self._proposer)
-        for bucket in map(bucket_of, self._rows(BUCKET, "")):
-            if (now_ms := self._confirmed_ms()) is None:
-                break
-            rules = active_rules(bucket.lifecycle)
-            for rule in rules:
-                count += self._expire_objects(bucket, rule, now_ms)
-                count += self._expire_versions(bucket, rule, now_ms)
-                count += self._expire_markers(bucket, rule, now_ms)
-            count += self._abort_uploads(bucket.name, rules, now_ms)
+        if (now_ms := self._confirmed_ms()) is None:
+            return count
+        followed: dict[str, Expiry] = {}
+        for bucket in map(bucket_of, scan_rows(self._raft_node, PAGE, RowKey(BUCKET))):
+            expiry = Expiry(self._raft_node, bucket, now_ms)
+            if bucket.seq > after:
+                count += self._commit(expiry.of_all())
+            elif expiry.rules:
+                followed[bucket.name] = expiry
+        if followed:
+            count += self._commit(self._follow(followed, after))
         if count:
             log.info("removed expired items from buckets", extra={"rows": count})
         return count
 
-    def _expire_objects(self, bucket: BucketInfo, rule: Rule, now_ms: int) -> int:
-        """Expire the objects older than the rule's days, or all matching objects once its date has passed."""
-        count = 0
-        if "expire_days" not in rule and not 0 < rule.get("expire_at", 0) <= now_ms:
-            return 0
-        scan = functools.partial(scan_rows, self._raft_node, PAGE)
-        for row in self._rows(OBJECT, bucket.name, rule["prefix"]):
-            if (at_ms := expiration_ms(rule, _dated(row))) is not None and at_ms <= now_ms:
-                change = delete(KeyState.of_rows(bucket, row.row_key.key, row, scan), now_ms)
-                self._proposer.commit(change.txn._replace(origin=events.EXPIRY))
-                count += 1
-        return count
+    def _follow(self, buckets: Mapping[str, Expiry], after: int) -> Iterator[Step]:
+        last = self._raft_node.complete_up_to
+        while after < last and (page := self._raft_node.read(methodcaller("next_changes", after, PAGE))):
+            after, rows = page[-1].seq, [it for it in page if it.row_key.kind in VERSION_KINDS]
+            for name in sorted(buckets.keys() & {it.row_key.bucket for it in rows}):
+                yield from buckets[name].of_changes([it for it in rows if it.row_key.bucket == name])
 
-    def _expire_versions(self, bucket: BucketInfo, rule: Rule, now_ms: int) -> int:
-        """Remove versions that have been noncurrent for too long, except the newest `old_kept` and locked ones."""
-        if not removes_noncurrent(rule):
-            return 0
-        count = 0
-        for newest, older in self._versions(bucket, rule):
-            versions = itertools.chain([newest] if newest else [], older)
-            kept = collections.deque(itertools.islice(versions, rule.get("old_kept", 0) + 1), MAX_WITNESSES)
-            for successor, row in itertools.pairwise(itertools.chain([kept[-1]], versions)):
-                if is_noncurrent_due(rule, _dated(row), _dated(successor), now_ms):
-                    count += self._drop(bucket, row, _witnesses(list(kept)))
-        return count
+    def _commit(self, steps: Iterable[Step]) -> int:
+        return sum(commit_merged(self._commit_batch, step) for step in steps)
 
-    def _expire_markers(self, bucket: BucketInfo, rule: Rule, now_ms: int) -> int:
-        """Remove delete markers that no longer hide any version, at once or when they are as old as the rule's days."""
-        count = 0
-        for newest, older in self._versions(bucket, rule) if removes_markers(rule) else ():
-            first, *others = itertools.islice(older, 2)
-            is_lone = newest is None and not others and not _dated(first).cid
-            if is_lone and (rule["expire_marks"] or due_ms(_dated(first).at, rule["expire_days"]) <= now_ms):
-                count += self._drop(bucket, first)
-        return count
-
-    def _versions(self, bucket: BucketInfo, rule: Rule) -> Iterator[tuple[Row | None, Iterator[Row]]]:
-        """Yield each matching key's current version or None, and its older versions and markers, newest first."""
-        rows = self._rows(VERSION, bucket.name, rule["prefix"])
-        for key, older in itertools.groupby(rows, lambda row: row.row_key.key):
-            yield self._raft_node.read(methodcaller("row", RowKey(OBJECT, bucket.name, key))), older
-
-    def _drop(self, bucket: BucketInfo, row: Row, witnesses: Sequence[Row] = ()) -> int:
-        seen = *((it.row_key, it.seq) for it in (row, *witnesses)), (bucket.row_key, bucket.seq)
-        return isinstance(self._proposer.commit(Txn(((row.row_key, None),), seen, origin=events.EXPIRY)), int)
-
-    def _abort_uploads(self, bucket: str, rules: list[Rule], now_ms: int) -> int:
-        """Abort uploads that are too old, then remove parts that belong to no upload."""
-        count, active = 0, set()
-        for row in self._rows(UPLOAD, bucket):
-            days = min((
-                rule["abort_days"] for rule in rules
-                if rule.get("abort_days") and row.row_key.key.startswith(rule["prefix"])
-            ), default=ABORT_DAYS)
-            abort = Txn(((row.row_key, None),), ((row.row_key, row.seq),))
-            if due_ms(_dated(row).at, days) <= now_ms and isinstance(self._proposer.commit(abort), int):
-                count += 1
-            else:
-                active.add(upload_id(row.row_key.version))
-        cutoff_ms = now_ms - DAY_MS  # spares the parts of uploads that began after the scan above
-        for row in self._rows(PART, bucket):
-            if row.row_key.key not in active and _dated(row).at < cutoff_ms:
-                self._proposer.commit(Txn(((row.row_key, None),), ((row.row_key, row.seq),)))
-                count += 1
-        return count
-
-    def _rows(self, kind: str, bucket: str, prefix: str = "") -> Iterator[Row]:
-        """Yield the rows with a key prefix, so that a rule for `tmp/` does not read millions of other rows."""
-        return scan_rows(self._raft_node, PAGE, RowKey(kind, bucket, prefix, MIN_VERSION), prefix_end(prefix))
-
-
-def _witnesses(kept: list[Row]) -> list[Row]:
-    """Return the rows that must not change for an older version to stay surplus: a client may delete newer ones.
-
-    A busy key's current version is left out if possible. Deleting it moves the next one, unless that is a marker.
-    """
-    return kept[1:] if kept[0].row_key.kind == OBJECT and (len(kept) == 1 or _dated(kept[1]).cid) else kept
-
-
-def _dated(row: Row) -> Object:
-    """Decode a row. Raises Corrupt if it has no time, which would make it older than every rule."""
-    if not (obj := object_of(row)).at:
-        raise errors.Corrupt(f"the row of {row.row_key.bucket}/{row.row_key.key[:200]} has no time")
-    return obj
+    def _commit_batch(self, change: Txn) -> bool:
+        if self._confirmed_ms() is None:
+            raise errors.Unready("the time is no longer confirmed")
+        begin = time.monotonic()
+        outcome = self._proposer.commit(change._replace(origin=events.EXPIRY))
+        green.sleep(pause_after(time.monotonic() - begin, PAUSE_FACTOR, most_s=1.0))
+        return isinstance(outcome, int)

@@ -5,12 +5,12 @@ from __future__ import annotations
 import contextlib
 import itertools
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from operator import methodcaller
 
 from p2pfs import green
 from p2pfs.core.buckets.retry import Plan, commit_with_retries
-from p2pfs.core.meta.ledger import FULL, Row, RowKey, Txn
+from p2pfs.core.meta.ledger import FULL, MAX_ROWS, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.node.meta.proposer import Proposer, check_outcome
 from p2pfs.node.meta.raft_node import RaftNode
@@ -64,6 +64,26 @@ def submit(proposer: Proposer, changes: list[Txn]) -> Iterator[int | RowKey]:
             if outcome == RowKey(FULL):  # with a bucket it would be a quota, which affects only that transaction
                 check_outcome(outcome)
             yield outcome
+
+
+def commit_merged(commit: Callable[[Txn], bool], changes: Iterable[Txn]) -> int:
+    """Commit independent transactions, many as one, and return how many have succeeded."""
+    remaining, count = iter(changes), 0
+    while batch := list(itertools.islice(remaining, PAGE_ROWS)):
+        count += _commit_or_split(commit, batch)
+    return count
+
+
+def _commit_or_split(commit: Callable[[Txn], bool], batch: list[Txn]) -> int:
+    merged = Txn(
+        tuple(row for it in batch for row in it.rows), tuple(dict.fromkeys(seen for it in batch for seen in it.seen)),
+        tuple(group for it in batch for group in it.empty), first=tuple(key for it in batch for key in it.first),
+    )
+    if len(batch) == 1:
+        return commit(merged)
+    if max(len(merged.rows), len(merged.seen)) <= MAX_ROWS and merged.weight <= SUBMIT_BYTES and commit(merged):
+        return len(batch)
+    return _commit_or_split(commit, batch[: len(batch) // 2]) + _commit_or_split(commit, batch[len(batch) // 2 :])
 
 
 def retry(read: Callable[[], Plan], commit: Callable[[Plan], bool], gave_up: Callable[[], Exception]) -> Plan:

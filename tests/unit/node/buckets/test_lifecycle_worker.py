@@ -36,6 +36,13 @@ class FakeRaftNode:
     def read(self, query: Callable[[RaftStorage], T]) -> T:
         return query(self.ledger)
 
+    @property
+    def complete_up_to(self) -> int:
+        return self.ledger.applied.seq
+
+    def run(self, job, *args):
+        return job(*args)
+
     def refresh(self) -> None:
         pass
 
@@ -162,7 +169,7 @@ def test_incomplete_uploads_are_aborted_with_their_parts(site: FakeRaftNode) -> 
 
 
 def test_rule_scans_only_its_prefix(site: FakeRaftNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pfs.node.buckets.lifecycle_worker.PAGE", 1)
+    monkeypatch.setattr("p2pfs.node.buckets.expiry.PAGE", 1)
     site.put("bucket", "b", 99, lifecycle=[RULE])
     for key in ("a", "tmp/", "tmp/old", "u", "v"):
         site.put("object", key, 31)
@@ -343,3 +350,45 @@ def test_older_or_damaged_rule_deletes_no_more_than_before(site: FakeRaftNode, s
     put_versions(site, "tmp/a", "3", "2", "1", days=31)
     put_versions(site, "tmp/alone", "", days=31)
     assert site.worker.expire() == 0
+
+
+def put_many(site, count, days):
+    value = json.dumps({"at": NOW - days * DAY_MS, "id": 1, "cid": "x"})
+    site.commit(Txn(tuple((RowKey("object", "b", f"tmp/{number:04}"), value) for number in range(count))))
+
+
+@pytest.mark.parametrize("versioning", ["", "Enabled"])
+def test_many_objects_expire_in_few_commits_except_one_that_is_written_meanwhile(site, monkeypatch, versioning):
+    def overwrite_first(change):
+        monkeypatch.undo()
+        site.put("object", "tmp/0007", 0)
+        return site.commit(change)
+
+    site.put("bucket", "b", 99, lifecycle=[RULE], versioning=versioning)
+    put_many(site, 1000, 31)
+    monkeypatch.setattr(site, "commit", overwrite_first)
+    assert site.worker.expire() == 999
+    assert site.keys("object") == ["tmp/0007"] and site.ledger.applied.seq < 20
+
+
+def test_later_passes_of_a_day_read_only_what_has_changed(site, monkeypatch):
+    def rows_read(day):
+        results.clear()
+        site.worker._continue(day)
+        return sum(len(it) for it in results if isinstance(it, list))
+
+    results, rules = [], [RULE, pack(SURPLUS | {"expire_marks": True})]
+    site.put("bucket", "b", 99, lifecycle=rules, versioning="Enabled")
+    put_many(site, 300, 1)
+    put_versions(site, "hidden", "", "1")
+    monkeypatch.setattr(site, "read", lambda query: results.append(query(site.ledger)) or results[-1])
+    assert rows_read(1000) > 300
+    site.put("object", "tmp/", 31)
+    site.put("object", "busy", 0)
+    put_versions(site, "busy", "3", "2", "1")
+    site.commit(Txn(((RowKey("version", "b", "hidden", -8), None),)))
+    assert rows_read(1000) < 30
+    assert site.keys("version") == ["busy", "busy", "tmp/", "tmp/"]
+    assert rows_read(1001) > 300
+    site.put("bucket", "b", 99, lifecycle=[RULE])
+    assert rows_read(1001) > 300
