@@ -110,7 +110,7 @@ def _room_summary(space: Room) -> Iterator[str]:
     if space.until is not None:
         yield f"removed files hold {size(space.held)} until {date(space.until)}"
     if space.is_counting:
-        yield "recently removed files are still being counted; p2pfs-cli gc --dry-run waits for that on one node"
+        yield "recently removed files are not counted yet; p2pfs-cli gc --dry-run counts them on one node"
 
 
 def remove(call: Invocation) -> int:

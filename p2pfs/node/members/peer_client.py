@@ -6,6 +6,7 @@ Separate pools keep urgent and bulk traffic apart: `probe` (SWIM), `catalog` (pi
 
 from __future__ import annotations
 
+import contextlib
 import math
 import time
 from collections.abc import Callable, Sequence
@@ -81,6 +82,8 @@ class PeerClient:
         )
         self.mean_transfer_s = 0.01
         """Moving average of the time to transfer one block or one batch of small blocks."""
+        self._refused_index = -1
+        """The incarnation in which it was too old to answer from its block indexes."""
         self._shown: dict[Feature, tuple[bool, int]] = {}
         """Whether it has the features that its version leaves open, and in which incarnation that showed."""
         self.in_flight = 0
@@ -244,9 +247,20 @@ class PeerClient:
 
     def locate(self, mode: str, cids: Sequence[CID]) -> list[list[str]]:
         """Return the disks of the peer that have each of up to `stripe_messages.MAX_LOCATED` blocks."""
+        return stripe_messages.parse_locations(self._ask_about("LOCATE", mode, cids), len(cids))
+
+    def _ask_about(self, verb: str, mode: str, cids: Sequence[CID]) -> bytes:
+        def request(connection: Connection) -> bytes:
+            return connection.request(verb, mode, body=body, first_byte_s=BULK_TIMEOUT_S)
+
         body = block_batch.pack_cids(cids)
-        response = self.call("bulk", lambda it: it.request("LOCATE", mode, body=body, first_byte_s=BULK_TIMEOUT_S))
-        return stripe_messages.parse_locations(response, len(cids))
+        if mode == "index":
+            if self._refused_index != (incarnation := self.member.incarnation):
+                with contextlib.suppress(errors.ProtocolError):
+                    return self._call_with_retry("bulk", request)
+                self._refused_index = incarnation
+            mode = "check"
+        return (self._call_with_retry if mode == "count" else self.call)("bulk", request)
 
     def put_blocks(self, blocks: Sequence[SmallBlock]) -> list[PutResult]:
         """Store blocks durably in one request, and return their outcomes as `BlockStore.put_many` does."""
@@ -340,9 +354,7 @@ class PeerClient:
         return [max(0, b"0123456789".find(digit)) for digit in self._have("count", cids)]
 
     def _have(self, mode: str, cids: list[CID]) -> bytes:
-        body = block_batch.pack_cids(cids)
-        call = self._call_with_retry if mode == "count" else self.call
-        response = call("bulk", lambda it: it.request("HAVE", mode, body=body, first_byte_s=BULK_TIMEOUT_S))
+        response = self._ask_about("HAVE", mode, cids)
         if len(response) != len(cids):
             raise errors.ProtocolError(f"{self.member.name} answered HAVE of {len(cids)} with {len(response)}")
         return response

@@ -294,7 +294,7 @@ class Audit(Worker):
         self.is_stuck = 0 < self._shortfall <= shortfall and not cluster.dead_members()
         self._shortfall = shortfall
         is_unreadable = blocks.lost_blocks or blocks.silent_blocks or stripes.lost or stripes.unreachable
-        drains = cluster.membership.me.drains or any(it.mode == DRAINING for it in self._disks.disks)
+        drains = cluster.membership.me.drains or any(it.mode == DRAINING for it in self._disks.disks[1:])
         is_full = any(it.is_full or it.full_disks for it in cluster.members())
         if self.is_stuck or is_unreadable or self.live_set.has_gaps or drains or is_full or not self._schedule.period_s:
             self.backlog.removals_matter()

@@ -31,6 +31,10 @@ class Backlog:
         """For the audit of stripes."""
         self.stripe_blocks = DirtyBlocks()
         """For the audit of stripes, which checks the stripes that have one of these blocks."""
+        self.is_listing = False
+        """Whether the running pass lists the disks, as `audit` by hand does."""
+        self.checks_files = False
+        """For the audit of stripes: such a pass has caused its work, so it believes no index either."""
         self.repinned = DirtyBlocks()
         """For the rebalancer: the live set has changed, so blocks that had no pin may need copies now."""
 

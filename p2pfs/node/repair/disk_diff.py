@@ -225,7 +225,7 @@ class DiskDiff:
             if size >= BATCH_SIZE or not pending:
                 self._bases.update(bases)
                 self._uncompared.difference_update(bases)
-                self._query_members(batch, report, present)
+                self._query_members(batch, report, present, "check" if is_listing else "index")
                 batch, bases, size = {}, {}, 0
             progress(len(shards) - len(pending))
 
@@ -256,11 +256,13 @@ class DiskDiff:
         # Fetch nothing onto a failed disk. As with a dead node, others take over its shards after `out_after`.
         return [] if self._cluster.has_disk_fault else comparison.missing
 
-    def _query_members(self, batch: dict[int, Comparison], report: AuditReport, present: PresentDisks) -> None:
+    def _query_members(
+        self, batch: dict[int, Comparison], report: AuditReport, present: PresentDisks, mode: str
+    ) -> None:
         """Count the replicas on other members, and drop the surplus blocks that they hold."""
         placement, conditions = self.placement_lookup(), self._conditions()
         counted = count_replicas(
-            self._cluster, placement, (row for comparison in batch.values() for row in comparison.counted)
+            self._cluster, placement, (row for comparison in batch.values() for row in comparison.counted), mode
         )
         surplus = [live for it in batch.values() for live in it.surplus]
         kept = self._remover.remove([Proposal(it.block) for it in surplus])

@@ -69,10 +69,14 @@ class Passes:
 
     def run(self, work: AuditWork, is_dry: bool = False, is_listing: bool = False) -> AuditReport:
         """Run one pass and update the schedule. With `is_listing`, a full pass lists the disks in all shards."""
+        self._backlog.is_listing = is_listing
+        self._backlog.checks_files |= is_listing
         try:
             return self._try(work, is_dry, is_listing)
         except LiveIndexLost:
             return self._try(AuditWork.WALK, is_dry, is_listing)
+        finally:
+            self._backlog.is_listing = False
 
     def _try(self, work: AuditWork, is_dry: bool, is_listing: bool) -> AuditReport:
         begin, report = time.monotonic(), AuditReport()

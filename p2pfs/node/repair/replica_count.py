@@ -77,7 +77,7 @@ class ReplicaCounts(NamedTuple):
 
 
 def count_replicas(
-    cluster: Cluster, placement_for: PlacementLookup, block_groups: Iterable[BlockGroup]
+    cluster: Cluster, placement_for: PlacementLookup, block_groups: Iterable[BlockGroup], mode: str = "check"
 ) -> ReplicaCounts:
     """Count each block's reachable replicas. Asks the owners first, and all members about blocks with too few."""
     groups = [
@@ -89,7 +89,7 @@ def count_replicas(
             if id != placement.me and id in placement.reachable:
                 queries[id].extend(live.block for live in live_blocks)
     remote_replicas: Counter[Multihash] = Counter()
-    unresponsive = _count_remote(cluster, queries, remote_replicas)
+    unresponsive = _count_remote(cluster, queries, remote_replicas, mode)
     under_replicated = [
         live.block for placement, live_blocks, is_local in groups
         if (needed := target_replicas(placement, live_blocks[0]) - is_local) > 0
@@ -101,7 +101,7 @@ def count_replicas(
         unresponsive |= _count_remote(
             cluster,
             {id: [block for block in under_replicated if block not in queried.get(id, ())] for id in others},
-            remote_replicas,
+            remote_replicas, mode,
         )
     counts = _summarize(groups, remote_replicas, is_certain=not unresponsive and not cluster.dead_members())
     counts.irregular.update(map(shard_of, under_replicated))
@@ -123,9 +123,11 @@ def sole_replicas(cluster: Cluster, live_blocks: Iterable[LiveBlock]) -> list[Li
     return [live for block, live in by_block.items() if not replicas[block]]
 
 
-def _count_remote(cluster: Cluster, queries: dict[str, list[Multihash]], replicas: Counter[Multihash]) -> set[str]:
+def _count_remote(
+    cluster: Cluster, queries: dict[str, list[Multihash]], replicas: Counter[Multihash], mode: str = "check"
+) -> set[str]:
     """Query members and add their replicas to `replicas`. Returns the ids of those that did not respond."""
-    responses = query_have(cluster, "check", {id: blocks for id, blocks in queries.items() if blocks})
+    responses = query_have(cluster, mode, {id: blocks for id, blocks in queries.items() if blocks})
     for held in responses.results.values():
         replicas.update(held)
     return set(responses.failures)

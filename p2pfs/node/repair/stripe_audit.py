@@ -32,6 +32,7 @@ from p2pfs.node.repair.stripe_plan import plan_repair
 from p2pfs.node.repair.stripe_repair import StripeRepair
 from p2pfs.node.repair.stripe_tidy import LocalView, StripeTidy, disk_copies, group_on
 from p2pfs.node.stripes.audit_results import Result, Results
+from p2pfs.node.stripes.block_exchange import Located
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.block_leases import interval_s
 from p2pfs.node.worker import Worker
@@ -180,6 +181,8 @@ class StripeAudit(Worker):
         if self._here.index.is_used and loader.is_loaded:
             with contextlib.suppress(StripeIndexLost):  # it is loaded again, which changes all shards
                 self._check_changes()
+                if self.is_current and not self._backlog.is_listing:
+                    self._backlog.checks_files = False
                 self._has_checked = True
                 self._recheck()
         return STEP_S
@@ -296,7 +299,7 @@ class StripeAudit(Worker):
         me, present = self._cluster.id, present_disks(self._cluster, self._here.disks)
         coordinated = {it.stripe for it in views if it.is_live and topology.coordinator(it.stripe.shard) == me}
         irregular = {it.stripe for it in views if it.is_live and _is_irregular(it, topology.hosts[me])}
-        located = self._exchange.locate(topology, coordinated | irregular)
+        located = self._locate(topology, {it.stripe: it.members for it in views}, coordinated, irregular)
         dead = {it.id for it in self._cluster.dead_members()}
         is_certain = not located.unresponsive and all(it.is_reachable for it in topology.hosts.values())
         half_full = self._exchange.half_full()
@@ -318,6 +321,24 @@ class StripeAudit(Worker):
         for view in views:
             result, locations = results[view.stripe], located.of(view.stripe)
             self._tidy_up(topology, view, assessments.get(view.stripe), locations, result)
+
+    def _locate(
+        self, topology: Topology, members: Mapping[Stripe, list[str]], counted: set[Stripe], irregular: set[Stripe]
+    ) -> Located:
+        """Believe the members' indexes only for stripes that they show in place, of which nothing is removed."""
+        if self._backlog.checks_files:
+            return self._exchange.locate(topology, counted | irregular)
+        listed = self._exchange.locate(topology, counted - irregular, "index")
+        doubtful = irregular | {
+            it for it in counted
+            if [[copy.member for copy in copies] for copies in listed.of(it)] != [[id] for id in members[it]]
+        }
+        checked = {block for it in doubtful for block in it.blocks}
+        doubtful.update(it for it in counted if not checked.isdisjoint(it.blocks))
+        found = self._exchange.locate(topology, doubtful)
+        for block in listed.copies.keys() - checked:
+            found.copies[block] |= listed.copies[block]
+        return found
 
     def _tidy_up(
         self, topology: Topology, view: LocalView, assessment: Assessment | None, locations: Locations,

@@ -115,7 +115,7 @@ class StripeExchange:
             for first in range(0, len(queries[id]), stripe_messages.MAX_LOCATED):
                 blocks = queries[id][first : first + stripe_messages.MAX_LOCATED]
                 if id == self.cluster.id:
-                    disks = self.here.locate(blocks, mode == "renew")
+                    disks = self.here.locate(blocks, mode)
                 else:
                     disks = self.cluster.peer(id).locate(mode, [CID(RAW, block) for block in blocks])
                 for block, ids in zip(blocks, disks, strict=True):

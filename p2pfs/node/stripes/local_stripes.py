@@ -70,11 +70,20 @@ class LocalStripes:
             return bool(disks.holders(block))
         return block in store.index if isinstance(store, DiskStore) and store.index.is_complete else store.has(block)
 
-    def locate(self, blocks: Sequence[Multihash], renew: bool) -> list[list[str]]:
-        """Return the ids of the disks that have each block."""
+    def locate(self, blocks: Sequence[Multihash], mode: str) -> list[list[str]]:
+        """Return the ids of the disks that have each block, in one of the modes of LOCATE."""
+        if mode == "index" and not self.local.run(self.local.store.fault):
+            return self.local.run(lambda: [self._listing_disks(it) for it in blocks])
+        renew = mode == "renew"
         if not (disks := self.several_disks):
             return [[DATA_DIR_ID] * is_here for is_here in self.local.have(blocks, renew)]
         return self.local.run(disks.locate, blocks, renew)
+
+    def _listing_disks(self, block: Multihash) -> list[str]:
+        """Look for the file only if no index lists it. An index lags behind after a crash, and this corrects it."""
+        if not self.is_indexed(block) and not self.local.store.has(block):
+            return []
+        return [it.id for it in disks.holders(block)] if (disks := self.several_disks) else [DATA_DIR_ID]
 
     def put_many(self, blocks: Sequence[Block], is_verified: bool) -> list[PutResult]:
         """Store blocks in `data_dir`, as `LocalStore.put_many` does. Raises Refused on a node with several disks."""

@@ -25,7 +25,11 @@ def have(services: Services, session: Session, line: Line) -> None:
     if line.args[0] == "count":
         session.reply(b"".join(b"%d" % min(9, it) for it in services.local.count_copies([it.multihash for it in cids])))
         return
-    flags = services.local.have([cid.multihash for cid in cids], renew=line.args[0] == "renew")
+    blocks, mode = [cid.multihash for cid in cids], line.args[0]
+    if mode == "index":
+        flags = [bool(disks) for disks in services.stripes.here.locate(blocks, mode)]
+    else:
+        flags = services.local.have(blocks, renew=mode == "renew")
     session.reply(bytes(b"01"[flag] for flag in flags))
 
 
@@ -99,5 +103,5 @@ def locate(services: Services, session: Session, line: Line) -> None:
     """LOCATE: respond with the disks that have each block."""
     body = session.body()
     cids = block_batch.unpack_cids(body, stripe_messages.MAX_LOCATED) if body else []
-    locations = services.stripes.here.locate([cid.multihash for cid in cids], renew=line.args[0] == "renew")
+    locations = services.stripes.here.locate([cid.multihash for cid in cids], line.args[0])
     session.reply(stripe_messages.format_locations(locations))

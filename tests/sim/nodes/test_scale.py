@@ -1,0 +1,193 @@
+"""An operation and the background work after it cost what has changed, not what is stored."""
+
+import collections
+import itertools
+
+import gevent
+import pytest
+
+from devtools.harness.dense import dense_leaf
+from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, pass_time, until
+from devtools.sim.gate import Gate
+from p2pfs.gateway.buckets.backend import Backend
+from p2pfs.gateway.s3.handlers import multipart
+from p2pfs.node.repair import audit, live_set
+from p2pfs.node.repair.scrub import Scrub
+from p2pfs.store.blocks import live_index
+from p2pfs.store.blocks.block_index import BlockIndex
+from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.store.blocks.stripe_index import StripeIndex
+from p2pfs.store.meta.ledger_reader import LedgerReader
+from tests.sim.nodes.blocks import delete
+from tests.sim.nodes.buckets import get, prepare_fork, put, with_bucket
+from tests.sim.nodes.clusters import LEAF_BYTES, await_healthy, block_of, leaves, restart, stored, verdict
+
+pytestmark = pytest.mark.trouble
+
+
+def large_store(folder, disks, **options):
+    """Return a cluster that behaves as a large one does, and counters of its work."""
+    def count(target, method, name, amount=lambda _: 1):
+        def counted(*args):
+            result = call(*args)
+            work[name] += amount(result)
+            return result
+
+        call = getattr(target, method)
+        setattr(target, method, counted)
+
+    live_set.MIN_INDEXED_BLOCKS, audit.MAX_LISTED_AT_START, multipart.MIN_PART_BYTES = 1, 0, 1
+    Scrub.start = lambda _: None
+    work = collections.Counter()
+    count(live_set.LiveSet, "walk", "walks")
+    count(DiskStore, "_probe", "file lookups")
+    for target, method in ((BlockIndex, "_query"), (StripeIndex, "_query"), (live_index, "_between")):
+        count(target, method, "index rows", len)
+    cluster = with_bucket(folder, disks, objects=1, **options)
+    until(lambda: all(it.services.audit.live_set.is_indexed for it in cluster), "the live sets are indexed")
+    gevent.sleep(6)
+    work.clear()
+    return cluster, work
+
+
+def remove(machine, key):
+    assert machine.s3("DELETE", f"/bkt/{key}").status == 204
+
+
+def put_in_parts(machine, key, parts):
+    (id,) = machine.s3("POST", path := f"/bkt/{key}", query={"uploads": ""}).texts("}UploadId")
+    listed = ""
+    for number, part in enumerate(parts, 1):
+        etag = machine.s3("PUT", path, part, {"uploadId": id, "partNumber": str(number)}).headers["etag"]
+        listed += f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
+        gevent.sleep(2)
+    body = f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode()
+    assert machine.s3("POST", path, body, {"uploadId": id}).status == 200
+
+
+@pytest.mark.parametrize("kind", ["small", "stripe"])
+@pytest.mark.parametrize(("disks", "code"), [([4], "3+1"), ([0, 0, 0], "2+1")])
+def test_writes_cost_the_same_in_a_shard_with_100_times_the_objects(folder, disks, code, kind):
+    def content():
+        return dense_leaf(1024) if kind == "small" else dense_leaf(LEAF_BYTES) + leaves(int(code[0]) - 1)
+
+    def cost_after(more):
+        for _ in range(more):
+            put(a, next(keys), content())
+        gevent.sleep(10)
+        pass_time(11 * MINUTE_S)
+        gevent.sleep(10)
+        work.clear()
+        for key in itertools.islice(keys, 2):
+            for _ in ("new", "overwritten"):
+                put(a, key, content())
+                gevent.sleep(6)
+            put_in_parts(a, key, [content(), content()])
+            gevent.sleep(6)
+            remove(a, key)
+        gevent.sleep(20)
+        return work.copy()
+
+    cluster, work = large_store(folder, disks, cluster__parity=code, cluster__replicas="3")
+    a, keys = cluster[0], itertools.count()
+    sparse, dense = cost_after(1), cost_after(100)
+    assert not sparse["walks"] and sparse["index rows"]
+    assert all(dense[name] <= 1.2 * sparse[name] for name in dense), (sparse, dense)
+    await_healthy(*cluster)
+    assert sum(it.services.audit.stripes.counts.stripes for it in cluster) == (117 if kind == "stripe" else 0)
+
+
+def test_steady_deletes_cause_one_walk_a_day_and_their_space_comes_back(folder):
+    cluster, work = large_store(folder, [0])
+    for hour in range(0, 76, 4):
+        put(cluster[0], "key", b"%d" % hour * 999)
+        pass_time(4 * HOUR_S)
+        assert work["walks"] <= (hour + 4) // 24
+    assert block_of(b"20" * 999) not in stored(cluster)
+
+
+def test_a_removal_is_remembered_over_a_restart(folder):
+    cluster, work = large_store(folder, [0])
+    put(a := cluster[0], "key", content := leaves(1))
+    gevent.sleep(9)
+    remove(a, "key")
+    restart(a)
+    await_healthy(a)
+    assert not work["walks"]
+    for _ in range(5):
+        pass_time(DAY_S / 2)
+    assert block_of(content) not in stored(cluster)
+
+
+def test_a_start_after_a_crash_neither_walks_nor_looks_for_each_file(folder):
+    cluster, work = large_store(folder, [0, 0, 0])
+    a, b, _ = cluster
+    for number in range(60):
+        put(a, number, dense_leaf(999) if number % 2 else b"%d" % number * 999)
+    gevent.sleep(9)
+    put(b, "last", leaves(1))
+    b.crash()
+    put(a, "missed", leaves(1))
+    work.clear()
+    b.start()
+    await_healthy(*cluster)
+    assert not work["walks"] and work["file lookups"] < 15
+    assert b.call(lambda: b.services.audit.live_set.look_up(stored(cluster))).keys() == stored(cluster)
+
+
+def test_the_saved_set_of_a_discarded_history_is_not_used(folder):
+    cluster, _ = large_store(folder, [0, 0, 0])
+    fork, a = prepare_fork(cluster), cluster[0]
+    for number in range(9):
+        put(a, number, leaves(1))
+    gevent.sleep(9)
+    with Gate(audit.Audit, "_step"):
+        fork()
+        for number in range(20):
+            put(cluster[1], number, b"later")
+        until(lambda: get(a, "early") == b"content", "it has the other history")
+        a.crash()
+    a.start()
+    until(lambda: a.services.audit.is_current, "it has compared")
+    assert a.call(lambda: a.services.audit.live_set.look_up([block_of(b"content")]))
+
+
+@pytest.mark.parametrize("is_removed", [True, False])
+def test_only_content_that_is_still_there_is_reported_as_lost(folder, is_removed):
+    cluster, _ = large_store(folder, [0], cluster__replicas="1", cluster__write_quorum="1")
+    put(a := cluster[0], "key", content := leaves(1))
+    gevent.sleep(3)
+    remove(a, "key" if is_removed else "key0")
+    delete(cluster.drives, lambda block, _: block == block_of(content))
+    with Gate(live_set.LiveSet, "walk") as walking:
+        a.call(lambda: a.services.local.have([block_of(content)]))
+        walking.wait()
+        assert verdict(a) != "lost"
+    until(lambda: verdict(a) == ("healthy" if is_removed else "lost"), "the walk has decided")
+
+
+def test_a_member_that_has_walked_does_not_leave_the_others_degraded(folder):
+    cluster, _ = large_store(folder, [0, 0, 0])
+    a = cluster[0]
+    for number in range(12):
+        put(a, number, b"%d" % number * 999)
+    gevent.sleep(3)
+    for number in range(12):
+        remove(a, number)
+    cluster.add_machine()  # it never sees them live, and so fetches none
+    gevent.sleep(10)
+    await_healthy(*cluster)
+
+
+@pytest.mark.parametrize("is_index_wrong", [False, True])
+def test_the_version_null_needs_a_search_only_if_its_index_is_wrong(folder, is_index_wrong):
+    (a,) = with_bucket(folder, [0])
+    put(a, "key", b"first")
+    enabled = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+    assert a.s3("PUT", "/bkt", enabled, {"versioning": ""}).status == 200
+    second, _ = (a.s3("PUT", "/bkt/key", b"later").headers["x-amz-version-id"] for _ in range(2))
+    if is_index_wrong:
+        LedgerReader.aliased = lambda *_: int(second, 16)
+    else:
+        del Backend.history
+    assert a.s3("GET", "/bkt/key", query={"versionId": "null"}).body == b"first"
