@@ -14,7 +14,18 @@ import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from devtools.scale import background, blocks, folders, members, messages, objects, pins, real_cluster
+from devtools.scale import (
+    background,
+    blocks,
+    expiry,
+    folders,
+    members,
+    messages,
+    objects,
+    pins,
+    real_cluster,
+    real_store,
+)
 from devtools.scale.measure import ScaleRow
 
 SIZES = (10, 1000, 10_000, 100_000, 1_000_000)
@@ -29,6 +40,10 @@ ROWS: dict[str, tuple[tuple[int, ...], Callable[[Path, int], Iterator[ScaleRow]]
     "catalog": (SIZES, pins.catalog),
     "node": (SIZES, pins.node),
     "objects": ((10_000, 1_000_000, 10_000_000), objects.bucket),
+    "machine": (SIZES[2:], real_store.one_machine),
+    "cluster": (SIZES[2:], real_store.three_nodes),
+    "lifecycle": ((200_000,), expiry.lifecycle),
+    "versions": ((1000, 100_000), expiry.versions),
     "folders": ((1_000_000,), folders.open_folders),
     "gossip": (MEMBERS, lambda _, size: members.gossip(size)),
     "orders": (MEMBERS, lambda _, size: members.orders(size)),

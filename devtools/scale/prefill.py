@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import time
 from collections.abc import Callable, Iterator
@@ -84,11 +85,21 @@ def fill_objects(data_dir: Path, bucket: str, objects: int, key: Callable[[int],
     """Add small objects to a bucket of a stopped single node, a thousand per log entry."""
     roots = small_files(data_dir, min(ROOTS, objects))
     values = [Object("", 0, 1, 1, str(root), LEAF_BYTES, 1, etag="0" * 32).value() for root in roots]
+    _add_rows(data_dir, (Row(RowKey(OBJECT, bucket, key(it)), 0, values[it % ROOTS]) for it in range(objects)))
+
+
+def fill_versions(data_dir: Path, bucket: str, key: str, count: int) -> None:
+    """Like `fill_objects`, for noncurrent versions. The oldest is `null`, and the next ones `foreign-2` and so on."""
+    null = Object(key, 0, 1, 1, str(small_files(data_dir, 1)[0]), LEAF_BYTES, 1, etag="0" * 32)
+    later = (null.replace(id=it, is_null=False, foreign_id=f"foreign-{it}") for it in range(2, count + 1))
+    _add_rows(data_dir, (Row(it.version_row_key(bucket), 0, it.value()) for it in itertools.chain([null], later)))
+
+
+def _add_rows(data_dir: Path, remaining: Iterator[Row]) -> None:
     ledger = RaftStorage(data_dir / "ledger.sqlite")
     applied = ledger.applied
-    for first in range(0, objects, 1000):
+    while rows := list(itertools.islice(remaining, 1000)):
         applied = applied._replace(seq=applied.seq + 1)
-        rows = (Row(RowKey(OBJECT, bucket, key(it)), 0, values[it % ROOTS]) for it in range(first, first + 1000))
         ledger.apply([LogEntry(applied.seq, applied.term, encode_command(rows))], applied)
     ledger.close()
 
