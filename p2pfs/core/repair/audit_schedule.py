@@ -53,6 +53,7 @@ class WalkHistory(NamedTuple):
     walked_at: float
     removed_at: float
     """The first removal that no walk has seen, or infinity."""
+    has_replaced_replicas: bool
 
 
 class AuditSchedule:
@@ -131,12 +132,15 @@ class AuditSchedule:
 
     def history(self, offset_s: float) -> WalkHistory:
         """Return what `resume` needs. Adding `offset_s` turns a time into a Unix time."""
-        return WalkHistory(self._walk_s, self._walked_at + offset_s, self._unwalked_since + offset_s)
+        return WalkHistory(
+            self._walk_s, self._walked_at + offset_s, self._unwalked_since + offset_s, self._has_replaced_replicas
+        )
 
     def resume(self, now: float, history: WalkHistory, offset_s: float) -> None:
         """Replace the first walk with a comparison, because the live set was restored."""
         self._due[AuditWork.WALK], self._walk_s = math.inf, history.walk_s
         self._walked_at = min(now, history.walked_at - offset_s)
+        self._has_replaced_replicas = history.has_replaced_replicas
         if history.removed_at < math.inf:
             self.pins_removed(min(now, history.removed_at - offset_s))
         self.schedule(AuditWork.COMPARE, now + DEBOUNCE_S)
@@ -286,6 +290,11 @@ class AuditSchedule:
     def covers_removals(self) -> bool:
         """Whether a completed walk has seen every removal."""
         return math.isinf(self._removed_at) and not self._is_walk_open
+
+    @property
+    def may_free_replicas(self) -> bool:
+        """Whether a walk will soon end that may find replicas to be surplus."""
+        return not self.covers_removals and (not self.period_s or self._has_replaced_replicas or self._is_walk_open)
 
     @property
     def is_current(self) -> bool:

@@ -70,7 +70,7 @@ class ConversionBudget:
         fits = services.local.run(usable_bytes, nodes, layout) if layout else 0
         # A member that is not current may not have counted its surplus copies yet.
         is_freeing = any(it.temporary_bytes or not it.is_current for it in reports)
-        is_freeing |= not services.audit.covers_removals
+        is_freeing |= services.audit.backlog.schedule.may_free_replicas
         reserved, since = self._reserved.setdefault(demand, (fits // 2, now))
         if not demand.has_old_parity and (not is_freeing or now > since + MAX_WAIT_S):
             reserved, _ = self._reserved[demand] = fits // 2, now

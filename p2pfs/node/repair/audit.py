@@ -21,6 +21,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.repair.affected_shards import format_shards
 from p2pfs.core.repair.audit_schedule import MAX_WALK_PAUSE_S, RECHECK_S, AuditWork, WalkHistory
 from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.trouble import SAMPLE_S, Trouble
 from p2pfs.core.repair.verification import Verification
 from p2pfs.node.members.own_disks import is_short_of_space, present_disks
 from p2pfs.node.meta.anti_entropy import AntiEntropy
@@ -53,8 +54,6 @@ MEMBERS_TIMEOUT_S = 5.0
 cause needless fetches and drops.
 """
 MEMBERS_POLL_S = 0.5
-WATCH_S = 15.0
-"""Repair counts as stuck if it makes no progress for this long."""
 REMOVALS_POLL_S = 0.02
 MAX_SEARCH_BLOCKS = 1000
 """The approximate limit on blocks held only by this node for which the affected pins are looked up."""
@@ -104,15 +103,13 @@ class Audit(Worker):
             self.horizon, expired, self._find_lost_pins,
         )
         self._lost_pin_finder = LostPinFinder(local, fetcher, gc_roots, buffers)
-        loss_watch = LossWatch(local, cluster, backlog.blocks_lost, self._lost_on_peer, backlog.removals_matter)
-        self.parts = self.resync, self._lost_pin_finder, loss_watch, self.stripes, self.horizon
+        self._loss_watch = LossWatch(local, cluster, backlog.blocks_lost, self._lost_on_peer)
+        self.parts = self.resync, self._lost_pin_finder, self._loss_watch, self.stripes, self.horizon
         self._requests = AuditQueue(backlog.wake)
         self._members_deadline = 0.0
         self._checked_at = self._searched_at = time.monotonic()
         self._verification = self._saved_verification = Verification(0, time.time())
-        self._shortfall = 0
-        self.is_stuck = False
-        """Whether repair makes no progress although all members are up. They may disagree on what was removed."""
+        self.trouble = Trouble()
 
     def start(self) -> None:
         """Start the worker. Its first pass is a walk, unless the saved live set is still valid."""
@@ -191,6 +188,15 @@ class Audit(Worker):
         """Request a pass that lists the disks; the caller waits for its `done`. A dry pass collects no garbage."""
         self.resync.reset_backoff()
         return self._requests.submit(AuditRequest(is_dry, is_walk))
+
+    def retry_collection(self) -> None:
+        """Find out whether garbage collection is still blocked."""
+        if not self._owes_sweep:
+            self._update_blocker()
+        elif self.live_set.is_indexed:
+            self.backlog.add(AuditWork.WALK)
+        else:
+            self.run()
 
     def find_sole_replicas(self) -> AuditRequest:
         """Request a search for blocks that no other member has; the caller waits for the request's `done`."""
@@ -290,17 +296,24 @@ class Audit(Worker):
     def _watch(self) -> float:
         """Bring the walk for removed pins forward if their blocks may be what is missing or in the way."""
         cluster, blocks, stripes = self._cluster, self.diff.counts, self.stripes.counts
-        shortfall = blocks.below_blocks + blocks.missing_blocks + stripes.degraded + stripes.at_risk
-        self.is_stuck = 0 < self._shortfall <= shortfall and not cluster.dead_members()
-        self._shortfall = shortfall
-        is_unreadable = blocks.lost_blocks or blocks.silent_blocks or stripes.lost or stripes.unreachable
+        unrepaired = blocks.below_blocks + blocks.missing_blocks + self.diff.surplus.blocks
+        unrepaired += stripes.degraded + stripes.at_risk + len(self.stripes.missing_shards)
+        can_repair = self._schedule.covers_membership and not cluster.dead_members()
+        self.trouble.note_repair(unrepaired if can_repair and self._schedule.period_s else 0)
+        stuck_peers = self._loss_watch.stuck
+        self.stripes.doubt(set().union(*stuck_peers.values()))
+        others = blocks.lost_blocks + blocks.silent_blocks + stripes.lost + stripes.unreachable + len(stuck_peers)
+        others += self.live_set.has_gaps + sum(bool(it.is_full or it.full_disks) for it in cluster.members())
+        needs_walk = self.trouble.needs_walk(time.monotonic(), others, not self.covers_removals)
         drains = cluster.membership.me.drains or any(it.mode == DRAINING for it in self._disks.disks[1:])
-        is_full = any(it.is_full or it.full_disks for it in cluster.members())
-        if self.is_stuck or is_unreadable or self.live_set.has_gaps or drains or is_full or not self._schedule.period_s:
+        if needs_walk or drains or not self._schedule.period_s:
             self.backlog.removals_matter()
+        self._update_blocker()
+        return SAMPLE_S
+
+    def _update_blocker(self) -> None:
         if self.report.gc_blocker and not self._owes_sweep and not self.passes.phase:
             self.report.gc_blocker = self.passes.gc.blocker()
-        return WATCH_S
 
     def _step(self) -> float:
         self._set_period()

@@ -30,19 +30,24 @@ class LossWatch(Worker):
 
     def __init__(
         self, local: LocalStore, cluster: Cluster, on_local_loss: Callable[[Collection[int]], None],
-        on_peer_loss: Callable[[Collection[int]], None], on_peer_stuck: Callable[[], object] = bool,
+        on_peer_loss: Callable[[Collection[int]], None],
     ) -> None:
-        """The callbacks must not block. The first two get the affected shards; the last means `Audit.is_stuck`."""
+        """The callbacks get the affected shards, and must not block."""
         super().__init__("loss-watch")
         self._local = local
         self._cluster = cluster
         self._on_local_loss = on_local_loss
         self._on_peer_loss = on_peer_loss
-        self._on_peer_stuck = on_peer_stuck
+        self._stuck: set[str] = set()
         self._reported: dict[str, set[int]] = {}
         self._turn = 0
         self._add_loop("local", self._check_local, delay_s=STEP_S)
         self._add_loop("peers", self._ask_next, delay_s=ROUND_S)
+
+    @property
+    def stuck(self) -> dict[str, set[int]]:
+        """The peers whose repair makes no progress, with the shards in which they miss blocks."""
+        return {id: shards for id, shards in self._reported.items() if id in self._stuck}
 
     def _check_local(self) -> float:
         if shards := self._local.store.take_changed_shards(only_losses=True):
@@ -70,8 +75,7 @@ class LossWatch(Worker):
         if peer.member.fault:  # it fetches nothing, and so reports nothing as missing
             return set(range(SHARDS))
         response = wire.parse_json(peer.call("probe", lambda it: it.request("HEALTH"), TIMEOUT_S), dict)
-        if response.get("is_stuck"):
-            self._on_peer_stuck()
+        (self._stuck.add if response.get("is_stuck") else self._stuck.discard)(peer.member.id)
         if "missing_shards" in response:
             return parse_shards(response["missing_shards"])
         # An older node does not say where.

@@ -84,6 +84,14 @@ class StripeAudit(Worker):
         """End the backoff of the shards that are not settled."""
         self._recheck_s = RECHECK_S
 
+    def doubt(self, shards: set[int]) -> None:
+        """Check those of the shards that seem in order, although a peer keeps missing a block of their stripes.
+
+        That may be a removed stripe, but the peer would report the loss of a live one no differently.
+        """
+        counted = {it.shard for it in self._results if it.counts.stripes} & shards
+        self._backlog.stripes |= counted.difference(it.shard for it in self._results if not it.is_in_order)
+
     def _basis(self) -> object:
         resets = self._here.index.resets
         return self._exchange.topology(), self._here.disks.topology(), self._here.disks.pressures(), resets

@@ -43,7 +43,7 @@ class HealthMonitor(Worker):
         before = self._seen
         self.log_changes(local_faults(self._services))
         if before and not self._seen and self._services.audit.report.gc_blocker:
-            self._services.audit.run()  # otherwise `status` shows the stale reason until the next pass, in an hour
+            self._services.audit.retry_collection()  # otherwise `status` shows the stale reason for up to an hour
         self._recheck_catalog(time.monotonic())
         return INTERVAL_S
 

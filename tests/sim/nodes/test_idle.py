@@ -16,7 +16,7 @@ from tests.sim.nodes.clusters import LEAF_BYTES, leaves, requests, start, store
 def test_starts_audits_and_scrubs_visit_only_the_shards_that_have_blocks(folder, disks):
     def record(kind, name):
         method = getattr(kind, name)
-        setattr(kind, name, lambda self, shard: visited[name].add(shard) or method(self, shard))
+        setattr(kind, name, lambda self, shard, *rest: visited[name].add(shard) or method(self, shard, *rest))
 
     visited = collections.defaultdict(set)
     for method in ((DiskStore, "indexed"), (DiskStore, "iterate"), (DiskStore, "in_disk_order"), (Rebalancer, "plan")):

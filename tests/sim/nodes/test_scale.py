@@ -1,6 +1,5 @@
 """An operation and the background work after it cost what has changed, not what is stored."""
 
-import collections
 import itertools
 
 import gevent
@@ -10,48 +9,14 @@ from devtools.harness.dense import dense_leaf
 from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, pass_time, until
 from devtools.sim.gate import Gate
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.s3.handlers import multipart
 from p2pfs.node.repair import audit, live_set
-from p2pfs.node.repair.scrub import Scrub
-from p2pfs.store.blocks import live_index
-from p2pfs.store.blocks.block_index import BlockIndex
-from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.blocks.stripe_index import StripeIndex
 from p2pfs.store.meta.ledger_reader import LedgerReader
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import get, prepare_fork, put, with_bucket
 from tests.sim.nodes.clusters import LEAF_BYTES, await_healthy, block_of, leaves, restart, stored, verdict
+from tests.sim.nodes.large_store import large_store, remove
 
 pytestmark = pytest.mark.trouble
-
-
-def large_store(folder, disks, **options):
-    """Return a cluster that behaves as a large one does, and counters of its work."""
-    def count(target, method, name, amount=lambda _: 1):
-        def counted(*args):
-            result = call(*args)
-            work[name] += amount(result)
-            return result
-
-        call = getattr(target, method)
-        setattr(target, method, counted)
-
-    live_set.MIN_INDEXED_BLOCKS, audit.MAX_LISTED_AT_START, multipart.MIN_PART_BYTES = 1, 0, 1
-    Scrub.start = lambda _: None
-    work = collections.Counter()
-    count(live_set.LiveSet, "walk", "walks")
-    count(DiskStore, "_probe", "file lookups")
-    for target, method in ((BlockIndex, "_query"), (StripeIndex, "_query"), (live_index, "_between")):
-        count(target, method, "index rows", len)
-    cluster = with_bucket(folder, disks, objects=1, **options)
-    until(lambda: all(it.services.audit.live_set.is_indexed for it in cluster), "the live sets are indexed")
-    gevent.sleep(6)
-    work.clear()
-    return cluster, work
-
-
-def remove(machine, key):
-    assert machine.s3("DELETE", f"/bkt/{key}").status == 204
 
 
 def put_in_parts(machine, key, parts):

@@ -75,7 +75,7 @@ def health(services: Services, session: Session, line: Line) -> None:
     extra = {
         "lacks_records": lacks_records, "missing_shards": services.audit.missing_shards,
         "oldest_store_s": services.replicator.oldest_store_s(), "relied_s": services.replicator.relied_s(),
-        "places_caller": session.peer.id in services.cluster.order(0), "is_stuck": services.audit.is_stuck,
+        "places_caller": session.peer.id in services.cluster.order(0), "is_stuck": services.audit.trouble.is_stuck,
     }
     session.reply(wire.dump_json(encode(node_health(services)) | extra))
 

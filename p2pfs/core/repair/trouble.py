@@ -1,0 +1,43 @@
+"""Decides when trouble is a reason to walk a large store before its daily turn.
+
+Until then the live set has removed content, and members disagree about it. It may be what is missing, or what no owner
+takes. Only a walk can tell, and one that has not helped is repeated less and less often.
+"""
+
+from __future__ import annotations
+
+import math
+
+SAMPLE_S = 15.0
+STUCK_SAMPLES = 2
+FIRST_PAUSE_S, MAX_PAUSE_S = 60.0, 3600.0
+
+
+class Trouble:
+    """Follows a node's counts, which the caller passes in every SAMPLE_S."""
+
+    def __init__(self) -> None:
+        self._unrepaired = self._samples = 0
+        self._pause_s, self._pause_end = FIRST_PAUSE_S, -math.inf
+        self._amount = 0
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether repair makes no progress."""
+        return self._samples >= STUCK_SAMPLES
+
+    def note_repair(self, unrepaired: int) -> None:
+        """Record how many blocks and stripes repair has left, or 0 while it cannot be expected to get on."""
+        self._samples = self._samples + 1 if 0 < self._unrepaired <= unrepaired else 0
+        self._unrepaired = unrepaired
+
+    def needs_walk(self, now: float, others: int, has_removals: bool) -> bool:
+        """Return whether to walk. `others` counts all trouble but stuck repair."""
+        amount = others + self._unrepaired * self.is_stuck
+        if amount < self._amount:
+            self._pause_s, self._pause_end = FIRST_PAUSE_S, -math.inf
+        self._amount = amount
+        if not amount or not has_removals or now < self._pause_end:
+            return False
+        self._pause_s, self._pause_end = min(MAX_PAUSE_S, 4 * self._pause_s), now + self._pause_s
+        return True

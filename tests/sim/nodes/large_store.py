@@ -1,0 +1,44 @@
+"""Small clusters that behave as large ones do."""
+
+import collections
+
+import gevent
+
+from devtools.sim.cluster import until
+from p2pfs.gateway.s3.handlers import multipart
+from p2pfs.node.repair import audit, live_set
+from p2pfs.node.repair.scrub import Scrub
+from p2pfs.store.blocks import live_index
+from p2pfs.store.blocks.block_index import BlockIndex
+from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.store.blocks.stripe_index import StripeIndex
+from tests.sim.nodes.buckets import with_bucket
+
+
+def large_store(folder, disks, **options):
+    """Return a cluster that behaves as a large one does, and counters of its work."""
+    def count(target, method, name, amount=lambda _: 1):
+        def counted(*args):
+            result = call(*args)
+            work[name] += amount(result)
+            return result
+
+        call = getattr(target, method)
+        setattr(target, method, counted)
+
+    live_set.MIN_INDEXED_BLOCKS, audit.MAX_LISTED_AT_START, multipart.MIN_PART_BYTES = 1, 0, 1
+    Scrub.start = lambda _: None
+    work = collections.Counter()
+    count(live_set.LiveSet, "walk", "walks")
+    count(DiskStore, "_probe", "file lookups")
+    for target, method in ((BlockIndex, "_query"), (StripeIndex, "_query"), (live_index, "_between")):
+        count(target, method, "index rows", len)
+    cluster = with_bucket(folder, disks, objects=1, **options)
+    until(lambda: all(it.services.audit.live_set.is_indexed for it in cluster), "the live sets are indexed")
+    gevent.sleep(6)
+    work.clear()
+    return cluster, work
+
+
+def remove(machine, key):
+    assert machine.s3("DELETE", f"/bkt/{key}").status == 204
