@@ -25,8 +25,11 @@ from p2pfs.core.buckets.transactions import KeyState, delete
 from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey, Txn, prefix_end
 from p2pfs.node.meta.ledger_bulk import row_pages, scan_rows
 from p2pfs.node.meta.raft_node import RaftNode
+from p2pfs.store.meta.ledger_reader import LedgerReader
 
 PAGE = 500
+FOLLOWED_VERSIONS = 20
+"""After a write to a key, this many of its versions beyond the kept ones are judged by their age."""
 ABORT_DAYS = 7
 """Days after which a multipart upload is aborted, unless a rule of its bucket says otherwise."""
 MAX_WITNESSES = 101
@@ -34,6 +37,8 @@ MAX_WITNESSES = 101
 
 Step = Iterator[Txn]
 """Transactions that do not depend on each other. They are read lazily, once those of earlier steps are committed."""
+Histories = Iterator[tuple[Row | None, Iterator[Row]]]
+"""Each key's current version or None, and its older versions and markers, newest first."""
 KeyRange = tuple[str, str | None]
 
 
@@ -51,29 +56,30 @@ class Expiry:
         for rule in self.rules:
             keys = rule["prefix"], prefix_end(rule["prefix"])
             if "expire_days" in rule or 0 < rule.get("expire_at", 0) <= self._now_ms:
-                yield self._objects(rule, self._rows(OBJECT, keys))
+                yield self._objects([rule], self._rows(OBJECT, keys))
             if removes_noncurrent(rule):
-                yield self._noncurrent(rule, [keys])
+                yield self._noncurrent(rule, self._histories(keys))
             if removes_markers(rule):
-                yield self._markers(rule, [keys])
+                yield self._markers(rule, self._histories(keys))
         yield self._uploads()
         yield self._parts()
 
     def of_changes(self, changes: Sequence[Row]) -> Iterator[Step]:
         """Yield the steps for what these rows and tombstones have made due. Age makes things due only at midnight."""
-        for rule in self.rules:
-            rows = [it for it in changes if it.row_key.key.startswith(rule["prefix"])]
-            yield self._objects(rule, [it for it in rows if it.row_key.kind == OBJECT and it.value])
-            keys = [(key, key + "\0") for key in sorted({it.row_key.key for it in rows}) if self._bucket.versioning]
-            if removes_surplus(rule):
-                yield self._noncurrent(rule, keys)
-            if rule.get("expire_marks"):
-                yield self._markers(rule, keys)
+        yield self._objects(self.rules, [it for it in changes if it.row_key.kind == OBJECT and it.value])
+        for rule in self.rules if self._bucket.versioning else ():
+            keys = sorted({it.row_key.key for it in changes if it.row_key.key.startswith(rule["prefix"])})
+            if removes_noncurrent(rule):
+                limit = min(rule.get("old_kept", 0), MAX_WITNESSES) + FOLLOWED_VERSIONS
+                yield self._noncurrent(rule, self._newest(keys, limit, goes_on=removes_surplus(rule)))
+            if removes_markers(rule):
+                yield self._markers(rule, self._newest(keys, 2, goes_on=False))
 
-    def _objects(self, rule: Rule, rows: Iterable[Row]) -> Step:
-        """Expire the objects older than the rule's days, or all matching objects once its date has passed."""
+    def _objects(self, rules: Sequence[Rule], rows: Iterable[Row]) -> Step:
+        """Expire the objects older than a rule's days, or all matching objects once its date has passed."""
         for row in rows:
-            if (at_ms := expiration_ms(rule, obj := _dated(row))) is not None and at_ms <= self._now_ms:
+            obj = _dated(row)
+            if any((at_ms := expiration_ms(rule, obj)) is not None and at_ms <= self._now_ms for rule in rules):
                 older = functools.partial(self._older, obj.key)
                 yield delete(KeyState.of(self._bucket, obj.key, obj, older, row.value), self._now_ms).txn
 
@@ -81,34 +87,45 @@ class Expiry:
         after = RowKey(VERSION, self._bucket.name, key, -before)
         return map(object_of, scan_rows(self._raft_node, PAGE, after, key + "\0"))
 
-    def _noncurrent(self, rule: Rule, keys: Iterable[KeyRange]) -> Step:
+    def _noncurrent(self, rule: Rule, histories: Histories) -> Step:
         """Remove versions that have been noncurrent for too long, except the newest `old_kept` and locked ones."""
-        for newest, older in self._versions(keys):
+        for newest, older in histories:
             versions = itertools.chain([newest] if newest else [], older)
             kept = collections.deque(itertools.islice(versions, rule.get("old_kept", 0) + 1), MAX_WITNESSES)
             for successor, row in itertools.pairwise(itertools.chain([kept[-1]], versions)):
                 if is_noncurrent_due(rule, _dated(row), _dated(successor), self._now_ms):
                     yield self._removal(row, _witnesses(list(kept)))
 
-    def _markers(self, rule: Rule, keys: Iterable[KeyRange]) -> Step:
+    def _markers(self, rule: Rule, histories: Histories) -> Step:
         """Remove delete markers that no longer hide any version, at once or when they are as old as the rule's days."""
-        for newest, older in self._versions(keys):
+        for newest, older in histories:
             first, *others = itertools.islice(older, 2)
             is_lone = newest is None and not others and not _dated(first).cid
             if is_lone and (rule["expire_marks"] or due_ms(_dated(first).at, rule["expire_days"]) <= self._now_ms):
                 yield self._removal(first)
 
-    def _versions(self, keys: Iterable[KeyRange]) -> Iterator[tuple[Row | None, Iterator[Row]]]:
-        """Yield each key's current version or None, and its older versions and markers, newest first."""
+    def _newest(self, keys: list[str], limit: int, goes_on: bool) -> Histories:
+        """Read the first `limit` versions of each key in one job. If it `goes_on`, the others follow lazily."""
+        def read(reader: LedgerReader) -> list[tuple[Row | None, list[Row]]]:
+            with reader.read_transaction():
+                pages = {key: reader.after(RowKey(VERSION, name, key, MIN_VERSION), limit, key + "\0") for key in keys}
+                return [(reader.row(RowKey(OBJECT, name, key)), page) for key, page in pages.items() if page]
+
+        name = self._bucket.name
+        for current, page in self._raft_node.read(read):
+            last = page[-1].row_key
+            rest = scan_rows(self._raft_node, PAGE, last, last.key + "\0") if goes_on and len(page) == limit else ()
+            yield current, itertools.chain(page, rest)
+
+    def _histories(self, keys: KeyRange) -> Histories:
         name, current = self._bucket.name, dict[RowKey, Row]()
 
         def rows() -> Iterator[Row]:
             nonlocal current
-            for first, until in keys:
-                for page in row_pages(self._raft_node, RowKey(VERSION, name, first, MIN_VERSION), PAGE, until):
-                    wanted = {RowKey(OBJECT, name, it.row_key.key) for it in page}
-                    current = self._raft_node.read(methodcaller("rows_at", wanted))
-                    yield from page
+            for page in row_pages(self._raft_node, RowKey(VERSION, name, keys[0], MIN_VERSION), PAGE, keys[1]):
+                wanted = {RowKey(OBJECT, name, it.row_key.key) for it in page}
+                current = self._raft_node.read(methodcaller("rows_at", wanted))
+                yield from page
 
         for key, older in itertools.groupby(rows(), lambda row: row.row_key.key):
             yield current.get(RowKey(OBJECT, name, key)), older

@@ -6,6 +6,7 @@ and when its settings change, and otherwise only the keys that were written.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import math
 import time
@@ -30,18 +31,25 @@ from p2pfs.node.meta.ledger_bulk import commit_merged, scan_rows
 from p2pfs.node.meta.proposer import Proposer
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.worker import Worker
+from p2pfs.store.meta.event_outbox import Backlog
 
 log = logging.getLogger(__name__)
 
 SCAN_INTERVAL_S = 600.0
 """Interval between passes. A pass also runs after midnight UTC, and when this node becomes the leader."""
 TICK_S = 2.0
+PURGE_PAUSE_S = 0.1
+WEBHOOK_WAIT_S = 30.0
 PAUSE_FACTOR = 2
 """After each batch, other writers have the ledger to themselves for this multiple of its duration."""
 PROGRESS_KEY = "expired"
 """A `meta` key of this node's ledger: the day and the last change that its passes have covered."""
 TOMBSTONE_DAYS = 7
 """Days for which row deletions are remembered. A node that was down for longer refetches all rows."""
+
+
+class _BucketChanged(Exception):
+    """Its settings are no longer those that the pass has read. The next pass reads the whole bucket."""
 
 
 class LifecycleWorker(Worker):
@@ -62,6 +70,7 @@ class LifecycleWorker(Worker):
         self._scanned_as: tuple[bool, int | None] = (False, None)
         """Whether this node was the leader at the last pass, and the confirmed day."""
         self._purged: object = None
+        self._undelivered: dict[str, int] = {}
         self._add_loop("expire", self._tick, delay_s=TICK_S)
 
     def _tick(self) -> float:
@@ -85,7 +94,8 @@ class LifecycleWorker(Worker):
         raft_node, collected_ms = self._raft_node, self._collected_ms()
         if (state := (now_ms // DAY_MS, collected_ms)) != self._purged:
             kept_ms = max(int(self._grace_s() * 1000), now_ms - collected_ms)
-            raft_node.run(raft_node.ledger.purge, now_ms, kept_ms, TOMBSTONE_DAYS)
+            while raft_node.run(raft_node.ledger.purge, now_ms, kept_ms, TOMBSTONE_DAYS):
+                green.sleep(PURGE_PAUSE_S)
             self._purged = state
 
     def _continue(self, day: int | None) -> None:
@@ -99,7 +109,7 @@ class LifecycleWorker(Worker):
     def expire(self, after: int = 0) -> int:
         """Remove what has expired in all buckets, and the uploads of deleted buckets. Returns how many items that was.
 
-        An earlier pass of this day has covered the changes up to `after`. Raises Unready if the time becomes doubtful.
+        An earlier pass of this day has covered the changes up to `after`. Raises Unready if that day ends.
         """
         self._proposer.refresh()
         count = orphaned_uploads.remove_all_orphans(self._raft_node, self._proposer)
@@ -109,29 +119,50 @@ class LifecycleWorker(Worker):
         for bucket in map(bucket_of, scan_rows(self._raft_node, PAGE, RowKey(BUCKET))):
             expiry = Expiry(self._raft_node, bucket, now_ms)
             if bucket.seq > after:
-                count += self._commit(expiry.of_all())
+                count += self._commit(expiry.of_all(), now_ms)
             elif expiry.rules:
                 followed[bucket.name] = expiry
         if followed:
-            count += self._commit(self._follow(followed, after))
+            count += sum(self._commit(steps, now_ms) for steps in self._follow(followed, after))
         if count:
             log.info("removed expired items from buckets", extra={"rows": count})
         return count
 
-    def _follow(self, buckets: Mapping[str, Expiry], after: int) -> Iterator[Step]:
+    def _follow(self, buckets: Mapping[str, Expiry], after: int) -> Iterator[Iterable[Step]]:
         last = self._raft_node.complete_up_to
         while after < last and (page := self._raft_node.read(methodcaller("next_changes", after, PAGE))):
             after, rows = page[-1].seq, [it for it in page if it.row_key.kind in VERSION_KINDS]
             for name in sorted(buckets.keys() & {it.row_key.bucket for it in rows}):
-                yield from buckets[name].of_changes([it for it in rows if it.row_key.bucket == name])
+                yield buckets[name].of_changes([it for it in rows if it.row_key.bucket == name])
 
-    def _commit(self, steps: Iterable[Step]) -> int:
-        return sum(commit_merged(self._commit_batch, step) for step in steps)
+    def _commit(self, steps: Iterable[Step], now_ms: int) -> int:
+        count = 0
+        with contextlib.suppress(_BucketChanged):
+            for step in steps:
+                count += commit_merged(lambda it: self._commit_batch(it, now_ms), step)
+        return count
 
-    def _commit_batch(self, change: Txn) -> bool:
-        if self._confirmed_ms() is None:
-            raise errors.Unready("the time is no longer confirmed")
+    def _commit_batch(self, change: Txn, now_ms: int) -> bool:
+        self._await_webhooks()
+        if (self._confirmed_ms() or 0) // DAY_MS != now_ms // DAY_MS:  # its delete markers would be a day too old
+            raise errors.Unready("the day has changed, or the time is no longer confirmed")
         begin = time.monotonic()
         outcome = self._proposer.commit(change._replace(origin=events.EXPIRY))
+        if isinstance(outcome, RowKey) and outcome.kind == BUCKET:
+            raise _BucketChanged
         green.sleep(pause_after(time.monotonic() - begin, PAUSE_FACTOR, most_s=1.0))
         return isinstance(outcome, int)
+
+    def _await_webhooks(self) -> None:
+        """Leave half of each backlog to the events of clients, as long as its webhook takes any."""
+        for target in self._raft_node.ledger.backlogs:
+            while (pending := self._pending_events(target)) > self._proposer.max_backlog // 2:
+                if pending >= self._undelivered.get(target, math.inf):
+                    break
+                self._undelivered[target] = pending
+                green.sleep(WEBHOOK_WAIT_S)
+            else:
+                self._undelivered.pop(target, None)
+
+    def _pending_events(self, target: str) -> int:
+        return self._raft_node.ledger.backlogs.get(target, Backlog()).pending

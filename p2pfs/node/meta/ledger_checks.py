@@ -19,7 +19,7 @@ from p2pfs.node.meta.raft_transport import member_of
 from p2pfs.store.age_clock import since_boot_s
 from p2pfs.store.meta.ledger_reader import LedgerReader
 from p2pfs.store.meta.ledger_recovery import SMALL_BYTES
-from p2pfs.store.meta.raft_storage import VERIFIED_KEY, require_mounted
+from p2pfs.store.meta.raft_storage import require_mounted
 
 log = logging.getLogger(__name__)
 
@@ -47,7 +47,7 @@ class LedgerChecks:
         self._is_stopping = False
         self._verified_at = self._shrunk_at = time.monotonic()
         if raft_node.path.stat().st_size > SMALL_BYTES:  # small files are verified on open
-            age_s = time.time() - raft_node.ledger.verified_at
+            age_s = time.time() - raft_node.ledger.verified_at()
             self._verified_at -= age_s if age_s >= 0 else math.inf
 
     def start(self) -> None:
@@ -73,7 +73,7 @@ class LedgerChecks:
         """Verify the whole file and rewrite its journal. If it is damaged, starts a rebuild and raises Unready."""
         self._read_from_disk(LedgerReader.verify)
         self._verified_at, self._raft_node.is_verification_due = time.monotonic(), False
-        self._raft_node.run(lambda: self._raft_node.ledger.save_hint(VERIFIED_KEY, str(int(time.time()))))
+        self._raft_node.run(self._raft_node.ledger.note_verified, time.time())
         self._rewrite_journal()
 
     def check_complete(self) -> None:

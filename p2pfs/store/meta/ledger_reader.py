@@ -297,6 +297,10 @@ class LedgerReader:
                 raise errors.Corrupt(f"{self.path}: its rows do not match the stored bucket usage")
             if schema.sums(self._db, "gone") != schema.sums(self._db, "gone", by_index=True):
                 raise errors.Corrupt(f"{self.path}: the index of removed rows is damaged")
+            pending = "SELECT count(*), sum(seq % 2147483647) FROM rows WHERE"
+            indexed = self._db.execute(f"{pending} {schema.IS_PENDING} AND seq > 0").fetchall()
+            if indexed != self._db.execute(f"{pending} 0 + {schema.IS_PENDING}").fetchall():
+                raise errors.Corrupt(f"{self.path}: the index of pending conversions is damaged")
 
     @contextmanager
     def read_transaction(self) -> Iterator[None]:

@@ -29,16 +29,14 @@ CHECKSUMMED = {
 DIGEST = "digest"
 """A `meta` key: the sum of all row checksums."""
 
-ALIAS = (
-    "CASE WHEN NOT json_valid(value) THEN NULL WHEN json_extract(value, '$.is_null') THEN 'null' "
-    "ELSE json_extract(value, '$.foreign_id') END"
-)
-HAS_ALIAS = "kind = 'version' AND instr(value, 'is_null') + instr(value, 'foreign_id')"
+_FOREIGN = """substr(value, instr(value, '"foreign_id":"') + 14)"""
+ALIAS = f"""iif(instr(value, '"is_null":true'), 'null', substr({_FOREIGN}, 1, instr({_FOREIGN}, '"') - 1))"""
+"""The ID by which clients know a version, as a rule. Not every SQLite has functions for JSON."""
+HAS_ALIAS = """kind = 'version' AND instr(value, '"is_null":true') + instr(value, '"foreign_id":"')"""
 IS_PENDING = """instr(value, ',pending"')"""
-OPTIONAL_INDEXES = (
-    f"CREATE INDEX IF NOT EXISTS rows_by_alias ON rows (bucket, key, {ALIAS}) WHERE {HAS_ALIAS}",
-    f"CREATE INDEX IF NOT EXISTS rows_pending ON rows (seq) WHERE {IS_PENDING}",
-)
+_OPTIONAL_INDEXES = {
+    "rows_by_alias": f"(bucket, key, {ALIAS}) WHERE {HAS_ALIAS}", "rows_pending": f"(seq) WHERE {IS_PENDING}",
+}
 """They only save time, and are no part of the format: SQLite keeps them current for older versions too."""
 
 _FORMAT_1 = f"""
@@ -141,6 +139,15 @@ def upgrade(db: sqlite3.Connection, version: int) -> None:
         db.execute(f"UPDATE {table} SET checksum = checksum_of({covered})")
     db.execute("INSERT INTO meta VALUES (?, ?, ?)", with_checksum(DIGEST, str(sums(db, "rows")[0])))
     db.execute(f"PRAGMA user_version = {SCHEMA}")
+
+
+def ensure_indexes(db: sqlite3.Connection) -> None:
+    """Create the optional indexes that are missing, or whose definition is damaged, in the caller's transaction."""
+    found = dict(db.execute("SELECT name, sql FROM sqlite_master"))
+    for name, definition in _OPTIONAL_INDEXES.items():
+        if found.get(name) != (statement := f"CREATE INDEX {name} ON rows {definition}"):
+            db.execute(f"DROP INDEX IF EXISTS {name}")
+            db.execute(statement)
 
 
 def sums(db: sqlite3.Connection, table: str, by_index: bool = False) -> tuple[int, int]:

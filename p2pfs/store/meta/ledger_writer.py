@@ -32,6 +32,7 @@ from p2pfs.store.meta.ledger_schema import KEY_COLUMNS, with_checksum
 from p2pfs.store.meta.promoted_buckets import PromotedBuckets
 from p2pfs.store.sqlite_transaction import transaction
 
+PURGE_ROWS = 5000
 SPARE_PAGES = 256
 SHRINK_PAGES = 1000
 """The most pages that one call of `shrink` frees. Writes wait meanwhile."""
@@ -52,6 +53,7 @@ class Ledger(LedgerReader):
     def __init__(self, path: Path) -> None:
         super().__init__(path, may_create=True)
         self._claims = Claims()
+        self._purged_cid = ""
         try:
             with self._errors():
                 self.found_format = schema.format_version(self._db, path)
@@ -66,8 +68,7 @@ class Ledger(LedgerReader):
                 with self.writing(is_synced=self.found_format > 0):  # a new file has nothing to make durable yet
                     schema.upgrade(self._db, self.found_format)
             with suppress(errors.NoSpace), self.writing(is_synced=False):  # the next start tries again
-                for statement in schema.OPTIONAL_INDEXES:
-                    self._db.execute(statement)
+                schema.ensure_indexes(self._db)
         except BaseException:
             self._db.close()
             raise
@@ -202,24 +203,27 @@ class Ledger(LedgerReader):
             batch = rows[first : first + STATEMENT_ROWS]
             self._db.execute(f"INSERT OR REPLACE INTO {table} {values(batch)}", [*chain(*batch)])
 
-    def purge(self, now_ms: int, grace_ms: int, days: int) -> None:
-        """Purge records of dropped content after `grace_ms`, and tombstones after `days` days."""
+    def purge(self, now_ms: int, grace_ms: int, days: int) -> bool:
+        """Purge records of dropped content after `grace_ms`, and tombstones after `days` days.
+
+        Writes wait meanwhile, so a call does only a part. It returns whether another is needed.
+        """
         day = now_ms // (24 * 3600 * 1000)
         marks: dict[str, int] = json.loads(self.get_meta(DAY_MARKS_KEY) or "{}")
         marks.setdefault(str(day), self.applied.seq)
-        expired = [seq for mark_day, seq in marks.items() if int(mark_day) <= day - days]
+        kept = {mark_day: seq for mark_day, seq in marks.items() if int(mark_day) > day - days}
+        purged = max([int(self.get_meta(PURGED_KEY) or 0), *(marks[it] for it in marks.keys() - kept.keys())])
         with self.writing(is_synced=False):
-            self._db.execute("DELETE FROM dropped WHERE at_ms < ?", (now_ms - grace_ms,))
-            if expired:
-                self._db.execute("DELETE FROM gone WHERE seq <= ?", (max(expired),))
-                self.set_meta({PURGED_KEY: str(max(*expired, int(self.get_meta(PURGED_KEY) or 0)))})
-            self.set_meta(
-                {
-                    DAY_MARKS_KEY: json.dumps(
-                        {mark_day: seq for mark_day, seq in marks.items() if int(mark_day) > day - days}
-                    )
-                }
-            )
+            self.set_meta({PURGED_KEY: str(purged), DAY_MARKS_KEY: json.dumps(kept)})
+            oldest = "SELECT max(seq) FROM (SELECT seq FROM gone WHERE seq <= ? ORDER BY seq LIMIT ?)"
+            tombstones = self._db.execute(f"DELETE FROM gone WHERE seq <= ({oldest})", (purged, PURGE_ROWS)).rowcount
+            page = "SELECT count(*), max(cid) FROM (SELECT cid FROM dropped WHERE cid > ? ORDER BY cid LIMIT ?)"
+            ((count, last),) = self._db.execute(page, (self._purged_cid, PURGE_ROWS))
+            bounds = self._purged_cid, last, now_ms - grace_ms
+            self._db.execute("DELETE FROM dropped WHERE cid > ? AND cid <= ? AND at_ms < ?", bounds)
+        has_more: bool = max(count, tombstones) >= PURGE_ROWS
+        self._purged_cid = (last or self._purged_cid) if has_more else ""
+        return has_more
 
     def shrink(self, free_bytes: int) -> None:
         """Give some unused pages back to the file system, which has `free_bytes`. Call this regularly."""
@@ -229,7 +233,10 @@ class Ledger(LedgerReader):
                 for it in ("page_count", "freelist_count", "page_size", "auto_vacuum")
             )
             used_bytes = (pages - unused) * page_bytes
-            if unused <= max(SPARE_PAGES, pages // 10):
+            if unused <= max(SPARE_PAGES, pages // 10) or free_bytes < 8 * SHRINK_PAGES * page_bytes:
+                return
+            _, logged, copied = self._db.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
+            if copied < logged:  # a reader holds a snapshot, so the moved pages would pile up in the WAL
                 return
             if is_incremental:
                 self._db.executescript(f"PRAGMA incremental_vacuum({min(SHRINK_PAGES, unused - SPARE_PAGES)})")

@@ -42,7 +42,7 @@ FINGERPRINT_KEY = "files"
 PARTIAL_KEY = "partial"
 """A `meta` key that is `yes` while the table is salvaged and may be missing rows."""
 VERIFIED_KEY = "verified"
-"""A `meta` key: the Unix time of the last verification of the whole file."""
+"""A `meta` key: the Unix time of the last verification of the whole file, and the `fingerprint` then."""
 FULL_DISK_BACKLOG = 1000
 """The limit on a webhook's undelivered events once half of the reserve is used. Deletions need the rest."""
 
@@ -74,8 +74,7 @@ class RaftStorage(Ledger):
         self._is_dir_marked = False
         try:
             self.reload()
-            self.verified_at = int(self.get_meta(VERIFIED_KEY) or 0)
-            """As of the opening."""
+            self._verified = self.get_meta(VERIFIED_KEY) or ""
         except BaseException:
             super().close()
             raise
@@ -109,6 +108,15 @@ class RaftStorage(Ledger):
         """Record the fingerprint again after this process has rewritten `format`, or the next start suspects a copy."""
         if self.get_meta(FINGERPRINT_KEY) not in (None, fingerprint := self.fingerprint()):
             self.commit_meta({FINGERPRINT_KEY: fingerprint})
+
+    def verified_at(self) -> int:
+        """Return when this very file was last verified before it was opened, as a Unix time, or 0."""
+        at, _, fingerprint = self._verified.partition(" ")
+        return int(at) if fingerprint == self.fingerprint() else 0
+
+    def note_verified(self, at: float) -> None:
+        """Record a verification for the next start."""
+        self.save_hint(VERIFIED_KEY, f"{int(at)} {self.fingerprint()}")
 
     def commit_meta(self, meta: dict[str, str]) -> None:
         """Durably set metadata values."""

@@ -30,6 +30,7 @@ class FakeRaftNode:
     def __init__(self, path: Path) -> None:
         prepare_data_dir(path.parent)
         self.now_ms: int | None = NOW
+        self.max_backlog = 600
         self.ledger = RaftStorage(path)
         self.worker = LifecycleWorker(cast(Any, self), cast(Any, self), lambda: 0.0, lambda: self.now_ms, lambda: NOW)
 
@@ -48,7 +49,7 @@ class FakeRaftNode:
 
     def commit(self, commit: Txn) -> int | RowKey:
         seq = self.ledger.applied.seq + 1
-        rows, failed_keys = self.ledger.decide([commit], seq)
+        rows, failed_keys = self.ledger.decide([commit], seq, self.max_backlog)
         if failed_keys[0] is not None:
             return failed_keys[0]
         self.ledger.apply([LogEntry(seq, 1, encode_command(rows))], AppliedState(seq, 1, ("me/x",)))
@@ -392,3 +393,129 @@ def test_later_passes_of_a_day_read_only_what_has_changed(site, monkeypatch):
     assert rows_read(1001) > 300
     site.put("bucket", "b", 99, lifecycle=[RULE])
     assert rows_read(1001) > 300
+
+
+def rules(site, *actions):
+    packed = [pack({"id": "r", "prefix": "", "is_enabled": True} | it) for it in actions]
+    site.put("bucket", "b", 99, lifecycle=packed, versioning="Enabled")
+
+
+def run(site):
+    site.worker._continue(site.now_ms // DAY_MS)
+
+
+def record(site, name):
+    results, call = [], getattr(site, name)
+    setattr(site, name, lambda it: results.append(call(it)) or results[-1])
+    return results
+
+
+@pytest.mark.parametrize("case", ["hold", "tag", "pushed_out", "lone_marker"])
+def test_what_becomes_due_during_the_day_goes_within_minutes(site, case):
+    rules(site, {
+        "tag": {"old_days": 1, "tags": {"x": "y"}}, "pushed_out": {"old_days": 1, "old_kept": 1},
+        "lone_marker": {"expire_days": 1},
+    }.get(case, {"old_days": 1}))
+    lock = {"hold": True} if case == "hold" else {}
+    site.put("version", "k", 30, -9, cid="")
+    site.put("version", "k", 40, -8, lock=lock)
+    run(site)
+    assert len(site.versions()) == 2
+    if case in ("hold", "tag"):
+        site.put("version", "k", 40, -8, tags={"x": "y"})
+    elif case == "pushed_out":
+        site.put("object", "k", 0)
+    elif case == "lone_marker":
+        site.commit(Txn(((RowKey("version", "b", "k", -8), None),)))
+    site.now_ms += 3600_000
+    run(site)
+    assert site.worker.expire() == 0, "only a full pass finds it"
+
+
+def test_a_busy_key_is_not_read_again_for_each_page_of_changes(site):
+    rules(site, {"expire_marks": True})
+    site.put("object", "k", 0)
+    run(site)
+    for first in range(1, 5000, 100):
+        site.commit(Txn(tuple(
+            (RowKey("version", "b", "k", -id), json.dumps({"at": NOW, "id": id, "cid": "x"}))
+            for id in range(first, first + 100)
+        )))
+    reads = record(site, "read")
+    run(site)
+    count = sum(len(it) for it in reads if isinstance(it, list))
+    assert count < 15_000
+
+
+def test_changed_keys_are_read_in_batches(site):
+    rules(site, {"expire_marks": True, "old_kept": 2})
+    run(site)
+    put_many(site, 500, 0)
+    value = json.dumps({"at": NOW, "id": 1, "cid": "x"})
+    site.commit(Txn(tuple((RowKey("version", "b", f"tmp/{it:04}", -1), value) for it in range(500))))
+    reads = record(site, "read")
+    site.worker.expire()
+    full = len(reads)
+    run(site)
+    followed = len(reads) - full
+    assert followed < 10 * full
+
+
+def test_a_changed_bucket_ends_its_pass(site):
+    site.put("bucket", "b", 99, lifecycle=[RULE])
+    put_many(site, 500, 31)
+    commits = record(site, "commit")
+    commit = site.commit
+
+    def change_first(change):
+        site.commit = commit
+        site.put("bucket", "b", 99)
+        return commit(change)
+
+    site.commit = change_first
+    assert site.worker.expire() == 0
+    assert len(commits) < 20
+
+
+def test_overlapping_rules_do_not_delete_twice(site):
+    site.put("bucket", "b", 99, lifecycle=[RULE, RULE | {"prefix": ""}])
+    run(site)
+    put_many(site, 500, 31)
+    commits = record(site, "commit")
+    run(site)
+    assert len(commits) < 20
+
+
+def test_a_pass_over_midnight_does_not_shorten_noncurrent_days(site):
+    site.put("bucket", "a", 99, lifecycle=[RULE])
+    site.commit(Txn(((RowKey("object", "a", "tmp/x"), '{"at":1,"id":1,"cid":"x"}'),)))
+    rules(site, {"expire_days": 1, "old_days": 1})
+    site.put("object", "k", 30)
+    site.now_ms, commit = NOW - 1000, site.commit
+
+    def slow(change):
+        site.now_ms = NOW + 3600_000
+        return commit(change)
+
+    site.commit = slow
+    with pytest.raises(errors.Unready, match="the day has changed"):
+        site.worker.expire()
+    site.worker.expire()
+    site.now_ms, site.commit = NOW + DAY_MS, commit
+    site.worker.expire()
+    assert len(site.versions()) == 2, "noncurrent for only 23 hours"
+
+
+@pytest.mark.parametrize("is_alive", [True, False])
+def test_expiry_waits_for_a_slow_webhook_but_not_for_a_dead_one(site, monkeypatch, is_alive):
+    def sleep(seconds):
+        if seconds > 1 and is_alive:
+            site.commit(Txn(tuple((it.row_key, None) for it in site.ledger.after(RowKey("event", "hook", "", -1), 99))))
+
+    rule = Rule("n", "Queue", "arn:p2pfs:sqs::hook:webhook", ["s3:LifecycleExpiration:Delete"])
+    site.put("bucket", "b", 99, lifecycle=[RULE], notifications=[rule._asdict()])
+    put_many(site, 1000, 31)
+    monkeypatch.setattr("p2pfs.green.sleep", sleep)
+    monkeypatch.setattr("p2pfs.node.meta.ledger_bulk.PAGE_ROWS", 200)
+    assert site.worker.expire() == 1000
+    assert site.ledger.backlogs["hook"].dropped == (0 if is_alive else 400)

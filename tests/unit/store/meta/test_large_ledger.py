@@ -1,14 +1,16 @@
 """Lookups cost the same in a large ledger, and its file shrinks with its content."""
 
 import contextlib
-import json
 
 import pytest
 
+from p2pfs import errors
 from p2pfs.core.buckets.lifecycle import DAY_MS
+from p2pfs.core.buckets.rows import dump_value
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.raft.log import AppliedState
 from p2pfs.store.meta import ledger_writer
+from p2pfs.store.meta.ledger_reader import LedgerReader
 from p2pfs.store.meta.ledger_writer import Ledger
 
 
@@ -21,7 +23,7 @@ def ledger(tmp_path):
 def write(ledger, versions):
     seq = ledger.applied.seq + 1
     with ledger.writing():
-        ledger.write_rows(Row(RowKey("version", "b", "k", -id), seq, it and json.dumps(it)) for id, it in versions)
+        ledger.write_rows(Row(RowKey("version", "b", "k", -id), seq, it and dump_value(it)) for id, it in versions)
         ledger.save_applied(AppliedState(seq, 1, ("me/x",)))
 
 
@@ -37,10 +39,10 @@ def steps(ledger, query):
 
 def test_aliases_and_pending_rows_are_found_without_a_scan(ledger):
     def query():
-        return [ledger.aliased("b", "k", it) for it in ("null", "id2", "tag")], len(ledger.pending(0, 9))
+        return [ledger.aliased("b", "k", it) for it in ("null", "id2", "id3")], len(ledger.pending(0, 9))
 
     write(ledger, [(1, {"is_null": True}), (2, {"foreign_id": "id2", "coding": "2+1,pending"})])
-    write(ledger, [(3, {"tags": {"foreign_id": "tag", "is_null": "1"}})])
+    write(ledger, [(3, {"tags": {"is_null": "true"}})])
     found, few = steps(ledger, query)
     assert found == ([1, 2, None], 1)
     write(ledger, [(id, {"foreign_id": f"id{id}"}) for id in range(4, 1000)])
@@ -65,8 +67,50 @@ def test_the_file_shrinks_after_nine_tenths_are_deleted(ledger, monkeypatch, is_
     before = ledger.path.stat()
     write(ledger, [(id, None) for id in range(5000) if id % 10])
     for day in (1, 9):
-        ledger.purge(day * DAY_MS, 0, 7)
+        while ledger.purge(day * DAY_MS, 0, 7):
+            pass
     ledger.shrink(2**30)
     ledger.verify()
     assert ledger.path.stat().st_size < before.st_size / 3 and ledger.total_usage().rows == 500
     assert ledger.path.stat().st_ino == before.st_ino, "or the node would take it for a copy"
+
+
+def test_a_purge_goes_in_steps_and_misses_nothing(ledger, monkeypatch):
+    monkeypatch.setattr(ledger_writer, "PURGE_ROWS", 3)
+    for id in range(10):
+        write(ledger, [(id, None)])
+    with ledger.writing():
+        ledger.record_dropped((f"cid{it}", DAY_MS * (5 if it % 3 else 99)) for it in range(7))
+    steps = [sum(iter(lambda day=day: ledger.purge(day * DAY_MS, 0, 7), False)) for day in (1, 9)]
+    assert steps == [2, 3] and not list(ledger.changes(0))
+    assert [it.cid for it in ledger.dropped(0, "", 9)] == ["cid0", "cid3", "cid6"]
+
+
+def test_shrinking_waits_for_space_and_for_readers(ledger):
+    write(ledger, [(id, {"etag": "x" * 800}) for id in range(2000)])
+    with contextlib.closing(LedgerReader(ledger.path)) as reader, reader.read_transaction():
+        assert reader.applied.seq == 1
+        write(ledger, [(id, None) for id in range(2000)])
+        before = pages(ledger)
+        ledger.shrink(2**30)
+    ledger.shrink(2**20)
+    assert pages(ledger) == before
+    ledger.shrink(2**30)
+    assert pages(ledger) < before
+
+
+def pages(ledger):
+    return ledger._db.execute("PRAGMA page_count").fetchone()[0]
+
+
+def test_damage_to_an_optional_index_is_repaired_or_noticed(ledger):
+    write(ledger, [(1, {"coding": "2+1,pending"})])
+    [(page,)] = ledger._db.execute("SELECT rootpage FROM sqlite_master WHERE name = 'rows_pending'")
+    ledger.close()
+    data, start = bytearray(ledger.path.read_bytes().replace(b"substr", b"substs")), (page - 1) * 4096
+    data[start + int.from_bytes(data[start + 8 : start + 10]) + 2] ^= 1  # seq 1 becomes 0
+    ledger.path.write_bytes(data)
+    with contextlib.closing(Ledger(ledger.path)) as damaged:
+        write(damaged, [(2, {"is_null": True})])
+        with pytest.raises(errors.Corrupt):
+            damaged.verify()
