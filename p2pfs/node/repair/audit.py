@@ -381,7 +381,9 @@ class Audit(Worker):
         if blocker and not report.unreadable:
             report.gc_blocker = blocker
         if not report.gc_blocker:
-            self._anti_entropy.purge(config.cluster.tombstone_life, self.live_set.oldest_removal_ms)
+            # `ExpiredMaps` needs the tombstones that no sweep has passed.
+            needed_ms = self.live_set.oldest_removal_ms if self._maps.has_seen_parity else math.inf
+            self._anti_entropy.purge(config.cluster.tombstone_life, needed_ms)
 
     def _serve(self, request: AuditRequest) -> AuditReport:
         if not request.is_stop_check:
