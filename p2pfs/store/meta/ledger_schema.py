@@ -32,7 +32,8 @@ DIGEST = "digest"
 _FOREIGN = """substr(value, instr(value, '"foreign_id":"') + 14)"""
 ALIAS = f"""iif(instr(value, '"is_null":true'), 'null', substr({_FOREIGN}, 1, instr({_FOREIGN}, '"') - 1))"""
 """The ID by which clients know a version, as a rule. Not every SQLite has functions for JSON."""
-HAS_ALIAS = """kind = 'version' AND instr(value, '"is_null":true') + instr(value, '"foreign_id":"')"""
+HAS_ALIAS = """instr(kind, 'version') = 1 AND instr(value, '"is_null":true') + instr(value, '"foreign_id":"')"""
+"""With `kind = 'version'`, SQLite would compile each statement that binds a kind again for every call."""
 IS_PENDING = """instr(value, ',pending"')"""
 _OPTIONAL_INDEXES = {
     "rows_by_alias": f"(bucket, key, {ALIAS}) WHERE {HAS_ALIAS}", "rows_pending": f"(seq) WHERE {IS_PENDING}",

@@ -1,6 +1,7 @@
 """Lookups cost the same in a large ledger, and its file shrinks with its content."""
 
 import contextlib
+import sqlite3
 
 import pytest
 
@@ -114,3 +115,10 @@ def test_damage_to_an_optional_index_is_repaired_or_noticed(ledger):
         write(damaged, [(2, {"is_null": True})])
         with pytest.raises(errors.Corrupt):
             damaged.verify()
+
+
+def test_a_statement_is_not_compiled_again_for_each_row(ledger):
+    compiled = []
+    ledger._db.set_authorizer(lambda action, *_: compiled.append(action) or sqlite3.SQLITE_OK)
+    write(ledger, [(id, None) for id in range(50)])
+    assert compiled.count(sqlite3.SQLITE_DELETE) == 1
