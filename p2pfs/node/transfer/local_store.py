@@ -134,15 +134,18 @@ class LocalStore:
         count_write(token, len(data))
         return token
 
-    def put_many(self, blocks: Sequence[Block], is_verified: bool = False) -> list[PutResult]:
-        """Like `put`, for several blocks in one job. Returns the outcome of each. Raises Busy."""
+    def put_many(self, blocks: Sequence[Block], is_verified: bool = False, copies: int = 0) -> list[PutResult]:
+        """Like `put`, for several blocks in one job, on `copies` disks if given. Returns each outcome. Raises Busy."""
         self.await_recount()
         if not self._batches.acquire(timeout=DISK_TIMEOUT_S):
             raise errors.Busy(
                 f"{MAX_WRITE_JOBS} batches of small blocks have been waiting for the disk for {DISK_TIMEOUT_S:g} s"
             )
         try:
-            outcomes = self._disk.run(self.store.put_many, blocks, is_verified)
+            if isinstance(self.store, MultiDiskStore):
+                outcomes = self._disk.run(self.store.put_many, blocks, is_verified, copies)
+            else:
+                outcomes = self._disk.run(self.store.put_many, blocks, is_verified)
         finally:
             self._batches.release()
         for (_, data), outcome in zip(blocks, outcomes, strict=True):

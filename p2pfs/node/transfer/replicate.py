@@ -245,20 +245,20 @@ class Replicator:
 
     def put_small(
         self, blocks: Sequence[tuple[CID, memoryview]], replicas: int, quorum: int,
-        on_write: OnWrite | None = None, predictor: DedupPredictor | None = None,
+        on_write: OnWrite | None = None, predictor: DedupPredictor | None = None, copies: int = 0,
     ) -> list[Replicas | errors.P2pfsError]:
         """Like `put` or `put_everywhere`, for blocks that fit in one PUTS together. Returns the outcome of each.
 
         With `predictor`, members may first be asked which blocks they are missing. Without `on_write`, this method
-        itself rolls back a block that fails for lack of space.
+        itself rolls back a block that fails for lack of space. `copies` is for `LocalStore.put_many`.
         """
         written: dict[str, list[tuple[CID, int]]] = collections.defaultdict(list)
         record_write = on_write or (lambda cid, id, token: written[id].append((cid, token)))
         outcomes = [_BlockResult(cid, record_write) for cid, _ in blocks]
         targets = [replicas if cid.is_leaf else self._cluster.size for cid, _ in blocks]
         self._run_parallel([
-            partial(self._put_batch, id, [blocks[it] for it in indexes], [outcomes[it] for it in indexes], predictor)
-            for id, indexes in self._assign_blocks(blocks, targets, quorum).items()
+            partial(self._put_batch, id, [blocks[it] for it in own], [outcomes[it] for it in own], predictor, copies)
+            for id, own in self._assign_blocks(blocks, targets, quorum).items()
         ])
         retries = [
             _QuorumWrite(self._cluster, self._group, outcome, partial(self._put_retry, cid, data), target, quorum)
@@ -301,7 +301,7 @@ class Replicator:
 
     def _put_batch(
         self, id: str, blocks: list[tuple[CID, memoryview]], outcomes: list[_BlockResult],
-        predictor: DedupPredictor | None
+        predictor: DedupPredictor | None, copies: int,
     ) -> None:
         """Write one member's blocks. If it hangs it is avoided: they go elsewhere, or to it again as a last resort."""
         if not self._accepts_batch(id, blocks):
@@ -309,7 +309,7 @@ class Replicator:
         results: Sequence[PutResult]
         try:
             if id == self._cluster.id:
-                results = self._local.put_many([(cid.multihash, data) for cid, data in blocks], is_verified=True)
+                results = self._local.put_many([(cid.multihash, data) for cid, data in blocks], True, copies)
             else:
                 results = self._send_batch(self._cluster.peer(id), blocks, predictor)
         except errors.DeadlinePassed:

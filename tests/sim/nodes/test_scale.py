@@ -13,7 +13,7 @@ from p2pfs.node.repair import audit, live_set
 from p2pfs.store.meta.ledger_reader import LedgerReader
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import get, prepare_fork, put, with_bucket
-from tests.sim.nodes.clusters import LEAF_BYTES, await_healthy, block_of, leaves, restart, stored, verdict
+from tests.sim.nodes.clusters import LEAF_BYTES, Moves, await_healthy, block_of, leaves, restart, stored, verdict
 from tests.sim.nodes.large_store import large_store, remove
 
 pytestmark = pytest.mark.trouble
@@ -156,3 +156,11 @@ def test_the_version_null_needs_a_search_only_if_its_index_is_wrong(folder, is_i
     else:
         del Backend.history
     assert a.s3("GET", "/bkt/key", query={"versionId": "null"}).body == b"first"
+
+
+def test_a_small_object_gets_no_copy_that_is_removed_again(folder):
+    (a,) = with_bucket(folder, [4], cluster__parity="3+1", cluster__replicas="3")
+    moves = Moves()
+    put(a, "key", b"x" * 999)
+    gevent.sleep(20)
+    assert (len(moves.written), moves.removed) == (2, [])

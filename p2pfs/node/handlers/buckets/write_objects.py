@@ -139,7 +139,11 @@ def store_contents(services: Services, contents: list[memoryview], replicas: int
     while True:
         members = cluster.order(0)
         quorum = min(replicas, cluster.quorum(config.cluster.write_quorum))
-        outcomes = services.replicator.put_small(blocks, cluster.cap_replicas(replicas), quorum, predictor=predictor)
+        # With parity, the disks of a single machine would otherwise get a copy that is soon removed again.
+        copies = replicas if cluster.size == 1 and not cluster.is_draining else 0
+        outcomes = services.replicator.put_small(
+            blocks, cluster.cap_replicas(replicas), quorum, predictor=predictor, copies=copies
+        )
         if cluster.order(0) == members:  # otherwise the owners have changed, or a lone node now has peers
             return [(cid, it) for (cid, _), it in zip(blocks, outcomes, strict=True)]
 
