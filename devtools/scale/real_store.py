@@ -24,7 +24,7 @@ OBJECTS_PER_STRIPE = 200
 SAMPLE = 1000
 STRIPE_SAMPLE = 50
 AFTERMATH_S = 12.0
-"""The background work after the last request counts for this long."""
+"""The background work after the last request counts for at least this long."""
 
 
 class Store:
@@ -49,11 +49,12 @@ class Store:
             list(threads.map(run, [keys[it::clients] for it in range(clients)]))
 
     def await_healthy(self) -> None:
-        """Ask only once a second, since `status` is work too."""
+        """Wait until the audits have caught up. Ask only once a second, since `status` is work too."""
         end = time.monotonic() + SLOW_S
-        while (status := self.cluster[0].status())["verdict"] != "healthy":
-            assert time.monotonic() < end, status["reasons"]
-            time.sleep(1)
+        for node in self.cluster:
+            while (status := node.status())["verdict"] != "healthy" or not status["audit"]["is_current"]:
+                assert time.monotonic() < end, status["reasons"]
+                time.sleep(1)
 
     def await_idle(self) -> None:
         """Wait until the nodes are healthy, and take less than a tenth of a core each."""
@@ -74,7 +75,9 @@ class Store:
         """Return the work of an action."""
         before = self.work()
         action()
-        time.sleep(aftermath_s)
+        if aftermath_s:
+            time.sleep(aftermath_s)
+            self.await_healthy()
         return self.work() - before
 
 

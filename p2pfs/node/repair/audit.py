@@ -93,7 +93,7 @@ class Audit(Worker):
         self.remover = Remover(stripes, self.live_set, self.horizon, lambda: config().cluster.replicas)
         self.diff = DiskDiff(
             local, cluster, self.resync.queue, stripes.loader, self.remover,
-            lambda: present_disks(cluster, self._disks), self._schedule.doubts_losses,
+            lambda: present_disks(cluster, self._disks), self._schedule.doubts_losses, stripes.here.is_indexed,
         )
         self.stripes = StripeAudit(
             stripes, backlog, self.remover, self.horizon, config, self.resync.throttle, self._find_lost_pins

@@ -67,7 +67,9 @@ class DiskDiff:
     def __init__(
         self, local: LocalStore, cluster: Cluster, queue: ResyncQueue, maps: MapLoader, remover: Remover,
         present_disks: Callable[[], PresentDisks] = frozenset, doubts_losses: Callable[[], bool] = bool,
+        is_indexed: Callable[[Multihash], bool] | None = None,
     ) -> None:
+        self._is_indexed = is_indexed
         self._doubts_losses = doubts_losses
         self._present_disks = present_disks
         self._lost_with: dict[int, PresentDisks] = {}
@@ -309,7 +311,8 @@ class DiskDiff:
         """Compare blocks that became live after the last comparison."""
         self._maps.add(CodedBlocks.among(live_blocks.values()))
         placement, conditions, present = self.placement_lookup(), self._conditions(), self._present_disks()
-        comparison, on_disk = self._local.run(compare_blocks, self._local.store, live_blocks, placement)
+        is_indexed = None if conditions.is_draining else self._is_indexed
+        comparison, on_disk = self._local.run(compare_blocks, self._local.store, live_blocks, placement, is_indexed)
         self._queue.add(self._to_fetch(comparison))
         expected = on_disk.union(live.block for live in comparison.missing)
         for block, live in live_blocks.items():
@@ -324,7 +327,7 @@ class DiskDiff:
         # Drop surplus right away, or each new branch would keep a draining node undrained until the next comparison.
         kept = self._remover.remove([Proposal(it.block) for it in comparison.surplus])
         self._record_surplus(comparison.surplus, kept)
-        counted = count_replicas(self._cluster, placement, comparison.counted)
+        counted = count_replicas(self._cluster, placement, comparison.counted, "index")
         self._repairable |= counted.repairable
         self._irregular |= counted.irregular | {
             shard for shard in set(map(shard_of, live_blocks))

@@ -71,11 +71,12 @@ def compare(
 
 
 def compare_blocks(
-    store: BlockStore, live: Mapping[Multihash, LiveBlock], placement: Callable[[int], ShardView]
+    store: BlockStore, live: Mapping[Multihash, LiveBlock], placement: Callable[[int], ShardView],
+    is_indexed: Callable[[Multihash], bool] | None = None,
 ) -> tuple[Comparison, set[Multihash]]:
-    """Compare only these live blocks with the disk. Also returns those that are on it."""
-    on_disk = {block for block in live if store.has(block)}
-    return _compare(store, live, on_disk, placement), on_disk
+    """Compare only these live blocks with the index, or else with the disk. Also returns those that are on it."""
+    on_disk = set(filter(is_indexed or store.has, live))
+    return compare(store, live, on_disk, placement, is_listed=not is_indexed), on_disk
 
 
 def _compare(

@@ -44,7 +44,7 @@ class LiveIndex(SqliteCache):
     def __init__(self, path: str | os.PathLike[str]) -> None:
         """Nothing is opened until `load` or `create`."""
         super().__init__(path, LiveIndexLost)
-        self._checksums = [0] * SHARDS
+        self._checksums, self._total = [0] * SHARDS, 0
         self.revision = 0
         """It rises before any change but `add`."""
 
@@ -72,11 +72,15 @@ class LiveIndex(SqliteCache):
         assert self._db is not None
         saved = {shard: int.from_bytes(value) for shard, value in self._db.execute("SELECT * FROM checksums")}
         self._checksums = [saved.get(shard, 0) for shard in range(SHARDS)]
-        if sum(self._checksums) % _MODULUS != saved.get(_TOTAL, 0):
+        self._total = sum(self._checksums) % _MODULUS
+        if self._total != saved.get(_TOTAL, 0):
             raise ValueError("the checksum of a shard is missing or damaged")
 
-    def _save_checksums(self, db: sqlite3.Connection, shards: Iterable[int]) -> None:
-        values = {it: self._checksums[it] for it in shards} | {_TOTAL: sum(self._checksums) % _MODULUS}
+    def _set_checksums(self, db: sqlite3.Connection, checksums: dict[int, int]) -> None:
+        for shard, checksum in checksums.items():
+            self._total = (self._total + checksum - self._checksums[shard]) % _MODULUS
+            self._checksums[shard] = checksum
+        values = checksums | {_TOTAL: self._total}
         db.executemany("REPLACE INTO checksums VALUES (?, ?)", [(it, values[it].to_bytes(8)) for it in values])
 
     def create(self) -> None:
@@ -107,7 +111,7 @@ class LiveIndex(SqliteCache):
 
     def _drop(self) -> None:
         self.revision += self.is_open
-        self._checksums = [0] * SHARDS
+        self._checksums, self._total = [0] * SHARDS, 0
         self._remove()
 
     @contextlib.contextmanager
@@ -133,18 +137,18 @@ class LiveIndex(SqliteCache):
                 db.executemany("DELETE FROM live WHERE key = ?", zip(sorted(before - keys)))
                 db.executemany("INSERT INTO live VALUES (?)", zip(sorted(keys - before)))
                 db.execute("DELETE FROM state")
-                self._checksums[shard] = checksum
-                self._save_checksums(db, [shard])
+                self._set_checksums(db, {shard: checksum})
             return True
 
     def add(self, live_blocks: Iterable[LiveBlock]) -> None:
         """Add blocks, which may repeat."""
         keys = [(shard_of(live.block), _key(pack(live))) for live in live_blocks]
         with self._opened() as db, transaction(db):
+            checksums = {shard: self._checksums[shard] for shard, _ in keys}
             for shard, key in keys:
                 if db.execute("INSERT OR IGNORE INTO live VALUES (?)", (key,)).rowcount:
-                    self._checksums[shard] = (self._checksums[shard] + xxh3_64_intdigest(key)) % _MODULUS
-            self._save_checksums(db, {shard for shard, _ in keys})
+                    checksums[shard] = (checksums[shard] + xxh3_64_intdigest(key)) % _MODULUS
+            self._set_checksums(db, checksums)
 
     # --- queries -------------------------------------------------------------------------------------
 

@@ -114,6 +114,7 @@ DAMAGE: dict[str, Callable[[Path], object]] = {
     "overwritten": lambda path: path.write_bytes(b"x" * 5000),
     "old": lambda path: shutil.copy(path.with_name("old"), path),
     "row": lambda path: run_sql(path, "DELETE FROM live WHERE key = (SELECT min(key) FROM live)"),
+    "checksum": lambda path: run_sql(path, "DELETE FROM checksums WHERE shard >= 0"),
     "state": lambda path: run_sql(path, "UPDATE state SET checksum = '1'"),
 }
 
