@@ -40,7 +40,7 @@ MAX_NAMED, MAX_REFUSED = 5, 100
 
 
 class BindingWatcher(Worker):
-    """On the leader, looks at each row once after a start, and then at those that are written."""
+    """On the leader, looks at each such object once after a start, and then at those that are written."""
 
     def __init__(self, services: Services) -> None:
         super().__init__("bindings")
@@ -103,7 +103,7 @@ class BindingWatcher(Worker):
 
 
 def _next_page(after: int, up_to: int, reader: LedgerReader) -> tuple[int, list[Row]]:
-    rows = reader.written(after, up_to, PAGE_ROWS)
+    rows = reader.with_sealed_parts(after, up_to, PAGE_ROWS)
     return rows[-1].seq if len(rows) >= PAGE_ROWS else up_to, list(filter(_may_lack_mac, rows))
 
 

@@ -149,6 +149,10 @@ class LedgerReader:
         """Like `written`, but only rows that may wait for a conversion."""
         return self._written(schema.IS_PENDING, after, MAX_SEQ, min_rows)
 
+    def with_sealed_parts(self, after: int, up_to: int, min_rows: int) -> list[Row]:
+        """Like `written`, but only rows that may be encrypted multipart objects."""
+        return self._written(schema.HAS_SEALED_PARTS, after, up_to, min_rows)
+
     def _written(self, condition: str, after: int, up_to: int, min_rows: int) -> list[Row]:
         last = f"SELECT seq FROM rows WHERE {condition} AND seq > ? AND seq <= ? ORDER BY seq LIMIT 1 OFFSET ?"
         query = f"SELECT {_ROW} FROM rows WHERE {condition} AND seq > ? AND seq <= coalesce(({last}), ?) ORDER BY seq"
@@ -297,10 +301,11 @@ class LedgerReader:
                 raise errors.Corrupt(f"{self.path}: its rows do not match the stored bucket usage")
             if schema.sums(self._db, "gone") != schema.sums(self._db, "gone", by_index=True):
                 raise errors.Corrupt(f"{self.path}: the index of removed rows is damaged")
-            pending = "SELECT count(*), sum(seq % 2147483647) FROM rows WHERE"
-            indexed = self._db.execute(f"{pending} {schema.IS_PENDING} AND seq > 0").fetchall()
-            if indexed != self._db.execute(f"{pending} 0 + {schema.IS_PENDING}").fetchall():
-                raise errors.Corrupt(f"{self.path}: the index of pending conversions is damaged")
+            sums = "SELECT count(*), sum(seq % 2147483647) FROM rows WHERE"
+            for name, condition in schema.RARE_ROWS.items():
+                indexed = self._db.execute(f"{sums} {condition} AND seq > 0").fetchall()
+                if indexed != self._db.execute(f"{sums} 0 + {condition} AND +seq > 0").fetchall():  # uses no index
+                    raise errors.Corrupt(f"{self.path}: the index {name} is damaged")
 
     @contextmanager
     def read_transaction(self) -> Iterator[None]:

@@ -35,8 +35,12 @@ ALIAS = f"""iif(instr(value, '"is_null":true'), 'null', substr({_FOREIGN}, 1, in
 HAS_ALIAS = """instr(kind, 'version') = 1 AND instr(value, '"is_null":true') + instr(value, '"foreign_id":"')"""
 """With `kind = 'version'`, SQLite would compile each statement that binds a kind again for every call."""
 IS_PENDING = """instr(value, ',pending"')"""
+HAS_SEALED_PARTS = """instr(value, '"seal"') * (instr(value, '"parts"') + instr(value, '"binding"'))"""
+RARE_ROWS = {"rows_pending": IS_PENDING, "rows_sealed": HAS_SEALED_PARTS}
+"""The rows that a worker looks for after each start, by the name of their index."""
 _OPTIONAL_INDEXES = {
-    "rows_by_alias": f"(bucket, key, {ALIAS}) WHERE {HAS_ALIAS}", "rows_pending": f"(seq) WHERE {IS_PENDING}",
+    "rows_by_alias": f"(bucket, key, {ALIAS}) WHERE {HAS_ALIAS}",
+    **{name: f"(seq) WHERE {condition}" for name, condition in RARE_ROWS.items()},
 }
 """They only save time, and are no part of the format: SQLite keeps them current for older versions too."""
 

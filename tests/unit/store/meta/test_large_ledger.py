@@ -40,10 +40,11 @@ def steps(ledger, query):
 
 def test_aliases_and_pending_rows_are_found_without_a_scan(ledger):
     def query():
+        assert len(ledger.with_sealed_parts(0, 99, 9)) == 1
         return [ledger.aliased("b", "k", it) for it in ("null", "id2", "id3")], len(ledger.pending(0, 9))
 
     write(ledger, [(1, {"is_null": True}), (2, {"foreign_id": "id2", "coding": "2+1,pending"})])
-    write(ledger, [(3, {"tags": {"is_null": "true"}})])
+    write(ledger, [(3, {"tags": {"is_null": "true"}, "seal": {}, "parts": [1]})])
     found, few = steps(ledger, query)
     assert found == ([1, 2, None], 1)
     write(ledger, [(id, {"foreign_id": f"id{id}"}) for id in range(4, 1000)])
