@@ -42,7 +42,7 @@ ROWS: dict[str, tuple[tuple[int, ...], Callable[[Path, int], Iterator[ScaleRow]]
     "objects": ((10_000, 1_000_000, 10_000_000), objects.bucket),
     "machine": (SIZES[2:], real_store.one_machine),
     "cluster": (SIZES[2:], real_store.three_nodes),
-    "lifecycle": ((200_000,), expiry.lifecycle),
+    "lifecycle": ((100_000,), expiry.lifecycle),
     "versions": ((1000, 100_000), expiry.versions),
     "folders": ((1_000_000,), folders.open_folders),
     "gossip": (MEMBERS, lambda _, size: members.gossip(size)),

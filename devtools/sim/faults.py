@@ -57,8 +57,10 @@ class Faults:
             self._wait()
 
     def _any_disk(self, machine: Machine) -> Drive | None:
-        """Not an empty one, which the node has yet to adopt: it would adopt the mount point in its place."""
-        drives = [it for it in machine.bays.values() if it not in self._taken and any(it.path.iterdir())]
+        """Not one that the node has yet to adopt: it would adopt the mount point in its place, or not know it."""
+        registered = "".join(it.read_text() for it in machine.system.path.glob("disks.json"))
+        drives = [it for bay, it in machine.bays.items() if it not in self._taken and str(bay) in registered]
+        drives = [it for it in drives if any(it.path.iterdir())]
         return self._rng.choice(drives) if drives else None
 
     # --- faults --------------------------------------------------------------------------------------
