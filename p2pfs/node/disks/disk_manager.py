@@ -27,6 +27,7 @@ from p2pfs.store.blocks.live_index import LiveIndexLost
 from p2pfs.store.blocks.stripe_index import StripeIndexLost
 from p2pfs.store.dirty_blocks import DirtyBlocks, Scope
 from p2pfs.store.disks.disk_set import DiskSet
+from p2pfs.store.disks.mounted_disk import Disk
 from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.rebalance import Move, Rebalancer, ShardPlan
 
@@ -85,6 +86,7 @@ class DiskManager(Worker):
         self._with_unpinned: set[int] = set()
         self._waiting: dict[int, float] = {}
         """The shards whose moves wait until the horizon has passed this time."""
+        self._draining_since: dict[Disk, float] = {}
         self._retry_at = 0.0
         self._checked: tuple[set[tuple[str, int]], int] = (set(), 1)
         """`_redundancy` when all shards were last checked."""
@@ -250,7 +252,13 @@ class DiskManager(Worker):
         scope = {shard: blocks and blocks.union(left.get(shard) or ()) for shard, blocks in sorted(scope.items())}
         partial = {shard for shard, blocks in left.items() if blocks is None and scope[shard]}
         waiting: set[int] = set()
-        if moves := self._plan(rebalancer, scope, partial):
+        ready = self._ready_to_drain()
+        moves = self._plan(rebalancer, scope, partial)
+        if self._stripes.loader.has_seen_parity:
+            early = self._draining() - ready
+            waiting.update(shard_of(it.block) for it in moves if not early.isdisjoint(it.holders))
+            moves = [it for it in moves if early.isdisjoint(it.holders)]
+        if moves:
             while moves:
                 # Each move sees the free space without the others, and together they would overfill a small disk.
                 fills = [it.fill for it in self.disks.disks if it.is_writable and not it.fill.is_full]
@@ -260,6 +268,14 @@ class DiskManager(Worker):
         for shard in scope.keys() - partial:
             self._waiting.pop(shard, None)
         self._waiting = dict.fromkeys(waiting & self._unsettled.keys(), time.monotonic()) | self._waiting
+
+    def _draining(self) -> set[Disk]:
+        return {it for it in self.disks.readable() if not it.is_writable and not it.fault}
+
+    def _ready_to_drain(self) -> set[Disk]:
+        """Return the disks whose earlier pins the audit has seen. A block of an unknown stripe may join another."""
+        self._draining_since = {it: self._draining_since.get(it, time.monotonic()) for it in self._draining()}
+        return {it for it, at in self._draining_since.items() if self._audit.backlog.schedule.covers_pins_up_to(at)}
 
     def _plan(self, rebalancer: Rebalancer, scope: Scope, partial: set[int]) -> list[Move]:
         """The `partial` shards have more to do than `scope` covers, so their counts do not fall."""

@@ -34,7 +34,7 @@ def site(tmp_path):
         )
         site.manager = DiskManager(
             SimpleNamespace(run=lambda call, *args: call(*args), store=machine.store), machine.disks, None, Config,
-            audit, SimpleNamespace(loader=SimpleNamespace(changed_replicas=DirtyBlocks())),
+            audit, SimpleNamespace(loader=SimpleNamespace(changed_replicas=DirtyBlocks(), has_seen_parity=False)),
         )
         site.manager._needs = SimpleNamespace(
             members=1, copies=machine.disks.copies, exceptions=machine.exceptions, replicated=machine.replicated

@@ -12,6 +12,8 @@ from devtools.sim.gate import Gate, before
 from devtools.sim.loop import in_background
 from devtools.sim.network import NETWORK
 from p2pfs import errors
+from p2pfs.node.repair.live_set import LiveSet
+from p2pfs.node.stripes.components import StripeStore
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import by_role, put, with_bucket, without_rows
 from tests.sim.nodes.catalogs import hide_oldest_of_three_pins
@@ -222,3 +224,16 @@ def test_a_drain_syncs_again_with_a_faulty_member(folder):
     del anti_entropy.pull_all
     b.ask("gc")
     until(lambda: b.ask("drain", wait=False).is_drained, "it is drained", 30)
+
+
+def test_a_draining_disk_waits_for_the_stripes_of_earlier_pins(folder):
+    (a,) = cluster = start(folder, [4], cluster__parity="2+1")
+    store(a, leaves(2), "first")
+    cluster.settle()
+    StripeStore.add_unpinned_map = lambda *_: None  # as if a comparison had dropped it
+    bay = str(next(iter(a.bays)))
+    with Gate(LiveSet, "add_new_pins"):
+        promise(cluster, store(a, leaves(12)).cid, nodes=0)
+        a.ask("drain_disk", bay)
+        gevent.sleep(20)
+    until(lambda: a.ask("drain_disk", bay).mode == "drained", "it is drained")

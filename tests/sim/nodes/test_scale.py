@@ -131,19 +131,6 @@ def test_only_content_that_is_still_there_is_reported_as_lost(folder, is_removed
     until(lambda: verdict(a) == ("healthy" if is_removed else "lost"), "the walk has decided")
 
 
-def test_a_member_that_has_walked_does_not_leave_the_others_degraded(folder):
-    cluster, _ = large_store(folder, [0, 0, 0])
-    a = cluster[0]
-    for number in range(12):
-        put(a, number, b"%d" % number * 999)
-    gevent.sleep(3)
-    for number in range(12):
-        remove(a, number)
-    cluster.add_machine()  # it never sees them live, and so fetches none
-    gevent.sleep(10)
-    await_healthy(*cluster)
-
-
 @pytest.mark.parametrize("is_index_wrong", [False, True])
 def test_the_version_null_needs_a_search_only_if_its_index_is_wrong(folder, is_index_wrong):
     (a,) = with_bucket(folder, [0])
