@@ -182,7 +182,11 @@ def test_a_draining_disk_hands_over_the_replicas_of_a_pin_that_the_audit_has_not
     cluster.settle()
     with Gate(a.services.audit.passes, "run"):
         cluster.promises.make("new", store(a, content, "new", replicas=2).cid, Losses(1), 0, with_parity=False)
-        drain_disk_with(a, content[:LEAF_BYTES])
+        blocks = {block_of(content[it : it + LEAF_BYTES]) for it in range(0, len(content), LEAF_BYTES)}
+        bay = next(bay for bay, it in a.bays.items() if block_of(content[:LEAF_BYTES]) in it.blocks)
+        a.ask("drain_disk", str(bay))
+        until(lambda: blocks.isdisjoint(a.bays[bay].blocks), "the leaves have left")  # the rest waits for the audit
+    until(lambda: a.ask("drain_disk", str(bay)).mode == "drained", "it is drained")
     cluster.settle()
 
 
