@@ -15,14 +15,8 @@ from operator import methodcaller
 
 from p2pfs import errors, green
 from p2pfs.core.buckets import events
-from p2pfs.core.buckets.lifecycle import (
-    DAY_MS,
-)
-from p2pfs.core.buckets.rows import (
-    BUCKET,
-    VERSION_KINDS,
-    bucket_of,
-)
+from p2pfs.core.buckets.lifecycle import DAY_MS
+from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_of
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.node.buckets import orphaned_uploads
