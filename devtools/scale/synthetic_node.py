@@ -23,7 +23,8 @@ def main() -> int:
     """Patch the block store and run the node."""
     import p2pfs.patched  # noqa: F401 - must come before the node's modules
     from p2pfs import daemon
-    from p2pfs.node.repair import audit, live_set, scrub
+    from p2pfs.node.repair import audit, live_set
+    from p2pfs.node.scrub import scrub
     from p2pfs.setup import command
     from p2pfs.store.blocks import disk_store, listing, live_index
 

@@ -53,8 +53,8 @@ from p2pfs.node.mirror.worker import MirrorWorker
 from p2pfs.node.recovery.lost_bindings import BindingWatcher
 from p2pfs.node.recovery.recovery_kit import kit_remark
 from p2pfs.node.repair.audit import Audit
-from p2pfs.node.repair.parity_check import ParityCheck
-from p2pfs.node.repair.scrub import Scrub
+from p2pfs.node.scrub.parity_check import ParityCheck
+from p2pfs.node.scrub.scrub import Scrub
 from p2pfs.node.services import Services
 from p2pfs.node.status.drain import DRAINING, await_drained
 from p2pfs.node.status.health_monitor import HealthMonitor

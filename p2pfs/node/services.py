@@ -35,7 +35,7 @@ from p2pfs.node.meta.raft_membership import RaftCluster
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.repair.audit import Audit
-from p2pfs.node.repair.scrub import Scrub
+from p2pfs.node.scrub.scrub import Scrub
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher

@@ -14,8 +14,8 @@ import pytest
 from p2pfs import errors, green
 from p2pfs.config.options import Config, RepairSection, StorageSection
 from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash
-from p2pfs.node.repair import scrub
-from p2pfs.node.repair.scrub import Scrub
+from p2pfs.node.scrub import scrub
+from p2pfs.node.scrub.scrub import Scrub
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store import datadir
 from p2pfs.store.blocks import scrub_state

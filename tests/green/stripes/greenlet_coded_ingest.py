@@ -21,7 +21,7 @@ from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.repair.mark import Marker
-from p2pfs.node.repair.parity_check import ParityCheck
+from p2pfs.node.scrub.parity_check import ParityCheck
 from p2pfs.node.stripes import block_exchange, reader
 from p2pfs.node.stripes.converting_ingest import ConvertingIngest
 from p2pfs.store.blocks.direct_io import new_buffer

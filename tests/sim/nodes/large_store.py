@@ -7,7 +7,7 @@ import gevent
 from devtools.sim.cluster import until
 from p2pfs.gateway.s3.handlers import multipart
 from p2pfs.node.repair import audit, live_set
-from p2pfs.node.repair.scrub import Scrub
+from p2pfs.node.scrub.scrub import Scrub
 from p2pfs.store.blocks import live_index
 from p2pfs.store.blocks.block_index import BlockIndex
 from p2pfs.store.blocks.disk_store import DiskStore

@@ -1,0 +1,1 @@
+"""Reads the stored blocks regularly, to find damage before a client does."""
