@@ -51,7 +51,8 @@ SAFEGUARDS = {
     "replica-count": Safeguard("a leaf keeps its replicas while stripes come and go (ade8aaff)", _REMOVER, {
         "in live.items() if it.parity and is_indexed)": "in live.items() if is_indexed)",
         "view._replace(live=live, stripes=stripes)": "view._replace(stripes=stripes, live=live | {"
-        "it: live[it]._replace(replicas=index.replicas_of(it), parity=1) for it in stripes if stripes[it]})",
+        "it: live[it]._replace(replicas=self._live_set.coded_replicas([it]).get(it, 0), parity=1) "
+        "for it in stripes if stripes[it]})",
     }),
     "just-joined": Safeguard("second copies stay just after a node joins (6712c8e3)", "node.disks.disk_manager", {
         "        holds = self._audit.remover": "        if self._needs.members == 1:\n"

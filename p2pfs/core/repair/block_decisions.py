@@ -53,7 +53,7 @@ class LiveBlock(NamedTuple):
 
 
 class CodedBlocks(NamedTuple):
-    """What the index of stripes takes from the live set."""
+    """The part of the live set that concerns content with parity."""
 
     maps: dict[Multihash, bool]
     """The blocks of stripe maps, and whether each is live."""

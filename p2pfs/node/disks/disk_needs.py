@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Container
 
 from p2pfs.config import Config
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.placement import copies_on_member
+from p2pfs.core.repair.block_decisions import CodedBlocks
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.repair.live_set import LiveSet
 from p2pfs.node.repair.stripe_tidy import disk_copies
@@ -43,8 +44,11 @@ class DiskNeeds:
 
     def exceptions(self, shard: int, among: Among) -> dict[Multihash, int]:
         """See `Needs.exceptions`. Raises StripeIndexLost, rather than treat blocks of stripes as replicas."""
+        if not self._stripes.loader.has_seen_parity:
+            return {}
         index, order = self._stripes.here.index, self._cluster.order(shard)
-        replicas, usual = index.replicas(shard, among), self.copies(shard)
+        live = self._live_set.shard(shard) if among is None else self._live_set.look_up(among)
+        replicas, usual = CodedBlocks.among(live.values()).replicas, self.copies(shard)
         least = min(usual) if self.members == 1 else usual.target  # a running store may rely on that many
         copies = {block: max(least, disk_copies(order, self._cluster.id, count)) for block, count in replicas.items()}
         copies |= dict.fromkeys(index.striped_blocks(shard, among), 0)
@@ -52,7 +56,7 @@ class DiskNeeds:
             raise StripeIndexLost("the stripes are being indexed")
         return copies
 
-    def replicated(self, shard: int, blocks: Collection[Multihash]) -> list[Multihash]:
-        """See `Needs.replicated`. With parity, a block waits until `exceptions` knows how many copies it needs."""
-        known, live = self._stripes.here.index.replicas(shard, blocks), self._live_set.look_up(blocks)
-        return [block for block, it in live.items() if it.replicas and (not it.fallback or block in known)]
+    def replicated(self, blocks: Collection[Multihash], exceptions: Container[Multihash]) -> list[Multihash]:
+        """See `Needs.replicated`. With parity, a block waits until `exceptions` says how many copies it needs."""
+        live = self._live_set.look_up(blocks)
+        return [block for block, it in live.items() if it.replicas and (not it.fallback or block in exceptions)]

@@ -96,7 +96,8 @@ class Audit(Worker):
             lambda: present_disks(cluster, self._disks), self._schedule.doubts_losses, stripes.here.is_indexed,
         )
         self.stripes = StripeAudit(
-            stripes, backlog, self.remover, self.horizon, config, self.resync.throttle, self._find_lost_pins
+            stripes, backlog, self.live_set, self.remover, self.horizon, config, self.resync.throttle,
+            self._find_lost_pins,
         )
         self.passes = Passes(
             stripes, anti_entropy, gc_roots, config, backlog, self.live_set, self.diff, self.resync, self.remover,

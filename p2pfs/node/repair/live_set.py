@@ -19,7 +19,7 @@ from p2pfs import errors, green
 from p2pfs.core.ipld.multihash import Multihash, digest_of, shard_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import SHARDS
-from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.block_decisions import CodedBlocks, LiveBlock
 from p2pfs.node.meta.gc_roots import Basis, GcRoots, Position
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.low_replica_pins import LowReplicaPins
@@ -154,11 +154,22 @@ class LiveSet:
         partitions: dict[int, set[Multihash]] = collections.defaultdict(set)
         for block in blocks:
             partitions[digest_of(block)[0]].add(block)
+        return self._read(lambda live: dict(row for it in partitions.items() for row in live.find(*it).items()))
+
+    def shard(self, shard: int) -> dict[Multihash, LiveBlock]:
+        """Like `look_up`, for all blocks of a shard."""
+        return self._read(lambda live: live.shard(shard))
+
+    def _read(self, read: Callable[[LiveBlocks], dict[Multihash, LiveBlock]]) -> dict[Multihash, LiveBlock]:
         while (live_blocks := self.blocks) is not None:
-            found = {block: live for it in partitions.items() for block, live in live_blocks.find(*it).items()}
+            found = read(live_blocks)
             if live_blocks is self.blocks:  # a table that a walk has replaced is empty
                 return found
         raise LiveIndexLost("the live set is being built")
+
+    def coded_replicas(self, blocks: Iterable[Multihash]) -> dict[Multihash, int]:
+        """Like `look_up`, for `CodedBlocks.replicas`."""
+        return CodedBlocks.among(self.look_up(blocks).values()).replicas
 
     def restore(self) -> dict[str, Any] | None:
         """Open the saved live set if it lacks at most the latest rows, and return the state saved with it.

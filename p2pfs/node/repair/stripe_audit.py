@@ -20,22 +20,24 @@ from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.core.stripes.counts import StripeCounts, count_stripe, total_counts
 from p2pfs.core.stripes.decisions import Assessment, assess
-from p2pfs.core.stripes.placement import Host, Topology, place
+from p2pfs.core.stripes.placement import Host, Topology
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations, survival_of
 from p2pfs.node.members.own_disks import is_short_of_space, present_disks
 from p2pfs.node.repair.backlog import Backlog
 from p2pfs.node.repair.horizon import Horizon
+from p2pfs.node.repair.live_set import LiveSet
 from p2pfs.node.repair.remover import Remover
 from p2pfs.node.repair.resync_queue import Amount
 from p2pfs.node.repair.stripe_plan import plan_repair
 from p2pfs.node.repair.stripe_repair import StripeRepair
-from p2pfs.node.repair.stripe_tidy import LocalView, StripeTidy, disk_copies, group_on
+from p2pfs.node.repair.stripe_tidy import LocalView, StripeTidy
 from p2pfs.node.stripes.audit_results import Result, Results
 from p2pfs.node.stripes.block_exchange import Located
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.block_leases import interval_s
 from p2pfs.node.worker import Worker
+from p2pfs.store.blocks.live_index import LiveIndexLost
 from p2pfs.store.blocks.stripe_index import IndexedStripe, StripeIndexLost
 
 STEP_S = 0.5
@@ -52,8 +54,8 @@ class StripeAudit(Worker):
     """The worker that checks stripes. It is idle in a cluster without erasure-coded content."""
 
     def __init__(
-        self, stripes: StripeStore, backlog: Backlog, remover: Remover, horizon: Horizon, config: Callable[[], Config],
-        throttle: Callable[[int], None], on_lost_changed: Callable[[], None],
+        self, stripes: StripeStore, backlog: Backlog, live_set: LiveSet, remover: Remover, horizon: Horizon,
+        config: Callable[[], Config], throttle: Callable[[int], None], on_lost_changed: Callable[[], None],
     ) -> None:
         """`throttle` waits until some more bytes may be read for repairs."""
         super().__init__("stripe-audit")
@@ -67,7 +69,7 @@ class StripeAudit(Worker):
         self._on_lost_changed = on_lost_changed
         self.repair = StripeRepair(self._exchange, throttle, self.recheck_soon)
         self.parts = (self.repair,)
-        self._tidy = StripeTidy(self._exchange, remover, horizon, throttle)
+        self._tidy = StripeTidy(self._exchange, live_set, remover, horizon, throttle)
         self._results = Results()
         self._is_checking_changes = False
         self._checked_basis: object = None
@@ -187,7 +189,7 @@ class StripeAudit(Worker):
             with contextlib.suppress(errors.NoSpace):  # it is tried again
                 self._here.record_parity()
         if self._here.index.is_used and loader.is_loaded:
-            with contextlib.suppress(StripeIndexLost):  # it is loaded again, which changes all shards
+            with contextlib.suppress(StripeIndexLost, LiveIndexLost):  # it is built again, which changes all shards
                 self._check_changes()
                 if self.is_current and not self._backlog.is_listing:
                     self._backlog.checks_files = False
@@ -198,7 +200,7 @@ class StripeAudit(Worker):
     def _free_space(self) -> float:
         """Advance the horizon for surplus copies: at once while space is short, and otherwise for many together."""
         now, patience_s = time.monotonic(), interval_s(self._config().storage.gc_grace)
-        if is_short_of_space(self._cluster, self._here.disks) and self._here.index.is_used:
+        if is_short_of_space(self._cluster, self._here.disks) and self._stripes.loader.has_seen_parity:
             patience_s = 0.0
             self._backlog.schedule.space_is_short(now)
             self._backlog.wake.set()
@@ -266,7 +268,7 @@ class StripeAudit(Worker):
         """Check stripes without the rest of their shards. Each value says whether the stripe has become live."""
         topology, results = self._exchange.topology(), {it.stripe: Result(it.stripe.shard) for it in stripes}
         try:
-            views = self._here.local.run(lambda: [self._local_view(topology, *it) for it in stripes])
+            views = self._here.local.run(lambda: [self._tidy.view(topology, it) for it in stripes])
             self._check_batch(topology, views, results)
         except BaseException:
             self._backlog.stripes.update(it.shard for it in results)
@@ -283,24 +285,8 @@ class StripeAudit(Worker):
         views: list[LocalView] = []
         while pending and len(views) < BATCH_STRIPES:
             shards.append(pending.pop())
-            views += (self._local_view(topology, *it) for it in read(shards[-1]))
+            views += (self._tidy.view(topology, it) for it in read(shards[-1]))
         return shards, views
-
-    def _local_view(self, topology: Topology, stripe: Stripe, is_live: bool) -> LocalView:
-        disks, members = self._here.several_disks, place(topology, stripe)
-        local = [position for position, block in enumerate(stripe.blocks) if self._here.is_indexed(block)]
-        # The blocks of a stripe that is not live only have to leave a draining disk.
-        group = group_on(self._cluster.id, stripe, members) if is_live else []
-        others = [stripe.blocks[it] for it in local if stripe.blocks[it] not in group]
-        is_arranged = disks is None or not local or disks.is_arranged(group, others)
-        if is_arranged and disks is not None:  # a pin without parity, or on its way there, needs replicas too
-            blocks = [stripe.blocks[it] for it in local]
-            is_arranged = all(self._disk_copies(topology, it) <= len(disks.holders(it)) for it in blocks)
-        return LocalView(stripe, is_live, members, local, is_arranged)
-
-    def _disk_copies(self, topology: Topology, block: Multihash) -> int:
-        order = topology.placement.order(shard_of(block))
-        return disk_copies(order, self._cluster.id, self._here.index.replicas_of(block))
 
     def _check_batch(self, topology: Topology, views: list[LocalView], results: Mapping[Stripe, Result]) -> None:
         """Add the state of each stripe to its result, which it may share with others."""

@@ -13,8 +13,10 @@ from p2pfs.core.stripes.placement import Topology, place
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations
 from p2pfs.node.repair.horizon import Horizon
+from p2pfs.node.repair.live_set import LiveSet
 from p2pfs.node.repair.remover import Remover
 from p2pfs.node.stripes.block_exchange import StripeExchange
+from p2pfs.store.blocks.stripe_index import IndexedStripe
 
 
 class LocalView(NamedTuple):
@@ -34,17 +36,35 @@ class LocalView(NamedTuple):
 
 
 class StripeTidy:
-    """Makes the new copies and proposes the removals. Each method returns the sizes of the copies that have to wait."""
+    """Makes the new copies and proposes the removals. It reports the sizes of the copies that have to wait."""
 
     def __init__(
-        self, exchange: StripeExchange, remover: Remover, horizon: Horizon, throttle: Callable[[int], None]
+        self, exchange: StripeExchange, live_set: LiveSet, remover: Remover, horizon: Horizon,
+        throttle: Callable[[int], None],
     ) -> None:
+        self._live_set = live_set
         self._exchange = exchange
         self._here = exchange.here
         self._me = exchange.cluster.id
         self._remover = remover
         self._horizon = horizon
         self._throttle = throttle
+
+    def view(self, topology: Topology, indexed: IndexedStripe) -> LocalView:
+        """Look up a stripe in this node's indexes. Runs in a native thread."""
+        stripe, is_live = indexed
+        disks, members = self._here.several_disks, place(topology, stripe)
+        local = [position for position, block in enumerate(stripe.blocks) if self._here.is_indexed(block)]
+        blocks = [stripe.blocks[it] for it in local]
+        # The blocks of a stripe that is not live only have to leave a draining disk.
+        group = group_on(self._me, stripe, members) if is_live else []
+        is_arranged = disks is None or not local or disks.is_arranged(group, [it for it in blocks if it not in group])
+        if is_arranged and disks is not None:  # a pin without parity, or on its way there, needs replicas too
+            is_arranged = all(
+                disk_copies(topology.placement.order(shard_of(block)), self._me, count) <= len(disks.holders(block))
+                for block, count in self._live_set.coded_replicas(blocks).items()
+            )
+        return LocalView(stripe, is_live, members, local, is_arranged)
 
     def hand_over(self, view: LocalView, members: list[str], locations: Locations) -> list[int]:
         """Remove the blocks that belong on other members."""
@@ -60,7 +80,8 @@ class StripeTidy:
         index, cluster, run = self._here.index, self._exchange.cluster, self._here.local.run
         blocks = [view.stripe.blocks[position] for position in view.local]
         indexed, replicas = run(lambda: (
-            {it for block in blocks for it in index.containing(block)}, {it: index.replicas_of(it) for it in blocks}
+            {it for block in blocks for it in index.containing(block)},
+            dict.fromkeys(blocks, 0) | self._live_set.coded_replicas(blocks),
         ))
         placed = {it.stripe: place(topology, it.stripe) for it in indexed if it.is_live or not view.is_live}
         if not topology.is_regular:  # the other stripes of these blocks may have substitutes too

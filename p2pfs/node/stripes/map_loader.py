@@ -36,7 +36,7 @@ class MapLoader:
         self._fetcher = fetcher
         self._unsynced = set(range(SHARDS))
         self._occupied: set[int] = set()
-        """The shards that have map blocks or replica counts in the index, or unreadable map blocks."""
+        """The shards that may have map blocks, or replicas of content with parity."""
         self._resets = 0
         self._expected: set[Multihash] = set()
         """The map roots of new pins that the audit has not passed in yet."""
@@ -100,7 +100,7 @@ class MapLoader:
             for shard, coded in shards.items():
                 if coded.maps or coded.replicas or shard in self._occupied:
                     self._occupied.discard(shard)
-                    new = run(self._replace_shard, shard, coded)
+                    new = run(index.sync_maps, shard, coded.maps)
                     for block in {it for it in self.unreadable if shard_of(it) == shard}.difference(new):
                         del self.unreadable[block]
                     self.changed_replicas.shards.add(shard)  # also if it has no such block any more
@@ -117,18 +117,11 @@ class MapLoader:
         self.sync(dict.fromkeys(known, CodedBlocks({}, {})))
         self._unsynced -= shards - known
 
-    def _replace_shard(self, shard: int, coded: CodedBlocks) -> list[Multihash]:
-        result = self._here.index.sync_maps(shard, coded.maps)
-        self._here.index.set_replicas(coded.replicas, shard)
-        return result
-
     def add(self, coded: CodedBlocks) -> None:
         """Add what new pins have added to the live set."""
         with contextlib.suppress(StripeIndexLost):
-            if coded.replicas:
-                self._here.local.run(self._here.index.set_replicas, coded.replicas)
-                self.changed_replicas.update(coded.replicas)
             self._load(coded)
+        self.changed_replicas.update(coded.replicas)
 
     def retry(self) -> None:
         """Try the unreadable map blocks again. Only `sync` loads them, since they may leave the live set meanwhile."""

@@ -33,7 +33,6 @@ CREATE TABLE stripes (id PRIMARY KEY, record) WITHOUT ROWID;
 CREATE TABLE listed (shard, block, stripe, PRIMARY KEY (shard, block, stripe)) WITHOUT ROWID;
 CREATE INDEX listed_by_stripe ON listed (stripe);
 CREATE TABLE blocks (shard, block, stripe, PRIMARY KEY (shard, block, stripe)) WITHOUT ROWID;
-CREATE TABLE replicas (shard, block, replicas, PRIMARY KEY (shard, block)) WITHOUT ROWID;
 """
 """`listed` says which map block lists which stripe, and `blocks` which stripe contains which block."""
 _STRIPES = """
@@ -90,10 +89,8 @@ class StripeIndex(SqliteCache):
         self._remove()
 
     def _query(self, sql: str, *args: object) -> list[Any]:
-        if self._db is None:
-            return []
-        with self._opened() as db:
-            return db.execute(sql, args).fetchall()
+        with self._guarded():
+            return [] if self._db is None else self._db.execute(sql, args).fetchall()
 
     # --- changes -------------------------------------------------------------------------------------
 
@@ -135,15 +132,6 @@ class StripeIndex(SqliteCache):
         with self._lock:
             released, self._released = self._released, set()
         return released
-
-    def set_replicas(self, replicas: Mapping[Multihash, int], replaced_shard: int | None = None) -> None:
-        """Record how many replicas some blocks need, after forgetting those of `replaced_shard`."""
-        with self._opened() as db:
-            db.execute("DELETE FROM replicas WHERE shard = ?", (replaced_shard,))
-            db.executemany(
-                "INSERT OR REPLACE INTO replicas VALUES (?, ?, ?)",
-                [(shard_of(block), block, count) for block, count in replicas.items()],
-            )
 
     # --- what the audit has to check -----------------------------------------------------------------
 
@@ -216,15 +204,6 @@ class StripeIndex(SqliteCache):
             shards.add(shard := _shard_in(rows[0][0]))
             first = shard + 1
         return shards
-
-    def replicas(self, shard: int, among: Collection[Multihash] | None = None) -> dict[Multihash, int]:
-        """Return what `set_replicas` has recorded for a shard, or for some of its blocks."""
-        return dict(self._in_shard("SELECT block, replicas FROM replicas", shard, among))
-
-    def replicas_of(self, block: Multihash) -> int:
-        """Return what `set_replicas` has recorded for a block, or 0."""
-        query = "SELECT replicas FROM replicas WHERE shard = ? AND block = ?"
-        return sum(count for (count,) in self._query(query, shard_of(block), block))
 
     def striped_blocks(self, shard: int, among: Collection[Multihash] | None = None) -> set[Multihash]:
         """Return the blocks of a shard, or those of some, that are in a stripe."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import logging
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Container, Iterator, Mapping
 from typing import NamedTuple, Protocol
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
@@ -32,7 +32,7 @@ class Needs(Protocol):
     def exceptions(self, shard: int, among: Among) -> Mapping[Multihash, int]:
         """Return the blocks that need other numbers than `DiskSet.copies`; 0 for those that `stripe_disks.py` moves."""
 
-    def replicated(self, shard: int, blocks: Collection[Multihash]) -> Collection[Multihash]:
+    def replicated(self, blocks: Collection[Multihash], exceptions: Container[Multihash]) -> Collection[Multihash]:
         """Return those of the blocks of which a pin needs replicas."""
 
 
@@ -89,11 +89,11 @@ class Rebalancer:
 
     def plan(self, shard: int, among: Among = None) -> ShardPlan:
         """Compare blocks of a shard with where they belong. Only those that a pin needs get more copies."""
-        ranked = self._disks.ranked(shard)
+        ranked, exceptions = self._disks.ranked(shard), self._needs.exceptions(shard, among)
         readable = set(self._disks.readable())
         moves: list[Move] = []
         short, single, unsettled, has_unpinned = 0, 0, set[Multihash](), False
-        for disks, wanted, blocks in self._groups(shard, among, ranked):
+        for disks, wanted, blocks in self._groups(shard, among, ranked, exceptions):
             available = readable.intersection(disks)
             removable = {it for it in available if not it.fault}
             if not wanted:
@@ -103,7 +103,7 @@ class Rebalancer:
             is_regular = {*ranked[:wanted]} == removable and len(available) >= wanted
             if is_regular and not self._improves(move, removable):
                 continue
-            replicas = self._needs.replicated(shard, blocks)
+            replicas = self._needs.replicated(blocks, exceptions)
             if replicas:
                 moves += [move._replace(block=it) for it in replicas] if self._improves(move, removable) else []
                 short += len(replicas) * (len(available) < wanted)
@@ -128,10 +128,10 @@ class Rebalancer:
         return bool(len(targets) == move.copies and removable - targets) or not targets.issubset(move.holders)
 
     def _groups(
-        self, shard: int, among: Among, ranked: list[Disk]
+        self, shard: int, among: Among, ranked: list[Disk], exceptions: Mapping[Multihash, int]
     ) -> Iterator[tuple[tuple[Disk, ...], int, list[Multihash]]]:
         """Group a shard's blocks by the disks that have them and the copies they need, which are 0 in a stripe."""
-        wanted, exceptions = self._capped(self._disks.copies(shard).target), self._needs.exceptions(shard, among)
+        wanted = self._capped(self._disks.copies(shard).target)
         is_simple = ranked and not ranked[0].fill.pressure() and max(wanted, *exceptions.values(), 1) == 1
         for disks, blocks in self._by_holders(shard, among, ranked[0] if is_simple else None).items():
             if not exceptions:

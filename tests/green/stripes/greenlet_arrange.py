@@ -41,15 +41,14 @@ def test_surplus_copies_are_proposed_although_another_stripe_of_a_leaf_has_a_sub
         here = SimpleNamespace(
             disks=machine.disks,
             several_disks=StripeDisks(machine.disks, machine.store), local=SimpleNamespace(run=lambda f, *a: f(*a)),
-            index=SimpleNamespace(
-                containing=lambda _: [IndexedStripe(it, True) for it in planned], replicas_of=lambda _: 0
-            ),
+            index=SimpleNamespace(containing=lambda _: [IndexedStripe(it, True) for it in planned]),
         )
         cluster = SimpleNamespace(id=ME, order=lambda _: tuple(topology.hosts))
         exchange = SimpleNamespace(here=here, cluster=cluster, locate=lambda *_: located)
         proposed = []
         remover = SimpleNamespace(remove=lambda proposals, *_, **__: proposed.extend(proposals) or Kept({}, {}))
-        tidy = StripeTidy(exchange, remover, SimpleNamespace(cutoff_ns=2**63), lambda _: None)
+        live_set = SimpleNamespace(coded_replicas=lambda _: {})
+        tidy = StripeTidy(exchange, live_set, remover, SimpleNamespace(cutoff_ns=2**63), lambda _: None)
         view = LocalView(first, True, place(topology, first), [0], False)
         assert len(machine.files(leaf)) == 2
         assert tidy.arrange(topology, view, view.members, [], True) == ([], True)

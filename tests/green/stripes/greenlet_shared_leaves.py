@@ -102,7 +102,7 @@ def test_the_stripes_of_a_removed_pin_do_not_hide_replica_counts(site: Site, is_
         site.work()
     index = site.audit.stripes._here.index
     assert all(leaf in index.striped_blocks(shard_of(leaf)) for leaf in leaves)
-    assert [index.replicas_of(leaf) for leaf in leaves] == [2, 2]
+    assert site.audit.live_set.coded_replicas(leaves) == dict.fromkeys(leaves, 2)
 
 
 def test_the_disks_are_planned_again_when_a_stripe_that_was_never_pinned_is_forgotten(site: Site) -> None:

@@ -49,7 +49,7 @@ class Machine:
     def exceptions(self, shard, among):
         return {}
 
-    def replicated(self, shard, blocks):
+    def replicated(self, blocks, exceptions):
         return blocks if self.is_pinned else []
 
     def reload(self) -> None:
