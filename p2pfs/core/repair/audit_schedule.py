@@ -10,7 +10,7 @@ import enum
 import math
 from typing import NamedTuple
 
-from p2pfs.core.repair.rate_limit import pause_after
+from p2pfs.core.repair.rate_limit import MAX_PAUSE_S, pause_after
 
 DEBOUNCE_S = 0.5
 """The debounce delay after a change."""
@@ -25,10 +25,14 @@ URGENT_S = 3.0
 """The longest pause before the comparison that follows the loss of a member or disk."""
 PAUSE_FACTOR = 3
 """After any work, the same kind of work pauses for this multiple of its duration."""
+MAX_RECENT_PAUSE_S = 3.0
+"""New pins have to be checked in any case. With longer pauses, each pass would find more than the last."""
 RECHECK_S = 2.0
 """The minimum interval between checks while blocks are missing or waiting to be dropped."""
 RETRY_S = 10.0
 """Delay before a failed pass is retried."""
+BASELINE_S = 30.0
+"""How long after a change the results are saved. A start checks again what was added since."""
 PROPAGATION_S = 5.0
 """Time for a membership change to reach all nodes, and for blocks placed before it to arrive."""
 
@@ -259,7 +263,8 @@ class AuditSchedule:
         between walks.
         """
         elapsed_s = now - self._started_at
-        self._pause_ends[work] = now + pause_after(elapsed_s, PAUSE_FACTOR)
+        most_s = MAX_RECENT_PAUSE_S if work is AuditWork.RECENT else MAX_PAUSE_S
+        self._pause_ends[work] = now + pause_after(elapsed_s, PAUSE_FACTOR, most_s)
         if work is AuditWork.RECENT and not self._needs_walk:
             self._pins_checked_at = self._started_at
             self._covered = self._changes_at_start if self._was_compared else self._covered

@@ -6,6 +6,7 @@ import logging
 import math
 import time
 from collections.abc import Callable, Iterable
+from typing import Any
 
 from p2pfs import errors, green
 from p2pfs.config import Config
@@ -95,11 +96,15 @@ class DiskManager(Worker):
         self._stores_ended_at = -math.inf
         """When the stores that may have made the last such write were seen to have ended."""
         self._are_empty_shards_pending = False
+        self._resumed = DirtyBlocks()
+        """The single blocks that may have changed since the checkpoint."""
+        self._running: Scope = {}
 
     def start(self) -> None:
         """Start the workers."""
         self._needs.refresh()
         self.disks.copies = self._needs.copies
+        self._audit.checkpoint.rebalancer = self
         self._group.loop("check", self._check)
         self._group.loop("rebalance", self._rebalance)
 
@@ -146,21 +151,29 @@ class DiskManager(Worker):
         if self.disks.is_used:
             self.disks.check()
             self._log_changes()
-            self._notice_changes()
+            self.notice_changes()
         return CHECK_INTERVAL_S
 
-    def _notice_changes(self) -> None:
+    def notice_changes(self) -> None:
+        """See `Rebalancing.notice_changes`."""
+        if not self.disks.is_used:
+            return
+        self._needs.refresh()
+        self.disks.refresh()
         if (contents := self.disks.contents()) != self._contents:
             self._contents = contents
             self._audit.disks_changed()
         redundancy = self._redundancy()  # read first: a later change of the disks then shows in the topology
-        topology = self.disks.topology(), [self._needs.copies(shard) for shard in range(0, SHARDS, SHARDS // 16)]
+        topology = self.disks.topology(), self._sampled_copies()
         is_changed, pressures = topology != self._topology, self.disks.pressures()
-        if not is_changed and not self._pending:
+        if not is_changed and not self._pending and not self._resumed:
             self._checked = redundancy
         if is_changed or (not self._pending and pressures != self._pressures):  # fuller disks restart no pass
             self._topology, self._pressures = topology, pressures
             self._pending, self._are_empty_shards_pending = set(range(SHARDS)), True
+
+    def _sampled_copies(self) -> object:
+        return [self._needs.copies(shard) for shard in range(0, SHARDS, SHARDS // 16)]
 
     def _log_changes(self) -> None:
         previous, rows = self._states, self.disks.statuses()
@@ -171,10 +184,36 @@ class DiskManager(Worker):
                 level = logging.WARNING if row.reason or row.state == "full" else logging.INFO
                 log.log(level, "the disk %s is %s%s", row.path, row.state, row.reason and f": {row.reason}")
 
+    # --- checkpoints ---------------------------------------------------------------------------------
+
+    def _layout(self) -> str:
+        return f"{self.disks.layout()} {self._sampled_copies()} {self._needs.members}"
+
+    def remaining_work(self) -> dict[str, Any]:
+        """See `Rebalancing.remaining_work`."""
+        self.notice_changes()
+        if not isinstance(store := self._local.store, MultiDiskStore) or self._pressures != self.disks.pressures():
+            return {}
+        work = DirtyBlocks()
+        for scope in (dict.fromkeys(self._pending), self._open(self._unsettled), self._running):
+            work.include(scope)
+        for it in (store.misplaced, self._stripes.loader.changed_replicas, self._audit.backlog.repinned, self._resumed):
+            work.shards |= it.shards
+            work.update(it.blocks.copy())
+        blocks = sorted(it.hex() for it in work.blocks)
+        return {"layout": self._layout(), "shards": sorted(work.shards), "blocks": blocks}
+
+    def resume(self, work: dict[str, Any], changed: DirtyBlocks) -> None:
+        """See `Rebalancing.resume`."""
+        if work.get("layout") == self._layout():
+            self._pending, self._with_unpinned = changed.shards.union(work["shards"]), set(range(SHARDS))
+            self._resumed.update(changed.blocks.union(map(bytes.fromhex, work["blocks"])))
+
     # --- rebalancing ---------------------------------------------------------------------------------
 
     def _rebalance(self) -> float:
-        if not self._stripes.loader.is_loaded or self._audit.live_set.blocks is None:
+        audit = self._audit
+        if not self._stripes.loader.is_loaded or audit.live_set.blocks is None or audit.checkpoint.is_resuming:
             return CHECK_INTERVAL_S
         try:
             return self._rebalance_some()
@@ -187,22 +226,24 @@ class DiskManager(Worker):
         if not isinstance(store, MultiDiskStore) or any(disk.is_starting for disk in self.disks.disks):
             return CHECK_INTERVAL_S
         rebalancer, pending = Rebalancer(self.disks, store, self._needs), self._pending
-        if self._are_empty_shards_pending:
+        if self._are_empty_shards_pending and pending:
             self._are_empty_shards_pending = False
             pending &= self._local.run(rebalancer.occupied_shards) | self._unsettled.keys()
         written_at = store.short_write_at
         knows_pin = self._knows_pin(written_at)
         self._audit.backlog.stripe_blocks.include(store.duplicated.take())
         self._add_changes(store.misplaced)
-        misplaced, shards = store.misplaced.take(SHARDS_PER_JOB, BLOCKS_PER_JOB), _take(pending, SHARDS_PER_JOB)
+        misplaced = self._running = (self._resumed or store.misplaced).take(SHARDS_PER_JOB, BLOCKS_PER_JOB)
+        shards = _take(pending, SHARDS_PER_JOB)
         is_last = knows_pin and not store.misplaced
         pending.update(shards)
         if misplaced or shards:
             self._balance(rebalancer, misplaced | dict.fromkeys(shards))
             pending.difference_update(shards)  # a change of the disks meanwhile has replaced the set
+        self._running = {}
         if is_last:
             self._counted_write_at = written_at
-        is_busy = shards or (store.misplaced and time.monotonic() < self._retry_at)
+        is_busy = shards or self._resumed or (store.misplaced and time.monotonic() < self._retry_at)
         return 0.0 if is_busy else self._when_idle(rebalancer)
 
     def _add_changes(self, dirty: DirtyBlocks) -> None:
@@ -282,7 +323,7 @@ class DiskManager(Worker):
         # A plan for fewer copies erases what was known about the others, as between `disk forget` and a new disk.
         self._checked = self._checked[0], min(self._checked[1], self._redundancy()[1])
         moves: list[Move] = []
-        for shard, plan in self._local.run(lambda: {it: rebalancer.plan(it, scope[it]) for it in scope}).items():
+        for shard, plan in self._local.run(rebalancer.plans, scope).items():
             moves += plan.moves
             if (last := self._unsettled.pop(shard, None)) and shard in partial:
                 self._unsettled[shard] = last._replace(

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Collection, Container
 
 from p2pfs.config import Config
-from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import copies_on_member
 from p2pfs.core.repair.block_decisions import CodedBlocks
 from p2pfs.node.members.cluster_view import Cluster
@@ -42,19 +43,22 @@ class DiskNeeds:
         quorum = settings.write_quorum if members == 1 else 1
         return Copies(copies_on_member(settings.replicas, members, rank), quorum)
 
-    def exceptions(self, shard: int, among: Among) -> dict[Multihash, int]:
+    def exceptions(self, among: Among) -> dict[Multihash, int]:
         """See `Needs.exceptions`. Raises StripeIndexLost, rather than treat blocks of stripes as replicas."""
         if not self._stripes.loader.has_seen_parity:
             return {}
-        index, order = self._stripes.here.index, self._cluster.order(shard)
-        live = self._live_set.shard(shard) if among is None else self._live_set.look_up(among)
-        replicas, usual = CodedBlocks.among(live.values()).replicas, self.copies(shard)
-        least = min(usual) if self.members == 1 else usual.target  # a running store may rely on that many
-        copies = {block: max(least, disk_copies(order, self._cluster.id, count)) for block, count in replicas.items()}
-        copies |= dict.fromkeys(index.striped_blocks(shard, among), 0)
+        live = self._live_set.shard(among) if isinstance(among, int) else self._live_set.look_up(among)
+        replicas, copies_for = CodedBlocks.among(live.values()).replicas, functools.cache(self._copies_for)
+        copies = {block: copies_for(shard_of(block), count) for block, count in replicas.items()}
+        copies |= dict.fromkeys(self._stripes.here.index.striped_blocks(among), 0)
         if not self._stripes.loader.is_loaded:
             raise StripeIndexLost("the stripes are being indexed")
         return copies
+
+    def _copies_for(self, shard: int, replicas: int) -> int:
+        usual = self.copies(shard)
+        least = min(usual) if self.members == 1 else usual.target  # a running store may rely on that many
+        return max(least, disk_copies(self._cluster.order(shard), self._cluster.id, replicas))
 
     def replicated(self, blocks: Collection[Multihash], exceptions: Container[Multihash]) -> list[Multihash]:
         """See `Needs.replicated`. With parity, a block waits until `exceptions` says how many copies it needs."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from xxhash import xxh3_128_hexdigest
+
 from p2pfs.core.swim.member import Member
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.store.disks.disk_set import DiskSet
@@ -30,3 +32,17 @@ def present_disks(cluster: Cluster, disks: DiskSet) -> PresentDisks:
 def is_short_of_space(cluster: Cluster, disks: DiskSet) -> bool:
     """Return whether this node should free what it can without the usual delays."""
     return disks.is_short if disks.is_used else cluster.membership.me.fill.is_short
+
+
+def layout_of(cluster: Cluster, disks: DiskSet) -> str:
+    """Return a digest of all that decides where blocks belong and who counts them. A restart does not change it."""
+    members = sorted((
+        it.id, it.zone, it.is_reachable, cluster.is_reachable(it), it.drains, bool(it.fault), it.is_full, it.disks,
+        sorted(it.full_disks), it.absent_disks,
+    ) for it in current_members(cluster, disks))
+    return xxh3_128_hexdigest(repr((members, cluster.placement.candidates, disks.layout())).encode())
+
+
+def has_all_members(cluster: Cluster) -> bool:
+    """Return whether this node reaches every member."""
+    return all(map(cluster.is_reachable, cluster.members()))

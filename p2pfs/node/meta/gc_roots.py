@@ -51,14 +51,16 @@ class Position(NamedTuple):
     """Identifies the roots at one moment, also after a restart."""
 
     fingerprint: str
-    """Covers the pins, the ledger's history, and `[cluster] replicas`."""
+    """Covers the ledger's history and `[cluster] replicas`."""
     seq: int
     digest: int
     """That of the ledger's rows after the change `seq`."""
+    partitions: list[int]
+    """The digests of the catalog's partitions."""
 
     def leads_to(self, later: Position) -> bool:
-        """Return whether the only roots that `later` adds are the ledger's rows after `seq`."""
-        return self == later or (self.fingerprint == later.fingerprint and self.seq < later.seq)
+        """Return whether `later` adds only the ledger's rows after `seq`, and pins in the partitions that differ."""
+        return self.fingerprint == later.fingerprint and (self[1:3] == later[1:3] or self.seq < later.seq)
 
 
 class GcRoots:
@@ -144,8 +146,15 @@ class GcRoots:
         digest = raft_node.digest_at(raft_node.applied.seq)
         if digest is None or catalog.is_damaged or catalog.lacks_records():
             return None
-        rest = catalog.digests().buckets, raft_node.ledger.history, self._replicas()
-        return Position(xxhash.xxh3_128_hexdigest(repr(rest).encode()), raft_node.applied.seq, digest)
+        fingerprint = xxhash.xxh3_128_hexdigest(repr((raft_node.ledger.history, self._replicas())).encode())
+        return Position(fingerprint, raft_node.applied.seq, digest, self.replicated_catalog.announced_digests)
+
+    def between(self, earlier: Position, later: Position, limit: int) -> Iterator[list[Pin]]:
+        """Yield pages with all records that `later` adds, and some older pins."""
+        yield from (page.pins for page in self.ledger_pages(earlier.seq, later.seq, limit))
+        for number, (before, after) in enumerate(zip(earlier.partitions, later.partitions, strict=True)):
+            if before != after:
+                yield self.replicated_catalog.run(self.replicated_catalog.catalog.bucket, number)
 
     def removed(self, since_ms: int, limit: int) -> Iterator[list[Pin]]:
         """Yield the roots that were removed since `since_ms`, as tombstones."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import math
 import time
@@ -116,6 +117,7 @@ class ReplicatedCatalog(Worker):
         self._checked: object = None
         self._skipped_checks = 0
         self._merge_locks: weakref.WeakValueDictionary[str, green.Semaphore] = weakref.WeakValueDictionary()
+        self._changing, self._digests_before = 0, list[int]()
         self.on_change: Callable[[list[Pin]], None] | None = None
         """Called on the hub with the records that a merge changed. Must not block."""
         self.on_replaced: Callable[[list[Pin]], None] | None = None
@@ -180,8 +182,9 @@ class ReplicatedCatalog(Worker):
     def expire(self) -> float:
         """Remove expired pins. Every node does this on its own, so the removal needs no replication."""
         try:
-            while (now_ms := self.clock.confirmed_ms()) and (changed := self.run(self.catalog.expire, now_ms)):
-                self._notify(changed)
+            with self._announcing():
+                while (now_ms := self.clock.confirmed_ms()) and (changed := self.run(self.catalog.expire, now_ms)):
+                    self._notify(changed)
         except errors.NoSpace as error:
             log.warning("expired pins are not removed yet: %s", error)
             return JOURNAL_RETRY_S
@@ -200,15 +203,30 @@ class ReplicatedCatalog(Worker):
             except errors.Refused as error:
                 log.warning("catalog record %r of node %s refused: %s", pin.name, pin.origin, error)
         rejected = self.catalog.dropped_records
-        changed = self.run(self.catalog.load if is_bulk else self.catalog.merge, accepted)
+        with self._announcing():
+            changed = self.run(self.catalog.load if is_bulk else self.catalog.merge, accepted)
+            if (replaced := self.catalog.take_replaced()) and self.on_replaced:
+                self.on_replaced(replaced)
+            if changed:
+                self._notify(changed)
         if self.catalog.dropped_records != rejected and time.monotonic() - self._full_logged > FULL_LOG_S:
             self._full_logged = time.monotonic()
             log.warning("%s; %d records were left out so far", self.full_message(), self.catalog.dropped_records)
-        if (replaced := self.catalog.take_replaced()) and self.on_replaced:
-            self.on_replaced(replaced)
-        if changed:
-            self._notify(changed)
         return changed
+
+    @property
+    def announced_digests(self) -> list[int]:
+        """The digests of the partitions at a moment when `on_change` had been called for all their records."""
+        return self._digests_before if self._changing else list(self.catalog.digests().buckets)
+
+    @contextlib.contextmanager
+    def _announcing(self) -> Iterator[None]:
+        self._digests_before = self.announced_digests
+        self._changing += 1
+        try:
+            yield
+        finally:
+            self._changing -= 1
 
     def _notify(self, changed: list[Pin]) -> None:
         counts = self.run(self.catalog.counts)

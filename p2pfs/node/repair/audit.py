@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 import math
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from typing import Any
 
 from p2pfs import green
@@ -23,11 +23,12 @@ from p2pfs.core.repair.audit_schedule import MAX_WALK_PAUSE_S, RECHECK_S, AuditW
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.repair.trouble import SAMPLE_S, Trouble
 from p2pfs.core.repair.verification import Verification
-from p2pfs.node.members.own_disks import is_short_of_space, present_disks
+from p2pfs.node.members.own_disks import is_short_of_space, layout_of, present_disks
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.audit_report import AuditQueue, AuditReport, AuditRequest
 from p2pfs.node.repair.backlog import Backlog
+from p2pfs.node.repair.checkpoint import Checkpoint
 from p2pfs.node.repair.disk_diff import DiskDiff
 from p2pfs.node.repair.horizon import Horizon
 from p2pfs.node.repair.live_set import SAVE_S, LiveSet
@@ -60,7 +61,7 @@ MAX_SEARCH_BLOCKS = 1000
 MAX_LISTED_ROOTS = 100
 """The maximum number of unreadable roots that STATUS lists."""
 MAX_LISTED_AT_START = 100_000
-"""A node with up to this many blocks lists its disks in the first pass, in case files were removed while it was off."""
+"""A node without a saved live set lists its disks in the first pass, if it has up to this many blocks."""
 
 
 class Audit(Worker):
@@ -73,6 +74,7 @@ class Audit(Worker):
         super().__init__("audit")
         local, cluster, fetcher = stripes.here.local, stripes.exchange.cluster, stripes.fetcher
         self._local, self._cluster, self._maps, self._disks = local, cluster, stripes.loader, stripes.here.disks
+        self._stripe_index = stripes.here.index
         self._anti_entropy = anti_entropy
         self._gc_roots = gc_roots
         self._config = config
@@ -86,22 +88,24 @@ class Audit(Worker):
         data_dir = config().node.data_dir
         self.live_set = LiveSet(
             local, fetcher, gc_roots, buffers, data_dir / TEMP, lambda: config().cluster.replicas,
-            data_dir / INDEX / "live.sqlite",
+            data_dir / INDEX / "live.sqlite", stripes.here.index.verify,
         )
         expired = ExpiredMaps(stripes, gc_roots.removed, self.live_set.look_up)
         self.horizon = Horizon(cluster, anti_entropy, gc_roots, self.live_set, backlog, replicator, expired, config)
         self.remover = Remover(stripes, self.live_set, self.horizon, lambda: config().cluster.replicas)
         self.diff = DiskDiff(
-            local, cluster, self.resync.queue, stripes.loader, self.remover,
-            lambda: present_disks(cluster, self._disks), self._schedule.doubts_losses, stripes.here.is_indexed,
+            local, cluster, self.resync.queue, stripes.loader, self.remover, self.live_set.baseline,
+            lambda: layout_of(cluster, self._disks), lambda: present_disks(cluster, self._disks),
+            self._schedule.doubts_losses, stripes.here.indexed,
         )
+        self.checkpoint = Checkpoint(stripes, self.live_set, self.diff, backlog)
         self.stripes = StripeAudit(
             stripes, backlog, self.live_set, self.remover, self.horizon, config, self.resync.throttle,
             self._find_lost_pins,
         )
         self.passes = Passes(
             stripes, anti_entropy, gc_roots, config, backlog, self.live_set, self.diff, self.resync, self.remover,
-            self.horizon, expired, self._find_lost_pins,
+            self.horizon, expired, self._find_lost_pins, self.checkpoint.schedule,
         )
         self._lost_pin_finder = LostPinFinder(local, fetcher, gc_roots, buffers)
         self._loss_watch = LossWatch(local, cluster, backlog.blocks_lost, self._lost_on_peer)
@@ -121,6 +125,8 @@ class Audit(Worker):
                 history = history._replace(removed_at=min(history.removed_at, saved["at"]))
             self._set_period()
             self._schedule.resume(time.monotonic(), history, time.time() - time.monotonic())
+            self.passes.unsearched = set(self.live_set.baseline.results)
+        self.checkpoint.restore(saved["checkpoint"] if saved else {})
         if self._cluster.size > 1 or self._config().cluster.seeds:
             self._members_deadline = time.monotonic() + MEMBERS_TIMEOUT_S
         self._cluster.on_change = self._members_changed
@@ -147,7 +153,7 @@ class Audit(Worker):
         self._schedule.members_changed(time.monotonic(), self._owes_sweep)
         self.backlog.hurry()
         if self._cluster.is_draining:
-            self.backlog.suspect |= self._local.store.take_changed_shards()  # for the blocks without a known pin
+            self.passes.suspect_written_shards()  # for the blocks without a known pin
             self.horizon.request()
 
     def disks_changed(self) -> None:
@@ -166,10 +172,13 @@ class Audit(Worker):
             self._schedule.pins_added(now, are_queued)
         self.backlog.wake.set()
 
-    def _lost_on_peer(self, shards: Collection[int]) -> None:
-        self.backlog.stripes.update(shards)
+    def _lost_on_peer(self, shards: set[int], lost: set[int]) -> None:
+        """Open blocks may explain why a peer misses some in `shards`, unless it says that they are `lost`."""
+        open = (self.live_set.baseline.open_shards | self._stripe_index.baseline.open_shards) & shards - lost
+        self.backlog.stripes |= shards - open
+        self.backlog.open_stripes |= open
         if counted := self.diff.counted_among(shards):
-            self.backlog.compare_again(counted)
+            self.backlog.compare_again(counted - open, counted & open)
 
     def _on_healed(self, block: Multihash, is_replaced: bool) -> None:
         if is_replaced:  # it was written like a replica, and so may share a disk with another block of its stripe
@@ -237,6 +246,12 @@ class Audit(Worker):
     def missing_shards(self) -> str:
         """The shards in which this node misses blocks, for HEALTH. The members that count them then count again."""
         return format_shards(self.stripes.missing_shards.union(self.resync.queue.missing_shards))
+
+    @property
+    def lost_shards(self) -> str:
+        """Those of them in which it may miss more than the blocks of recent writes."""
+        replicas = set(self.resync.queue.missing_shards) - self.live_set.baseline.results.keys()
+        return format_shards(replicas | self.stripes.lost_shards)
 
     @property
     def surplus(self) -> Amount:
@@ -309,6 +324,8 @@ class Audit(Worker):
         drains = cluster.membership.me.drains or any(it.mode == DRAINING for it in self._disks.disks[1:])
         if needs_walk or drains or not self._schedule.period_s:
             self.backlog.removals_matter()
+        if self.has_compared and self.live_set.blocks is None:  # another worker has found the index damaged
+            self.backlog.add(AuditWork.COMPARE)
         self._update_blocker()
         return SAMPLE_S
 
@@ -323,21 +340,31 @@ class Audit(Worker):
         try:
             if not self.has_compared and now < self._members_deadline and not self._cluster.has_gossiped:
                 wait_s = MEMBERS_POLL_S
+            elif self.checkpoint.is_resuming:
+                wait_s = self._resume()
+            elif now >= self.checkpoint.due_at:
+                self.checkpoint.save()
             elif self._requests:
                 self._requests.serve(self._serve)
             elif self.has_compared and now >= check_at:
                 self._check()
             elif (work := self._schedule.next(now)) is not None:
-                is_small = not self.has_compared and self._local.usage().blocks <= MAX_LISTED_AT_START
-                self.passes.run(work, is_listing=is_small)
+                is_first = not self.has_compared and not self.live_set.is_indexed
+                self.passes.run(work, is_listing=is_first and self._local.usage().blocks <= MAX_LISTED_AT_START)
             else:
                 wait_s = min(self._schedule.wait_s(now), check_at - now if self.has_compared else math.inf)
-                wait_s = wait_s if self._save(now) else min(wait_s, SAVE_S)
+                wait_s = min(wait_s, self.checkpoint.due_at - now, math.inf if self._save(now) else SAVE_S)
         finally:
             self.passes.phase = ""
         if wait_s:
             self.backlog.wake.wait(wait_s)
             self.backlog.wake.clear()
+        return 0.0
+
+    def _resume(self) -> float:
+        if any(it.is_starting for it in self._disks.disks):
+            return MEMBERS_POLL_S
+        self.checkpoint.resume()
         return 0.0
 
     def _save(self, now: float) -> bool:
@@ -360,9 +387,10 @@ class Audit(Worker):
         self.backlog.stale.update(due)
         if is_short or self._checked_at >= max(self._searched_at, self.passes.walked_at) + self._schedule.period_s:
             self._searched_at = self._checked_at
+            self.live_set.verify_indexes()
             # Garbage may have been renewed or pinned since it was found, so look again before paying for a walk.
             self.backlog.stale.update(self.diff.repinned, () if blocker else self.diff.with_garbage(cutoff_ms * 10**6))
-            self.backlog.suspect |= self._local.store.take_changed_shards()
+            self.passes.suspect_written_shards()
         self.passes.run(AuditWork.COMPARE)
         self._verification, self._checked_at = verification, time.monotonic()
         if report is not self.report:  # it became a walk

@@ -27,8 +27,13 @@ class Backlog:
         """For the next comparison."""
         self.suspect: set[int] = set()
         """For the next comparison, if their local blocks are not the expected ones."""
+        self.unexpected: set[int] = set()
+        """Shards from which the audit of stripes has removed blocks, so that `suspect` cannot trust their checksums."""
         self.stripes: set[int] = set()
-        """For the audit of stripes."""
+        """For the audit of stripes, which then believes no baseline."""
+        self.open_replicas: set[int] = set()
+        self.open_stripes: set[int] = set()
+        """Shards of which the two audits are to check what the baseline does not cover."""
         self.stripe_blocks = DirtyBlocks()
         """For the audit of stripes, which checks the stripes that have one of these blocks."""
         self.is_listing = False
@@ -59,10 +64,11 @@ class Backlog:
         self.urgent_at = min(self.urgent_at, time.monotonic() + URGENT_S)
         self.wake.set()
 
-    def compare_again(self, shards: Collection[int]) -> None:
-        """Count these shards again. Until then, the counts are not current."""
+    def compare_again(self, shards: Collection[int], open: Collection[int] = ()) -> None:
+        """Count these shards again, and the open blocks of others. Until then, the counts are not current."""
         self.stale.update(shards)
-        self._lost(len(shards), DEBOUNCE_S)
+        self.open_replicas.update(open)
+        self._lost(len(shards) + len(open), DEBOUNCE_S)
 
     def blocks_lost(self, shards: Collection[int], delay_s: float = DEBOUNCE_S) -> None:
         """Note that local blocks of these shards have vanished, or are corrupt."""

@@ -1,20 +1,24 @@
 """Compares the blocks on this disk with the live set, to find missing, surplus and under-replicated blocks.
 
 The result for each shard is kept with what it depended on, so that a pass compares only the shards that have changed.
+Of a shard with a baseline, it compares only the open blocks.
 """
 
 from __future__ import annotations
 
 import collections
+import dataclasses
 import functools
+import itertools
+import operator
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 from p2pfs.core.audit_counts import AuditCounts, total
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
-from p2pfs.core.repair.affected_shards import Conditions, duties
+from p2pfs.core.repair.affected_shards import Conditions
 from p2pfs.core.repair.block_decisions import CodedBlocks, LiveBlock, ShardView, is_counter
 from p2pfs.core.repair.removal import Hold, Proposal
 from p2pfs.core.status.dashboard_stats import EMPTY, UNKNOWN
@@ -22,43 +26,52 @@ from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.own_disks import PresentDisks
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.garbage_collection import GcResult
-from p2pfs.node.repair.remover import Kept, Remover
+from p2pfs.node.repair.remover import Remover
 from p2pfs.node.repair.replica_count import count_replicas, sole_replicas
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount, ResyncQueue
+from p2pfs.node.repair.shard_result import MAX_LOST, ShardResult, amount
 from p2pfs.node.stripes.map_loader import MapLoader
 from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.store.blocks.compare_shard import Comparison, LiveBlocks, checksum, compare, compare_blocks
+from p2pfs.store.baseline import Baseline, Checked
+from p2pfs.store.blocks.compare_shard import Comparison, LiveBlocks, checksum, compare
 
 BATCH_SIZE = 1024
 """The number of blocks to gather before querying the other members."""
 JOB_SHARDS = 64
 JOB_BLOCKS = 4096
 """A native job ends after this many shards or blocks."""
-MAX_LOST = 200
-"""Lost blocks remembered per shard, to find the affected pins. All lost blocks are counted."""
+SETTLE_BLOCKS = 100_000
+"""About how many blocks one pass checks again. A longer pass, and the pause after it, would leave repair idle."""
 MAX_LOST_TOTAL = 50_000
 
+Indexed = Callable[[Collection[Multihash]], set[Multihash]]
 
-@dataclass(slots=True)
-class _Basis:
-    """What the comparison of a shard depended on, and what it found on this node."""
 
-    view: ShardView
+class _Part(NamedTuple):
+    """Blocks of one shard that were compared with the disk. Asking the members completes the result."""
+
+    result: ShardResult
+    comparison: Comparison | None = None
+    """None if the result is from the baseline."""
+
+
+class _Compared(NamedTuple):
+    shard: int
+    main: _Part
+    """All blocks but the open ones."""
+    open: _Part | None
+    coded: CodedBlocks | None
+    """None if the live set of the shard has not changed."""
+
+
+class _Job(NamedTuple):
+    """The inputs of a comparison, which runs in a native thread."""
+
+    live_set: LiveBlocks
+    placement: Callable[[int], ShardView]
     conditions: Conditions
-    replicas: int
-    """The highest replica count of the shard's blocks."""
-    checksum: int
-    """The checksum of the blocks that this node holds once it has fetched the missing ones."""
-    live: Amount
-    waiting: Amount
-    """Garbage, and blocks that only removed pins refer to."""
-    oldest_garbage_ns: int | None = None
-
-
-@dataclass(slots=True)
-class _Surplus:
-    amount: Amount = ZERO_AMOUNT
-    missing_by_owner: Counter[str] = field(default_factory=Counter)
+    layout: str
+    is_listing: bool
 
 
 class DiskDiff:
@@ -66,39 +79,44 @@ class DiskDiff:
 
     def __init__(
         self, local: LocalStore, cluster: Cluster, queue: ResyncQueue, maps: MapLoader, remover: Remover,
-        present_disks: Callable[[], PresentDisks] = frozenset, doubts_losses: Callable[[], bool] = bool,
-        is_indexed: Callable[[Multihash], bool] | None = None,
+        baseline: Baseline, layout: Callable[[], str] = str, present_disks: Callable[[], PresentDisks] = frozenset,
+        doubts_losses: Callable[[], bool] = bool, indexed: Indexed | None = None,
     ) -> None:
-        self._is_indexed = is_indexed
-        self._doubts_losses = doubts_losses
-        self._present_disks = present_disks
-        self._lost_with: dict[int, PresentDisks] = {}
-        """For each shard with lost blocks, the disks that were there when it was counted."""
-        self._maps = maps
-        self._remover = remover
         self._local = local
         self._cluster = cluster
         self._queue = queue
-        self._bases: dict[int, _Basis] = {}
+        self._maps = maps
+        self._remover = remover
+        self._baseline = baseline
+        self._layout = layout
+        self._present_disks = present_disks
+        self._doubts_losses = doubts_losses
+        self._indexed = indexed
+        self._results: dict[int, ShardResult] = {}
         """A shard that has no live and no local block has none, and costs nothing."""
         self._uncompared = set(range(SHARDS))
-        self._counts: dict[int, AuditCounts] = {}
-        self._total: AuditCounts | None = None
-        self._repairable: set[int] = set()
-        self._irregular: set[int] = set()
-        """Shards that the next full pass compares, whatever has changed."""
-        self.repinned: set[int] = set()
-        """Shards whose `waiting` may be too high, because a new pin may refer to some of that."""
-        self._surplus: dict[int, _Surplus] = {}
-        self._lost: dict[int, list[LiveBlock]] = {}
-        self._states: dict[int, str] = {}
+        self._total = AuditCounts()
+        self._troubled: set[int] = set()
+        """The shards with lost, surplus or repairable blocks."""
+        self._last_settled = 0
+
+    def _set_result(self, shard: int, result: ShardResult | None) -> None:
+        if old := self._results.pop(shard, None):
+            self._total = AuditCounts._make(map(operator.sub, self._total, old.counts))
+        self._troubled.discard(shard)
+        if result:
+            self._results[shard], self._total = result, total([self._total, result.counts])
+            if result.counts.lost_blocks or result.surplus.blocks or result.is_repairable:
+                self._troubled.add(shard)
+
+    def _troubles(self) -> list[ShardResult]:
+        return [self._results[it] for it in self._troubled]
 
     @property
     def counts(self) -> AuditCounts:
         """Statistics of the blocks that this node is responsible for, and of those it still has to fetch."""
         missing, displaced = self._queue.missing, self._queue.displaced
-        self._total = self._total or total(list(self._counts.values()))
-        doubtful = total([self._counts[shard] for shard in self.doubtful_losses()])
+        doubtful = total([it.counts for it in self.doubtful_losses()])
         return self._total._replace(
             lost_blocks=self._total.lost_blocks - doubtful.lost_blocks,
             lost_bytes=self._total.lost_bytes - doubtful.lost_bytes,
@@ -108,76 +126,105 @@ class DiskDiff:
             displaced_blocks=displaced.blocks, displaced_bytes=displaced.bytes,
         )
 
-    def doubtful_losses(self) -> list[int]:
-        """Return the shards whose lost blocks may be removed content, or on a disk that has arrived since."""
-        present = self._present_disks() if self._lost_with else frozenset()
-        return [shard for shard, disks in self._lost_with.items() if not present <= disks or self._doubts_losses()]
+    def doubtful_losses(self) -> list[ShardResult]:
+        """Return the results whose lost blocks may be removed content, or on a disk that has arrived since."""
+        if not self._total.lost_blocks:
+            return []
+        present, doubts = self._present_disks(), self._doubts_losses()
+        return [it for it in self._troubles() if it.lost_with is not None and (doubts or not present <= it.lost_with)]
 
     @property
     def shards(self) -> str:
-        """The replication state of each shard (`core/status/dashboard_stats.py`). Unknown if another node counts it."""
-        return "".join(self._states.get(it, UNKNOWN if it in self._uncompared else EMPTY) for it in range(SHARDS))
+        """The `ShardResult.state` of each shard."""
+        states = dict.fromkeys(self._uncompared, UNKNOWN) | {shard: it.state for shard, it in self._results.items()}
+        return "".join(states.get(it, EMPTY) for it in range(SHARDS))
 
     @property
     def surplus(self) -> Amount:
         """Local blocks that belong on other nodes, which did not confirm having them when last asked."""
-        return _sum([it.amount for it in self._surplus.values()])
+        return _sum([it.surplus for it in self._troubles()])
 
     @property
     def missing_by_owner(self) -> Counter[str]:
         """The number of surplus blocks that each owner is missing, by member id."""
-        return sum((it.missing_by_owner for it in self._surplus.values()), Counter())
+        return sum((it.missing_by_owner for it in self._troubles() if it.missing_by_owner), Counter())
 
     @property
     def lost(self) -> dict[Multihash, LiveBlock]:
         """The blocks that this node is responsible for and that no member has."""
-        each = max(1, MAX_LOST_TOTAL // max(1, len(self._lost)))
-        return {live.block: live for live_blocks in self._lost.values() for live in live_blocks[:each]}
+        groups = [it.lost for it in self._troubles() if it.lost]
+        return {live.block: live for it in groups for live in it[: max(1, MAX_LOST_TOTAL // len(groups))]}
 
     @property
     def live(self) -> Amount:
-        """The cluster's live blocks, as of each shard's last comparison."""
-        return _sum([it.live for it in self._bases.values()])
+        """The cluster's live blocks."""
+        return _sum([it.live for it in self._results.values()])
 
     @property
     def waiting(self) -> Amount:
         """Local blocks that no live pin refers to, as of each shard's last comparison."""
-        return _sum([it.waiting for it in self._bases.values()])
+        return _sum([it.waiting for it in self._results.values()])
+
+    def in_order(self, shards: Iterable[int]) -> dict[int, Checked]:
+        """Return a baseline for those of the shards in which every replica is on its owners."""
+        placement, conditions = self.placement_lookup(), self._conditions()
+        regular = (self._results.keys() & shards) - self._troubled - self._uncompared - self._queue.incomplete_shards
+        return {
+            shard: Checked(it.encode()) for shard in regular
+            if not (it := self._results[shard]).is_irregular and it.holds_under(placement(shard), conditions)
+        }
 
     # --- which shards to compare -----------------------------------------------------------------------
 
     @property
     def unsettled(self) -> list[int]:
         """The shards with missing, surplus or repairable blocks."""
-        return sorted({*self._repairable, *self._surplus, *self._queue.missing_shards})
+        return sorted(self._troubled.union(self._queue.missing_shards))
+
+    def next_unsettled(self) -> list[int]:
+        """Return those of them whose turn it is."""
+        shards, blocks = [], 0
+        for shard in sorted(self.unsettled, key=lambda it: (it - self._last_settled - 1) % SHARDS):
+            if blocks < SETTLE_BLOCKS:
+                shards.append(shard)
+                blocks += self._results[shard].compared if shard in self._results else 0
+        self._last_settled = shards[-1] if shards else 0
+        return shards
+
+    @property
+    def repinned(self) -> set[int]:
+        """See `ShardResult.is_repinned`."""
+        return {shard for shard, it in self._results.items() if it.is_repinned}
 
     def with_waiting(self) -> set[int]:
         """Return the shards with local blocks that no live pin refers to."""
-        return {shard for shard, it in self._bases.items() if it.waiting.blocks}
+        return {shard for shard, it in self._results.items() if it.waiting.blocks}
 
     def with_garbage(self, cutoff_ns: int) -> set[int]:
         """Return the shards with garbage that was last renewed by `cutoff_ns`."""
         return {
-            shard for shard, it in self._bases.items()
+            shard for shard, it in self._results.items()
             if it.oldest_garbage_ns is not None and it.oldest_garbage_ns <= cutoff_ns
         }
 
     def counted_among(self, shards: Iterable[int]) -> set[int]:
         """Return those of the shards whose replicas this node counts."""
         placement = self.placement_lookup()
-        return {shard for shard in self._bases.keys() & shards if is_counter(placement(shard))}
+        known = self._results.keys() | self._baseline.results.keys()
+        return {shard for shard in known.intersection(shards) if is_counter(placement(shard))}
 
     def outdated(self) -> set[int]:
         """Return the shards that were never compared, or whose result a change of the membership has invalidated.
 
         Shards with replicas that are missing or not on their owners depend on all members, so they are always included.
         """
-        bases, placement, conditions = dict(self._bases), self.placement_lookup(), self._conditions()
-        changed = self._local.run(
-            lambda: {it for it, basis in bases.items() if not _is_valid(basis, placement(it), conditions)}
-        )
+        results, placement, conditions = dict(self._results), self.placement_lookup(), self._conditions()
+        changed = self._local.run(lambda: {
+            shard for shard, it in results.items()
+            if it.is_irregular or it.surplus.blocks or not it.holds_under(placement(shard), conditions)
+        })
         changed.update(self.repinned if conditions.is_draining else ())
-        return changed | self._uncompared | self._irregular | self._surplus.keys() | self._queue.incomplete_shards
+        return changed | self._uncompared | self._queue.incomplete_shards
 
     def _conditions(self) -> Conditions:
         return Conditions(frozenset(it.id for it in self._cluster.members() if it.fault), self._cluster.is_draining)
@@ -203,32 +250,25 @@ class DiskDiff:
         The local blocks come from the block index, or from the disks with `is_listing` and during a drain. Those shards
         that are in `if_changed` are skipped if they have exactly the expected blocks.
         """
-        expected = {shard: self._bases[shard].checksum for shard in if_changed if shard in self._bases}
+        expected = {shard: self._results[shard].checksum for shard in if_changed if shard in self._results}
         pending = collections.deque(self._queue.rotate(self._without_empty(live_set, set(shards), is_listing)))
-        batch: dict[int, Comparison] = {}
-        bases: dict[int, _Basis] = {}
-        size, present = 0, self._present_disks()
+        batch: list[_Compared] = []
+        size, present, layouts = 0, self._present_disks(), set[str]()
         while pending:
-            results = self._local.run(
-                _compare_some, self._local, live_set, pending, self.placement_lookup(), self._conditions(), is_listing,
-                expected,
+            conditions = self._conditions()
+            job = _Job(
+                live_set, self.placement_lookup(), conditions, self._layout(), is_listing or conditions.is_draining
             )
-            self._maps.sync({shard: coded for shard, _, _, coded in results})
-            for shard, basis, comparison, _ in results:
-                bases[shard], batch[shard] = basis, comparison
-                self._queue.replace(shard, self._to_fetch(comparison))
-                retained = _amount(it.size for it in comparison.retained)
-                report.waiting = report.waiting.plus(retained.blocks, retained.bytes)
-                gc_result.add(comparison.garbage)
-                # Keep only what the queries need. After a large `rm` few queries are due, and the rest would pile up in
-                # memory.
-                batch[shard] = comparison._replace(missing=[], garbage=[], retained=[])
-                size += sum(len(group.blocks) for group in comparison.counted) + len(comparison.surplus)
+            layouts.add(job.layout)
+            compared = self._local.run(self._compare_some, job, pending, expected)
+            self._maps.sync({it.shard: it.coded for it in compared if it.coded is not None})
+            for it in compared:
+                size += self._act_on(it, report, gc_result)
+            batch += compared
             if size >= BATCH_SIZE or not pending:
-                self._bases.update(bases)
-                self._uncompared.difference_update(bases)
-                self._query_members(batch, report, present, "check" if is_listing else "index")
-                batch, bases, size = {}, {}, 0
+                given_up = self._finish(batch, layouts, present, "check" if is_listing else "index")
+                report.given_up = report.given_up.plus(*given_up)
+                batch, size, layouts = [], 0, set()
             progress(len(shards) - len(pending))
 
     def _without_empty(self, live_set: LiveBlocks, shards: set[int], is_listing: bool) -> set[int]:
@@ -236,68 +276,120 @@ class DiskDiff:
         if not shards:
             return shards
         is_listing |= self._cluster.is_draining
-        empty = self._local.run(lambda: shards - live_set.shards() - self._local.store.occupied_shards(is_listing))
-        self._maps.sync_empty(empty, emptied := empty & self._bases.keys())
+
+        def find_empty() -> set[int]:
+            unused = shards - live_set.shards()
+            return unused and unused - self._local.store.occupied_shards(is_listing)
+
+        empty = self._local.run(find_empty)
+        self._maps.sync_empty(empty, emptied := empty & self._results.keys())
         self._uncompared -= empty
         for shard in emptied:
-            del self._bases[shard]
+            self._set_result(shard, None)
             self._queue.replace(shard, [])
-        self._forget_counts(emptied)
         return shards - empty
 
-    def _forget_counts(self, shards: Collection[int]) -> None:
-        self._repairable.difference_update(shards)
-        self._irregular.difference_update(shards)
-        self.repinned.difference_update(shards)
-        self._total = None
-        for by_shard in (self._counts, self._lost, self._lost_with, self._surplus, self._states):
-            for shard in shards:
-                by_shard.pop(shard, None)
+    def _compare_some(self, job: _Job, pending: collections.deque[int], expected: Mapping[int, int]) -> list[_Compared]:
+        """Take some shards from `pending` and compare them. Runs in a native thread."""
+        results, size, store = [], 0, self._local.store
+        for _ in range(min(JOB_SHARDS, len(pending))):
+            if size >= JOB_BLOCKS:
+                break
+            shard, on_disk = pending.popleft(), None
+            if job.is_listing or shard in expected:
+                size += len(on_disk := set(store.iterate(shard)) if job.is_listing else store.indexed(shard))
+                if expected.get(shard) == checksum(on_disk):
+                    continue
+                self._baseline.doubt([shard])
+            results.append(compared := self._compare_shard(job, shard, on_disk))
+            size += compared.main.result.compared + (compared.open.result.compared if compared.open else 0)
+        return results
+
+    def _compare_shard(self, job: _Job, shard: int, on_disk: set[Multihash] | None) -> _Compared:
+        baseline, store, view = self._baseline, self._local.store, job.placement(shard)
+        is_unchanged, open = shard in baseline.results, set(baseline.open_keys(shard))
+        opened = self._compare_blocks(job.live_set.look_up(open), job.placement, job.conditions) if open else {}
+        if known := baseline.result(shard, job.layout, functools.partial(ShardResult.decode, view, job.conditions)):
+            return _Compared(shard, _Part(known), opened.get(shard), None)
+        live, on_disk = job.live_set.shard(shard), (store.indexed(shard) if on_disk is None else on_disk) - open
+        for block in open:
+            live.pop(block, None)
+        comparison = compare(store, live, on_disk, job.placement, job.is_listing)
+        if comparison.missing or comparison.surplus:  # blocks will move, so the old layout would need repair too
+            baseline.doubt([shard])
+        main = _Part(ShardResult.of(view, job.conditions, live, on_disk, comparison), comparison)
+        return _Compared(shard, main, opened.get(shard), None if is_unchanged else CodedBlocks.among(live.values()))
+
+    def _compare_blocks(
+        self, live_blocks: Mapping[Multihash, LiveBlock], placement: Callable[[int], ShardView], conditions: Conditions
+    ) -> dict[int, _Part]:
+        """Compare only these blocks, by shard. Runs in a native thread."""
+        store, indexed = self._local.store, None if conditions.is_draining else self._indexed
+        present = indexed(live_blocks) if indexed else set(filter(store.has, live_blocks))
+        parts = {}
+        for shard, blocks in itertools.groupby(sorted(live_blocks, key=shard_of), shard_of):
+            on_disk = present.intersection(live := {it: live_blocks[it] for it in blocks})
+            comparison = compare(store, live, on_disk, placement, is_listed=not indexed)
+            parts[shard] = _Part(ShardResult.of(placement(shard), conditions, live, on_disk, comparison), comparison)
+        return parts
+
+    def _act_on(self, compared: _Compared, report: AuditReport, gc_result: GcResult) -> int:
+        """Pass on the missing blocks and the garbage. Returns about how many blocks the members must be asked."""
+        comparisons = [it.comparison for it in (compared.main, compared.open) if it and it.comparison]
+        self._queue.replace(compared.shard, [live for it in comparisons for live in self._to_fetch(it)])
+        for it in comparisons:
+            report.waiting = report.waiting.plus(*amount(live.size for live in it.retained))
+            gc_result.add(it.garbage)
+            # After a large `rm` few queries are due, and these would pile up in memory.
+            for blocks in (it.missing, it.garbage, it.retained):
+                blocks.clear()
+        return sum(sum(len(group.blocks) for group in it.counted) + len(it.surplus) for it in comparisons)
 
     def _to_fetch(self, comparison: Comparison) -> list[LiveBlock]:
         # Fetch nothing onto a failed disk. As with a dead node, others take over its shards after `out_after`.
         return [] if self._cluster.has_disk_fault else comparison.missing
 
-    def _query_members(
-        self, batch: dict[int, Comparison], report: AuditReport, present: PresentDisks, mode: str
-    ) -> None:
-        """Count the replicas on other members, and drop the surplus blocks that they hold."""
-        placement, conditions = self.placement_lookup(), self._conditions()
-        counted = count_replicas(
-            self._cluster, placement, (row for comparison in batch.values() for row in comparison.counted), mode
-        )
-        surplus = [live for it in batch.values() for live in it.surplus]
-        kept = self._remover.remove([Proposal(it.block) for it in surplus])
-        self._forget_counts(batch)
-        self._repairable |= counted.repairable
-        self._irregular |= counted.irregular
-        for shard in batch:
-            self._states[shard] = counted.shards.get(shard, EMPTY if is_counter(placement(shard)) else UNKNOWN)
-            if not _is_valid(self._bases[shard], placement(shard), conditions):
-                self._irregular.add(shard)  # compared and counted under different memberships
-        self._counts.update(counted.counts)
-        self._lost_with.update((shard, present) for shard, it in counted.counts.items() if it.lost_blocks)
-        for live in counted.lost:
-            if len(lost := self._lost.setdefault(shard_of(live.block), [])) < min(
-                MAX_LOST, max(1, MAX_LOST_TOTAL // len(self._lost))
-            ):
-                lost.append(live)
-        given_up = self._record_surplus(surplus, kept)
-        report.given_up = report.given_up.plus(given_up.blocks, given_up.bytes)
+    def _finish(self, batch: list[_Compared], layouts: set[str], present: PresentDisks, mode: str) -> Amount:
+        """Record the results of shards that were compared under these layouts. Returns what was dropped."""
+        gone = self._query_members({it.shard: it.main for it in batch}, present, mode)
+        gone = gone.plus(*self._query_members({it.shard: it.open for it in batch if it.open}, present, mode))
+        layout = self._layout()
+        for shard, (main, comparison), open, _ in batch:
+            if comparison and layouts == {layout} and not main.is_repairable and shard in self._baseline.results:
+                self._baseline.interim[shard] = layout, dataclasses.replace(main, compared=0)
+            self._set_result(shard, main.plus(open.result) if open else main)
+            self._uncompared.discard(shard)
+        return gone
 
-    def _record_surplus(self, surplus: list[LiveBlock], kept: Kept) -> Amount:
+    def _query_members(self, parts: Mapping[int, _Part], present: PresentDisks, mode: str) -> Amount:
+        """Count the replicas on other members, and drop the surplus blocks that they hold. Returns their amount."""
+        placement, conditions = self.placement_lookup(), self._conditions()
+        comparisons = {shard: it.comparison for shard, it in parts.items() if it.comparison}
+        groups = [group for it in comparisons.values() for group in it.counted]
+        counted = count_replicas(self._cluster, placement, groups, mode)
+        most_lost = min(MAX_LOST, max(1, MAX_LOST_TOTAL // (1 + len(self._troubled))))
+        for shard in comparisons:
+            result = parts[shard].result
+            result.counts, result.is_repairable = counted.counts.get(shard, result.counts), shard in counted.repairable
+            # It may have been compared and counted under different memberships.
+            result.is_irregular = shard in counted.irregular or not result.holds_under(placement(shard), conditions)
+        for live in counted.lost:
+            if len((result := parts[shard_of(live.block)].result).lost) < most_lost:
+                result.lost, result.lost_with = (*result.lost, live), present
+        return self._drop_surplus([live for it in comparisons.values() for live in it.surplus], parts)
+
+    def _drop_surplus(self, surplus: list[LiveBlock], parts: Mapping[int, _Part]) -> Amount:
         """Record the blocks that have to wait, and return the amount of those that are gone."""
-        gone = ZERO_AMOUNT
+        gone, kept = ZERO_AMOUNT, self._remover.remove([Proposal(it.block) for it in surplus])
         for live in surplus:
-            shard, hold = shard_of(live.block), kept.holds.get(Proposal(live.block))
+            result, hold = parts[shard_of(live.block)].result, kept.holds.get(Proposal(live.block))
             if hold is None:
                 gone = gone.plus(1, live.size)
-                if shard in self._bases:
-                    self._bases[shard].checksum -= checksum([live.block])
+                result.checksum -= checksum([live.block])
             elif hold is not Hold.NEEDED:
-                remaining = self._surplus.setdefault(shard, _Surplus())
-                remaining.amount = remaining.amount.plus(1, live.size)
-                remaining.missing_by_owner.update(kept.lacking.get(live.block, ()))
+                result.surplus = result.surplus.plus(1, live.size)
+                result.missing_by_owner = result.missing_by_owner or Counter()
+                result.missing_by_owner.update(kept.lacking.get(live.block, ()))
         return gone
 
     def sole_replicas(self, live_set: LiveBlocks, progress: Callable[[int], None]) -> Iterator[list[LiveBlock]]:
@@ -311,70 +403,12 @@ class DiskDiff:
         """Compare blocks that became live after the last comparison."""
         self._maps.add(CodedBlocks.among(live_blocks.values()))
         placement, conditions, present = self.placement_lookup(), self._conditions(), self._present_disks()
-        is_indexed = None if conditions.is_draining else self._is_indexed
-        comparison, on_disk = self._local.run(compare_blocks, self._local.store, live_blocks, placement, is_indexed)
-        self._queue.add(self._to_fetch(comparison))
-        expected = on_disk.union(live.block for live in comparison.missing)
-        for block, live in live_blocks.items():
-            if (shard := shard_of(block)) not in self._bases and shard not in self._uncompared:
-                self._bases[shard] = _Basis(placement(shard), conditions, 0, 0, ZERO_AMOUNT, ZERO_AMOUNT)
-                self._states[shard] = EMPTY if is_counter(placement(shard)) else UNKNOWN
-            if basis := self._bases.get(shard):
-                basis.replicas = max(basis.replicas, live.replicas)
-                basis.checksum += checksum([block] if block in expected else [])
-                if basis.waiting.blocks:  # this may be one of them
-                    self.repinned.add(shard)
+        parts = self._local.run(self._compare_blocks, live_blocks, placement, conditions)
+        self._queue.add(live for it in parts.values() if it.comparison for live in self._to_fetch(it.comparison))
         # Drop surplus right away, or each new branch would keep a draining node undrained until the next comparison.
-        kept = self._remover.remove([Proposal(it.block) for it in comparison.surplus])
-        self._record_surplus(comparison.surplus, kept)
-        counted = count_replicas(self._cluster, placement, comparison.counted, "index")
-        self._repairable |= counted.repairable
-        self._irregular |= counted.irregular | {
-            shard for shard in set(map(shard_of, live_blocks))
-            if not _is_valid(self._bases.get(shard), placement(shard), conditions)
-        }
-        for shard, counts in counted.counts.items():
-            self._counts[shard] = total([self._counts.get(shard, AuditCounts()), counts])
-            if counts.lost_blocks:
-                self._lost_with.setdefault(shard, present)
-        self._total = None
-        for shard, state in counted.shards.items():
-            self._states[shard] = max(self._states.get(shard, UNKNOWN), state)
-
-
-def _is_valid(basis: _Basis | None, view: ShardView, conditions: Conditions) -> bool:
-    return basis is not None and (
-        (basis.view == view and basis.conditions == conditions)
-        or duties(basis.view, basis.conditions, basis.replicas) == duties(view, conditions, basis.replicas)
-    )
-
-
-def _compare_some(
-    local: LocalStore, live_set: LiveBlocks, pending: collections.deque[int], placement: Callable[[int], ShardView],
-    conditions: Conditions, is_listing: bool, expected: dict[int, int],
-) -> list[tuple[int, _Basis, Comparison, CodedBlocks]]:
-    """Take some shards from `pending` and compare them. Runs in a native thread."""
-    results, size, is_listing = [], 0, is_listing or conditions.is_draining
-    for _ in range(min(JOB_SHARDS, len(pending))):
-        if size >= JOB_BLOCKS:
-            break
-        shard = pending.popleft()
-        on_disk = set(local.store.iterate(shard)) if is_listing else local.store.indexed(shard)
-        size += len(on_disk)
-        if shard in expected and expected[shard] == checksum(on_disk):
-            continue
-        live = live_set.shard(shard)
-        size += len(live)
-        comparison = compare(local.store, live, on_disk, placement, is_listing)
-        waiting = [*(it.size for it in comparison.retained), *(info.size for _, info in comparison.garbage)]
-        basis = _Basis(
-            placement(shard), conditions, max((it.replicas for it in live.values()), default=0),
-            checksum(on_disk) + checksum(it.block for it in comparison.missing),
-            _amount(it.size for it in live.values() if it.is_live), _amount(waiting),
-            min((info.token for _, info in comparison.garbage), default=None),
-        )
-        results.append((shard, basis, comparison, CodedBlocks.among(live.values())))
-    return results
+        self._query_members(parts, present, "index")
+        for shard, (new, _) in parts.items():
+            self._set_result(shard, (self._results.get(shard) or ShardResult(new.view, new.conditions)).plus(new))
 
 
 def _local_live_blocks(local: LocalStore, live_set: LiveBlocks, pending: collections.deque[int]) -> list[LiveBlock]:
@@ -384,11 +418,6 @@ def _local_live_blocks(local: LocalStore, live_set: LiveBlocks, pending: collect
         live = live_set.shard(shard := pending.popleft())
         found += (live[block] for block in local.store.iterate(shard) if block in live and live[block].replicas)
     return found
-
-
-def _amount(sizes: Iterable[int]) -> Amount:
-    values = list(sizes)
-    return Amount(len(values), sum(values)) if values else ZERO_AMOUNT
 
 
 def _sum(amounts: list[Amount]) -> Amount:

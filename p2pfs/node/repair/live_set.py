@@ -6,17 +6,16 @@ also kept in a `LiveIndex`, which serves comparisons and survives a restart.
 
 from __future__ import annotations
 
-import collections
 import contextlib
 import itertools
 import math
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from p2pfs import errors, green
-from p2pfs.core.ipld.multihash import Multihash, digest_of, shard_of
+from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import CodedBlocks, LiveBlock
@@ -31,8 +30,10 @@ from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.compare_shard import LiveBlocks
 from p2pfs.store.blocks.live_index import LiveIndex, LiveIndexLost
-from p2pfs.store.blocks.live_table import LiveTable
+from p2pfs.store.blocks.live_table import LiveTable, by_block
+from p2pfs.store.blocks.stripe_index import StripeIndexLost
 
+T = TypeVar("T")
 MAX_MEMORY_BYTES = 8 * 1024 * 1024
 """Memory limit of the live set, about 200,000 blocks. The rest spills to files in `temp`."""
 SAVE_S = 2.0
@@ -67,6 +68,7 @@ class LiveSet:
     def __init__(
         self, local: LocalStore, fetcher: Fetcher, gc_roots: GcRoots, buffers: BufferPool, folder: Path,
         replicas: Callable[[], int] = lambda: 1, index_path: Path | None = None,
+        verify_stripes: Callable[[], None] = lambda: None,
     ) -> None:
         """`folder` holds the live set's temporary files. `replicas` returns the cluster's replica setting."""
         self._local = local
@@ -97,6 +99,8 @@ class LiveSet:
         self.has_gaps = False
         """Whether it may lack blocks of a live pin, because a branch was unreadable."""
         self._index = LiveIndex(index_path or folder / "live.sqlite")
+        self.baseline = self._index.baseline
+        self._verify_stripes = verify_stripes
         self._is_indexed = False
         """Whether the index, if it is still open, has the whole live set."""
         self._changed: set[int] | None = None
@@ -110,8 +114,8 @@ class LiveSet:
         self._saved: object = None
         self._candidate: tuple[Position, float] | None = None
         """The position to save next, and when it was read."""
-        self._missed = 0, 0
-        """The range of the ledger's changes that came after the restored position."""
+        self._missed: tuple[Position, Position] | None = None
+        """The restored position, and the one at the start."""
         self._walked_blocks = 0
 
     @property
@@ -126,8 +130,8 @@ class LiveSet:
 
     @property
     def has_missed_rows(self) -> bool:
-        """Whether the restored set lacks changes of the ledger, which `add_new_pins` adds."""
-        return self._missed[0] < self._missed[1]
+        """Whether the restored set lacks the latest roots, which `add_new_pins` adds."""
+        return self._missed is not None
 
     @property
     def blocks(self) -> LiveBlocks | None:
@@ -151,16 +155,18 @@ class LiveSet:
 
     def look_up(self, blocks: Iterable[Multihash]) -> dict[Multihash, LiveBlock]:
         """Return the records of those blocks that have one. Any native thread may call this. Raises OSError."""
-        partitions: dict[int, set[Multihash]] = collections.defaultdict(set)
-        for block in blocks:
-            partitions[digest_of(block)[0]].add(block)
-        return self._read(lambda live: dict(row for it in partitions.items() for row in live.find(*it).items()))
+        wanted = set(blocks)
+        return self._read(lambda live: live.look_up(wanted))
+
+    def shards(self) -> set[int]:
+        """Return the shards that may have records."""
+        return self._read(lambda live: live.shards())
 
     def shard(self, shard: int) -> dict[Multihash, LiveBlock]:
         """Like `look_up`, for all blocks of a shard."""
         return self._read(lambda live: live.shard(shard))
 
-    def _read(self, read: Callable[[LiveBlocks], dict[Multihash, LiveBlock]]) -> dict[Multihash, LiveBlock]:
+    def _read(self, read: Callable[[LiveBlocks], T]) -> T:
         while (live_blocks := self.blocks) is not None:
             found = read(live_blocks)
             if live_blocks is self.blocks:  # a table that a walk has replaced is empty
@@ -180,14 +186,18 @@ class LiveSet:
         if saved is None or position is None or not (earlier := Position(*saved["position"])).leads_to(position):
             self._index.remove()  # another history may reach its position later
             return None
-        if earlier.digest != position.digest:
-            self._missed = earlier.seq, position.seq
+        try:
+            checkpoint = self._index.load_baseline()
+        except LiveIndexLost:
+            return None
+        if (earlier.digest, earlier.partitions) != (position.digest, position.partitions):
+            self._missed = earlier, position
         self._marked_pins = saved["pins"]
         self._is_indexed, self._since_ms, self.oldest_removal_ms = True, saved["since_ms"], saved["oldest_removal_ms"]
         self._basis = self._gc_roots.basis
         self.low_replica_pins = self._next_low_replica_pins = LowReplicaPins(self._replicas())
         self._has_uncounted_pins = saved["has_low_replica_pins"]
-        return dict(saved["audit"])
+        return dict(saved["audit"], checkpoint=checkpoint)
 
     def count_low_replica_pins(self) -> None:
         """After `restore`, read the catalog's pins if some have too few replicas."""
@@ -227,9 +237,7 @@ class LiveSet:
         """
         for counter in {self.low_replica_pins, self._next_low_replica_pins}:
             counter.update(pins)
-        pins = [pin for pin in pins if not pin.removed or pin.removed_ms >= self._since_ms]
-        self._note_removals(pins)
-        self._new_pins.add(pins)
+        self._new_pins.add(self._retained(pins))
         return not self._new_pins.has_lost_pins and self._new_pins.count <= max(MAX_NEW_PINS, self._marked_pins)
 
     def retain(self, removed: list[Pin]) -> None:
@@ -240,6 +248,10 @@ class LiveSet:
     def _take_new_pins(self) -> PinQueue:
         queue, self._new_pins = self._new_pins, PinQueue(self._local, self._group, self._folder)
         return queue
+
+    def _retained(self, pins: list[Pin]) -> list[Pin]:
+        self._note_removals(pins := [pin for pin in pins if not pin.removed or pin.removed_ms >= self._since_ms])
+        return pins
 
     def _note_removals(self, pins: list[Pin]) -> None:
         self.oldest_removal_ms = min([self.oldest_removal_ms, *(pin.removed_ms for pin in pins if pin.removed)])
@@ -281,7 +293,7 @@ class LiveSet:
         self._has_skipped_pins = False
         replaced, self._has_uncounted_pins = self.table, False
         self.table, self._mark_cache, self.low_replica_pins = table, mark_cache, self._next_low_replica_pins
-        self._walks, self.has_gaps, self._walked_blocks, self._missed = self._walks + 1, has_gaps, table.size, (0, 0)
+        self._walks, self.has_gaps, self._walked_blocks, self._missed = self._walks + 1, has_gaps, table.size, None
         if replaced is not None:
             self._local.run(replaced.close)
 
@@ -329,7 +341,21 @@ class LiveSet:
         begin = time.monotonic()
         self._once_per_walk(self._replicated_catalog.check)
         self._once_per_walk(self._gc_roots.check_complete)
+        if not self.verify_indexes():
+            raise errors.Unready("a damaged index is being rebuilt")
         self._verify_s = max(self._verify_s, time.monotonic() - begin)
+
+    def verify_indexes(self) -> bool:
+        """Read the indexes that were restored at the start, once. Returns False if one was damaged, and is gone."""
+        try:
+            self._once_per_walk(self._verify_restored)
+        except (LiveIndexLost, StripeIndexLost):
+            return False
+        return True
+
+    def _verify_restored(self) -> None:
+        self._local.run(self._index.verify)
+        self._local.run(self._verify_stripes)
 
     def take_verify_s(self) -> float:
         """Return the longest time that `verify` has taken since the last call."""
@@ -372,19 +398,23 @@ class LiveSet:
         try:
             with self._buffers.buffer() as view:
                 marker = Marker(self._local, self._fetcher, view, additions.add)
-                missed = self._gc_roots.ledger_pages(*self._missed, PAGE) if self.has_missed_rows else ()
-                for page in itertools.chain((it.pins for it in missed), queue.pages()):
+                missed = self._gc_roots.between(*self._missed, PAGE) if self._missed else ()
+                for page in itertools.chain(map(self._note_missed, missed), queue.pages()):
                     marker.mark(page)
                     self._marked_pins += sum(not it.removed for it in page)
             changed, self._changed = self._changed, None  # a failure may leave additions unreported
             for partitions in additions.batches(BATCH_BLOCKS):
                 index = self._index if self.is_indexed else None
                 on_update(self._local.run(_merge, self.table, index, additions, partitions))
-            self._changed, self._missed = changed, (0, 0)
+            self._changed, self._missed = changed, None
         finally:
             self._local.run(additions.close)
         self.has_gaps |= bool(marker.unreadable)
         return not marker.unreadable
+
+    def _note_missed(self, pins: list[Pin]) -> list[Pin]:
+        self.low_replica_pins.update(pins)
+        return self._retained(pins)
 
     def close(self) -> None:
         """Release the live set's memory and temporary files."""
@@ -408,22 +438,20 @@ def _merge(
     target = index or table
     assert target is not None
     new: dict[Multihash, LiveBlock] = {}
-    added: list[LiveBlock] = []
-    raised: list[LiveBlock] = []
+    raised: set[int] = set()
     replaces_replicas = False
-    for partition in partitions:
-        live_blocks = additions.partition(partition)
-        known = target.find(partition, live_blocks)
-        added += additions.demands(partition)
-        for live in live_blocks.values():
-            before = known.get(live.block)
-            if before is None or not before.is_live:
-                new[live.block] = live if before is None else live.merged(before)
-            elif before.merged(live._replace(size=0)) != before:
-                raised.append(live)
-            replaces_replicas |= bool(live.parity and before and before.with_fallback().replicas)
+    added = [live for partition in partitions for live in additions.demands(partition)]
+    known = target.look_up(live_blocks := by_block(added))
+    for live in live_blocks.values():
+        before = known.get(live.block)
+        if before is None or not before.is_live:
+            new[live.block] = live if before is None else live.merged(before)
+        elif before.merged(live._replace(size=0)) != before:
+            raised.add(shard_of(live.block))
+        replaces_replicas |= bool(live.parity and before and before.with_fallback().replicas)
     # Even records that raise nothing now: the known replicas may be a fallback, which ends when a stripe arrives.
-    for it in (table, index):
-        if it is not None:
-            it.add(added)
-    return LiveSetUpdate(new, {shard_of(live.block) for live in raised}, replaces_replicas)
+    if table is not None:
+        table.add(added)
+    if index is not None:
+        index.add(added, new, raised)
+    return LiveSetUpdate(new, raised, replaces_replicas)

@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection
 
 from p2pfs import metrics
 from p2pfs.config import Config
+from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.audit_schedule import DEBOUNCE_S, AuditWork
 from p2pfs.node.meta.anti_entropy import AntiEntropy
@@ -40,7 +41,7 @@ class Passes:
     def __init__(
         self, stripes: StripeStore, anti_entropy: AntiEntropy, gc_roots: GcRoots, config: Callable[[], Config],
         backlog: Backlog, live_set: LiveSet, diff: DiskDiff, resync: Resync, remover: Remover, horizon: Horizon,
-        expired_maps: ExpiredMaps, on_compared: Callable[[], None],
+        expired_maps: ExpiredMaps, on_compared: Callable[[], None], on_end: Callable[[], None],
     ) -> None:
         self._local, self._cluster, self._maps = stripes.here.local, stripes.exchange.cluster, stripes.loader
         self._anti_entropy = anti_entropy
@@ -50,7 +51,7 @@ class Passes:
         self._live_set = live_set
         self._diff = diff
         self._resync = resync
-        self._on_compared = on_compared
+        self._on_compared, self._on_end = on_compared, on_end
         self.gc = GarbageCollector(self._local, self._cluster, anti_entropy, gc_roots.refresh)
         self._sweep = Sweep(
             self.gc, remover, horizon, expired_maps, self._schedule, self._apply_update, self._repair_if_urgent
@@ -64,6 +65,8 @@ class Passes:
         """When the last walk ended, on the monotonic clock."""
         self.was_blocked = False
         """Whether the last sweep was blocked."""
+        self.unsearched: set[int] = set()
+        """The shards whose results are from before the start."""
         self.collected_ms = 0
         """A sweep has dealt with the content that was removed before this time."""
 
@@ -77,6 +80,7 @@ class Passes:
             return self._try(AuditWork.WALK, is_dry, is_listing)
         finally:
             self._backlog.is_listing = False
+            self._on_end()
 
     def _try(self, work: AuditWork, is_dry: bool, is_listing: bool) -> AuditReport:
         begin, report = time.monotonic(), AuditReport()
@@ -91,7 +95,7 @@ class Passes:
                     self._schedule.fail(work)
                     return report
             elif work is AuditWork.SETTLE:
-                self._compare(self._diff.unsettled, report, self._new_gc_result(), self._progress_or_repair)
+                self._compare(self._diff.next_unsettled(), report, self._new_gc_result(), self._progress_or_repair)
             else:
                 self._run_full(work is AuditWork.WALK, is_dry, is_listing, report)
         except BaseException:
@@ -117,7 +121,7 @@ class Passes:
             self.report = report
             self._walk(report)
             self._backlog.stale |= self._diff.with_waiting()  # the report is to cover all garbage, whatever its age
-            self._backlog.suspect |= self._local.store.take_changed_shards()
+            self.suspect_written_shards()
         else:
             self._live_set.count_low_replica_pins()
         if is_listing:
@@ -134,12 +138,18 @@ class Passes:
         metrics.AUDITS.inc()
         metrics.AUDIT_END.set(self.last_end)
 
+    def suspect_written_shards(self) -> None:
+        """Have the next comparison look for blocks without a pin, wherever any were written."""
+        self._backlog.suspect |= self._local.store.take_changed_shards() | self.unsearched
+        self.unsearched = set()
+
     # --- the live set --------------------------------------------------------------------------------
 
     def _walk(self, report: AuditReport) -> None:
         self.begin_phase("walk", self._gc_roots.count)
         since_ms = self.gc.begin_walk(self._config().storage.gc_grace)
         self._live_set.walk(since_ms, report, self._progress_or_repair)
+        self._live_set.verify_indexes()
         changed: set[int] = set()
         try:
             self._live_set.update_index(changed.update, self._repair_if_urgent)
@@ -161,7 +171,11 @@ class Passes:
             self._backlog.add(AuditWork.COMPARE, DEBOUNCE_S)
         self._backlog.repinned.shards |= update.raised_shards
         self._backlog.repinned.update(update.new)
-        self._diff.add(update.new)
+        try:
+            self._diff.add(update.new)
+        except BaseException:
+            self._backlog.stale.update(map(shard_of, update.new))  # the next walk would find nothing new in them
+            raise
 
     # --- comparisons ---------------------------------------------------------------------------------
 
@@ -172,11 +186,15 @@ class Passes:
         backlog = self._backlog
         backlog.urgent_at = math.inf
         outdated = self._diff.outdated() if len(backlog.stale) < SHARDS else set()
-        stale, suspect, backlog.stale, backlog.suspect = backlog.stale | outdated, backlog.suspect, set(), set()
+        outdated, backlog.open_replicas = outdated | backlog.open_replicas, set()
+        stale = backlog.stale | backlog.suspect & (outdated | backlog.unexpected)
+        suspect, backlog.stale, backlog.suspect = backlog.suspect - stale, set(), set()
+        backlog.unexpected -= stale
         try:
-            self._compare(stale | suspect, report, gc_result, progress, is_listing, suspect - stale)
+            self._local.run(self._live_set.baseline.doubt, stale)
+            self._compare(stale | outdated | suspect, report, gc_result, progress, is_listing, suspect)
         except BaseException:
-            backlog.stale |= stale | suspect
+            backlog.stale |= stale | outdated | suspect
             raise
 
     def _compare(

@@ -14,7 +14,6 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.repair.block_decisions import LiveBlock, ShardView, count_group, owners, target_replicas
 from p2pfs.core.repair.removal import Proposal, View
-from p2pfs.core.status.dashboard_stats import UNKNOWN, shard_state
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import HAVE_BATCH
 from p2pfs.node.transfer.have_queries import query_have
@@ -68,10 +67,8 @@ class ReplicaCounts(NamedTuple):
 
     counts: dict[int, AuditCounts]
     lost: list[LiveBlock]
-    shards: dict[int, str]
-    """The replication state of each shard that has such blocks (`core/status/dashboard_stats.py`)."""
     repairable: set[int]
-    """The shards with under-replicated blocks for which another node is available."""
+    """The shards with under-replicated blocks that a reachable owner lacks."""
     irregular: set[int]
     """The shards with blocks that are under-replicated or that an owner lacks."""
 
@@ -95,6 +92,10 @@ def count_replicas(
         if (needed := target_replicas(placement, live_blocks[0]) - is_local) > 0
         for live in live_blocks if remote_replicas.get(live.block, 0) < needed
     ]
+    lacking = {
+        live.block for placement, live_blocks, is_local in groups if under_replicated
+        for live in _lacking(placement, live_blocks, is_local, remote_replicas)
+    }
     if under_replicated:
         queried = {id: set(blocks) for id, blocks in queries.items()}
         others = [peer.member.id for peer in cluster.live_peers()]
@@ -103,9 +104,18 @@ def count_replicas(
             {id: [block for block in under_replicated if block not in queried.get(id, ())] for id in others},
             remote_replicas, mode,
         )
-    counts = _summarize(groups, remote_replicas, is_certain=not unresponsive and not cluster.dead_members())
+    counts = _summarize(groups, remote_replicas, lacking, bool(unresponsive), bool(cluster.dead_members()))
     counts.irregular.update(map(shard_of, under_replicated))
     return counts
+
+
+def _lacking(
+    view: ShardView, group: list[LiveBlock], is_local: bool, on_owners: Counter[Multihash]
+) -> Iterator[LiveBlock]:
+    """Yield the blocks that a reachable owner lacks. The others can only wait for a member."""
+    ids = view.order[: target_replicas(view, group[0])]
+    expected = sum(not is_local if id == view.me else id in view.reachable for id in ids)
+    return (live for live in group if on_owners[live.block] < expected)
 
 
 def sole_replicas(cluster: Cluster, live_blocks: Iterable[LiveBlock]) -> list[LiveBlock]:
@@ -134,24 +144,24 @@ def _count_remote(
 
 
 def _summarize(
-    groups: list[tuple[ShardView, list[LiveBlock], bool]], remote_replicas: Mapping[Multihash, int], is_certain: bool
+    groups: list[tuple[ShardView, list[LiveBlock], bool]], remote_replicas: Mapping[Multihash, int],
+    lacking: Set[Multihash], has_silent: bool, has_dead: bool,
 ) -> ReplicaCounts:
     states: dict[int, list[AuditCounts]] = collections.defaultdict(list)
     lost: list[LiveBlock] = []
-    shards: dict[int, str] = {}
     repairable: set[int] = set()
     for placement, live_blocks, is_local in groups:
         by_replicas: dict[int, list[LiveBlock]] = collections.defaultdict(list)
         for live in live_blocks:
             by_replicas[remote_replicas.get(live.block, 0) + is_local].append(live)
         for replicas, group in by_replicas.items():
-            state = count_group(placement, group, replicas, is_certain)
+            state = count_group(placement, group, replicas, is_certain=not has_silent and not has_dead)
             shard = shard_of(group[0].block)
             states[shard].append(state)
-            shards[shard] = max(shards.get(shard, UNKNOWN), shard_state(state))
-            if replicas < target_replicas(placement, group[0]):
+            is_short = replicas < target_replicas(placement, group[0])
+            if is_short and (has_silent or any(it.block in lacking for it in group)):
                 repairable.add(shard)
             if state.lost_blocks:
                 lost += group
     counts = {shard: total(group) for shard, group in states.items()}
-    return ReplicaCounts(counts, lost, shards, repairable, {shard for shard, it in counts.items() if it.below_blocks})
+    return ReplicaCounts(counts, lost, repairable, {shard for shard, it in counts.items() if it.below_blocks})

@@ -7,15 +7,18 @@ counts it, and queues its repair. A node that misses a block says so in HEALTH, 
 from __future__ import annotations
 
 import contextlib
+import copy
+import functools
 import math
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.config import Config
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
-from p2pfs.core.repair.audit_schedule import PAUSE_FACTOR, RECHECK_S
+from p2pfs.core.repair.audit_schedule import BASELINE_S, PAUSE_FACTOR, RECHECK_S
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.core.stripes.counts import StripeCounts, count_stripe, total_counts
@@ -23,7 +26,7 @@ from p2pfs.core.stripes.decisions import Assessment, assess
 from p2pfs.core.stripes.placement import Host, Topology
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations, survival_of
-from p2pfs.node.members.own_disks import is_short_of_space, present_disks
+from p2pfs.node.members.own_disks import has_all_members, is_short_of_space, layout_of, present_disks
 from p2pfs.node.repair.backlog import Backlog
 from p2pfs.node.repair.horizon import Horizon
 from p2pfs.node.repair.live_set import LiveSet
@@ -32,13 +35,14 @@ from p2pfs.node.repair.resync_queue import Amount
 from p2pfs.node.repair.stripe_plan import plan_repair
 from p2pfs.node.repair.stripe_repair import StripeRepair
 from p2pfs.node.repair.stripe_tidy import LocalView, StripeTidy
-from p2pfs.node.stripes.audit_results import Result, Results
+from p2pfs.node.stripes.audit_results import Result
 from p2pfs.node.stripes.block_exchange import Located
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.block_leases import interval_s
 from p2pfs.node.worker import Worker
+from p2pfs.store.baseline import Checked
 from p2pfs.store.blocks.live_index import LiveIndexLost
-from p2pfs.store.blocks.stripe_index import IndexedStripe, StripeIndexLost
+from p2pfs.store.blocks.stripe_index import IndexedStripe, StripeIndexLost, stripe_id
 
 STEP_S = 0.5
 FREE_SPACE_S = 2.0
@@ -46,8 +50,18 @@ BATCH_STRIPES = 256
 """The approximate number of stripes that the members are asked about at once."""
 MAX_RECHECK_S = 30.0
 """The limit of the backoff while nothing changes in shards that are not settled."""
-MAX_LOST_PER_SHARD = 12
-"""Lost leaves remembered to find the affected pins. All lost stripes are counted."""
+RECHECK_STRIPES = 20_000
+"""About how many stripes are checked again between two pauses. More would leave repair idle during those."""
+
+
+class _Shard(NamedTuple):
+    """The stripes of a shard that have to be checked."""
+
+    result: Result
+    """That of the others."""
+    main: list[LocalView] | None
+    """None if the baseline stands for them."""
+    open: list[LocalView]
 
 
 class StripeAudit(Worker):
@@ -70,12 +84,17 @@ class StripeAudit(Worker):
         self.repair = StripeRepair(self._exchange, throttle, self.recheck_soon)
         self.parts = (self.repair,)
         self._tidy = StripeTidy(self._exchange, live_set, remover, horizon, throttle)
-        self._results = Results()
+        self._live_set, self._baseline = live_set, stripes.here.index.baseline
+        self._results: dict[int, Result] = {}
+        self._save_at = math.inf
+        self._contents: object = None
+        self._damaged: set[int] = set()
+        """The shards that have not been in order since a check without a baseline."""
         self._is_checking_changes = False
         self._checked_basis: object = None
         self._rechecked_at, self._recheck_s, self._pause_s = 0.0, RECHECK_S, 0.0
         self._has_checked = False
-        self._last_shard = 0
+        self._last_shard = self._last_rechecked = 0
         self._surplus_since = math.inf
         """Since when surplus copies have waited for the horizon to advance."""
         self._checked_horizon = horizon.cutoff_at
@@ -91,8 +110,8 @@ class StripeAudit(Worker):
 
         That may be a removed stripe, but the peer would report the loss of a live one no differently.
         """
-        counted = {it.shard for it in self._results if it.counts.stripes} & shards
-        self._backlog.stripes |= counted.difference(it.shard for it in self._results if not it.is_in_order)
+        counted = {it.shard for it in self._results.values() if it.counts.stripes} & shards
+        self._backlog.stripes |= counted.difference(it.shard for it in self._results.values() if not it.is_in_order)
 
     def _basis(self) -> object:
         resets = self._here.index.resets
@@ -105,7 +124,8 @@ class StripeAudit(Worker):
         """Whether the counts reflect every change that this node knows of."""
         if not self._stripes.loader.is_loaded:
             return False
-        changed = self._backlog.stripes, self._backlog.stripe_blocks, self._here.index.has_changes
+        backlog = self._backlog
+        changed = backlog.stripes, backlog.open_stripes, backlog.stripe_blocks, self._here.index.has_changes
         is_busy = any(changed) or self._is_checking_changes
         return not self._here.index.is_used or (not is_busy and self._checked_basis == self._basis())
 
@@ -123,44 +143,48 @@ class StripeAudit(Worker):
     @property
     def counts(self) -> StripeCounts:
         """The state of the stripes that this node coordinates."""
-        counts = total_counts(it.counts for it in self._results)
+        counts = total_counts(it.counts for it in self._results.values())
         doubtful = self.doubtful_losses() if counts.lost else 0
         return counts._replace(lost=counts.lost - doubtful, unreachable=counts.unreachable + doubtful)
 
     def doubtful_losses(self) -> int:
         """Return the number of lost stripes that may be removed content, or that a new disk may complete."""
         present, doubts = present_disks(self._cluster, self._here.disks), self._backlog.schedule.doubts_losses()
-        results = (it for it in self._results if it.lost_with is not None and (doubts or not present <= it.lost_with))
-        return sum(it.counts.lost for it in results)
+        return sum(
+            it.counts.lost for it in self._results.values()
+            if it.lost_with is not None and (doubts or not present <= it.lost_with)
+        )
 
     @property
     def counts_by_shard(self) -> dict[int, StripeCounts]:
         """`counts`, for each shard that has stripes."""
-        by_shard: dict[int, list[StripeCounts]] = {}
-        for it in self._results:
-            if it.counts.stripes:
-                by_shard.setdefault(it.shard, []).append(it.counts)
-        return {shard: total_counts(counts) for shard, counts in by_shard.items()}
+        return {shard: it.counts for shard, it in self._results.items() if it.counts.stripes}
 
     @property
     def surplus(self) -> Amount:
         """Local blocks that belong on other nodes, and cannot be dropped yet."""
-        return Amount(sum(it.surplus_blocks for it in self._results), sum(it.surplus_bytes for it in self._results))
+        results = self._results.values()
+        return Amount(sum(it.surplus_blocks for it in results), sum(it.surplus_bytes for it in results))
 
     @property
     def temporary_bytes(self) -> int:
         """The size of the local copies of blocks that are also where they belong, and will be dropped."""
-        return sum(it.temporary_bytes for it in self._results)
+        return sum(it.temporary_bytes for it in self._results.values())
 
     @property
     def missing_shards(self) -> set[int]:
         """The shards of the stripes of which this node misses a block."""
-        return {it.shard for it in self._results if it.is_missing_here}
+        return {it.shard for it in self._results.values() if it.is_missing_here}
+
+    @property
+    def lost_shards(self) -> set[int]:
+        """Those of them in which that may not be one of the recently written stripes."""
+        return self.missing_shards & self._damaged
 
     @property
     def lost(self) -> dict[Multihash, LiveBlock]:
         """Leaves that no member has, and that cannot be rebuilt."""
-        return {live.block: live for it in self._results for live in it.lost}
+        return {live.block: live for it in self._results.values() for live in it.lost}
 
     def needed_here(self) -> Iterator[list[LiveBlock]]:
         """Yield the leaves of each live stripe that could not be read without this node. Raises Unready, OSError."""
@@ -169,13 +193,19 @@ class StripeAudit(Worker):
         topology = self._exchange.topology()
         shards = sorted(self._here.local.run(self._here.index.occupied_shards))
         while shards:
-            _, views = self._here.local.run(self._shard_views, topology, shards, self._here.index.stripes)
-            stripes = [it.stripe for it in views if it.is_live and it.local]
+            stripes = self._here.local.run(self._held_stripes, shards)
             located = self._exchange.locate(topology, stripes)
             for stripe in stripes:
                 rest = [{it for it in copies if it.member != self._cluster.id} for copies in located.of(stripe)]
                 if survival_of(topology, stripe.policy, rest).disks < 0:
                     yield _absent_leaves(stripe, rest)
+
+    def _held_stripes(self, pending: list[int]) -> list[Stripe]:
+        """Take some shards from `pending`, and return their live stripes with a block here. Runs in a native thread."""
+        stripes: list[Stripe] = []
+        while pending and len(stripes) < BATCH_STRIPES:
+            stripes += (it.stripe for it in self._here.index.stripes(pending.pop()) if it.is_live)
+        return [it for it in stripes if self._here.indexed(it.blocks)]
 
     # --- the worker ----------------------------------------------------------------------------------
 
@@ -195,6 +225,7 @@ class StripeAudit(Worker):
                     self._backlog.checks_files = False
                 self._has_checked = True
                 self._recheck()
+                self._save_if_due()
         return STEP_S
 
     def _free_space(self) -> float:
@@ -204,7 +235,7 @@ class StripeAudit(Worker):
             patience_s = 0.0
             self._backlog.schedule.space_is_short(now)
             self._backlog.wake.set()
-        is_waiting = any(it.waits_for_stores for it in self._results)
+        is_waiting = any(it.waits_for_stores for it in self._results.values())
         self._surplus_since = min(self._surplus_since, now) if is_waiting else math.inf
         if now >= self._surplus_since + patience_s:
             self._surplus_since = math.inf
@@ -215,21 +246,40 @@ class StripeAudit(Worker):
         index, run, backlog = self._here.index, self._here.local.run, self._backlog
         self._is_checking_changes = True
         try:
-            if (basis := self._basis()) != self._checked_basis:
-                backlog.stripes.update(run(index.occupied_shards), self._results.shards)
-                self._checked_basis = basis
+            self._follow_basis()
+            received = self._here.received.take()
+            if self._baseline.results and self._layout() != self._baseline.layout:
+                backlog.stripe_blocks.include(received)  # under the baseline's layout, they may be surplus
             if backlog.stripe_blocks:
                 run(index.touch, backlog.stripe_blocks.take())
-            if index.has_changes or backlog.stripes:
-                self._check(run(index.take_changed_shards) | _take(backlog.stripes))
-                while changed := run(index.take_changed, BATCH_STRIPES):
-                    self._check_single(changed)
-                    if len(changed) < BATCH_STRIPES or basis != self._basis():
-                        break
-                self._check(_take(backlog.stripes))
+            if index.has_changes or backlog.stripes or backlog.open_stripes:
+                self._check_backlog()
+                for _ in range(0, index.changed_count, BATCH_STRIPES):  # later ones wait, or they could starve the rest
+                    if self._checked_basis == self._basis():
+                        self._check_single(run(index.take_changed, BATCH_STRIPES))
+                self._check_backlog()
                 self.recheck_soon()
         finally:
             self._is_checking_changes = False
+
+    def _layout(self) -> str:
+        return layout_of(self._cluster, self._here.disks)
+
+    def _follow_basis(self) -> None:
+        if (basis := self._basis()) == self._checked_basis:
+            return
+        if self._exchange.topology().lacks_disk or not has_all_members(self._cluster):
+            self._here.local.run(self._here.index.verify)  # repair and reads now depend on it
+        before, self._contents = self._contents, self._here.disks.contents()
+        if before is not None and before != self._contents:
+            self._backlog.stripes.update(self._baseline.results)
+        self._backlog.open_stripes.update(self._here.local.run(self._here.index.occupied_shards), self._results)
+        self._checked_basis = basis
+
+    def _check_backlog(self) -> None:
+        run, doubtful = self._here.local.run, _take(self._backlog.stripes)
+        run(self._baseline.doubt, doubtful)
+        self._check(run(self._here.index.take_changed_shards) | doubtful | _take(self._backlog.open_stripes))
 
     def _recheck(self) -> None:
         begin = time.monotonic()
@@ -239,57 +289,109 @@ class StripeAudit(Worker):
         if begin >= self._rechecked_at + max(self._recheck_s, self._pause_s):
             self._recheck_s = min(MAX_RECHECK_S, 2 * self._recheck_s)
             self._stripes.loader.retry()
-            self._check({shard for shard, it in self._results.shards.items() if not it.is_settled})
-            single = [stripe for stripe, it in self._results.single.items() if not it.is_settled]
-            for first in range(0, len(single), BATCH_STRIPES):
-                found = self._here.local.run(self._here.index.find, single[first : first + BATCH_STRIPES])
-                self._check_single(dict.fromkeys(found, False))
+            unsettled = [shard for shard, it in self._results.items() if not it.is_settled]
+            self._last_rechecked = self._check_from(self._last_rechecked, unsettled, RECHECK_STRIPES)
             self._rechecked_at = time.monotonic()
             self._pause_s = pause_after(self._rechecked_at - begin, PAUSE_FACTOR)
 
+    def _save_if_due(self) -> None:
+        """Save the baseline, unless a member is away: the last one is then what its return needs."""
+        if time.monotonic() < self._save_at or self._checked_basis != self._basis():
+            return
+        self._save_at = math.inf
+        if self._live_set.is_indexed and has_all_members(self._cluster):
+            pending = self._backlog.stripes | self._backlog.open_stripes
+            self._here.local.run(self._here.index.save_baseline, self._layout(), {
+                shard: Checked(it.encode(), it.open) for shard, it in self._results.items()
+                if it.open is not None and shard not in pending
+            })
+
     def _check(self, shards: Collection[int]) -> None:
         # Go on where the last check was interrupted: disks that keep filling up would otherwise starve some shards.
-        pending, unchecked = sorted(shards, key=lambda it: (it - self._last_shard) % SHARDS), set(shards)
+        self._last_shard = self._check_from(self._last_shard, shards, math.inf)
+
+    def _check_from(self, last: int, shards: Collection[int], most_stripes: float) -> int:
+        """Check shards, going on from the `last` one, and return the new last one."""
+        pending, unchecked = sorted(shards, key=lambda it: (it - last) % SHARDS), set(shards)
         try:
             while pending and self._checked_basis == self._basis():  # after a change, all shards are checked anyway
-                topology = self._exchange.topology()
-                batch, views = self._here.local.run(self._shard_views, topology, pending, self._here.index.take_shard)
-                results = {it.stripe.shard: Result(it.stripe.shard) for it in views}
-                self._check_batch(topology, views, {it.stripe: results[it.stripe.shard] for it in views})
-                replaced = self._results.replace(set(batch), results.values())
-                unchecked.difference_update(batch)
-                self._last_shard = batch[-1]
-                if any(it.lost for it in (*replaced, *results.values())):
-                    self._on_lost_changed()
+                topology, layout = self._exchange.topology(), self._layout()
+                batch = self._here.local.run(self._take_shards, topology, layout, pending)
+                views = [view for it in batch for view in (it.main or []) + it.open]
+                self._record(batch, layout, self._check_batch(topology, views))
+                unchecked.difference_update(it.result.shard for it in batch)
+                last, most_stripes = batch[-1].result.shard, most_stripes - len(views)
+                if most_stripes <= 0:
+                    pending, unchecked = [], set()
         finally:
-            self._backlog.stripes |= unchecked
+            self._backlog.open_stripes |= unchecked
+        return last
+
+    def _take_shards(self, topology: Topology, layout: str, pending: list[int]) -> list[_Shard]:
+        """Take some shards from `pending`. Runs in a native thread."""
+        batch, size, view = [], 0, functools.partial(self._tidy.view, topology)
+        while pending and size < BATCH_STRIPES:
+            known = self._baseline.result(shard := pending.pop(), layout, functools.partial(Result.decode, shard))
+            main, open = self._here.index.take_shard(shard, skips_covered=known is not None)
+            if main is None:
+                batch.append(_Shard(copy.copy(known), None, [*map(view, open)]))
+            else:
+                batch.append(_Shard(Result(shard), [*map(view, main)], [*map(view, open)]))
+            size += len(main or ()) + len(open)
+        return batch
+
+    def _record(self, batch: list[_Shard], layout: str, results: Mapping[Stripe, Result]) -> None:
+        moving, has_lost = [], False
+        for total, main, open in batch:
+            shard = total.shard
+            for view in main or ():
+                total.add(stripe_id(view.stripe), results[view.stripe])
+            if total.is_missing_here:
+                self._damaged.add(shard)
+            if not total.is_settled or total.has_moved:  # then the baseline's layout would need repair too
+                moving.append(shard)
+            elif main is not None and shard in self._baseline.results:
+                self._baseline.interim[shard] = layout, copy.copy(total)
+            for view in open:
+                total.add(stripe_id(view.stripe), results[view.stripe])
+            if not total.is_missing_here:
+                self._damaged.discard(shard)
+            has_lost |= bool(self._results.pop(shard, total).lost or total.lost)
+            if main != [] or open:
+                self._results[shard] = total
+        if moving:
+            self._here.local.run(self._baseline.doubt, moving)
+            self._here.local.run(self._here.index.verify)
+        if has_lost:
+            self._on_lost_changed()
 
     def _check_single(self, stripes: Mapping[IndexedStripe, bool]) -> None:
         """Check stripes without the rest of their shards. Each value says whether the stripe has become live."""
-        topology, results = self._exchange.topology(), {it.stripe: Result(it.stripe.shard) for it in stripes}
+        topology, run, backlog = self._exchange.topology(), self._here.local.run, self._backlog
         try:
-            views = self._here.local.run(lambda: [self._tidy.view(topology, it) for it in stripes])
-            self._check_batch(topology, views, results)
+            results = self._check_batch(topology, run(lambda: [self._tidy.view(topology, it) for it in stripes]))
         except BaseException:
-            self._backlog.stripes.update(it.shard for it in results)
+            backlog.stripes.update(it.stripe.shard for it in stripes)
             raise
         for (stripe, _), is_new in stripes.items():
-            if not self._results.update(stripe, results[stripe], is_new):
-                self._backlog.stripes.add(stripe.shard)
+            id, one, shard = stripe_id(stripe), results[stripe], stripe.shard
+            total = self._results.setdefault(shard, Result(shard))
+            if is_new:
+                total.add(id, one)
+            elif one.is_in_order:
+                total.add(id, Result(shard, StripeCounts(survival=one.counts.survival)))
+            # An old stripe is part of a sum from which it cannot be subtracted.
+            if not is_new and not one.is_in_order:
+                self._damaged.update([shard] * one.is_missing_here)
+                (backlog.open_stripes if id in run(self._here.index.open_ids, shard) else backlog.stripes).add(shard)
+            elif one.lost or not (is_new or total.is_in_order):
+                backlog.open_stripes.add(shard)
 
-    def _shard_views(
-        self, topology: Topology, pending: list[int], read: Callable[[int], list[IndexedStripe]]
-    ) -> tuple[list[int], list[LocalView]]:
-        """Take some shards from `pending`, and return them with their stripes. Runs in a native thread."""
-        shards: list[int] = []
-        views: list[LocalView] = []
-        while pending and len(views) < BATCH_STRIPES:
-            shards.append(pending.pop())
-            views += (self._tidy.view(topology, it) for it in read(shards[-1]))
-        return shards, views
-
-    def _check_batch(self, topology: Topology, views: list[LocalView], results: Mapping[Stripe, Result]) -> None:
-        """Add the state of each stripe to its result, which it may share with others."""
+    def _check_batch(self, topology: Topology, views: list[LocalView]) -> dict[Stripe, Result]:
+        """Return the state of each stripe."""
+        results = {it.stripe: Result(it.stripe.shard) for it in views}
+        if has_all_members(self._cluster):
+            self._save_at = min(self._save_at, time.monotonic() + BASELINE_S)
         me, present = self._cluster.id, present_disks(self._cluster, self._here.disks)
         coordinated = {it.stripe for it in views if it.is_live and topology.coordinator(it.stripe.shard) == me}
         irregular = {it.stripe for it in views if it.is_live and _is_irregular(it, topology.hosts[me])}
@@ -300,21 +402,22 @@ class StripeAudit(Worker):
         assessments = {it: assess(topology, it, located.of(it), half_full) for it in coordinated | irregular}
         for stripe in coordinated:
             result, assessment = results[stripe], assessments[stripe]
-            counts = count_stripe(stripe, assessment, is_certain)
-            result.counts = total_counts([result.counts, counts])
-            if counts.lost and len(result.lost) < MAX_LOST_PER_SHARD:
-                result.lost += _absent_leaves(stripe, located.of(stripe))
-                result.lost_with = present
+            result.counts = count_stripe(stripe, assessment, is_certain)
+            if result.counts.lost:
+                result.lost, result.lost_with = _absent_leaves(stripe, located.of(stripe)), present
             if assessment.absent and plan_repair(
                 topology, stripe, located.of(stripe), dead, located.unresponsive, half_full
             ).transfers:
                 self.repair.add(stripe, assessment.survival.disks)
-            # A new disk, or space on a full one, changes the basis.
+            # A new disk, space on a full one, or the return of a member changes the basis.
             is_done = not assessment.absent and assessment.survival.covers(assessment.planned)
-            result.is_settled &= is_done or (assessment.lacks_space and not located.unresponsive)
+            is_away = [not topology.hosts[assessment.members[it]].is_reachable for it in assessment.absent]
+            must_wait = assessment.lacks_space or (bool(is_away) and all(is_away))
+            result.is_settled = is_done or (must_wait and not located.unresponsive)
         for view in views:
             result, locations = results[view.stripe], located.of(view.stripe)
             self._tidy_up(topology, view, assessments.get(view.stripe), locations, result)
+        return results
 
     def _locate(
         self, topology: Topology, members: Mapping[Stripe, list[str]], counted: set[Stripe], irregular: set[Stripe]
@@ -325,7 +428,7 @@ class StripeAudit(Worker):
         listed = self._exchange.locate(topology, counted - irregular, "index")
         doubtful = irregular | {
             it for it in counted
-            if [[copy.member for copy in copies] for copies in listed.of(it)] != [[id] for id in members[it]]
+            if [[one.member for one in copies] for copies in listed.of(it)] != [[id] for id in members[it]]
         }
         checked = {block for it in doubtful for block in it.blocks}
         doubtful.update(it for it in counted if not checked.isdisjoint(it.blocks))
@@ -340,11 +443,12 @@ class StripeAudit(Worker):
     ) -> None:
         members = assessment.members if assessment else view.members
         is_in_place = assessment is None or not assessment.absent
+        result.has_moved = not view.is_arranged or bool(view.belonging_elsewhere(self._cluster.id, view.members))
         if assessment is not None:
             is_missing = any(members[position] == self._cluster.id for position in assessment.absent)
             waiting = self._tidy.hand_over(view, members, locations)
             # Otherwise a copy that comes back would give its shard the expected checksum again, and stay unnoticed.
-            self._backlog.stale.update(map(shard_of, view.belonging_elsewhere(self._cluster.id, members)))
+            self._backlog.unexpected.update(map(shard_of, view.belonging_elsewhere(self._cluster.id, members)))
             result.surplus_blocks += len(waiting)
             result.surplus_bytes += sum(waiting)
             result.temporary_bytes += sum(waiting) * is_in_place

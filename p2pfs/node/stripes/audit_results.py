@@ -1,24 +1,24 @@
-"""What the audit of stripes has found: a sum for each shard, and beside it each new stripe that is not in order yet."""
+"""What the audit of stripes has found, for one stripe or as the sum for a shard."""
 
 from __future__ import annotations
 
-import itertools
-from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from typing import Any
 
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.stripes.counts import StripeCounts, total_counts
-from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.core.stripes.survival import Survival
 from p2pfs.node.members.own_disks import PresentDisks
 
-MAX_SINGLE = 10_000
-"""The most stripes with a result of their own, about 10 MB."""
+MAX_LOST = 12
+"""Lost leaves remembered per shard, to find the affected pins. All lost stripes are counted."""
+MAX_OPEN = 32
 _NONE = StripeCounts()
 
 
 @dataclass(slots=True)
 class Result:
-    """The state of one stripe, or of those of a shard."""
+    """The state of some stripes of one shard."""
 
     shard: int
     counts: StripeCounts = _NONE
@@ -29,45 +29,47 @@ class Result:
     waits_for_stores: bool = False
     is_missing_here: bool = False
     is_settled: bool = True
+    """Whether it stays as it is until a member or a disk changes."""
+    has_moved: bool = False
+    """Whether the check may have moved or removed local blocks."""
     lost_with: PresentDisks | None = None
     """If stripes are lost, the disks that were there when they were counted."""
+    sound: StripeCounts = _NONE
+    """In a sum, the counts of the stripes that are in order."""
+    open: tuple[bytes, ...] | None = ()
+    """The ids of the others, or None if they are more than MAX_OPEN."""
 
     @property
     def is_in_order(self) -> bool:
         """Whether there is nothing to do or to report."""
         counts = self.counts
-        is_short = counts.degraded or counts.at_risk or counts.unreachable or counts.lost
+        is_short = counts.degraded or counts.at_risk or counts.unreachable or counts.lost or counts.left_bytes
         return self.is_settled and not self.is_missing_here and not is_short
 
+    def add(self, id: bytes, one: Result) -> None:
+        """Add the result of one stripe."""
+        self.has_moved |= one.has_moved
+        if one.counts is not _NONE:
+            self.counts = total_counts([self.counts, one.counts])
+        if one.is_in_order:
+            self.sound = self.counts if self.open == () else total_counts([self.sound, one.counts])
+            return
+        self.open = None if self.open is None or len(self.open) >= MAX_OPEN else (*self.open, id)
+        if one.lost and len(self.lost) < MAX_LOST:
+            self.lost, self.lost_with = self.lost + one.lost, self.lost_with or one.lost_with
+        self.surplus_blocks += one.surplus_blocks
+        self.surplus_bytes += one.surplus_bytes
+        self.temporary_bytes += one.temporary_bytes
+        self.waits_for_stores |= one.waits_for_stores
+        self.is_missing_here |= one.is_missing_here
+        self.is_settled &= one.is_settled
 
-class Results:
-    """Each live stripe is in exactly one result."""
+    def encode(self) -> list[Any]:
+        """Return the form in which the stripes that are in order are saved."""
+        return [*self.sound[:3], *(self.sound.survival or ())]
 
-    def __init__(self) -> None:
-        self.shards: dict[int, Result] = {}
-        self.single: dict[Stripe, Result] = {}
-
-    def __iter__(self) -> Iterator[Result]:
-        return itertools.chain(self.shards.values(), self.single.values())
-
-    def replace(self, shards: set[int], results: Iterable[Result]) -> list[Result]:
-        """Record a check of whole shards, and return the earlier results."""
-        replaced = [self.shards.pop(shard) for shard in shards if shard in self.shards]
-        replaced += map(self.single.pop, [stripe for stripe, it in self.single.items() if it.shard in shards])
-        self.shards.update((it.shard, it) for it in results)
-        return replaced
-
-    def update(self, stripe: Stripe, result: Result, is_new: bool) -> bool:
-        """Record a check of one stripe. Returns False if its whole shard has to be checked.
-
-        Unless it `is_new` or has a result of its own, it is part of a sum from which it cannot be subtracted.
-        """
-        whole = self.shards.setdefault(stripe.shard, Result(stripe.shard))
-        if self.single.pop(stripe, None) is None and not is_new:
-            whole.counts = total_counts([whole.counts, StripeCounts(survival=result.counts.survival)])
-            return result.is_in_order and whole.is_in_order
-        if result.is_in_order:
-            whole.counts = total_counts([whole.counts, result.counts])
-            return True
-        self.single[stripe] = result
-        return not result.lost and len(self.single) <= MAX_SINGLE
+    @classmethod
+    def decode(cls, shard: int, row: list[Any]) -> Result:
+        """The reverse of `encode`."""
+        counts = StripeCounts(row[0], row[1], row[2], survival=Survival(*row[3:]) if row[3:] else None)
+        return cls(shard, counts, sound=counts)

@@ -55,5 +55,5 @@ class StripeStore:
                 self.add_unpinned_map(cid, self.fetcher.branch(cid))
 
     def close(self) -> None:
-        """Remove the index."""
+        """Close the index."""
         self.here.local.run(self.here.index.close)

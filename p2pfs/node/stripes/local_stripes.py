@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 
 from p2pfs import errors
@@ -15,11 +15,12 @@ from p2pfs.store.blocks.io_jobs import IngestedLeaf
 from p2pfs.store.blocks.store_interface import PutResult
 from p2pfs.store.blocks.stripe_index import StripeIndex, StripeIndexLost
 from p2pfs.store.datadir import WITH_PARITY, has_feature, upgrade_format
+from p2pfs.store.dirty_blocks import DirtyBlocks
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import DATA_DIR_ID
 from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.stripe_disks import Placed, StripeDisks
-from p2pfs.store.layout import TEMP
+from p2pfs.store.layout import INDEX
 
 
 class LocalStripes:
@@ -28,13 +29,15 @@ class LocalStripes:
     def __init__(self, local: LocalStore, disks: DiskSet, data_dir: Path) -> None:
         self.local = local
         self.disks = disks
-        self.index = StripeIndex(data_dir / TEMP / "stripes.sqlite")
+        self.index = StripeIndex(data_dir / INDEX / "stripes.sqlite")
         self._data_dir = str(data_dir)
         self.has_parity = has_feature(data_dir, WITH_PARITY)
         """Whether this node has ever seen erasure-coded content, so that older versions refuse its data directory."""
         self.on_upgrade: Callable[[], None] = lambda: None
         """Called after the data directory's format has changed."""
         self._has_stripes = False
+        self.received = DirtyBlocks()
+        """The blocks that `put` has stored. The audit of stripes takes them."""
 
     def has_stripes(self) -> bool:
         """Return whether this node knows that a stripe was written. `has_parity` is also set by pending content."""
@@ -70,20 +73,34 @@ class LocalStripes:
             return bool(disks.holders(block))
         return block in store.index if isinstance(store, DiskStore) and store.index.is_complete else store.has(block)
 
+    def indexed(self, blocks: Collection[Multihash]) -> set[Multihash]:
+        """Like `is_indexed`, for many blocks at once."""
+        store, absent = self.local.store, set(blocks)
+        if isinstance(store, MultiDiskStore):
+            for disk in self.disks.readable():
+                absent -= store.held_by(disk, absent)
+            return set(blocks) - absent
+        if isinstance(store, DiskStore) and store.index.is_complete:
+            return store.index.among(blocks)
+        return set(filter(store.has, blocks))
+
     def locate(self, blocks: Sequence[Multihash], mode: str) -> list[list[str]]:
         """Return the ids of the disks that have each block, in one of the modes of LOCATE."""
         if mode == "index" and not self.local.run(self.local.store.fault):
-            return self.local.run(lambda: [self._listing_disks(it) for it in blocks])
+            return self.local.run(self._listing_disks, blocks)
         renew = mode == "renew"
         if not (disks := self.several_disks):
             return [[DATA_DIR_ID] * is_here for is_here in self.local.have(blocks, renew)]
         return self.local.run(disks.locate, blocks, renew)
 
-    def _listing_disks(self, block: Multihash) -> list[str]:
-        """Look for the file only if no index lists it. An index lags behind after a crash, and this corrects it."""
-        if not self.is_indexed(block) and not self.local.store.has(block):
-            return []
-        return [it.id for it in disks.holders(block)] if (disks := self.several_disks) else [DATA_DIR_ID]
+    def _listing_disks(self, blocks: Sequence[Multihash]) -> list[list[str]]:
+        """Look for a file only if no index lists it. An index lags behind after a crash, and this corrects it."""
+        store, present = self.local.store, self.indexed(blocks)
+        present.update(filter(store.has, set(blocks) - present))
+        held = {DATA_DIR_ID: present}
+        if isinstance(store, MultiDiskStore):
+            held = {disk.id: store.held_by(disk, present) for disk in self.disks.readable()}
+        return [[id for id in held if block in held[id]] for block in blocks]
 
     def put_many(self, blocks: Sequence[Block], is_verified: bool) -> list[PutResult]:
         """Store blocks in `data_dir`, as `LocalStore.put_many` does. Raises Refused on a node with several disks."""
@@ -101,10 +118,12 @@ class LocalStripes:
         self.record_parity()
         self._has_stripes = True
         if not (disks := self.several_disks):
-            return Placed(DATA_DIR_ID, self.local.put(block, data, is_verified))
-        self.local.await_recount()
-        placed = self.local.run(disks.put, block, data, earlier, is_verified)
-        count_write(placed.token, len(data))
+            placed = Placed(DATA_DIR_ID, self.local.put(block, data, is_verified))
+        else:
+            self.local.await_recount()
+            placed = self.local.run(disks.put, block, data, earlier, is_verified)
+            count_write(placed.token, len(data))
+        self.received.add(block)
         return placed
 
     def put_replicas(self, leaf: Multihash, data: memoryview, copies: int) -> IngestedLeaf | None:

@@ -62,6 +62,22 @@ class MapLoader:
             self._resets, self._unsynced = self._here.index.resets, set(range(SHARDS))
             self.stale.update(range(SHARDS))
 
+    @property
+    def unreadable_shards(self) -> set[int]:
+        """The shards of the unreadable map blocks."""
+        return set(map(shard_of, self.unreadable))
+
+    def restored(self) -> None:
+        """Note that the index has content from before the start."""
+        with contextlib.suppress(StripeIndexLost):
+            self._occupied |= self._here.local.run(self._here.index.map_shards)
+
+    def assume_synced(self, shards: set[int]) -> None:
+        """Note that the restored index has the maps of these shards, unless it was lost meanwhile."""
+        if not self._here.index.resets:
+            self._unsynced -= shards
+            self._occupied.update(shards if self.has_seen_parity else ())
+
     def expect(self, pins: Iterable[Pin]) -> None:
         """Note new records. This does not block."""
         for pin in pins:
@@ -95,7 +111,7 @@ class MapLoader:
         """Replace what the index has from these shards of the live set."""
         self.check()
         index, run = self._here.index, self._here.local.run
-        self._occupied.update(map(shard_of, self.unreadable))
+        self._occupied |= self.unreadable_shards
         with contextlib.suppress(StripeIndexLost):
             for shard, coded in shards.items():
                 if coded.maps or coded.replicas or shard in self._occupied:
@@ -113,7 +129,7 @@ class MapLoader:
 
     def sync_empty(self, shards: set[int], emptied: Iterable[int]) -> None:
         """Like `sync`, for shards without live blocks. `emptied` are those of them that had some."""
-        known = shards & {*self._occupied, *map(shard_of, self.unreadable), *emptied}
+        known = shards & {*self._occupied, *self.unreadable_shards, *emptied}
         self.sync(dict.fromkeys(known, CodedBlocks({}, {})))
         self._unsynced -= shards - known
 

@@ -8,14 +8,19 @@ It can also hold leases (`leases.py`). Whenever some may have been lost, all blo
 
 from __future__ import annotations
 
+import contextlib
 import os
 import sqlite3
+import time
+from collections.abc import Iterable
 from typing import Any
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
-from p2pfs.store import layout
+from p2pfs.store import index_stamps, layout
 from p2pfs.store.age_clock import stamp_ns
+from p2pfs.store.index_stamps import Stamp
+from p2pfs.store.sqlite_batch import execute_rows, select_keys
 from p2pfs.store.sqlite_cache import SqliteCache
 from p2pfs.store.sqlite_transaction import transaction
 
@@ -35,8 +40,9 @@ _SCHEMA = """
     CREATE TRIGGER resized AFTER UPDATE OF size ON blocks WHEN new.size != old.size BEGIN UPDATE state SET
         bytes = bytes + new.size - old.size, blocks_plus_bytes = blocks_plus_bytes + new.size - old.size; END;
 """
+_ADDED_TABLES = f"{index_stamps.SCHEMA} CREATE TABLE IF NOT EXISTS flushed (at);"
 _UPSERT = (
-    "INSERT INTO blocks VALUES (?, ?, ?)"
+    "INSERT INTO blocks {}"
     " ON CONFLICT (key) DO UPDATE SET size = excluded.size, renewed = max(renewed, excluded.renewed)"
 )
 _PRAGMAS = "PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL; PRAGMA cache_size = -1024"
@@ -60,6 +66,9 @@ class BlockIndex(SqliteCache):
         self.changed_shards: set[int] = set()
         self.lost_shards: set[int] = set()
         """Shards in which a file has vanished. `DiskStore.take_changed_shards` empties both sets."""
+        self._damaged_shards: set[int] = set()
+        self.flushed_ns = 0
+        """When the index that was opened had last been written, as a Unix time; 0 if that is not known."""
         self._is_closed = False
         self._all_renewed = 0 if is_empty else stamp_ns()
         self.is_complete = False
@@ -85,6 +94,8 @@ class BlockIndex(SqliteCache):
         if generation is not None:
             self._all_renewed = min(self._all_renewed, int(all_renewed))
         db.execute("UPDATE state SET generation = ?", (_RUNNING,))
+        db.executescript(_ADDED_TABLES)
+        self.flushed_ns = sum(int(it) for (it,) in self._query("SELECT at FROM flushed"))
 
     def create_if_dropped(self) -> None:
         """Start an empty, incomplete index if there is none."""
@@ -92,7 +103,8 @@ class BlockIndex(SqliteCache):
             if self._db is None and not self._is_closed:
                 self._remove()
                 self._connect(_PRAGMAS).executescript(
-                    f"BEGIN; {_SCHEMA} PRAGMA user_version = {VERSION}; COMMIT; PRAGMA synchronous = NORMAL;"
+                    f"BEGIN; {_SCHEMA} {_ADDED_TABLES} PRAGMA user_version = {VERSION}; COMMIT;"
+                    "PRAGMA synchronous = NORMAL;"
                 )
                 self._occupied, self._has_scanned = set(), True
 
@@ -115,9 +127,11 @@ class BlockIndex(SqliteCache):
             else:
                 self._queue(block, (size, max(renewed_ns, (self._pending.get(block) or (0, 0))[1])))
 
-    def remove(self, block: Multihash) -> None:
-        """Record that the block is not on the disk."""
+    def remove(self, block: Multihash, is_lost: bool = False) -> None:
+        """Record that the block is not on the disk. It `is_lost` if it has vanished, or was corrupt."""
         with self._lock:
+            if is_lost:
+                self._damaged_shards.add(shard_of(block))
             if self._db is not None:
                 self._queue(block, None)
 
@@ -142,8 +156,10 @@ class BlockIndex(SqliteCache):
     def _write_pending(self, db: sqlite3.Connection) -> None:
         changes = sorted((_key(block), entry) for block, entry in self._pending.items())
         with transaction(db):
-            db.executemany(_UPSERT, ((key, *entry) for key, entry in changes if entry))
-            db.executemany("DELETE FROM blocks WHERE key = ?", ((key,) for key, entry in changes if not entry))
+            execute_rows(db, _UPSERT, ((key, *entry) for key, entry in changes if entry))
+            execute_rows(db, "DELETE FROM blocks WHERE key IN ({})", ((key,) for key, entry in changes if not entry))
+            index_stamps.note_removals(db, (shard_of(block) for block, entry in self._pending.items() if not entry))
+            db.execute("REPLACE INTO flushed (rowid, at) VALUES (1, ?)", (time.time_ns(),))
         self._pending.clear()
 
     def set_complete(self, is_complete: bool) -> None:
@@ -152,6 +168,28 @@ class BlockIndex(SqliteCache):
             self.flush()
             self._query("UPDATE state SET is_complete = ?", is_complete)
             self.is_complete = is_complete and self._db is not None
+
+    def stamp(self) -> Stamp | None:
+        """Return a stamp for the present state, or None if the index is incomplete or cannot be written.
+
+        A shard with a loss counts as changed after every stamp, since the caller may not have heard of the loss yet.
+        """
+        with self._guarded():
+            self.flush()
+            if self._db is not None and self.is_complete and not self._pending:
+                with contextlib.suppress(sqlite3.OperationalError), transaction(self._db):
+                    stamp = index_stamps.new_stamp(self._db)
+                    index_stamps.note_removals(self._db, self._damaged_shards)
+                    return stamp
+        return None
+
+    def removed_since(self, stamp: Stamp) -> set[int] | None:
+        """See `index_stamps.removed_since`."""
+        with self._guarded():
+            self.flush()
+            if self._db is not None and self.is_complete and not self._pending:
+                return index_stamps.removed_since(self._db, stamp)
+        return None
 
     def close(self, generation: int | None) -> None:
         """Close the index. With the `generation` of a clean shutdown, the next start can rely on its leases."""
@@ -174,6 +212,18 @@ class BlockIndex(SqliteCache):
             return bool(self._query("SELECT 1 FROM blocks WHERE key = ?", _key(block)))
         return False
 
+    def among(self, blocks: Iterable[Multihash]) -> set[Multihash]:
+        """Return those of the blocks that it lists."""
+        with self._guarded():
+            wanted = {it for it in blocks if shard_of(it) in self._occupied}
+            keys = {_key(it): it for it in wanted if it not in self._pending}
+            saved = self._select_keys("blocks WHERE key IN ({})", zip(keys))
+            return {*map(keys.__getitem__, saved), *filter(self._pending.get, wanted)}
+        return set()
+
+    def _select_keys(self, source: str, rows: Iterable[tuple[bytes, ...]]) -> list[bytes]:
+        return [] if self._db is None else select_keys(self._db, source, rows)
+
     def renewed_ns(self, block: Multihash, mtime_ns: int) -> int:
         """Return the latest time at which the block, whose file has this mtime, may have been stored or renewed."""
         with self._guarded():
@@ -189,10 +239,8 @@ class BlockIndex(SqliteCache):
             return set()
         with self._guarded():
             if self._db is not None:
-                rows = self._query(
-                    "SELECT key FROM blocks WHERE key >= ? AND key < ?", _start(shard), _start(shard + 1)
-                )
-                blocks = {_block(key) for (key,) in rows}
+                source = "({}) CROSS JOIN blocks ON key >= column1 AND key < column2"
+                blocks = set(map(_block, self._select_keys(source, [(_start(shard), _start(shard + 1))])))
                 if any(shard_of(block) != shard for block in blocks):
                     raise ValueError("a key is out of order")
                 for block, entry in self._pending.items():

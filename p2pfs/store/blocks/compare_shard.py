@@ -10,6 +10,8 @@ import collections
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple, Protocol
 
+from xxhash import xxh3_64_intdigest
+
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.repair.block_decisions import AuditAction, LiveBlock, ShardView, decide
 from p2pfs.store.blocks.store_interface import BlockStat, BlockStore
@@ -24,8 +26,8 @@ class LiveBlocks(Protocol):
     def shards(self) -> set[int]:
         """Return the shards that may have live blocks."""
 
-    def find(self, number: int, blocks: Collection[Multihash]) -> dict[Multihash, LiveBlock]:
-        """Return those of the blocks that are live. All have the first digest byte `number`."""
+    def look_up(self, blocks: Collection[Multihash]) -> dict[Multihash, LiveBlock]:
+        """Return those of the blocks that are live."""
 
 
 class BlockGroup(NamedTuple):
@@ -51,8 +53,8 @@ class Comparison(NamedTuple):
 
 
 def checksum(blocks: Iterable[Multihash]) -> int:
-    """Return a sum over distinct blocks, which is comparable only within this process."""
-    return sum(map(hash, blocks))
+    """Return a sum over distinct blocks."""
+    return sum(map(xxh3_64_intdigest, blocks))
 
 
 def compare(
@@ -68,15 +70,6 @@ def compare(
         on_disk.update(found)
         return _compare(store, live, on_disk, placement)
     return result
-
-
-def compare_blocks(
-    store: BlockStore, live: Mapping[Multihash, LiveBlock], placement: Callable[[int], ShardView],
-    is_indexed: Callable[[Multihash], bool] | None = None,
-) -> tuple[Comparison, set[Multihash]]:
-    """Compare only these live blocks with the index, or else with the disk. Also returns those that are on it."""
-    on_disk = set(filter(is_indexed or store.has, live))
-    return compare(store, live, on_disk, placement, is_listed=not is_indexed), on_disk
 
 
 def _compare(

@@ -41,9 +41,11 @@ from p2pfs.store.blocks.store_interface import BlockStat, PutResult, Usage, inva
 from p2pfs.store.blocks.wal import MIN_BLOCKS, WriteAheadLog
 from p2pfs.store.datadir import LIMIT_ADVICE, disk_error, disk_errors, make_folder
 
-MAX_LISTED_BLOCKS = 100_000
+MAX_LISTED_BLOCKS = 4096
 """Up to this many blocks, a recount lists the disk. Beyond that it trusts a complete index, which the scrub verifies.
 """
+INDEX_LAG_NS = 10**9
+"""How long after its file a block usually reaches the index, at most. The scrub finds the exceptions."""
 SAMPLE_INTERVAL_S = 30.0
 
 
@@ -80,6 +82,7 @@ class DiskStore:
                 with contextlib.suppress(OSError):  # the store works without an index
                     make_folder(os.path.dirname(own_index))
             self.index = BlockIndex(index_path or own_index, generation(self._data_dir), is_new)
+            self._has_listed_modified = self.is_small
             self._leases: Leases = FileLeases() if index_path is None else IndexLeases(self.index)
             self._space = Space(self._data_dir, max_size, reserve_free, is_new)
             self._quarantine = Quarantine(self._data_dir, self._space, self._locks, self.index)
@@ -382,11 +385,27 @@ class DiskStore:
 
     def recount(self) -> Usage:
         """See `BlockStore.recount`."""
-        if not self._count_from_index():
+        if self._count_from_index():
+            self._list_modified()
+        else:
             self.index.create_if_dropped()
             self._recount.run()
             self.index.set_complete(True)
         return self._space.usage()
+
+    def _list_modified(self) -> None:
+        """Once after opening, correct the index for the last moments before a crash, and for changes by others."""
+        if not self._has_listed_modified:
+            self._has_listed_modified = True
+            for shard in self._listing.modified_shards(self.index.flushed_ns - INDEX_LAG_NS):
+                self._recount.check_running()
+                with contextlib.suppress(errors.NoSpace, errors.Refused):  # the scrub reports a damaged directory
+                    self._listing.blocks(shard)
+
+    @property
+    def is_small(self) -> bool:
+        """Whether a recount lists the whole disk."""
+        return (self.index.totals() or (0, 0))[0] <= MAX_LISTED_BLOCKS
 
     def _count_from_index(self) -> bool:
         totals = self.index.totals()

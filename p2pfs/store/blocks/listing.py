@@ -106,6 +106,14 @@ class Listing:
         listed = {_SHARDS[name] for name in names if name in _SHARDS}
         return listed.union(map(shard_of, self._redirected), self._index.shards())
 
+    def modified_shards(self, since_ns: int) -> Iterator[int]:
+        """Yield the shards whose directory has changed since this Unix time, or is gone."""
+        for shard in sorted(self.shards()):
+            with contextlib.suppress(OSError):
+                if os.stat(os.path.join(self._folder, layout.SHARD_FOLDERS[shard])).st_ctime_ns < since_ns:
+                    continue
+            yield shard
+
     def note(self, block: Multihash, is_present: bool) -> None:
         """Correct the index if it contradicts what the caller has just seen on the disk."""
         if is_present == (block in self._index) or self._locks.is_locked(block):
@@ -120,7 +128,7 @@ class Listing:
             self.has_corrected = True
             info = self.stat(block)
             if info is None or not stat.S_ISREG(info.st_mode):
-                self._index.remove(block)
+                self._index.remove(block, is_lost=True)
                 self._index.lost_shards.add(shard_of(block))
                 return False
             self._index.add(block, info.st_size)

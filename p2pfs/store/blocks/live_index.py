@@ -20,11 +20,13 @@ from xxhash import xxh3_64_intdigest
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.store import baseline
 from p2pfs.store.blocks.live_table import by_block, pack
+from p2pfs.store.sqlite_batch import execute_rows, select_keys
 from p2pfs.store.sqlite_cache import SqliteCache
 from p2pfs.store.sqlite_transaction import transaction
 
-VERSION = 4
+VERSION = 5
 _KEYS = {46: struct.Struct(">32sHI?HB??2s"), 78: struct.Struct(">64sHI?HB??2s")}
 """A key, by its length: a record of `live_table.py` with the multihash's prefix moved to the end."""
 _LAST = b"\xff" * 80
@@ -47,6 +49,9 @@ class LiveIndex(SqliteCache):
         self._checksums, self._total = [0] * SHARDS, 0
         self.revision = 0
         """It rises before any change but `add`."""
+        self.baseline = baseline.Baseline(self._opened)
+        """The audit's results for replicas. Its keys are blocks."""
+        self._unverified: set[int] = set()
 
     @property
     def is_open(self) -> bool:
@@ -64,9 +69,21 @@ class LiveIndex(SqliteCache):
                     version, *_, state = json.loads(text)
                     if version == VERSION:
                         self._load_checksums()
+                        self._unverified = self.shards()
                         return dict(state)
         self.remove()
         return None
+
+    def load_baseline(self) -> dict[str, Any]:
+        """See `Baseline.load`."""
+        with self._opened() as db:
+            return self.baseline.load(db)
+
+    def verify(self) -> None:
+        """Read the shards that have not been read since `load`."""
+        for shard in sorted(self._unverified):
+            with self._opened() as db:
+                self._keys(db, shard)
 
     def _load_checksums(self) -> None:
         assert self._db is not None
@@ -81,7 +98,7 @@ class LiveIndex(SqliteCache):
             self._total = (self._total + checksum - self._checksums[shard]) % _MODULUS
             self._checksums[shard] = checksum
         values = checksums | {_TOTAL: self._total}
-        db.executemany("REPLACE INTO checksums VALUES (?, ?)", [(it, values[it].to_bytes(8)) for it in values])
+        execute_rows(db, "REPLACE INTO checksums {}", [(it, values[it].to_bytes(8)) for it in values])
 
     def create(self) -> None:
         """Start an empty index."""
@@ -92,6 +109,7 @@ class LiveIndex(SqliteCache):
             db.execute("CREATE TABLE live (key BLOB PRIMARY KEY) WITHOUT ROWID")
             db.execute("CREATE TABLE checksums (shard INTEGER PRIMARY KEY, value)")
             db.execute("CREATE TABLE state (value, checksum)")
+            db.executescript(baseline.SCHEMA)
 
     def save(self, state: dict[str, Any]) -> None:
         """Save a JSON-compatible state. It outlasts `add`, but not a `replace` that changes something."""
@@ -111,7 +129,8 @@ class LiveIndex(SqliteCache):
 
     def _drop(self) -> None:
         self.revision += self.is_open
-        self._checksums, self._total = [0] * SHARDS, 0
+        self._checksums, self._total, self._unverified = [0] * SHARDS, 0, set()
+        self.baseline.clear()
         self._remove()
 
     @contextlib.contextmanager
@@ -134,21 +153,26 @@ class LiveIndex(SqliteCache):
             self.revision += 1
             before = set(self._keys(db, shard))
             with transaction(db):
-                db.executemany("DELETE FROM live WHERE key = ?", zip(sorted(before - keys)))
-                db.executemany("INSERT INTO live VALUES (?)", zip(sorted(keys - before)))
+                execute_rows(db, "DELETE FROM live WHERE key IN ({})", zip(sorted(before - keys)))
+                execute_rows(db, "INSERT INTO live {}", zip(sorted(keys - before)))
+                self.baseline.void(db, [shard])
                 db.execute("DELETE FROM state")
                 self._set_checksums(db, {shard: checksum})
             return True
 
-    def add(self, live_blocks: Iterable[LiveBlock]) -> None:
-        """Add blocks, which may repeat."""
-        keys = [(shard_of(live.block), _key(pack(live))) for live in live_blocks]
+    def add(self, live_blocks: Iterable[LiveBlock], new: Iterable[Multihash] = (), raised: Iterable[int] = ()) -> None:
+        """Add blocks, which may repeat. The baseline then no longer covers the `new` ones and the `raised` shards."""
+        shards = {_key(pack(live)): shard_of(live.block) for live in live_blocks}
         with self._opened() as db, transaction(db):
-            checksums = {shard: self._checksums[shard] for shard, _ in keys}
-            for shard, key in keys:
-                if db.execute("INSERT OR IGNORE INTO live VALUES (?)", (key,)).rowcount:
-                    checksums[shard] = (checksums[shard] + xxh3_64_intdigest(key)) % _MODULUS
+            for (key,) in execute_rows(db, "SELECT key FROM live WHERE key IN ({})", zip(shards)):
+                del shards[key]
+            execute_rows(db, "INSERT INTO live {}", zip(sorted(shards)))
+            checksums = {shard: self._checksums[shard] for shard in shards.values()}
+            for key, shard in shards.items():
+                checksums[shard] = (checksums[shard] + xxh3_64_intdigest(key)) % _MODULUS
             self._set_checksums(db, checksums)
+            self.baseline.void(db, raised)
+            self.baseline.open(db, ((shard_of(it), it) for it in new))
 
     # --- queries -------------------------------------------------------------------------------------
 
@@ -164,21 +188,23 @@ class LiveIndex(SqliteCache):
         with self._opened():
             return set(itertools.compress(range(SHARDS), self._checksums))
 
-    def find(self, number: int, blocks: Collection[Multihash]) -> dict[Multihash, LiveBlock]:
-        """Like `LiveTable.find`. The result is not verified."""
+    def look_up(self, blocks: Collection[Multihash]) -> dict[Multihash, LiveBlock]:
+        """Like `LiveTable.look_up`. The result is not verified."""
+        wanted = set(blocks)
         with self._opened() as db:
-            keys = [key for block in blocks for key in _between(db, block[2:], block[2:] + _LAST)]
-            return by_block([live for live in _unpack(keys) if live.block in blocks])
+            keys = _between(db, [(it[2:], it[2:] + _LAST) for it in wanted])
+            return by_block([live for live in _unpack(keys) if live.block in wanted])
 
     def _keys(self, db: sqlite3.Connection, shard: int) -> list[bytes]:
-        keys = _between(db, (shard << 4).to_bytes(2, "big"), (shard << 4 | 15).to_bytes(2, "big") + _LAST)
+        keys = _between(db, [((shard << 4).to_bytes(2), (shard << 4 | 15).to_bytes(2) + _LAST)])
         if _checksum(keys) != self._checksums[shard]:
             raise ValueError(f"shard {shard:03x} does not match its checksum")
+        self._unverified.discard(shard)
         return keys
 
 
-def _between(db: sqlite3.Connection, first: bytes, last: bytes) -> list[bytes]:
-    return [key for (key,) in db.execute("SELECT key FROM live WHERE key BETWEEN ? AND ?", (first, last))]
+def _between(db: sqlite3.Connection, ranges: list[tuple[bytes, bytes]]) -> list[bytes]:
+    return select_keys(db, "({}) CROSS JOIN live ON key BETWEEN column1 AND column2", ranges)
 
 
 def _key(record: bytes) -> bytes:

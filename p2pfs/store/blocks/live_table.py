@@ -222,6 +222,13 @@ class LiveTable:
             found = {record for record in records if record[0] in blocks}
         return by_block(list(map(LiveBlock._make, found)))
 
+    def look_up(self, blocks: Collection[Multihash]) -> dict[Multihash, LiveBlock]:
+        """Like `find`, for blocks of any buckets."""
+        partitions: dict[int, set[Multihash]] = {}
+        for block in blocks:
+            partitions.setdefault(block[2], set()).add(block)
+        return {block: live for it in partitions.items() for block, live in self.find(*it).items()}
+
     def batches(self, max_records: int) -> Iterator[list[int]]:
         """Yield the non-empty buckets in groups of at most `max_records` records. A larger bucket forms its own group.
         """

@@ -35,7 +35,7 @@ class Quarantine:
         target = move(path, self._folder)
         if stat.S_ISREG(info.st_mode):
             self._space.remove(shard_of(block), info.st_size)
-        self._index.remove(block)
+        self._index.remove(block, is_lost=True)
         return target
 
     def add_corrupt(self, block: Multihash, path: str, inode: int | None, reason: str) -> errors.Corrupt:

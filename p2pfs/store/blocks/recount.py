@@ -58,9 +58,13 @@ class Recount:
             self._count_each(range(shard if is_counted else empty.start, min(shard + 1, SHARDS)))
         self._space.end_count()
 
-    def _count_each(self, shards: range) -> None:
+    def check_running(self) -> None:
+        """Raise Interrupted after `stop`."""
         if self._is_stopped:
             raise errors.Interrupted("usage recount cancelled: the node is stopping")
+
+    def _count_each(self, shards: range) -> None:
+        self.check_running()
         for shard in shards:
             while not self._count_shard(shard):
                 self._locks.wait_for_shard(shard)

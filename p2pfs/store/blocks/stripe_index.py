@@ -1,7 +1,7 @@
 """An index of the cluster's stripes in SQLite, to look them up by shard or by one of their blocks.
 
-It is derived from the stripe maps in the live set and lasts as long as the process, so no damaged or old file is ever
-read. If its file cannot be written, it starts again in memory.
+It is derived from the stripe maps in the live set. Its file is used after a restart only if the audit has a stamp for
+it, and is verified before a removal relies on it. If the file cannot be written, the index starts again in memory.
 """
 
 from __future__ import annotations
@@ -15,19 +15,23 @@ import sqlite3
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
+from xxhash import xxh3_64_intdigest
+
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.store import baseline, index_stamps
 from p2pfs.store.dirty_blocks import Scope
+from p2pfs.store.index_stamps import Stamp
+from p2pfs.store.sqlite_batch import select_keys
 from p2pfs.store.sqlite_cache import SqliteCache
 from p2pfs.store.sqlite_transaction import transaction
 
 MAX_CHANGED_PER_SHARD = 32
 """Beyond this many changed stripes, their whole shard counts as changed."""
-_BLOCKS_PER_QUERY = 64
-_PRAGMAS = "PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF; PRAGMA cache_size = -4096"
+_PRAGMAS = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA cache_size = -4096; PRAGMA temp_store = 2"
 _SCHEMA = """
-PRAGMA temp_store = MEMORY;
+CREATE TABLE checksums (part INTEGER PRIMARY KEY, value);
 CREATE TABLE maps (shard, block, is_live, PRIMARY KEY (shard, block)) WITHOUT ROWID;
 CREATE TABLE stripes (id PRIMARY KEY, record) WITHOUT ROWID;
 CREATE TABLE listed (shard, block, stripe, PRIMARY KEY (shard, block, stripe)) WITHOUT ROWID;
@@ -35,8 +39,18 @@ CREATE INDEX listed_by_stripe ON listed (stripe);
 CREATE TABLE blocks (shard, block, stripe, PRIMARY KEY (shard, block, stripe)) WITHOUT ROWID;
 """
 """`listed` says which map block lists which stripe, and `blocks` which stripe contains which block."""
+_CHECKED = {
+    "maps": ("shard", "block", "is_live"), "stripes": ("id",), "listed": ("stripe", "shard", "block"),
+    "blocks": ("shard", "block", "stripe"),
+}
+"""The columns that the checksums cover. The first decides in which of `_PARTS` a row is. An id covers its record."""
+_PARTS = 256
+_ID_BYTES = 16
+_TOUCHED = b"?"
+"""Follows the id of an open stripe that the baseline has counted, but that has to be looked at again."""
 _STRIPES = """
-SELECT record, EXISTS (SELECT 1 FROM listed JOIN maps USING (shard, block) WHERE stripe = id AND is_live) FROM stripes
+SELECT id, record, EXISTS (SELECT 1 FROM listed JOIN maps USING (shard, block) WHERE stripe = id AND is_live)
+FROM stripes
 """
 
 
@@ -63,7 +77,10 @@ class StripeIndex(SqliteCache):
         self._changed_shards: set[int] = set()
         self.resets = 0
         """How often the index was lost."""
-        self._remove()  # a killed process leaves its file
+        self.baseline = baseline.Baseline(self._opened)
+        """The results of the audit of stripes."""
+        self._unverified: set[int] = set()
+        self._has_stamp = False
 
     @property
     def is_used(self) -> bool:
@@ -75,18 +92,59 @@ class StripeIndex(SqliteCache):
         with self._guarded():
             if (db := self._db) is None:
                 self._remove()
-                db = self._connect(_PRAGMAS, ":memory:" if self.resets else "")
-                db.executescript(_SCHEMA)
-            with transaction(db):
-                yield db
+                db = self._open(":memory:" if self.resets else "")
+                db.executescript(f"BEGIN; {_SCHEMA} {_triggers()} {baseline.SCHEMA} {index_stamps.SCHEMA} COMMIT")
+            yield db
+
+    def _open(self, path: str = "") -> sqlite3.Connection:
+        db = self._connect(_PRAGMAS, path)
+        db.create_function("digest", -1, lambda *row: xxh3_64_intdigest(repr(row).encode()) >> 32, deterministic=True)
+        db.create_function("part_of", 1, lambda it: (it if isinstance(it, int) else _shard_in(it)) >> 4)
+        return db
 
     def _drop(self) -> None:
         self._remove()
+        self.baseline.clear()
+        self._unverified = set()
         self.resets += 1
 
     def close(self) -> None:
-        """Remove the file. Never raises."""
+        """Close the file, and remove it unless a start may use it. Never raises."""
+        self._disconnect() if self._has_stamp else self._remove()
+
+    # --- restarts ------------------------------------------------------------------------------------
+
+    def stamp(self) -> Stamp | None:
+        """Return what `restore` needs, or None if there has never been a stripe."""
+        if not self.is_used:
+            return None
+        with self._opened() as db, transaction(db):
+            self._has_stamp = True
+            return index_stamps.new_stamp(db)
+
+    def restore(self, stamp: Stamp | None) -> set[int] | None:
+        """Open the file if it knows the stamp, and return the shards that have lost live maps since. Never raises."""
+        if stamp and os.path.exists(self._path):
+            with contextlib.suppress(StripeIndexLost), self._guarded():
+                if (demoted := index_stamps.removed_since(db := self._open(), stamp)) is not None:
+                    self.baseline.load(db)
+                    for shard in self.baseline.open_shards:
+                        if touched := [it[:_ID_BYTES] for it in self.baseline.open_keys(shard) if it[_ID_BYTES:]]:
+                            self._changed[shard] = dict.fromkeys(touched, False)
+                    self._unverified, self._has_stamp = set(range(_PARTS)), True
+                    return demoted
         self._remove()
+        self.resets = 0
+        return None
+
+    def verify(self) -> None:
+        """Compare a restored file with its checksums. Only the first call takes time."""
+        for part in sorted(self._unverified):
+            with self._opened() as db:
+                saved = sum(value for (value,) in db.execute("SELECT value FROM checksums WHERE part = ?", (part,)))
+                if saved != sum(_checksum(db, table, part) for table in _CHECKED):
+                    raise ValueError("it does not match its checksums")
+                self._unverified.discard(part)
 
     def _query(self, sql: str, *args: object) -> list[Any]:
         with self._guarded():
@@ -97,12 +155,12 @@ class StripeIndex(SqliteCache):
     def add_map(self, block: Multihash, stripes: Iterable[Stripe], is_live: bool, is_marked: bool = True) -> None:
         """Add a map block with its stripes. A live block stays live. If the audit has marked it, it checks them."""
         key = shard_of(block), block
-        with self._opened() as db:
+        with self._opened() as db, transaction(db):
             for stripe in stripes:
                 id, record = _encode(stripe)
                 if is_marked:
-                    was_live = any(it for _, it in db.execute(f"{_STRIPES} WHERE id = ?", (id,)))
-                    self._note_change(id, is_live and not was_live)
+                    was_live = any(it for *_, it in db.execute(f"{_STRIPES} WHERE id = ?", (id,)))
+                    self._note_change(db, id, is_live and not was_live)
                 db.execute("INSERT OR IGNORE INTO listed VALUES (?, ?, ?)", (*key, id))
                 if db.execute("INSERT OR IGNORE INTO stripes VALUES (?, ?)", (id, record)).rowcount:
                     db.executemany("INSERT INTO blocks VALUES (?, ?, ?)", _block_rows(stripe, id))
@@ -115,12 +173,16 @@ class StripeIndex(SqliteCache):
         Returns the blocks that the caller still has to add. A stripe also counts as changed if it shares a block with
         one that has: its copy may be surplus now.
         """
-        with self._opened() as db:
+        if not maps and not self.is_used:
+            return []
+        with self._opened() as db, transaction(db):
             known = dict(db.execute("SELECT block, is_live FROM maps WHERE shard = ?", (shard,)).fetchall())
             for block in [block for block, is_live in known.items() if maps.get(block) != bool(is_live)]:
                 key = shard, block
                 ids = [id for (id,) in db.execute("SELECT stripe FROM listed WHERE shard = ? AND block = ?", key)]
-                self._changed_shards.update(shard for id in ids for shard in _sharing_shards(db, id))
+                self._changed_shards |= (sharing := {shard for id in ids for shard in _sharing_shards(db, id)})
+                self.baseline.void(db, sharing)
+                index_stamps.note_removals(db, [shard])
                 if block in maps:
                     db.execute("UPDATE maps SET is_live = ? WHERE shard = ? AND block = ?", (maps[block], *key))
                 else:
@@ -143,16 +205,19 @@ class StripeIndex(SqliteCache):
     def touch(self, scope: Scope) -> None:
         """Count the stripes that have one of these blocks as changed."""
         for shard, blocks in scope.items():
-            with self._lock:
-                for _, id in self._in_shard("SELECT block, stripe FROM blocks", shard, blocks):
-                    self._note_change(id, False)
+            if ids := self._column("stripe", shard if blocks is None else blocks):
+                with self._opened() as db, transaction(db):
+                    for id in ids:
+                        self._note_change(db, id, False)
 
-    def _note_change(self, id: bytes, is_new: bool) -> None:
-        changed = self._changed.setdefault(_shard_in(id), {})
+    def _note_change(self, db: sqlite3.Connection, id: bytes, is_new: bool) -> None:
+        changed = self._changed.setdefault(shard := _shard_in(id), {})
+        self.baseline.open(db, [(shard, id if is_new else id + _TOUCHED)])
         if id in changed or len(changed) < MAX_CHANGED_PER_SHARD:
             changed[id] = changed.get(id, False) or is_new
         else:
-            self._changed_shards.add(_shard_in(id))
+            self._changed_shards.add(shard)
+            self.baseline.void(db, [shard] * (not is_new))
 
     def take_changed_shards(self) -> set[int]:
         """Return the shards that have changed as a whole since the last call."""
@@ -160,11 +225,34 @@ class StripeIndex(SqliteCache):
             shards, self._changed_shards = self._changed_shards, set()
         return shards
 
-    def take_shard(self, shard: int) -> list[IndexedStripe]:
-        """Like `stripes`. They no longer count as changed, so that a new one is not counted twice."""
+    def take_shard(self, shard: int, skips_covered: bool) -> tuple[list[IndexedStripe] | None, list[IndexedStripe]]:
+        """Return the stripes of a shard that are not open, or None if they are skipped, and the open ones.
+
+        These no longer count as changed, so that a new one is not counted twice.
+        """
         with self._lock:
-            self._changed.pop(shard, None)
-            return self.stripes(shard)
+            changed, open = self._changed.pop(shard, {}), self.open_ids(shard)
+            opened = [it for id in sorted(open) for it in self._with_id(id)]
+            if not skips_covered or shard not in self.baseline.results:
+                return list(itertools.filterfalse(set(opened).__contains__, self.stripes(shard))), opened
+            if touched := changed.keys() - open:
+                self._changed[shard] = dict.fromkeys(touched, False)
+            return None, opened
+
+    def open_ids(self, shard: int) -> set[bytes]:
+        """Return the ids of the stripes that the baseline of a shard has not counted."""
+        return {it for it in self.baseline.open_keys(shard) if len(it) == _ID_BYTES}
+
+    def save_baseline(self, layout: str, checked: Mapping[int, baseline.Checked]) -> None:
+        """Save the results of those shards that have not changed since they were checked."""
+        with self._lock:
+            unchanged = checked.keys() - self._changed.keys() - self._changed_shards
+            self.baseline.save(layout, {shard: checked[shard] for shard in unchanged}, {})
+
+    @property
+    def changed_count(self) -> int:
+        """How many single stripes have changed. This does not block."""
+        return sum(map(len, list(self._changed.values())))
 
     def take_changed(self, limit: int) -> dict[IndexedStripe, bool]:
         """Return about `limit` of the single stripes that have changed, and whether each has become live."""
@@ -183,19 +271,24 @@ class StripeIndex(SqliteCache):
 
     def stripes(self, shard: int) -> list[IndexedStripe]:
         """Return the stripes of a shard."""
-        return _decoded(self._query(f"{_STRIPES} WHERE id > ? AND id < ?", shard.to_bytes(2), (shard + 1).to_bytes(2)))
+        return self._select("id > ? AND id < ?", shard.to_bytes(2), (shard + 1).to_bytes(2))
 
     def containing(self, block: Multihash) -> list[IndexedStripe]:
         """Return the stripes that contain a block, the live ones first."""
-        where = "WHERE id IN (SELECT stripe FROM blocks WHERE shard = ? AND block = ?) ORDER BY 2 DESC, id"
-        return _decoded(self._query(f"{_STRIPES} {where}", shard_of(block), block))
-
-    def find(self, stripes: Iterable[Stripe]) -> list[IndexedStripe]:
-        """Return those of the stripes that are still in the index."""
-        return [it for stripe in stripes for it in self._with_id(_encode(stripe)[0])]
+        where = "id IN (SELECT stripe FROM blocks WHERE shard = ? AND block = ?) ORDER BY 3 DESC, id"
+        return self._select(where, shard_of(block), block)
 
     def _with_id(self, id: bytes) -> list[IndexedStripe]:
-        return _decoded(self._query(f"{_STRIPES} WHERE id = ?", id))
+        return self._select("id = ?", id)
+
+    def _select(self, where: str, *args: object) -> list[IndexedStripe]:
+        rows = self._query(f"{_STRIPES} WHERE {where}", *args)
+        with self._guarded():
+            return [IndexedStripe(_decode(id, record), bool(is_live)) for id, record, is_live in rows]
+
+    def map_shards(self) -> set[int]:
+        """Return the shards that have map blocks."""
+        return {shard for (shard,) in self._query("SELECT DISTINCT shard FROM maps")}
 
     def occupied_shards(self) -> set[int]:
         """Return the shards that have stripes."""
@@ -205,24 +298,27 @@ class StripeIndex(SqliteCache):
             first = shard + 1
         return shards
 
-    def striped_blocks(self, shard: int, among: Collection[Multihash] | None = None) -> set[Multihash]:
+    def striped_blocks(self, among: int | Collection[Multihash]) -> set[Multihash]:
         """Return the blocks of a shard, or those of some, that are in a stripe."""
-        return {block for (block,) in self._in_shard("SELECT block FROM blocks", shard, among)}
+        return set(self._column("block", among))
 
-    def _in_shard(self, select: str, shard: int, among: Collection[Multihash] | None) -> list[Any]:
-        if among is None:
-            return self._query(f"{select} WHERE shard = ?", shard)
-        rows, blocks = [], iter(among)
-        while batch := list(itertools.islice(blocks, _BLOCKS_PER_QUERY)):
-            rows += self._query(f"{select} WHERE shard = ? AND block IN ({','.join('?' * len(batch))})", shard, *batch)
-        return rows
+    def _column(self, name: str, among: int | Collection[Multihash]) -> list[bytes]:
+        """Return one column of the rows of `blocks`."""
+        source = "({}) CROSS JOIN blocks ON shard = column1"
+        with self._guarded():
+            if self._db is None:
+                return []
+            if isinstance(among, int):
+                return select_keys(self._db, source, [(among,)], name)
+            return select_keys(self._db, f"{source} AND block = column2", ((shard_of(it), it) for it in among), name)
 
 
 def _sharing_shards(db: sqlite3.Connection, id: bytes) -> set[int]:
     """Return the shards of the stripes that have a block of this one."""
     (record,) = db.execute("SELECT record FROM stripes WHERE id = ?", (id,)).fetchone()
     query = "SELECT stripe FROM blocks WHERE shard = ? AND block = ?"
-    return {_shard_in(other) for it in _decode(record).blocks for (other,) in db.execute(query, (shard_of(it), it))}
+    blocks = _decode(id, record).blocks
+    return {_shard_in(other) for it in blocks for (other,) in db.execute(query, (shard_of(it), it))}
 
 
 def _remove_map(db: sqlite3.Connection, key: tuple[int, Multihash], ids: list[bytes]) -> set[int]:
@@ -232,7 +328,7 @@ def _remove_map(db: sqlite3.Connection, key: tuple[int, Multihash], ids: list[by
     for id in ids:
         if not db.execute("SELECT 1 FROM listed WHERE stripe = ?", (id,)).fetchone():
             (record,) = db.execute("SELECT record FROM stripes WHERE id = ?", (id,)).fetchone()
-            rows = _block_rows(_decode(record), id)
+            rows = _block_rows(_decode(id, record), id)
             db.executemany("DELETE FROM blocks WHERE shard = ? AND block = ? AND stripe = ?", rows)
             db.execute("DELETE FROM stripes WHERE id = ?", (id,))
             released.update(shard for shard, _, _ in rows)
@@ -249,13 +345,38 @@ def _encode(stripe: Stripe) -> tuple[bytes, bytes]:
     return stripe.shard.to_bytes(2) + hashlib.sha256(record).digest()[:14], record
 
 
-def _decode(record: bytes) -> Stripe:
-    data, parity, blocks, sizes = marshal.loads(record)  # noqa: S302  this process wrote it
+def stripe_id(stripe: Stripe) -> bytes:
+    """Return the key of a stripe in the baseline."""
+    return _encode(stripe)[0]
+
+
+def _decode(id: bytes, record: bytes) -> Stripe:
+    if hashlib.sha256(record).digest()[:14] != id[2:]:
+        raise ValueError("a stripe does not match its id")
+    data, parity, blocks, sizes = marshal.loads(record)  # noqa: S302  this node wrote it
     return Stripe(Redundancy(data, parity), blocks, sizes)
 
 
-def _decoded(rows: list[Any]) -> list[IndexedStripe]:
-    return [IndexedStripe(_decode(record), bool(is_live)) for record, is_live in rows]
+def _triggers() -> str:
+    """Return the SQL that keeps the checksums equal to the sums of the rows' digests."""
+    def count(table: str, row: str) -> str:
+        values, sign = [f"{row}.{it}" for it in _CHECKED[table]], "-" * (row == "old")
+        return (
+            f"INSERT INTO checksums VALUES (part_of({values[0]}), {sign}digest({', '.join(values)}))"  # noqa: S608
+            " ON CONFLICT (part) DO UPDATE SET value = value + excluded.value;"
+        )
+
+    return "".join(
+        f"CREATE TRIGGER {table}_{event} AFTER {event} ON {table} BEGIN {''.join(count(table, it) for it in rows)} END;"
+        for table in _CHECKED for event, rows in (("INSERT", ["new"]), ("DELETE", ["old"]), ("UPDATE", ["old", "new"]))
+    )
+
+
+def _checksum(db: sqlite3.Connection, table: str, part: int) -> int:
+    first, columns = _CHECKED[table][0], ", ".join(_CHECKED[table])
+    bounds = [it if first == "shard" else it.to_bytes(2) for it in (part << 4, part + 1 << 4)]
+    query = f"SELECT sum(digest({columns})) FROM {table} WHERE {first} >= ? AND {first} < ?"  # noqa: S608
+    return db.execute(query, bounds).fetchone()[0] or 0
 
 
 def _shard_in(id: bytes) -> int:

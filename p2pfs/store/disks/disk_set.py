@@ -229,6 +229,15 @@ class DiskSet:
         """
         return self._placement, self.contents(), self.active_count()
 
+    def layout(self) -> str:
+        """Return a text that changes with `topology` and `pressures`, but not when the same disks are opened again."""
+        if not self.is_used:
+            return ""
+        devices = [it.zone for it in self._placement.candidates]  # their numbers may differ after a reboot
+        ranks = [(it.id, it.weight, devices.index(it.zone)) for it in self._placement.candidates]
+        states = [(it.id, it.is_writable) for it in self.readable()]
+        return repr((ranks, states, self.active_count(), self.pressures()))
+
     def pressures(self) -> object:
         """Return a value that changes when blocks may have to make room on a disk, or may return to it."""
         return [disk.fill.pressure() // 2 for disk in self.disks if disk.is_writable]  # moves lower it by more

@@ -241,13 +241,13 @@ class Disk:
     def start_recount(self) -> Job[None]:
         """Count the disk's blocks in the background, unless that is under way. This rebuilds an incomplete index."""
         def recount(store: DiskStore) -> None:
-            is_first, before = not self._recount_at, store.index.totals()
+            is_first, before = not self._recount_at and store.is_small, store.index.totals()
             try:
                 store.recount()
                 self._probed = Fill(store.usage().bytes, store.free_bytes())
             finally:
                 self._recount_at = time.monotonic() + RECOUNT_RETRY_S
-            # An index that was opened as complete may still have been outdated.
+            # An index that was opened as complete may still have been outdated. A large one names the shards.
             self.rebuilds += before is None or (is_first and before != store.index.totals())
 
         if self._recount is None or self._recount.is_done:

@@ -252,7 +252,7 @@ class MultiDiskStore:
     def held_by(self, disk: Disk, blocks: Collection[Multihash]) -> set[Multihash]:
         """Like `indexed_on`, for some blocks."""
         if (store := disk.store) is not None:
-            indexed = {it for it in blocks if it in store.index}
+            indexed = store.index.among(blocks)
             if store.index.is_complete:
                 return indexed
         return self._on_each([disk], lambda it: set(filter(it.has, blocks))).get(disk, set())
@@ -435,7 +435,10 @@ class MultiDiskStore:
 
     def take_changed_shards(self, only_losses: bool = False) -> set[int]:
         """See `BlockStore.take_changed_shards`."""
-        return set().union(*(store.take_changed_shards(only_losses) for store in self._stores()))
+        shards = set[int]().union(*(store.take_changed_shards(only_losses) for store in self._stores()))
+        if only_losses:  # the audit does not miss a block of which another disk has a copy
+            self.misplaced.shards |= shards
+        return shards
 
     def check_index(self) -> bool:
         """See `BlockStore.check_index`. Each disk checks and rebuilds its own."""

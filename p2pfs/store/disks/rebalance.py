@@ -5,11 +5,12 @@ from __future__ import annotations
 import collections
 import contextlib
 import logging
-from collections.abc import Collection, Container, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterator, Mapping
 from typing import NamedTuple, Protocol
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.repair.removal import Proposal
+from p2pfs.store.dirty_blocks import Scope
 from p2pfs.store.disks.disk_copies import copy_block, surplus_of
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import DiskSet
@@ -22,14 +23,15 @@ log = logging.getLogger(__name__)
 MAX_OPEN_BLOCKS = 32
 """The most blocks of a shard that are planned again one by one."""
 
-Among = Collection[Multihash] | None
-"""Some blocks of a shard, or None for all."""
+Among = int | Collection[Multihash]
+"""A shard, or some blocks of any shards."""
+Held = Callable[[Disk], set[Multihash]]
 
 
 class Needs(Protocol):
-    """What the pins ask of the blocks of a shard. Any thread may call these."""
+    """What the pins ask of the blocks. Any thread may call these."""
 
-    def exceptions(self, shard: int, among: Among) -> Mapping[Multihash, int]:
+    def exceptions(self, among: Among) -> Mapping[Multihash, int]:
         """Return the blocks that need other numbers than `DiskSet.copies`; 0 for those that `stripe_disks.py` moves."""
 
     def replicated(self, blocks: Collection[Multihash], exceptions: Container[Multihash]) -> Collection[Multihash]:
@@ -87,13 +89,27 @@ class Rebalancer:
         """Return the shards that may have blocks."""
         return set().union(*map(self._store.occupied_on, self._disks.disks))
 
-    def plan(self, shard: int, among: Among = None) -> ShardPlan:
-        """Compare blocks of a shard with where they belong. Only those that a pin needs get more copies."""
-        ranked, exceptions = self._disks.ranked(shard), self._needs.exceptions(shard, among)
+    def plan(self, shard: int) -> ShardPlan:
+        """Compare the blocks of a shard with where they belong. Only those that a pin needs get more copies."""
+        return self._plan(shard, lambda disk: self._store.indexed_on(disk, shard), self._needs.exceptions(shard))
+
+    def plans(self, scope: Scope) -> dict[int, ShardPlan]:
+        """Like `plan`, for several shards or parts of them."""
+        def plan_some(shard: int, blocks: set[Multihash]) -> ShardPlan:
+            own = {it: exceptions[it] for it in blocks if it in exceptions}
+            return self._plan(shard, lambda disk: blocks & held.get(disk, set()), own)
+
+        single = set[Multihash]().union(*filter(None, scope.values()))
+        exceptions = self._needs.exceptions(single)
+        held = {disk: self._store.held_by(disk, single) for disk in self._disks.disks if single}
+        return {shard: self.plan(shard) if it is None else plan_some(shard, it) for shard, it in scope.items()}
+
+    def _plan(self, shard: int, held_by: Held, exceptions: Mapping[Multihash, int]) -> ShardPlan:
+        ranked = self._disks.ranked(shard)
         readable = set(self._disks.readable())
         moves: list[Move] = []
         short, single, unsettled, has_unpinned = 0, 0, set[Multihash](), False
-        for disks, wanted, blocks in self._groups(shard, among, ranked, exceptions):
+        for disks, wanted, blocks in self._groups(shard, held_by, ranked, exceptions):
             available = readable.intersection(disks)
             removable = {it for it in available if not it.fault}
             if not wanted:
@@ -128,12 +144,12 @@ class Rebalancer:
         return bool(len(targets) == move.copies and removable - targets) or not targets.issubset(move.holders)
 
     def _groups(
-        self, shard: int, among: Among, ranked: list[Disk], exceptions: Mapping[Multihash, int]
+        self, shard: int, held_by: Held, ranked: list[Disk], exceptions: Mapping[Multihash, int]
     ) -> Iterator[tuple[tuple[Disk, ...], int, list[Multihash]]]:
         """Group a shard's blocks by the disks that have them and the copies they need, which are 0 in a stripe."""
         wanted = self._capped(self._disks.copies(shard).target)
         is_simple = ranked and not ranked[0].fill.pressure() and max(wanted, *exceptions.values(), 1) == 1
-        for disks, blocks in self._by_holders(shard, among, ranked[0] if is_simple else None).items():
+        for disks, blocks in self._by_holders(held_by, ranked[0] if is_simple else None).items():
             if not exceptions:
                 yield disks, wanted, list(blocks)
                 continue
@@ -142,13 +158,8 @@ class Rebalancer:
                 by_copies[exceptions.get(block, wanted)].append(block)
             yield from ((disks, count and self._capped(count), it) for count, it in by_copies.items())
 
-    def _by_holders(
-        self, shard: int, among: Among, only_target: Disk | None
-    ) -> dict[tuple[Disk, ...], Collection[Multihash]]:
+    def _by_holders(self, held_by: Held, only_target: Disk | None) -> dict[tuple[Disk, ...], Collection[Multihash]]:
         """Group a shard's blocks by the disks that have them. The result is empty if only `only_target` has any."""
-        def held_by(disk: Disk) -> set[Multihash]:
-            return self._store.indexed_on(disk, shard) if among is None else self._store.held_by(disk, among)
-
         held = {disk: blocks for disk in self._disks.disks if disk is not only_target and (blocks := held_by(disk))}
         if held and only_target is not None:
             held[only_target] = held_by(only_target)

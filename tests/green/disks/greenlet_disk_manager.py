@@ -37,7 +37,8 @@ def site(tmp_path):
             audit, SimpleNamespace(loader=SimpleNamespace(changed_replicas=DirtyBlocks(), has_seen_parity=False)),
         )
         site.manager._needs = SimpleNamespace(
-            members=1, copies=machine.disks.copies, exceptions=machine.exceptions, replicated=machine.replicated
+            members=1, copies=machine.disks.copies, exceptions=machine.exceptions, replicated=machine.replicated,
+            refresh=bool,
         )
         yield site
 
@@ -62,12 +63,12 @@ def test_a_drain_ends_although_it_was_cancelled_between_two_checks(site):
     machine, manager, path = site.machine, site.manager, str(site.machine.paths[0])
     blocks = machine.put(16)
     machine.disks.drain(path)
-    manager._notice_changes()
+    manager.notice_changes()
     machine.disks.drain(path, cancel=True)
     while manager.pending_shards:  # this pass finds nothing to move
         manager._rebalance_some()
     machine.disks.drain(path)
-    manager._notice_changes()
+    manager.notice_changes()
     while not manager._rebalance_some():
         pass
     assert machine.states() == ["drained", "ok"]

@@ -47,9 +47,13 @@ class Site:
     def _new_audit(self) -> Audit:
         catalog = SimpleNamespace(
             counts=lambda: SimpleNamespace(live=1), lacks_records=lambda: False, pins=self._page, quarantined=None,
-            removed_since=self._removed, is_damaged=False, digests=lambda: SimpleNamespace(buckets=self.pins),
+            removed_since=self._removed, is_damaged=False, bucket=lambda _: self.pins,
         )
-        replicated: Any = SimpleNamespace(
+
+        class Replicated(SimpleNamespace):
+            announced_digests = property(lambda _: [hash(repr(self.pins))])
+
+        replicated: Any = Replicated(
             catalog=catalog, run=lambda job, *args: job(*args), check=lambda: self.calls.update(["checks"]),
             clock=fake_clock(lambda: age_clock.now_ns() // 1_000_000),
         )

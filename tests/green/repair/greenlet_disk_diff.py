@@ -20,6 +20,7 @@ from p2pfs.node.repair.garbage_collection import GcResult
 from p2pfs.node.repair.remover import Remover
 from p2pfs.node.repair.resync_queue import Amount, ResyncQueue
 from p2pfs.store.blocks.compare_shard import Comparison
+from p2pfs.store.blocks.live_index import LiveIndex
 from p2pfs.store.blocks.live_table import LiveTable
 from tests.green.world import ScriptedCluster
 
@@ -37,7 +38,8 @@ class DrainHarness:
         live_set = SimpleNamespace(look_up=lambda blocks: {it: self.table.shard(shard_of(it))[it] for it in blocks})
         live_set.verify, live_set.version = bool, 0
         remover = Remover(stripes, live_set, SimpleNamespace(covers_placement=True, covers_walk=False), lambda: 2)
-        self.diff = DiskDiff(self.world.local, self.world.cluster, ResyncQueue(), stripes.loader, remover)
+        baseline = LiveIndex(folder / "live").baseline
+        self.diff = DiskDiff(self.world.local, self.world.cluster, ResyncQueue(), stripes.loader, remover, baseline)
 
     def add_live_block(self, is_branch: bool) -> Multihash:
         """Store a random block locally and add it to the live set."""
@@ -136,9 +138,9 @@ def test_batch_holds_only_blocks_to_query(
         site.world.local.put(multihash(SHA2_256, data), memoryview(data))
     gathered: list[Comparison] = []
 
-    def spy(self: DiskDiff, comparison: dict[int, Comparison], *rest: object) -> None:
-        gathered.extend(comparison.values())
-        query_members(self, comparison, *rest)
+    def spy(self, parts, *rest):
+        gathered.extend(it.comparison for it in parts.values())
+        return query_members(self, parts, *rest)
 
     query_members = DiskDiff._query_members
     monkeypatch.setattr(DiskDiff, "_query_members", spy)

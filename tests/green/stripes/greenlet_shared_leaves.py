@@ -17,7 +17,6 @@ from p2pfs.core.repair.audit_schedule import AuditWork
 from p2pfs.core.repair.block_decisions import CodedBlocks
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.node.stripes.audit_results import Result
 from p2pfs.store import age_clock
 from tests.green.repair.audit_site import Site
 
@@ -70,7 +69,7 @@ def test_no_replica_is_dropped_while_its_stripe_leaves_the_index(
     audit, loader = site.audit.stripes, site.audit.stripes._stripes.loader
     audit._step()
     topology, shards, sync = audit._exchange.topology(), audit._here.index.occupied_shards(), loader.sync
-    _, views = audit._shard_views(topology, list(shards), audit._here.index.stripes)
+    views = [audit._tidy.view(topology, it) for shard in shards for it in audit._here.index.stripes(shard)]
     assert len(views) == 20 and all(it.is_live for it in views)
 
     def sync_and_check(coded: dict[int, CodedBlocks]) -> None:
@@ -84,7 +83,7 @@ def test_no_replica_is_dropped_while_its_stripe_leaves_the_index(
     site.audit.passes.run(AuditWork.WALK, is_dry=True)
     assert not audit._here.index.occupied_shards()
     if is_assessed_before:
-        audit._check_batch(topology, views, {it.stripe: Result(it.stripe.shard) for it in views})
+        audit._check_batch(topology, views)
     assert all(map(site.world.local.store.has, leaves))
 
 

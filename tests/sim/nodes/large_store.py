@@ -8,9 +8,10 @@ from devtools.sim.cluster import until
 from p2pfs.gateway.s3.handlers import multipart
 from p2pfs.node.repair import audit, live_set
 from p2pfs.node.scrub.scrub import Scrub
-from p2pfs.store.blocks import live_index
+from p2pfs.store.blocks import disk_store, live_index
 from p2pfs.store.blocks.block_index import BlockIndex
 from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.store.blocks.listing import Listing
 from p2pfs.store.blocks.stripe_index import StripeIndex
 from tests.sim.nodes.buckets import with_bucket
 
@@ -27,11 +28,17 @@ def large_store(folder, disks, **options):
         setattr(target, method, counted)
 
     live_set.MIN_INDEXED_BLOCKS, audit.MAX_LISTED_AT_START, multipart.MIN_PART_BYTES = 1, 0, 1
+    disk_store.MAX_LISTED_BLOCKS, Listing.modified_shards = 0, lambda *_: ()  # directories have the real time
     Scrub.start = lambda _: None
     work = collections.Counter()
     count(live_set.LiveSet, "walk", "walks")
+    count(live_index.LiveIndex, "shard", "whole shards", lambda it: len(it) > 20)
+    count(StripeIndex, "stripes", "whole shards", lambda it: len(it) > 20)
     count(DiskStore, "_probe", "file lookups")
-    for target, method in ((BlockIndex, "_query"), (StripeIndex, "_query"), (live_index, "_between")):
+    for target, method in (
+        (BlockIndex, "_query"), (BlockIndex, "_select_keys"), (StripeIndex, "_query"), (StripeIndex, "_column"),
+        (live_index, "_between"),
+    ):
         count(target, method, "index rows", len)
     cluster = with_bucket(folder, disks, objects=1, **options)
     until(lambda: all(it.services.audit.live_set.is_indexed for it in cluster), "the live sets are indexed")

@@ -74,6 +74,7 @@ def health(services: Services, session: Session, line: Line) -> None:
     lacks_records = services.replicated_catalog.run(services.replicated_catalog.catalog.lacks_records)
     extra = {
         "lacks_records": lacks_records, "missing_shards": services.audit.missing_shards,
+        "lost_shards": services.audit.lost_shards,
         "oldest_store_s": services.replicator.oldest_store_s(), "relied_s": services.replicator.relied_s(),
         "places_caller": session.peer.id in services.cluster.order(0), "is_stuck": services.audit.trouble.is_stuck,
     }

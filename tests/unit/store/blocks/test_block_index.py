@@ -44,12 +44,42 @@ def file_of(folder, block):
 
 def test_large_store_is_counted_after_a_crash_without_a_listing(store, open_store, monkeypatch):
     monkeypatch.setattr(disk_store, "MAX_LISTED_BLOCKS", 10)
+    monkeypatch.setattr(disk_store, "INDEX_LAG_NS", 0)
     store.check_index()
     store.abandon()
     monkeypatch.setattr(listing.Listing, "blocks", lambda *_: pytest.fail("the disk was listed"))
     reopened = open_store()
     assert reopened.usage() == reopened.recount() == (*TOTALS, True)
     assert indexed(reopened) == BLOCKS.keys()
+
+
+def test_large_store_lists_the_directories_that_changed_behind_its_index(store, open_store, tmp_path, monkeypatch):
+    monkeypatch.setattr(disk_store, "MAX_LISTED_BLOCKS", 10)
+    store.check_index()
+    store.put(late := multihash(SHA2_256, b"late"), memoryview(b"late"))
+    store.index._pending.clear()
+    store.abandon()
+    shutil.rmtree(file_of(tmp_path, FIRST).parent)
+    reopened = open_store()
+    reopened.recount()
+    assert reopened.index.among([FIRST, late]) == {late}
+    assert reopened.take_changed_shards(only_losses=True) == {shard_of(FIRST)}
+
+
+def test_a_stamp_names_later_removals_and_earlier_losses_and_is_unknown_to_an_older_index(store, open_store, tmp_path):
+    lost, early, late = list(BLOCKS)[:3]
+    store.index.stamp()
+    store.abandon()
+    shutil.copy(tmp_path / "index", tmp_path / "old")
+    store = open_store()
+    file_of(tmp_path, lost).unlink()
+    assert not store.has(lost) and store.delete(early)
+    stamp = store.index.stamp()
+    store.delete(late)
+    assert store.index.removed_since(stamp) == {shard_of(lost), shard_of(late)}
+    store.abandon()
+    shutil.copy(tmp_path / "old", tmp_path / "index")
+    assert open_store().index.removed_since(stamp) is None
 
 
 def test_listing_and_lookups_correct_the_index(store, tmp_path):

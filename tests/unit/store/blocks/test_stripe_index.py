@@ -55,7 +55,7 @@ def test_a_stripe_is_new_exactly_once(tmp_path):
     assert not index.has_changes
     index.add_map(OLD_MAP, [SHARED, ONLY_OLD], is_live=True)
     index.touch({shard_of(A): None})
-    assert index.take_shard(ONLY_OLD.shard) == [(ONLY_OLD, True)]
+    assert index.take_shard(ONLY_OLD.shard, skips_covered=False) == ([(ONLY_OLD, True)], [])
     assert index.take_changed(9) == {(SHARED, True): True}
     index.add_map(NEW_MAP, [SHARED], is_live=True)
     index.touch({shard_of(D): {D}})

@@ -46,7 +46,7 @@ class Machine:
         self.is_pinned = True
         self.reload()
 
-    def exceptions(self, shard, among):
+    def exceptions(self, among):
         return {}
 
     def replicated(self, blocks, exceptions):

@@ -1,0 +1,108 @@
+"""What an audit has found in order, kept in the index that it audits (docs/internals/COPIES.md#the-baseline).
+
+A shard's saved result covers all of its entries but the *open* ones. The index opens an entry in the transaction that
+adds it, so that after any crash the audit has to check only those. A baseline never authorizes a removal.
+"""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import AbstractContextManager
+from typing import Any, NamedTuple
+
+from p2pfs.store.json_checksum import add_checksum, has_valid_checksum
+from p2pfs.store.sqlite_batch import execute_rows
+from p2pfs.store.sqlite_transaction import transaction
+
+SCHEMA = """
+CREATE TABLE baseline (value);
+CREATE TABLE open (shard, key, PRIMARY KEY (shard, key)) WITHOUT ROWID;
+"""
+_ALL = b""
+"""The key that voids the result of a shard."""
+
+
+class Checked(NamedTuple):
+    """A shard that is in order, apart from some entries."""
+
+    result: list[Any]
+    """JSON-compatible."""
+    open: Collection[bytes] = ()
+
+
+class Baseline:
+    """Part of an index, with its lock and its errors. Methods that take `db` join the caller's transaction."""
+
+    def __init__(self, opened: Callable[[], AbstractContextManager[sqlite3.Connection]]) -> None:
+        self._opened = opened
+        self.clear()
+
+    def clear(self) -> None:
+        """Forget everything, because the index is gone."""
+        self.layout = ""
+        """Identifies the members and disks for which the results hold."""
+        self.results: dict[int, list[Any]] = {}
+        self.interim: dict[int, tuple[str, Any]] = {}
+        """Results for the same entries under another layout, as while a member is away. They are not saved."""
+        self.open_shards: set[int] = set()
+
+    def load(self, db: sqlite3.Connection) -> dict[str, Any]:
+        """Read the results, and return the `context` that was saved with them."""
+        for (line,) in db.execute("SELECT CAST(value AS BLOB) FROM baseline").fetchall():
+            if not line or not has_valid_checksum(line):
+                raise ValueError("its baseline does not match its checksum")
+            saved, firsts = json.loads(line), dict(db.execute("SELECT shard, min(key) FROM open GROUP BY shard"))
+            self.layout, self.open_shards = saved["layout"], set(firsts)
+            self.results = {shard: result for shard, result in saved["results"] if firsts.get(shard) != _ALL}
+            return dict(saved["context"])
+        return {}
+
+    def save(self, layout: str, checked: Mapping[int, Checked], context: dict[str, Any]) -> None:
+        """Replace the results of some shards. The others keep theirs if the layout is the same."""
+        with self._opened() as db, transaction(db):
+            kept = {shard: it for shard, it in self.results.items() if layout == self.layout and shard not in checked}
+            execute_rows(db, "DELETE FROM open WHERE shard IN ({})", zip(self.open_shards - kept.keys()))
+            self.layout, self.interim, self.open_shards = layout, {}, self.open_shards & kept.keys()
+            self.results = kept | {shard: it.result for shard, it in checked.items()}
+            self.open(db, ((shard, key) for shard, it in checked.items() for key in it.open))
+            saved = {"layout": layout, "results": list(self.results.items()), "context": context}
+            db.execute("DELETE FROM baseline")
+            db.execute("INSERT INTO baseline VALUES (?)", (add_checksum(json.dumps(saved).encode()),))
+
+    def open(self, db: sqlite3.Connection, entries: Iterable[tuple[int, bytes]]) -> None:
+        """Record new entries, as shard and key."""
+        rows = [row for row in entries if row[0] in self.results]
+        self.open_shards.update(shard for shard, _ in rows)
+        execute_rows(db, "INSERT OR IGNORE INTO open {}", rows)
+
+    def void(self, db: sqlite3.Connection, shards: Iterable[int]) -> None:
+        """Drop the results of these shards."""
+        known = [it for it in set(shards) if it in self.results]
+        self.open(db, ((it, _ALL) for it in known))
+        for shard in known:
+            del self.results[shard]
+            self.interim.pop(shard, None)
+
+    def doubt(self, shards: Collection[int]) -> None:
+        """Like `void`, in a transaction of its own."""
+        if any(it in self.results for it in shards):
+            with self._opened() as db, transaction(db):
+                self.void(db, shards)
+
+    def open_keys(self, shard: int) -> list[bytes]:
+        """Return the entries that a shard's result does not cover. There are none if it has no result."""
+        if shard not in self.results or shard not in self.open_shards:
+            return []
+        with self._opened() as db:
+            return [key for (key,) in db.execute("SELECT key FROM open WHERE shard = ? AND key > ?", (shard, _ALL))]
+
+    def result(self, shard: int, layout: str, decode: Callable[[list[Any]], Any]) -> Any:
+        """Return the saved or interim result that holds under this layout, or None. This does not block."""
+        if (saved := self.results.get(shard)) is None:
+            return None
+        if layout == self.layout:
+            return decode(saved)
+        found_under, result = self.interim.get(shard, ("", None))
+        return result if found_under == layout else None

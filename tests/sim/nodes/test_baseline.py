@@ -1,0 +1,165 @@
+"""A start, and the return of a member, cost what has changed. What was wrong before is still found afterwards."""
+
+import contextlib
+import itertools
+import sqlite3
+
+import gevent
+import pytest
+
+from devtools.harness.dense import SHARD, dense_leaf
+from devtools.sim.cluster import HOUR_S, pass_time, until
+from devtools.sim.gate import Gate
+from p2pfs.core.repair.audit_schedule import BASELINE_S
+from p2pfs.node.disks.disk_manager import DiskManager
+from p2pfs.node.repair.resync import Resync
+from p2pfs.node.repair.stripe_repair import StripeRepair
+from tests.sim.nodes.blocks import delete
+from tests.sim.nodes.buckets import put
+from tests.sim.nodes.clusters import LEAF_BYTES, await_healthy, block_of, kill, leaves, stop, store
+from tests.sim.nodes.large_store import large_store
+
+pytestmark = pytest.mark.trouble
+LAYOUTS = pytest.mark.parametrize(("disks", "code"), [([4], "3+1"), ([0, 0, 0], "2+1")])
+KEYS = itertools.count()
+
+
+def fill(machine, code, count):
+    """Put this many small objects and stripes into one shard, and return the last of each."""
+    for _ in range(count):
+        put(machine, next(KEYS), small := dense_leaf(999))
+        put(machine, next(KEYS), (leaf := dense_leaf(LEAF_BYTES)) + leaves(int(code[0]) - 1))
+    return block_of(small), block_of(leaf)
+
+
+def await_baseline(cluster):
+    await_healthy(*cluster)
+    pass_time(600)  # for surplus copies
+    gevent.sleep(BASELINE_S + 10)
+
+
+def counts(cluster):
+    until(lambda: all(it.services.audit.is_current for it in cluster), "the counts are current")
+    return [(it.services.audit.diff.counts, it.services.audit.stripes.counts) for it in cluster]
+
+
+def assert_counts_are_true(cluster):
+    before = counts(cluster)
+    for machine in cluster:
+        machine.ask("audit", wait=True)
+    assert counts(cluster) == before
+
+
+def copies(cluster, block):
+    return sum(block in it.blocks for it in cluster.drives)
+
+
+@LAYOUTS
+def test_a_start_costs_the_same_with_50_times_the_objects(folder, disks, code):
+    def cost_after(more):
+        fill(a, code, more)
+        await_baseline(cluster)
+        fill(a, code, 2)
+        gevent.sleep(6)
+        store(a, dense_leaf(999), f"pin{more}")
+        work.clear()
+        a.crash()
+        a.start()
+        await_healthy(*cluster)
+        gevent.sleep(10)
+        return work.copy()
+
+    cluster, work = large_store(folder, disks, cluster__parity=code)
+    a = cluster[0]
+    sparse, dense = cost_after(1), cost_after(50)
+    assert not dense["walks"] and all(dense[name] <= 1.2 * sparse[name] for name in dense), (sparse, dense)
+    assert_counts_are_true(cluster)
+
+
+@pytest.mark.parametrize(("nodes", "options"), [
+    (3, {"cluster__replicas": "3"}), (4, {"cluster__parity": "2+1", "repair__out_after": "2h"}),
+])
+def test_the_return_of_a_member_costs_the_same_with_50_times_the_objects(folder, nodes, options):
+    def cost_after(more):
+        fill(a, "2+1", more)
+        await_baseline(cluster)
+        kill(cluster, away)
+        gevent.sleep(10)
+        pass_time(HOUR_S / 4)
+        gevent.sleep(10)
+        work.clear()  # the others have counted what is at risk
+        gevent.sleep(40)
+        assert not work["whole shards"]
+        fill(a, "2+1", 2)
+        gevent.sleep(3)
+        work.clear()
+        away.start()
+        await_baseline(cluster)
+        return work.copy()
+
+    cluster, work = large_store(folder, [0] * nodes, repair__audit_interval="1d", **options)
+    first = cluster[0].services.cluster.order(SHARD)[0]
+    a, *_, away = sorted(cluster, key=lambda it: it.services.cluster.id == first)
+    sparse, dense = cost_after(1), cost_after(50)
+    assert not dense["walks"] and not dense["whole shards"], (sparse, dense)
+    assert_counts_are_true(cluster)
+
+
+@LAYOUTS
+@pytest.mark.parametrize("wait_s", [3, 2 * BASELINE_S])
+def test_a_loss_is_repaired_although_all_crash_after_it_was_noticed(folder, disks, code, wait_s):
+    cluster, _ = large_store(folder, disks, cluster__parity=code)
+    before = {it: copies(cluster, it) for it in fill(cluster[0], code, 2)}
+    await_baseline(cluster)
+    with Gate(Resync, "_fetch"), Gate(StripeRepair, "repair"), Gate(DiskManager, "_balance"):
+        for lost in before:
+            delete([it for it in cluster.drives if lost in it.blocks][:1], lambda block, _, lost=lost: block == lost)
+        for machine in cluster:
+            machine.call(lambda it=machine: it.services.local.have(list(before)))
+        gevent.sleep(wait_s)
+        for machine in cluster:
+            machine.crash()
+    for machine in cluster:
+        machine.start()
+    until(lambda: all(copies(cluster, it) >= least for it, least in zip(before, (2, 1), strict=True)), "all is back")
+    await_healthy(*cluster)
+    assert_counts_are_true(cluster)
+
+
+def test_a_member_that_returns_from_a_backup_gets_what_the_others_have_long_counted(folder):
+    cluster, _ = large_store(folder, [0, 0, 0], cluster__parity="2+1")
+    coordinator = cluster[0].services.cluster.order(SHARD)[0]
+    b, _, a = sorted(cluster, key=lambda it: it.services.cluster.id == coordinator)
+    fill(a, "2+1", 1)
+    await_baseline(cluster)
+    stop(b)
+    (drive,) = (it for it in cluster.drives if it.machine == b.name)
+    put_back = drive.back_up()
+    b.start()
+    await_healthy(*cluster)
+    fill(a, "2+1", 2)
+    await_baseline(cluster)
+    stop(b)
+    blocks = set(drive.blocks)
+    put_back()
+    b.start()
+    until(lambda: drive.blocks.keys() >= blocks, "it has its blocks again", 25)
+
+
+@pytest.mark.parametrize("damage", [
+    None, "UPDATE stamp SET serial = 0", "DELETE FROM blocks", "UPDATE maps SET is_live = 0", "DELETE FROM stripes",
+    "UPDATE stripes SET record = x'00'", "UPDATE baseline SET value = replace(value, '2', '3')",
+])
+def test_a_damaged_index_of_stripes_does_not_keep_a_disk_from_being_repaired(folder, damage):
+    cluster, _ = large_store(folder, [5], cluster__parity="3+1")
+    _, leaf = fill(a := cluster[0], "3+1", 2)
+    await_baseline(cluster)
+    stop(a)
+    path = a.control.parent / "index" / "stripes.sqlite"
+    with contextlib.closing(sqlite3.connect(path)) as db, db:
+        db.create_function("digest", -1, lambda *_: 0)
+        db.create_function("part_of", 1, lambda _: 0)
+        db.execute(damage) if damage else path.unlink()
+    next(it for it in cluster.drives if leaf in it.blocks).wipe()
+    a.start()
+    until(lambda: copies(cluster, leaf), "the leaf is rebuilt")
