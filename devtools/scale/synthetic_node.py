@@ -47,6 +47,7 @@ def main() -> int:
         (live_index.LiveIndex, "shard", counted("shards", live_index.LiveIndex.shard)),
         (live_set.LiveSet, "walk", counted("walks", live_set.LiveSet.walk)),
         (listing.Listing, "has_lost_many", lambda _: False),
+        (listing.Listing, "modified_shards", lambda *_: ()),
         (scrub.Scrub, "start", lambda _: None),
         (disk_store, "MAX_LISTED_BLOCKS", 0),
         (audit, "MAX_LISTED_AT_START", 0),

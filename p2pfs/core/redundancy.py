@@ -83,6 +83,8 @@ class Coding(NamedTuple):
     @classmethod
     def parse(cls, text: object) -> Coding:
         """Parse `K+M[,MAP][,pending]`. Raises ProtocolError."""
+        if isinstance(text, str) and text in _PLAIN_CODINGS:
+            return _PLAIN_CODINGS[text]
         policy, *rest = text.split(",", 3) if isinstance(text, str) else [""]
         is_pending = rest[-1:] == [_PENDING]
         try:
@@ -98,6 +100,13 @@ class Coding(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.policy}{f',{self.map}' if self.map else ''}{f',{_PENDING}' * self.is_pending}"
+
+
+_PLAIN_CODINGS = {
+    f"{data}+{parity}": Coding(Redundancy(data, parity))
+    for data in range(2, MAX_DATA + 1) for parity in range(1, MAX_PARITY + 1)
+}
+"""Those of small objects, of which a walk parses millions."""
 
 
 def is_map_cid(cid: CID) -> bool:

@@ -184,6 +184,10 @@ class EmptyLedger:
 
     on_change: Callable[[WriteResult], None]
     generation = complete_up_to = 0
+    applied = SimpleNamespace(seq=0)
+
+    def digest_at(self, seq: int) -> None:
+        return None
 
     def read_any(self, query: Callable[[Any], T]) -> T:
         return query(self)

@@ -338,6 +338,8 @@ class AntiEntropy(Worker):
             return 0
         purged = self.replicated_catalog.run(self._catalog.purge, until_ms)
         log.info("purged %d old tombstones", purged)
+        while self.replicated_catalog.run(self._catalog.shrink):
+            pass
         return purged
 
 

@@ -112,9 +112,8 @@ class GcRoots:
         yield from self.pinned(limit)
         yield from (page.pins for page in self.ledger_pages(0, MAX_SEQ, limit))
 
-    def pinned(self, limit: int) -> Iterator[list[Pin]]:
+    def pinned(self, limit: int, after: Pin | None = None) -> Iterator[list[Pin]]:
         """Yield the catalog's live pins, in pages."""
-        after = None
         while page := self.replicated_catalog.run(self.replicated_catalog.catalog.pins, after, limit):
             yield page
             after = page[-1]
@@ -152,9 +151,21 @@ class GcRoots:
     def between(self, earlier: Position, later: Position, limit: int) -> Iterator[list[Pin]]:
         """Yield pages with all records that `later` adds, and some older pins."""
         yield from (page.pins for page in self.ledger_pages(earlier.seq, later.seq, limit))
-        for number, (before, after) in enumerate(zip(earlier.partitions, later.partitions, strict=True)):
-            if before != after:
-                yield self.replicated_catalog.run(self.replicated_catalog.catalog.bucket, number)
+        yield from self.pins_since(earlier)
+
+    def pins_since(self, earlier: Position) -> Iterator[list[Pin]]:
+        """Yield the records of each partition of the catalog that has changed."""
+        catalog = self.replicated_catalog.catalog
+        for number, (before, now) in enumerate(zip(earlier.partitions, catalog.digests().buckets, strict=True)):
+            if before != now:
+                yield self.replicated_catalog.run(catalog.bucket, number)
+
+    def files(self) -> str:
+        """Identify the files of the catalog and the ledger, or return an empty string. Rebuilding one changes that."""
+        try:
+            return f"{self.replicated_catalog.catalog.path.stat().st_ino} {self._raft_node.ledger.fingerprint()}"
+        except (OSError, errors.P2pfsError):
+            return ""
 
     def removed(self, since_ms: int, limit: int) -> Iterator[list[Pin]]:
         """Yield the roots that were removed since `since_ms`, as tombstones."""

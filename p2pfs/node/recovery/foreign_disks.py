@@ -14,9 +14,9 @@ from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.protocol import wire
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.net.server import Session
+from p2pfs.node.mark.mark import PAGE, Marker
 from p2pfs.node.members.peer_client import HAVE_BATCH
 from p2pfs.node.repair.live_set import BATCH_BLOCKS, MAX_MEMORY_BYTES
-from p2pfs.node.repair.mark import PAGE, Marker
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.progress import Work, report_progress
 from p2pfs.store import layout

@@ -126,6 +126,8 @@ class Audit(Worker):
             self._set_period()
             self._schedule.resume(time.monotonic(), history, time.time() - time.monotonic())
             self.passes.unsearched = set(self.live_set.baseline.results)
+        if self.live_set.walks.interrupted:
+            self.backlog.add(AuditWork.WALK)
         self.checkpoint.restore(saved["checkpoint"] if saved else {})
         if self._cluster.size > 1 or self._config().cluster.seeds:
             self._members_deadline = time.monotonic() + MEMBERS_TIMEOUT_S
@@ -349,8 +351,7 @@ class Audit(Worker):
             elif self.has_compared and now >= check_at:
                 self._check()
             elif (work := self._schedule.next(now)) is not None:
-                is_first = not self.has_compared and not self.live_set.is_indexed
-                self.passes.run(work, is_listing=is_first and self._local.usage().blocks <= MAX_LISTED_AT_START)
+                self._run_pass(work)
             else:
                 wait_s = min(self._schedule.wait_s(now), check_at - now if self.has_compared else math.inf)
                 wait_s = min(wait_s, self.checkpoint.due_at - now, math.inf if self._save(now) else SAVE_S)
@@ -360,6 +361,14 @@ class Audit(Worker):
             self.backlog.wake.wait(wait_s)
             self.backlog.wake.clear()
         return 0.0
+
+    def _run_pass(self, work: AuditWork) -> None:
+        if self.has_compared:
+            self.passes.run(work)
+        elif self.live_set.is_indexed and not self.live_set.is_outdated:  # repair does not wait for a walk that is due
+            self.passes.run(AuditWork.COMPARE)
+        else:
+            self.passes.run(work, is_listing=self._local.usage().blocks <= MAX_LISTED_AT_START)
 
     def _resume(self) -> float:
         if any(it.is_starting for it in self._disks.disks):

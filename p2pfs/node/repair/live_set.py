@@ -19,11 +19,11 @@ from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import CodedBlocks, LiveBlock
+from p2pfs.node.mark.mark import PAGE, Marker
+from p2pfs.node.mark.walk import Walks
 from p2pfs.node.meta.gc_roots import Basis, GcRoots, Position
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.low_replica_pins import LowReplicaPins
-from p2pfs.node.repair.mark import PAGE, Marker
-from p2pfs.node.repair.mark_cache import MarkCache
 from p2pfs.node.repair.pin_queue import PinQueue
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
@@ -77,7 +77,7 @@ class LiveSet:
         self._replicated_catalog = gc_roots.replicated_catalog
         self._buffers = buffers
         self._folder = folder
-        self._walks = 0
+        self._completed = 0
         self._revision = 0
         """Counts the walks that may have lost a record. While the index is in use, it counts its own changes."""
         self._has_skipped_pins = False
@@ -86,10 +86,9 @@ class LiveSet:
         """For each check of the metadata, the last walk after which it has passed."""
         self._verify_s = 0.0
         self._verifying = green.Semaphore()
-        self._walk_basis = gc_roots.basis
-        """The basis at the start of the latest walk."""
+        self.walks = Walks(local, gc_roots, folder)
         self._basis: Basis | None = None
-        """The basis of `blocks`, which follows once that walk's result has replaced all of them."""
+        """The basis of `blocks`, which follows once the last walk's result has replaced all of them."""
         self._since_ms = 0
         """Content removed before this time is no longer retained."""
         self._group = green.Group("live-set")
@@ -108,7 +107,6 @@ class LiveSet:
         self.oldest_removal_ms = math.inf
         """When the first of the removed pins whose blocks are retained was removed."""
         self._has_uncounted_pins = False
-        self._mark_cache: MarkCache | None = None
         self._replicas = replicas
         self.low_replica_pins = self._next_low_replica_pins = LowReplicaPins(1)  # empty until the first walk
         self._saved: object = None
@@ -182,6 +180,7 @@ class LiveSet:
 
         This does not yield, so that no pin arrives between the check and the first call of `queue_pins`.
         """
+        self.walks.restore()
         saved, position = self._index.load(), self._gc_roots.position
         if saved is None or position is None or not (earlier := Position(*saved["position"])).leads_to(position):
             self._index.remove()  # another history may reach its position later
@@ -200,7 +199,7 @@ class LiveSet:
         return dict(saved["audit"], checkpoint=checkpoint)
 
     def count_low_replica_pins(self) -> None:
-        """After `restore`, read the catalog's pins if some have too few replicas."""
+        """After `restore` or a resumed walk, read the catalog's pins if some have too few replicas."""
         if self._has_uncounted_pins:
             for page in self._gc_roots.pinned(PAGE):
                 self.low_replica_pins.update(page)
@@ -256,28 +255,28 @@ class LiveSet:
     def _note_removals(self, pins: list[Pin]) -> None:
         self.oldest_removal_ms = min([self.oldest_removal_ms, *(pin.removed_ms for pin in pins if pin.removed)])
 
-    def walk(self, since_ms: int, report: AuditReport, progress: Callable[[int], None]) -> None:
+    def walk(
+        self, since_ms: int, report: AuditReport, progress: Callable[[int], None], is_awaited: bool = False
+    ) -> None:
         """Build a new live set from all pins, including those removed at or after `since_ms`.
 
-        `progress` is called with the number of pins walked. Call `update_index` next.
+        `progress` is called with the number of pins walked. A walk that `is_awaited` by a user neither rests nor
+        resumes another. Call `update_index` next.
         """
         def count(pins: int) -> None:
-            report.pins += pins
-            self._marked_pins = report.pins
-            progress(report.pins)
+            report.pins = self._marked_pins = pins
+            progress(pins)
 
         self._saved = self._candidate = None
         self._since_ms, obsolete = since_ms, self._take_new_pins()
-        self._walk_basis = self._gc_roots.basis
         self._next_low_replica_pins, self.oldest_removal_ms = LowReplicaPins(self._replicas()), math.inf
         self._has_skipped_pins |= obsolete.count > 0 or obsolete.has_lost_pins or self.has_missed_rows
         obsolete.close()
-        generation = (self._walks + 1) % 2  # the current live set stays in use until the new one is complete
-        table = self._local.run(LiveTable, self._folder / f"inventory-{generation}", MAX_MEMORY_BYTES)
-        mark_cache = MarkCache(self._local, self._gc_roots, table)
+        table = self.walks.begin(since_ms, MAX_MEMORY_BYTES, may_resume=not is_awaited)
+        self._since_ms = since_ms = self.walks.progress.since_ms
         with self._buffers.buffer() as view:
-            marker = Marker(self._local, self._fetcher, view, table.add)
-            self._mark_live(marker, mark_cache, count)
+            marker = Marker(self._local, self._fetcher, view, table.add, is_paced=not is_awaited)
+            self.walks.mark_live(table, marker, self._next_low_replica_pins.update, count)
             has_gaps = bool(marker.unreadable)
             for page in self._gc_roots.removed(since_ms, PAGE):
                 self._note_removals(page)
@@ -291,9 +290,11 @@ class LiveSet:
         stays_indexed = self.is_indexed and table.size >= MIN_INDEXED_BLOCKS
         self._revision += self._has_skipped_pins or not (stays_indexed or self._changed == set())
         self._has_skipped_pins = False
-        replaced, self._has_uncounted_pins = self.table, False
-        self.table, self._mark_cache, self.low_replica_pins = table, mark_cache, self._next_low_replica_pins
-        self._walks, self.has_gaps, self._walked_blocks, self._missed = self._walks + 1, has_gaps, table.size, None
+        replaced, self._has_uncounted_pins = self.table, self.walks.is_resumed
+        self.table, self.low_replica_pins = table, self._next_low_replica_pins
+        self.walks.complete()
+        self._completed += 1
+        self.has_gaps, self._walked_blocks, self._missed = has_gaps, table.size, None
         if replaced is not None:
             self._local.run(replaced.close)
 
@@ -307,15 +308,17 @@ class LiveSet:
                     self._is_indexed = False
                     on_changed(range(SHARDS))
                     self._local.run(self._index.create)
+                if self.has_gaps or self.is_outdated or not self.walks.is_steady:  # it may lack what a start expects
+                    self._local.run(self._index.save, None)
                 step = max(1, SHARDS * JOB_BLOCKS // max(1, table.size))
                 for first in range(0, SHARDS, step):
                     on_changed(self._local.run(_copy, table, self._index, range(SHARDS)[first : first + step]))
                     between_jobs()
-                self._is_indexed, self._basis = True, self._walk_basis
+                self._is_indexed, self._basis = True, self.walks.basis
                 return
         except LiveIndexLost:
             pass  # it is logged, and the table serves instead
-        self._is_indexed, self._basis = False, self._walk_basis
+        self._is_indexed, self._basis = False, self.walks.basis
         on_changed(range(SHARDS) if self._changed is None else self._changed)
         self._changed = set()
         self._local.run(self._index.remove)
@@ -323,7 +326,7 @@ class LiveSet:
     def walked_all_pins(self) -> bool:
         """Return whether the walk visited every pin. A damaged catalog hides some, and is rebuilt by this check."""
         self._once_per_walk(self._replicated_catalog.check)
-        return self._walk_basis.catalog == self._gc_roots.basis.catalog
+        return self.walks.basis.catalog == self._gc_roots.basis.catalog
 
     def walked_all_rows(self) -> bool:
         """Return whether the walk visited every ledger row. A damaged or replaced ledger hides some."""
@@ -331,7 +334,7 @@ class LiveSet:
             self._once_per_walk(self._gc_roots.check_complete)
         except errors.Unready:
             return False
-        return self._walk_basis == self._gc_roots.basis
+        return self.walks.basis == self._gc_roots.basis
 
     def verify(self) -> None:
         """Look for damage that may have hidden a record from the last walk. Raises P2pfsError.
@@ -364,16 +367,9 @@ class LiveSet:
 
     def _once_per_walk(self, check: Callable[[], None]) -> None:
         with self._verifying:
-            if self._verified.get(check) != (walks := self._walks):
+            if self._verified.get(check) != (walks := self._completed):
                 check()
                 self._verified[check] = walks
-
-    def _mark_live(self, marker: Marker, mark_cache: MarkCache, count: Callable[[int], None]) -> None:
-        for page in self._gc_roots.pinned(PAGE):
-            self._next_low_replica_pins.update(page)
-            marker.mark(page)
-            count(len(page))
-        mark_cache.walk(self._mark_cache, marker, count)
 
     def add_new_pins(self, on_update: Callable[[LiveSetUpdate], None]) -> bool:
         """Add the queued pins, and pass their new blocks to `on_update` in batches, since one pin may have millions.
@@ -420,8 +416,8 @@ class LiveSet:
         """Release the live set's memory and temporary files."""
         self._group.close()
         self._new_pins.close()
-        table, self.table, self._mark_cache = self.table, None, None
-        if table is not None:
+        table, self.table = self.table, None
+        if table is not None and not self.walks.is_saved:
             self._local.run(table.close)
         self._local.run(self._index.close)
 

@@ -15,8 +15,8 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.repair.audit_schedule import PAUSE_FACTOR
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.repair.rate_limit import pause_after
+from p2pfs.node.mark.mark import Marker
 from p2pfs.node.meta.gc_roots import GcRoots
-from p2pfs.node.repair.mark import Marker
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore

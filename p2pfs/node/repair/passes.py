@@ -119,11 +119,10 @@ class Passes:
     def _run_full(self, is_walk: bool, is_dry: bool, is_listing: bool, report: AuditReport) -> None:
         if is_walk:
             self.report = report
-            self._walk(report)
+            self._walk(report, is_listing)
             self._backlog.stale |= self._diff.with_waiting()  # the report is to cover all garbage, whatever its age
             self.suspect_written_shards()
-        else:
-            self._live_set.count_low_replica_pins()
+        self._live_set.count_low_replica_pins()
         if is_listing:
             self._backlog.stale.update(range(SHARDS))
         gc_result = self._new_gc_result()
@@ -131,6 +130,7 @@ class Passes:
         report.blocks, report.bytes = self._diff.live
         if is_walk:
             self._collect(gc_result, report, is_dry)
+            self._live_set.walks.end()
             self.walked_at = time.monotonic()
         elif self.last_end is None:  # the saved live set replaced the first walk
             self.report.waiting = self._diff.waiting
@@ -145,10 +145,12 @@ class Passes:
 
     # --- the live set --------------------------------------------------------------------------------
 
-    def _walk(self, report: AuditReport) -> None:
+    def _walk(self, report: AuditReport, is_awaited: bool) -> None:
         self.begin_phase("walk", self._gc_roots.count)
         since_ms = self.gc.begin_walk(self._config().storage.gc_grace)
-        self._live_set.walk(since_ms, report, self._progress_or_repair)
+        self._live_set.walk(since_ms, report, self._progress_or_repair, is_awaited)
+        if (walks := self._live_set.walks).is_resumed:
+            self._schedule.pins_removed(time.monotonic() - max(0.0, time.time() - walks.progress.began_at))
         self._live_set.verify_indexes()
         changed: set[int] = set()
         try:

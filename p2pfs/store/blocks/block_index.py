@@ -240,9 +240,11 @@ class BlockIndex(SqliteCache):
         with self._guarded():
             if self._db is not None:
                 source = "({}) CROSS JOIN blocks ON key >= column1 AND key < column2"
-                blocks = set(map(_block, self._select_keys(source, [(_start(shard), _start(shard + 1))])))
-                if any(shard_of(block) != shard for block in blocks):
+                keys = self._select_keys(source, [(_start(shard), _start(shard + 1))])
+                kinds = {(it[-2:], len(it)): it for it in keys}.values()  # checking each key would be slow
+                if keys and any(shard_of(_block(it)) != shard for it in (min(keys), max(keys), *kinds)):
                     raise ValueError("a key is out of order")
+                blocks = {it[-2:] + it[:-2] for it in keys}
                 for block, entry in self._pending.items():
                     if shard_of(block) == shard:
                         (blocks.add if entry else blocks.discard)(block)

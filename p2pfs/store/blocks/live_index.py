@@ -67,7 +67,7 @@ class LiveIndex(SqliteCache):
                     if checksum != str(xxh3_64_intdigest(text)):
                         raise ValueError("its state does not match its checksum")
                     version, *_, state = json.loads(text)
-                    if version == VERSION:
+                    if version == VERSION and state is not None:
                         self._load_checksums()
                         self._unverified = self.shards()
                         return dict(state)
@@ -111,8 +111,8 @@ class LiveIndex(SqliteCache):
             db.execute("CREATE TABLE state (value, checksum)")
             db.executescript(baseline.SCHEMA)
 
-    def save(self, state: dict[str, Any]) -> None:
-        """Save a JSON-compatible state. It outlasts `add`, but not a `replace` that changes something."""
+    def save(self, state: dict[str, Any] | None) -> None:
+        """Save a JSON-compatible state, or with None keep the next start from using the index."""
         with self._opened() as db, transaction(db):
             text = json.dumps([VERSION, state]).encode()
             db.execute("DELETE FROM state")
@@ -156,7 +156,6 @@ class LiveIndex(SqliteCache):
                 execute_rows(db, "DELETE FROM live WHERE key IN ({})", zip(sorted(before - keys)))
                 execute_rows(db, "INSERT INTO live {}", zip(sorted(keys - before)))
                 self.baseline.void(db, [shard])
-                db.execute("DELETE FROM state")
                 self._set_checksums(db, {shard: checksum})
             return True
 

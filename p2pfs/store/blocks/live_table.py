@@ -5,7 +5,7 @@ Records of 46 bytes are buffered in memory up to a limit, and then all are appen
 `bucket-3f`. On a full disk they stay in memory beyond the limit, because the audit may be about to free space. Blocks
 with a 64-byte digest have longer records and 256 buffers and files of their own, such as `bucket-13f`.
 
-A table is valid only while the process runs: nothing is synced, and the files of an earlier one are removed.
+Nothing is synced. The files of an earlier table are removed, unless the caller has their lengths and checksums.
 """
 
 from __future__ import annotations
@@ -14,8 +14,10 @@ import contextlib
 import itertools
 import math
 import os
+import re
 import struct
 import threading
+import zlib
 from array import array
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
@@ -32,13 +34,18 @@ SHARDS_PER_PARTITION = SHARDS // PARTITIONS
 _RECORDS = {34: struct.Struct(">34sHI?HB??"), 66: struct.Struct(">66sHI?HB??")}
 """The packed form of a `LiveBlock`, by the length of its multihash."""
 _FORMATS = tuple(_RECORDS.values())
+_SPLIT = {fmt: re.compile(b"(?s).{%d}" % fmt.size).findall for fmt in _FORMATS}
 _BUFFERS = PARTITIONS * len(_FORMATS)
 """The number of record buffers and files: one per bucket for the first record format, then for the second."""
 _MAX_SIZE = 2**32 - 1
 _MAX_REPLICAS = 2**16 - 1
 _READ_RECORDS = 16384
+_READ_BYTES = 1024 * 1024
 _MAX_SEARCHED = 32
 """For up to this many blocks, searching a bucket's bytes is faster than unpacking all its records."""
+
+Flushed = list[tuple[int, int]]
+"""The length and the CRC-32 of each file."""
 
 
 class Excerpt(NamedTuple):
@@ -53,17 +60,40 @@ class Excerpt(NamedTuple):
 class LiveTable:
     """The live blocks of one catalog walk. Calls block. One thread uses it, but any may call `shard` and `find`."""
 
-    def __init__(self, folder: str | os.PathLike[str], memory_bytes: int = 32 * 1024 * 1024) -> None:
-        """`folder` is used exclusively and created on demand. Old bucket files in it are deleted. Raises OSError."""
+    def __init__(
+        self, folder: str | os.PathLike[str], memory_bytes: int = 32 * 1024 * 1024, flushed: Flushed | None = None
+    ) -> None:
+        """`folder` is used exclusively and created on demand. Raises OSError if it lacks what was `flushed`."""
         self._folder = os.fspath(folder)
         self._lock = threading.Lock()
         self._limit_bytes: float = memory_bytes
         self._buffers = [bytearray() for _ in range(_BUFFERS)]
         self._buffered_bytes = 0
         self._written = [0] * _BUFFERS
+        self._crcs = [0] * _BUFFERS
         self._split: tuple[object, list[list[bytearray]]] = (None, [])
         """The bucket that `records` read last: its number and length, and its records by format and shard."""
-        self._remove_files()
+        if flushed is None:
+            self._remove_files()
+        for index, (length, crc) in enumerate(flushed or ()):
+            if length:
+                self._adopt(index, length, crc)
+
+    def _adopt(self, index: int, length: int, crc: int) -> None:
+        self._written[index] = length
+        for start in range(0, length, _READ_BYTES):
+            data = self._read(index, start, min(start + _READ_BYTES, length))
+            self._crcs[index] = zlib.crc32(data, self._crcs[index])
+        if self._crcs[index] != crc:
+            raise OSError(f"{self._path(index)} does not match its checksum")
+        os.truncate(self._path(index), length)
+
+    def flush(self) -> Flushed | None:
+        """Write all records to the files, for a later table to go on from. Returns None if the disk refuses."""
+        with self._lock:
+            if self._limit_bytes < math.inf:
+                self._spill()
+            return None if self._buffered_bytes else list(zip(self._written, self._crcs, strict=True))
 
     @property
     def size(self) -> int:
@@ -152,6 +182,7 @@ class LiveTable:
             os.close(fd)
         # Update the length last, so that a partial write is never read and its records stay in memory.
         self._written[index] += len(buffered)
+        self._crcs[index] = zlib.crc32(buffered, self._crcs[index])
         self._buffered_bytes -= len(buffered)
         self._buffers[index] = bytearray()
 
@@ -192,10 +223,9 @@ class LiveTable:
             for live in set(self.demands(number)) ^ set(other.demands(number))
         }
 
-    def records(self, shard: int) -> Iterator[bytes]:
-        """Yield the packed records of a shard, which may repeat. Raises OSError."""
-        for fmt, records in self._packed_shard(shard):
-            yield from (bytes(records[start : start + fmt.size]) for start in range(0, len(records), fmt.size))
+    def records(self, shard: int) -> list[bytes]:
+        """Return the packed records of a shard, which may repeat. Raises OSError."""
+        return [it for fmt, records in self._packed_shard(shard) for it in _SPLIT[fmt](records)]
 
     def _packed_shard(self, shard: int) -> list[tuple[struct.Struct, bytearray]]:
         with self._lock:
@@ -209,9 +239,9 @@ class LiveTable:
             split = [[bytearray() for _ in range(SHARDS_PER_PARTITION)] for _ in _FORMATS]
             self._split = (None, [])
             for fmt, records in self._packed(number):
-                shards, size = split[_FORMATS.index(fmt)], fmt.size
-                for start in range(0, len(records), size):
-                    shards[records[start + 3] >> 4] += records[start : start + size]
+                shards = split[_FORMATS.index(fmt)]
+                for record in _SPLIT[fmt](records):
+                    shards[record[3] >> 4] += record
             self._split = (version, split)
         return [(fmt, shards[offset]) for fmt, shards in zip(_FORMATS, self._split[1], strict=True) if shards[offset]]
 

@@ -12,12 +12,14 @@ import itertools
 import marshal
 import os
 import sqlite3
-from collections.abc import Collection, Iterable, Iterator, Mapping
+import struct
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.placement import SHARDS
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.store import baseline, index_stamps
@@ -46,6 +48,7 @@ _CHECKED = {
 """The columns that the checksums cover. The first decides in which of `_PARTS` a row is. An id covers its record."""
 _PARTS = 256
 _ID_BYTES = 16
+_SHARD = struct.Struct(">H")
 _TOUCHED = b"?"
 """Follows the id of an open stripe that the baseline has counted, but that has to be looked at again."""
 _STRIPES = """
@@ -288,13 +291,19 @@ class StripeIndex(SqliteCache):
 
     def map_shards(self) -> set[int]:
         """Return the shards that have map blocks."""
-        return {shard for (shard,) in self._query("SELECT DISTINCT shard FROM maps")}
+        return self._shards("SELECT shard FROM maps WHERE shard >= ? ORDER BY shard LIMIT 1", int, int)
 
     def occupied_shards(self) -> set[int]:
         """Return the shards that have stripes."""
+        return self._shards("SELECT id FROM stripes WHERE id > ? ORDER BY id LIMIT 1", _SHARD.pack, _shard_in)
+
+    def _shards(self, next_row: str, encode: Callable[[int], object], decode: Callable[[Any], int]) -> set[int]:
         shards, first = set(), 0
-        while rows := self._query("SELECT id FROM stripes WHERE id > ? ORDER BY id LIMIT 1", first.to_bytes(2)):
-            shards.add(shard := _shard_in(rows[0][0]))
+        while rows := self._query(next_row, encode(first)):
+            with self._guarded():
+                if not first <= (shard := decode(rows[0][0])) < SHARDS:
+                    raise ValueError("a key is out of order")
+            shards.add(shard)
             first = shard + 1
         return shards
 

@@ -42,6 +42,8 @@ BEFORE_LOSS = "catalog-before-loss.jsonl"
 """The last complete catalog, which is kept for as long as the node's own may lack pins."""
 CHUNK_BYTES = 1024 * 1024
 TAIL_BYTES = 4096
+LARGE_BYTES = 32 * 1024 * 1024
+"""A start reads only the end of a larger copy of the ledger, which names its last change. It is rewritten daily."""
 MAX_MANIFEST_BYTES = 64 * 1024
 _STORED_NAME = re.compile(r"[a-z.-]+\.[0-9]+")
 
@@ -176,7 +178,10 @@ class MetadataCopy:
         make_folder(self._folder)
         self.exists = True
         previous = self.manifest.files if self.manifest else {}
-        usable = {name: entry for name, entry in previous.items() if self._is_intact(entry, verify)}
+        usable = {
+            name: entry for name, entry in previous.items()
+            if self._is_intact(entry, verify and not self._is_trusted(name, entry))
+        }
         try:
             files, sources = self._copy_files(usable, sequence)
             is_listed = self.manifest is not None and read_manifests(self._disk).get(self._newest) == self.manifest
@@ -196,6 +201,9 @@ class MetadataCopy:
 
     def _path(self, name: str) -> str:
         return os.path.join(self._folder, name)
+
+    def _is_trusted(self, name: str, entry: Entry) -> bool:
+        return not self._sources and name == LEDGER and entry.size > LARGE_BYTES
 
     def _is_intact(self, entry: Entry, verify: bool) -> bool:
         try:
@@ -234,6 +242,7 @@ class MetadataCopy:
             may_continue = source.size >= old.size if is_journal else source.size == old.size
             # The end of a journal is enough to tell whether its inode was reused by a rewrite.
             is_same_journal = is_journal and known is not None and known.inode == source.inode
+            is_same_journal |= self._is_trusted(name, old)
             if may_continue and self._is_prefix(old, file, is_journal, old.size - TAIL_BYTES if is_same_journal else 0):
                 return old if source.size == old.size else self._append(old, file, source.size)
         return self._append(Entry(f"{name}.{sequence}", 0, 0, is_complete), file, source.size)

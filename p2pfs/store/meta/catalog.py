@@ -25,6 +25,7 @@ from p2pfs.core.meta.pins import PARTITIONS, Pin, is_purgeable, partition_of, re
 from p2pfs.store.datadir import disk_errors
 from p2pfs.store.meta.catalog_dump import CatalogJournal, current_state, read_snapshot
 from p2pfs.store.meta.catalog_reader import COLUMNS, salvage
+from p2pfs.store.meta.catalog_reserve import release_unused
 from p2pfs.store.meta.catalog_schema import mark_loaded, open_database, quarantine
 from p2pfs.store.meta.pin_search import PinSearch
 
@@ -320,6 +321,11 @@ class Catalog(PinSearch):
         if purged and self._journal is not None:
             self._journal.invalidate()
         return purged
+
+    def shrink(self) -> bool:
+        """Give some unused pages back to the file system. Returns whether to call this again."""
+        with self._errors():
+            return release_unused(self._db, self.path)
 
     def digests(self) -> Digests:
         """Return the digests for anti-entropy, from memory."""

@@ -11,6 +11,8 @@ import os
 import sqlite3
 from pathlib import Path
 
+from p2pfs.store.sqlite_shrink import shrink
+
 RESERVE_PAGES = 128
 """The number of free pages to keep in the database, and of WAL pages to fill before the WAL is reused."""
 RESERVE_BYTES = 2 * 1024 * 1024
@@ -30,6 +32,16 @@ def reserve_space(db: sqlite3.Connection, path: Path) -> None:
         if _has_space(db, path) or _preallocate(db, _affordable_pages(db, path)):
             with contextlib.suppress(OSError), reserve.open("wb") as file:
                 os.posix_fallocate(file.fileno(), 0, RESERVE_BYTES)
+
+
+def release_unused(db: sqlite3.Connection, path: Path) -> bool:
+    """Take a step of `shrink` that keeps the reserve."""
+    with contextlib.suppress(OSError):
+        disk = os.statvfs(path.parent)
+        if shrink(db, disk.f_bavail * disk.f_frsize, 4 * RESERVE_PAGES):
+            reserve_space(db, path)
+            return True
+    return False
 
 
 def reserve_of(path: Path) -> Path:

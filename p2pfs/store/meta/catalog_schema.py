@@ -86,7 +86,9 @@ def open_database(path: Path) -> tuple[sqlite3.Connection, bool]:
     try:
         db.execute("PRAGMA locking_mode = EXCLUSIVE")
         is_new = _is_empty(db)
-        if not is_new:
+        if is_new:
+            db.execute("PRAGMA auto_vacuum = INCREMENTAL")
+        else:
             _check_identity(db, path)
         db.execute("PRAGMA journal_mode = WAL")
         db.execute("PRAGMA synchronous = FULL")

@@ -71,7 +71,9 @@ _TRANSIENT = {
 
 def checksum(*fields: object) -> int:
     """Return the checksum of a record of any table. A log entry's body is included by its hash."""
-    return ledger_dump.checksum(*(xxhash.xxh3_64_intdigest(it) if type(it) is bytes else it for it in fields))
+    if bytes in map(type, fields):
+        fields = tuple(xxhash.xxh3_64_intdigest(it) if type(it) is bytes else it for it in fields)
+    return ledger_dump.checksum(*fields)
 
 
 def with_checksum(*fields: object) -> tuple[object, ...]:

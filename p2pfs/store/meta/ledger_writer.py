@@ -30,14 +30,11 @@ from p2pfs.store.meta.ledger_reader import PURGED_KEY, STATEMENT_ROWS, DroppedCo
 from p2pfs.store.meta.ledger_reserve import WAL_BYTES
 from p2pfs.store.meta.ledger_schema import KEY_COLUMNS, with_checksum
 from p2pfs.store.meta.promoted_buckets import PromotedBuckets
+from p2pfs.store.sqlite_shrink import shrink
 from p2pfs.store.sqlite_transaction import transaction
 
 PURGE_ROWS = 5000
 SPARE_PAGES = 256
-SHRINK_PAGES = 1000
-"""The most pages that one call of `shrink` frees. Writes wait meanwhile."""
-MAX_REWRITTEN_BYTES = 64 * 1024**2
-"""A file from before 0.9 shrinks only by a rewrite, which takes this much memory, and about a second."""
 CLEARED_KEY = "cleared"
 """A `meta` key that gets a new value whenever all rows are replaced."""
 DAY_MARKS_KEY = "marks"
@@ -228,23 +225,7 @@ class Ledger(LedgerReader):
     def shrink(self, free_bytes: int) -> None:
         """Give some unused pages back to the file system, which has `free_bytes`. Call this regularly."""
         with self._errors():
-            pages, unused, page_bytes, is_incremental = (
-                self._db.execute(f"PRAGMA {it}").fetchone()[0]
-                for it in ("page_count", "freelist_count", "page_size", "auto_vacuum")
-            )
-            used_bytes = (pages - unused) * page_bytes
-            if unused <= max(SPARE_PAGES, pages // 10) or free_bytes < 8 * SHRINK_PAGES * page_bytes:
-                return
-            _, logged, copied = self._db.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
-            if copied < logged:  # a reader holds a snapshot, so the moved pages would pile up in the WAL
-                return
-            if is_incremental:
-                self._db.executescript(f"PRAGMA incremental_vacuum({min(SHRINK_PAGES, unused - SPARE_PAGES)})")
-            elif 2 * unused > pages and used_bytes <= min(MAX_REWRITTEN_BYTES, free_bytes // 4):
-                self._db.executescript("PRAGMA temp_store = MEMORY; PRAGMA auto_vacuum = INCREMENTAL; VACUUM")
-            else:
-                return
-            self._db.execute("PRAGMA wal_checkpoint(PASSIVE)")
+            shrink(self._db, free_bytes, SPARE_PAGES)
 
 
 class _Content(NamedTuple):
@@ -254,8 +235,13 @@ class _Content(NamedTuple):
     replicas: int
 
 
+_NO_CONTENT = _Content("", 0, None, 0)
+
+
 def _content(value: str | None) -> _Content:
-    fields = {} if value is None else json.loads(value)
+    if value is None:
+        return _NO_CONTENT
+    fields = json.loads(value)
     cid, size, replicas = fields.get("cid", ""), fields.get("size", 0), fields.get("replicas", 0)
     return _Content(
         cid if isinstance(cid, str) else "", size if type(size) is int else 0, _coding(fields),

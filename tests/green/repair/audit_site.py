@@ -48,6 +48,7 @@ class Site:
         catalog = SimpleNamespace(
             counts=lambda: SimpleNamespace(live=1), lacks_records=lambda: False, pins=self._page, quarantined=None,
             removed_since=self._removed, is_damaged=False, bucket=lambda _: self.pins,
+            digests=lambda: SimpleNamespace(buckets=replicated.announced_digests),
         )
 
         class Replicated(SimpleNamespace):

@@ -15,10 +15,11 @@ from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.repair.block_decisions import LiveBlock
-from p2pfs.node.repair import live_set, mark, pin_queue
+from p2pfs.node.mark import mark
+from p2pfs.node.mark.mark import Marker
+from p2pfs.node.repair import live_set, pin_queue
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.live_set import LiveSet, LiveSetUpdate
-from p2pfs.node.repair.mark import Marker
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.store.blocks.live_table import LiveTable
 from tests.green.repair.empty_roots import EmptyStore, FakeCatalog

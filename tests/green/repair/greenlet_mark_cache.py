@@ -15,18 +15,20 @@ from p2pfs.core.ipld.cid import CID, DAG_JSON, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.protocol import wire
+from p2pfs.node.mark import mark, mark_cache
 from p2pfs.node.meta.gc_roots import GcRoots
-from p2pfs.node.repair import live_set, mark, mark_cache
+from p2pfs.node.repair import live_set
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.live_set import LiveSet
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.store.meta.ledger_writer import Ledger
 from tests.green.repair.empty_roots import EmptyStore, FakeCatalog
+from tests.green.world import EmptyLedger
 
 NEVER_MS = 2**62
 
 
-class LedgerHarness(EmptyStore):
+class LedgerHarness(EmptyStore, EmptyLedger):
     """A real ledger, with a model of the blocks that its objects reference."""
 
     def __init__(self, folder: Path) -> None:

@@ -20,7 +20,7 @@ from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.node.repair.mark import Marker
+from p2pfs.node.mark.mark import Marker
 from p2pfs.node.scrub.parity_check import ParityCheck
 from p2pfs.node.stripes import block_exchange, reader
 from p2pfs.node.stripes.converting_ingest import ConvertingIngest

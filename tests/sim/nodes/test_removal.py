@@ -13,8 +13,8 @@ from devtools.sim.loop import in_background
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.core.repair.removal import Hold, Proposal
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.node.mark.mark_cache import MarkCache
 from p2pfs.node.repair import live_set
-from p2pfs.node.repair.mark_cache import MarkCache
 from tests.sim.nodes.buckets import by_role, put, with_bucket, without_rows
 from tests.sim.nodes.catalogs import hide_oldest_of_three_pins
 from tests.sim.nodes.clusters import LEAF_BYTES, block_of, leaf_on, leaves, promise, start, store, survival
@@ -269,7 +269,7 @@ def test_a_walk_that_gives_up_the_index_voids_the_horizon_at_once(folder):
     audit, live_set.MIN_INDEXED_BLOCKS = c.services.audit, 1000  # as if the set had shrunk below it
     c.services.replicated_catalog.catalog.max_records, client = 2, NodeClient(str(a.control))
     with Gate(audit.live_set._index, "remove") as removing:
-        with Gate(audit.live_set, "_mark_live") as marking:
+        with Gate(audit.live_set.walks, "mark_live") as marking:
             c.ask("audit", wait=False)
             marking.wait()
             client._calls.request(client._deadline(), "REPIN", body=json.dumps({"name": "two", "to": "new"}).encode())

@@ -6,6 +6,7 @@ in one native job, leaves are not kept in memory, and the walk sleeps for as lon
 
 from __future__ import annotations
 
+import functools
 import logging
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -13,8 +14,8 @@ from typing import NamedTuple, Protocol
 
 from p2pfs import errors, green
 from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.multihash import Multihash, digest_of
+from p2pfs.core.ipld.cid import CID, LEAF_CODECS
+from p2pfs.core.ipld.multihash import IDENTITY, Multihash, digest_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.repair.rate_limit import pause_after
@@ -30,6 +31,8 @@ PAGE = 250
 """Pins per batch. Progress is reported after each batch."""
 MAX_VISITED = 100_000
 """The most visited branches to remember, about 15 MB. Beyond that, all are forgotten and may be read again."""
+_new: Callable[[tuple[object, ...]], LiveBlock] = functools.partial(tuple.__new__, LiveBlock)
+"""`LiveBlock._make` without its checks, in a third of the time."""
 
 
 class BranchSource(Protocol):
@@ -49,7 +52,8 @@ class _Need(NamedTuple):
     is_map: bool = False
 
     def leaf(self, block: Multihash, size: int) -> LiveBlock:
-        return LiveBlock(block, 0 if self.has_stripes else self.replicas, size, False, self.replicas * self.has_parity)
+        replicas, has_parity, has_stripes, _ = self
+        return _new((block, 0 if has_stripes else replicas, size, False, replicas * has_parity, 0, False, False))
 
     def branch(self, block: Multihash, size: int) -> LiveBlock:
         return LiveBlock(block, self.replicas, size, True, self.replicas * self.has_parity, is_map=self.is_map)
@@ -57,7 +61,7 @@ class _Need(NamedTuple):
     def stripe(self, stripe: Stripe) -> list[LiveBlock]:
         parity = stripe.policy.parity if self.replicas else 0
         blocks = zip(stripe.blocks, stripe.sizes, strict=True)
-        return [LiveBlock(it, 0, size, False, 0, parity, is_in_stripe=True) for it, size in blocks]
+        return [_new((it, 0, size, False, 0, parity, False, True)) for it, size in blocks]
 
 
 def _need_of(pin: Pin) -> _Need:
@@ -74,13 +78,15 @@ class Marker:
     """One walk over any number of roots. Recently visited branches are not read again."""
 
     def __init__(
-        self, local: LocalStore, fetcher: BranchSource, view: memoryview, add: Callable[[list[LiveBlock]], None]
+        self, local: LocalStore, fetcher: BranchSource, view: memoryview, add: Callable[[list[LiveBlock]], None],
+        is_paced: bool = True,
     ) -> None:
         """`view` is a 2 MiB buffer for the walk's exclusive use. `add` is called in a native thread."""
         self._local = local
         self._fetcher = fetcher
         self._view = view
         self._add = add
+        self._is_paced, self._rested_at = is_paced, time.monotonic()
         self._visited: dict[tuple[Multihash, bool, bool, bool], int] = {}
         self.unreadable: list[CID] = []
         """Roots with an unreadable branch or stripe map, whose blocks are only partly known."""
@@ -106,6 +112,12 @@ class Marker:
                 self.unreadable.append(pin.cid)
         if leaves:
             self._local.run(self._add, leaves)
+            self._rest()
+
+    def _rest(self) -> None:
+        if self._is_paced:
+            green.sleep(pause_after(time.monotonic() - self._rested_at, SLEEP_RATIO, most_s=1.0))
+            self._rested_at = time.monotonic()
 
     def clear_visited(self) -> None:
         """Forget the visited branches, so that later roots are marked in full even where they share blocks."""
@@ -120,7 +132,6 @@ class Marker:
             if self._visited.get(key, -1) >= need.replicas:
                 continue
             self._visited[key] = need.replicas
-            begin = time.monotonic()
             try:
                 pending += self._mark_branch(cid, need)
             except errors.P2pfsError as error:
@@ -130,7 +141,7 @@ class Marker:
             if len(pending) > dag.MAX_PENDING:
                 log.warning("%s has too many pending branches to be walked", root)
                 return False
-            green.sleep(pause_after(time.monotonic() - begin, SLEEP_RATIO, most_s=1.0))
+            self._rest()
         return is_readable
 
     def _mark_branch(self, cid: CID, need: _Need) -> Sequence[CID]:
@@ -153,8 +164,10 @@ class Marker:
             live_blocks = [live for stripe in stripes for live in need.stripe(stripe)]
         else:
             children = dag.children(cid, block)
-            branches = [child for child, _ in children if not child.is_leaf]
-            live_blocks = [need.leaf(it.multihash, size) for it, size in children if it.is_leaf and not it.is_identity]
+            branches = [child for child, _ in children if child.codec not in LEAF_CODECS]
+            live_blocks = [
+                need.leaf(it, size) for (codec, it, _), size in children if codec in LEAF_CODECS and it[0] != IDENTITY
+            ]
         if not cid.is_identity:
             live_blocks.append(need.branch(cid.multihash, len(block)))
         self._add(live_blocks)

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from p2pfs.core.meta.ledger import MAX_SEQ
+from p2pfs.node.mark.mark import PAGE, Marker
 from p2pfs.node.meta.gc_roots import GcRoots
-from p2pfs.node.repair.mark import PAGE, Marker
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.live_table import Excerpt, LiveTable
 
@@ -20,6 +20,9 @@ SEGMENT_BLOCKS = 20_000
 """Approximate blocks per segment, all of which are walked again if one row changes. A segment takes 4 KiB of memory."""
 SEGMENTS_PER_STEP = 100
 """After this many segments, later ones grow by SEGMENT_BLOCKS. So 10^8 blocks need under 1,000 segments."""
+
+Count = Callable[[int, int], None]
+"""Gets the number of pins in each batch, and the last change that is marked."""
 
 
 class MarkSegment(NamedTuple):
@@ -43,15 +46,14 @@ class MarkCache:
         self._complete_up_to = gc_roots.complete_up_to
         self._segments: list[MarkSegment] = []
 
-    def walk(self, previous: MarkCache | None, marker: Marker, count: Callable[[int], None]) -> None:
-        """Mark the blocks of all rows. The live set of `previous` must be open. `count` gets each batch's pin count."""
-        after = 0
+    def walk(self, previous: MarkCache | None, marker: Marker, count: Count, after: int = 0) -> None:
+        """Mark the blocks of the rows after a change. The live set of `previous` must be open."""
         if previous is not None and previous._basis == self._basis:
             for segment in previous._segments:
                 if (copied := self._copy(segment, previous._live_set)) is not None:
                     self._mark_range(after, segment.after, marker, count)
                     self._segments.append(copied)
-                    count(copied.pins)
+                    count(copied.pins, copied.up_to)
                     after = copied.up_to
         self._mark_range(after, MAX_SEQ, marker, count)
 
@@ -62,18 +64,18 @@ class MarkCache:
         excerpt = self._local.run(self._live_set.copy, source, segment.excerpt)
         return None if excerpt is None else segment._replace(excerpt=excerpt)
 
-    def _mark_range(self, after: int, up_to: int, marker: Marker, count: Callable[[int], None]) -> None:
+    def _mark_range(self, after: int, up_to: int, marker: Marker, count: Count) -> None:
         while after < up_to:
             after = self._mark_segment(after, up_to, marker, count)
 
-    def _mark_segment(self, after: int, up_to: int, marker: Marker, count: Callable[[int], None]) -> int:
+    def _mark_segment(self, after: int, up_to: int, marker: Marker, count: Count) -> int:
         """Mark the first segment of a range, and return the sequence number at which it ends."""
         marker.clear_visited()  # blocks shared with another segment must stay live when that one is gone
         begin, unreadable = self._live_set.position(), len(marker.unreadable)
         rows = pins = blocks = 0
         for page in self._gc_roots.ledger_pages(after, up_to, PAGE):
             marker.mark(page.pins)
-            count(len(page.pins))
+            count(len(page.pins), page.up_to)
             rows += page.rows
             pins += len(page.pins)
             blocks += max(page.rows, sum(pin.blocks for pin in page.pins))

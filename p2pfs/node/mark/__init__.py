@@ -1,0 +1,1 @@
+"""The mark phase: finds the blocks that pins and objects refer to."""

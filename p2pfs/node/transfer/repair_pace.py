@@ -1,0 +1,72 @@
+"""Limits the speed of all repair on a node: to `[repair] rate` while any member serves clients, else to `idle_rate`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+from p2pfs import green
+from p2pfs.config import Config
+from p2pfs.core.repair.pace import ClientLoad
+from p2pfs.core.repair.rate_limit import RateLimit
+
+BURST_S = 0.25
+WORKERS = 3
+"""Concurrent repairs of each kind: enough to keep the network busy, few enough to leave capacity for clients."""
+MAX_WORKERS = 48
+RATE_PER_WORKER = 16 * 1024 * 1024
+"""With `[storage] disks`, a higher rate gets more workers: a hard disk is fast only if many blocks share each sync."""
+
+
+class RepairPace:
+    """The rate limit that fetches, rebuilds, moves and conversions share."""
+
+    def __init__(self, config: Callable[[], Config], are_peers_busy: Callable[[], bool]) -> None:
+        self._config = config
+        self._are_peers_busy = are_peers_busy
+        self.clients = ClientLoad()
+        self._limit = RateLimit(rate := config().repair.rate, int(rate * BURST_S))
+
+    @property
+    def rate(self) -> int:
+        """The present limit, in bytes per second."""
+        settings, is_busy = self._config().repair, self.clients.is_busy(time.monotonic()) or self._are_peers_busy()
+        return settings.rate if is_busy else settings.rate_when_idle
+
+    @property
+    def workers(self) -> int:
+        """How many repairs of one kind should run at once."""
+        return max(WORKERS, min(MAX_WORKERS, self.rate // RATE_PER_WORKER)) if self._config().storage.disks else WORKERS
+
+    def count(self, moved_bytes: int) -> None:
+        """Count bytes that were moved."""
+        self._limit.set_rate(self.rate)
+        self._limit.reserve(time.monotonic(), moved_bytes)
+
+    def throttle(self, moved_bytes: int = 0) -> None:
+        """Like `count`, and then wait until more may be moved."""
+        self.count(moved_bytes)
+        while (wait_s := self._limit.reserve(time.monotonic(), 0)) > 0:
+            green.sleep(wait_s)
+
+
+class ExtraWorkers:
+    """Greenlets that join the WORKERS of a queue for as long as it has work."""
+
+    def __init__(self, group: green.Group, work: Callable[[], bool], wanted: Callable[[], int]) -> None:
+        """`work` does one item, and returns False if there was none. `wanted` returns how many workers to have."""
+        self._group, self._work, self._wanted = group, work, wanted
+        self._count = WORKERS
+
+    def add(self) -> None:
+        """Start one more, if it is wanted. Call this for each item that is begun."""
+        if self._count < self._wanted():
+            self._group.spawn("extra", self._run)
+            self._count += 1
+
+    def _run(self) -> None:
+        try:
+            while self._count <= self._wanted() and self._work():
+                green.sleep(0)
+        finally:
+            self._count -= 1
