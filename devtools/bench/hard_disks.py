@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import io
 import os
+import shutil
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -45,7 +46,9 @@ class Run(NamedTuple):
 
 
 @contextlib.contextmanager
-def _cluster(folder: Path, nodes: int, disks_each: int, slowdown: int) -> Iterator[tuple[Cluster, list[SlowDisk]]]:
+def _cluster(
+    folder: Path, nodes: int, disks_each: int, slowdown: int, **options: str
+) -> Iterator[tuple[Cluster, list[SlowDisk]]]:
     """Yield nodes with simulated disks. A single node keeps one replica, and several nodes keep two."""
     with contextlib.ExitStack() as stack:
         disks = [
@@ -53,7 +56,7 @@ def _cluster(folder: Path, nodes: int, disks_each: int, slowdown: int) -> Iterat
             for number in range(nodes * disks_each)
         ]
         replicas = str(min(2, nodes))
-        cluster = Cluster(folder, nodes, cluster__replicas=replicas, cluster__write_quorum=replicas)
+        cluster = Cluster(folder, nodes, **{"cluster__replicas": replicas, "cluster__write_quorum": replicas} | options)
         for number, node in enumerate(cluster):
             node.options["storage.disks"] = ",".join(str(disk.path) for disk in disks[number::nodes])
         stack.enter_context(cluster)
@@ -125,6 +128,42 @@ def hdd_nodes(bench: Bench) -> None:
     runs = [_store_and_get(bench, bench.size // 2, 1, 1, nodes=3) for _ in range(bench.runs)]
     for index, verb in enumerate(("store", "get")):
         bench.add(_row(f"three nodes, a disk each, two replicas: {verb}", [it[index] for it in runs]))
+
+
+def hdd_repair(bench: Bench) -> None:
+    """Replace one of four slow disks with an empty one, and let the node fill it with the default settings."""
+    for title, options in (("two replicas", {"cluster__replicas": "2"}), ("3+1", {"cluster__parity": "3+1"})):
+        starts, shares, notes = zip(*(_repair(bench, options) for _ in range(bench.runs)), strict=True)
+        bench.add(BenchRow(f"new disk, {title}: first block after the start", "s", list(starts), Goal("<=", 10)))
+        bench.add(BenchRow("  against its sequential speed", "times", [*shares], Goal(">=", 0.6), note=notes[-1]))
+
+
+def _repair(bench: Bench, options: dict[str, str]) -> tuple[float, float, str]:
+    def await_share(share: float) -> tuple[float, float, list[Counts]]:
+        while (filled := _used_bytes(node, new.path)) <= share * lost_bytes:
+            assert time.monotonic() < started + 600, node.status()["reasons"]
+            time.sleep(0.25)
+        return time.monotonic(), filled, [it.counts() for it in disks]
+
+    with bench.run_dir() as folder, _cluster(folder, 1, 4, SLOWDOWN, **options) as (cluster, disks):
+        node, new = cluster[0], disks[0]
+        _store(cluster, disks, bench.size)
+        lost_bytes = _used_bytes(node, new.path)
+        node.stop()
+        for it in new.path.iterdir():
+            shutil.rmtree(it) if it.is_dir() else it.unlink()
+        (new.path / "new").mkdir()
+        node.options["storage.disks"] = ",".join(map(str, [new.path / "new", *(it.path for it in disks[1:])]))
+        started = time.monotonic()
+        node.start()
+        (begin, first, before), (end, last, after) = await_share(0), await_share(0.8)
+    busy = ", ".join(f"{b.since(a).busy_s / (end - begin):.0%}" for a, b in zip(before, after, strict=True))
+    return begin - started, (last - first) / (end - begin) / new.bytes_per_s, f"busy, the new one first: {busy}"
+
+
+def _used_bytes(node: Node, mount: Path) -> int:
+    with Client(str(node.control)) as client:
+        return sum(it.used_bytes for it in client.disks(cluster=False) if Path(it.path).is_relative_to(mount))
 
 
 def hang(bench: Bench) -> None:

@@ -311,7 +311,12 @@ class RepairSection:
     )
     rate: int = _option(
         value_types.size("64KiB"), "64MiB",
-        "This node's download limit for repair and rebalancing, in bytes per second.",
+        "This node's limit for repair and rebalancing while clients use the cluster, in bytes per second.",
+        reloadable=True,
+    )
+    idle_rate: int = _option(
+        value_types.size("0"), "0",
+        "A higher limit for when they do not. 0: 1GiB, or `rate` if that was changed.",
         reloadable=True,
     )
     audit_interval: float = _option(
@@ -328,6 +333,14 @@ class RepairSection:
         value_types.duration("100ms", "1h"), "30s",
         "How often the whole member list is exchanged with a random member.",
     )
+
+    @property
+    def rate_when_idle(self) -> int:
+        """What `idle_rate` comes to. A `rate` that someone has chosen may be there to spare a link."""
+        return max(self.rate, self.idle_rate or (1024**3 if self.rate == _DEFAULT_REPAIR.rate else 0))
+
+
+_DEFAULT_REPAIR = RepairSection()
 
 
 @dataclass(frozen=True)

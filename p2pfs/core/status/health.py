@@ -58,6 +58,7 @@ def evaluate(
     replicas: int, rate: int, is_current: bool, unaudited: Sequence[str] = (), one_way: Sequence[OneWayLink] = (),
     problems: Sequence[Problem] = (), shortage: Shortage | None = None, full: Sequence[str] = (),
     unreadable_disks: Sequence[str] = (),
+    measured_s: float = 0.0,
 ) -> Health:
     """Derive the cluster's health from the nodes' reports.
 
@@ -65,7 +66,7 @@ def evaluate(
     - `unresponsive` names live nodes that did not respond, `unaudited` those that have not finished an audit since
       they started, and `full` those without space for a block.
     - `replicas` is the configured replication factor, and `achievable` what the members can hold.
-    - `rate` is each node's repair limit in bytes per second.
+    - `rate` is each node's repair limit in bytes per second. The time left follows from it, unless it is `measured_s`.
     - `is_current` says that the audits reflect the latest change of members and pins.
     - `one_way` lists one-way connectivity failures.
     - `unreadable_disks` names the disks that may hold blocks which no member has now.
@@ -74,6 +75,7 @@ def evaluate(
     totals = total(counts.values())
     left_bytes = max(totals.below_bytes, totals.missing_bytes)
     eta_s = _eta_s(counts, totals, down, unresponsive, rate)
+    eta_s = measured_s if measured_s and eta_s is not None else eta_s
     if shortage is not None:
         left_bytes = totals.missing_bytes
         eta_s = eta_s if totals.missing_blocks else None

@@ -69,7 +69,7 @@ def _write_stripes(
     services.stripes.here.record_parity()
     ingest = ConvertingIngest(
         services.stripes, policy, budget_bytes, lambda: chain.from_iterable(_stripes(services, old_map)),
-        services.audit.resync.throttle, **ingest_arguments(services, {}, policy),
+        services.audit.pace.throttle, **ingest_arguments(services, {}, policy),
     )
     try:
         with open_ingest(ingest):

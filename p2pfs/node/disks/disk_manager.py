@@ -14,7 +14,8 @@ from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.placement import SHARDS, copies_on_member
 from p2pfs.core.problems import Problem
 from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.core.repair.rate_limit import RateLimit, pause_after
+from p2pfs.core.repair.pace import Countdown
+from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.core.repair.removal import Hold, Proposal
 from p2pfs.node.disks.disk_needs import DiskNeeds
 from p2pfs.node.disks.reports import DiskReports
@@ -44,7 +45,7 @@ CONCURRENT_MOVES = 16
 """Concurrent moves share syncs."""
 SHARDS_PER_JOB = 16
 BLOCKS_PER_JOB = 256
-MOVES_PER_ROUND = 128
+MOVES_PER_ROUND = 256
 """The old copies are removed after this many moves, or fewer if space is short."""
 
 
@@ -75,7 +76,7 @@ class DiskManager(Worker):
         self._cluster = cluster
         self._config = config
         self._audit = audit
-        self._rate_limit = RateLimit(config().repair.rate, MAX_BLOCK)
+        self._countdown = Countdown()
         self._needs = DiskNeeds(cluster, config, audit.live_set, stripes)
         self._states: dict[tuple[str, str], str] = {}
         self._contents = disks.contents()
@@ -122,6 +123,11 @@ class DiskManager(Worker):
         return len(self._pending.union(self._waiting))
 
     @property
+    def time_left_s(self) -> float | None:
+        """How long those shards will take at the recent speed."""
+        return self._countdown.left_s(len(self._pending))
+
+    @property
     def short_blocks(self) -> int:
         """The number of blocks on fewer of this node's disks than they should be, in the shards checked so far."""
         return sum(plan.short_blocks for plan in self._unsettled.values())
@@ -151,6 +157,7 @@ class DiskManager(Worker):
         if self.disks.is_used:
             self.disks.check()
             self._log_changes()
+            self._countdown.note(time.monotonic(), len(self._pending))
             self.notice_changes()
         return CHECK_INTERVAL_S
 
@@ -234,7 +241,7 @@ class DiskManager(Worker):
         self._audit.backlog.stripe_blocks.include(store.duplicated.take())
         self._add_changes(store.misplaced)
         misplaced = self._running = (self._resumed or store.misplaced).take(SHARDS_PER_JOB, BLOCKS_PER_JOB)
-        shards = _take(pending, SHARDS_PER_JOB)
+        shards = _take(pending, self._shards_per_job())
         is_last = knows_pin and not store.misplaced
         pending.update(shards)
         if misplaced or shards:
@@ -245,6 +252,10 @@ class DiskManager(Worker):
             self._counted_write_at = written_at
         is_busy = shards or self._resumed or (store.misplaced and time.monotonic() < self._retry_at)
         return 0.0 if is_busy else self._when_idle(rebalancer)
+
+    def _shards_per_job(self) -> int:
+        """A small store needs many shards for a round of moves to share its syncs."""
+        return max(SHARDS_PER_JOB, SHARDS * 8 * MOVES_PER_ROUND // max(1, self._local.store.usage().blocks))
 
     def _add_changes(self, dirty: DirtyBlocks) -> None:
         """Add the blocks that need other copies than before, or no longer wait for the horizon."""
@@ -346,11 +357,11 @@ class DiskManager(Worker):
                 surplus.extend(moved.surplus)
                 waiting.update([shard_of(move.block)] * moved.has_waited)
                 self.moved_bytes += moved.written_bytes
-                self._rate_limit.set_rate(self._config().repair.rate)
-                green.sleep(self._rate_limit.reserve(time.monotonic(), moved.written_bytes))
+                self._audit.pace.throttle(moved.written_bytes)
 
         pending, surplus = list(moves), list[Proposal]()
-        green.wait([self._group.spawn("move", copy) for _ in range(min(CONCURRENT_MOVES, len(moves)))])
+        workers = min(max(CONCURRENT_MOVES, self._audit.pace.workers), len(moves))
+        green.wait([self._group.spawn("move", copy) for _ in range(workers)])
         version = self._audit.live_set.version
         holds = self._audit.remover.remove(surplus).holds
         has_walked = version != self._audit.live_set.version  # then try again before the next walk, not after a pause

@@ -153,4 +153,5 @@ HANDLERS: dict[str, Handler] = {
 def bind(services: Services) -> dict[str, Callable[[Session, Line], None]]:
     """Return the handlers bound to a node's services, for use by a server."""
     tracked = {name: transfers.track_transfer(HANDLERS[name]) for name in transfers.TRANSFER_KINDS}
+    tracked |= {name: transfers.track_load(tracked.get(name, HANDLERS[name])) for name in transfers.CLIENT_VERBS}
     return {name: functools.partial(handler, services) for name, handler in (HANDLERS | tracked).items()}

@@ -14,6 +14,7 @@ from typing import Any
 
 from p2pfs import green
 from p2pfs.config import Config
+from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import SHARDS
@@ -21,8 +22,10 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.repair.affected_shards import format_shards
 from p2pfs.core.repair.audit_schedule import MAX_WALK_PAUSE_S, RECHECK_S, AuditWork, WalkHistory
 from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.pace import Countdown
 from p2pfs.core.repair.trouble import SAMPLE_S, Trouble
 from p2pfs.core.repair.verification import Verification
+from p2pfs.core.stripes.counts import StripeCounts
 from p2pfs.node.members.own_disks import is_short_of_space, layout_of, present_disks
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.gc_roots import GcRoots
@@ -42,6 +45,7 @@ from p2pfs.node.repair.stripe_audit import StripeAudit
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.stripes.expired_maps import ExpiredMaps
 from p2pfs.node.transfer.buffers import BufferPool
+from p2pfs.node.transfer.repair_pace import RepairPace
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.live_index import LiveIndexLost
@@ -81,8 +85,11 @@ class Audit(Worker):
         self._buffers = buffers = BufferPool("audit", BUFFERS * wire.MAX_BLOCK)
         self.backlog = backlog = Backlog()
         self._schedule = backlog.schedule
+        self._loss_watch = LossWatch(local, cluster, backlog.blocks_lost, self._lost_on_peer)
+        self.pace = RepairPace(config, self._loss_watch.are_peers_busy)
+        self._fetches, self._rebuilds = Countdown(), Countdown()
         self.resync = Resync(
-            local, fetcher, replicator, buffers, lambda: config().repair.rate,
+            local, fetcher, replicator, buffers, self.pace,
             lambda live: cluster.cap_replicas(live.replicas), lambda id: not cluster.member(id).drains, self._on_healed,
         )
         data_dir = config().node.data_dir
@@ -100,15 +107,13 @@ class Audit(Worker):
         )
         self.checkpoint = Checkpoint(stripes, self.live_set, self.diff, backlog)
         self.stripes = StripeAudit(
-            stripes, backlog, self.live_set, self.remover, self.horizon, config, self.resync.throttle,
-            self._find_lost_pins,
+            stripes, backlog, self.live_set, self.remover, self.horizon, config, self.pace, self._find_lost_pins
         )
         self.passes = Passes(
             stripes, anti_entropy, gc_roots, config, backlog, self.live_set, self.diff, self.resync, self.remover,
             self.horizon, expired, self._find_lost_pins, self.checkpoint.schedule,
         )
         self._lost_pin_finder = LostPinFinder(local, fetcher, gc_roots, buffers)
-        self._loss_watch = LossWatch(local, cluster, backlog.blocks_lost, self._lost_on_peer)
         self.parts = self.resync, self._lost_pin_finder, self._loss_watch, self.stripes, self.horizon
         self._requests = AuditQueue(backlog.wake)
         self._members_deadline = 0.0
@@ -291,6 +296,14 @@ class Audit(Worker):
             return "roots that cannot be read, and may need blocks of this node; see `p2pfs-cli status`"
         return ""
 
+    def time_left_s(self, blocks: AuditCounts, stripes: StripeCounts) -> float:
+        """Estimate the repair that these counts of this node call for. Until its speed is known, `rate` stands in."""
+        rate = self._config().repair.rate
+        return max(
+            self._fetches.left_s(blocks.missing_blocks) or blocks.missing_bytes / rate,
+            self._rebuilds.left_s(stripes.read_bytes) or stripes.read_bytes / rate,
+        )
+
     def state(self) -> dict[str, Any]:
         """Return the audit's progress for STATUS."""
         passes, report = self.passes, self.report
@@ -314,6 +327,8 @@ class Audit(Worker):
     def _watch(self) -> float:
         """Bring the walk for removed pins forward if their blocks may be what is missing or in the way."""
         cluster, blocks, stripes = self._cluster, self.diff.counts, self.stripes.counts
+        self._fetches.note(time.monotonic(), blocks.missing_blocks)
+        self._rebuilds.note(time.monotonic(), stripes.read_bytes)
         unrepaired = blocks.below_blocks + blocks.missing_blocks + self.diff.surplus.blocks
         unrepaired += stripes.degraded + stripes.at_risk + len(self.stripes.missing_shards)
         can_repair = self._schedule.covers_membership and not cluster.dead_members()

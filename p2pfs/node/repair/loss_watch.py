@@ -50,6 +50,7 @@ class LossWatch(Worker):
         self._on_peer_loss = on_peer_loss
         self._stuck: set[str] = set()
         self._reported: dict[str, _Report] = {}
+        self._idle: set[str] = set()
         self._turn = 0
         self._add_loop("local", self._check_local, delay_s=STEP_S)
         self._add_loop("peers", self._ask_next, delay_s=ROUND_S)
@@ -58,6 +59,10 @@ class LossWatch(Worker):
     def stuck(self) -> dict[str, set[int]]:
         """The peers whose repair makes no progress, with the shards in which they miss blocks."""
         return {id: it.missing for id, it in self._reported.items() if id in self._stuck}
+
+    def are_peers_busy(self) -> bool:
+        """Return whether some peer has not said that its clients leave it idle."""
+        return not self._idle.issuperset(self._reported) or (not self._turn and bool(self._cluster.live_peers()))
 
     def _check_local(self) -> float:
         if shards := self._local.store.take_changed_shards(only_losses=True):
@@ -84,9 +89,11 @@ class LossWatch(Worker):
 
     def _ask(self, peer: PeerClient) -> _Report:
         if peer.member.fault:  # it fetches nothing, and so reports nothing as missing
+            self._idle.add(peer.member.id)
             return _EVERYTHING
         response = wire.parse_json(peer.call("probe", lambda it: it.request("HEALTH"), TIMEOUT_S), dict)
         (self._stuck.add if response.get("is_stuck") else self._stuck.discard)(peer.member.id)
+        (self._idle.discard if response.get("is_busy", True) else self._idle.add)(peer.member.id)
         if "missing_shards" in response:
             missing = response["missing_shards"]
             return _Report(parse_shards(missing), parse_shards(response.get("lost_shards", missing)))

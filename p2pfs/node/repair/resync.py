@@ -10,20 +10,17 @@ from p2pfs import errors, green, metrics
 from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.repair.block_decisions import LiveBlock
-from p2pfs.core.repair.rate_limit import RateLimit
 from p2pfs.node.repair.resync_queue import MAX_TRACKED_BLOCKS, ResyncQueue
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.node.transfer.repair_pace import WORKERS, ExtraWorkers, RepairPace
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.io_jobs import IngestedLeaf
 
 log = logging.getLogger(__name__)
 
-CONCURRENT_FETCHES = 3
-"""Concurrent fetches: enough to keep the network busy, few enough to leave capacity for clients."""
-BURST_S = 0.25
 IDLE_S = 5.0
 HEAL_BATCH_SIZE = 64
 RETRY_S = 2.0
@@ -32,10 +29,10 @@ RETRY_MAX_S = 300.0
 
 
 class Resync(Worker):
-    """Drains the resync queue at up to `rate` bytes per second, plus at most a burst and CONCURRENT_FETCHES blocks."""
+    """Drains the resync queue at the pace's rate, plus at most a burst and a block for each worker."""
 
     def __init__(
-        self, local: LocalStore, fetcher: Fetcher, replicator: Replicator, buffers: BufferPool, rate: Callable[[], int],
+        self, local: LocalStore, fetcher: Fetcher, replicator: Replicator, buffers: BufferPool, pace: RepairPace,
         target_replicas: Callable[[LiveBlock], int], is_staying: Callable[[str], bool] = lambda id: True,
         on_healed: Callable[[Multihash, bool], None] = lambda block, is_replaced: None,
     ) -> None:
@@ -52,16 +49,16 @@ class Resync(Worker):
         self._fetcher = fetcher
         self._replicator = replicator
         self._buffers = buffers
-        self._rate = rate
+        self._pace = pace
         self._target_replicas = target_replicas
         self._is_staying = is_staying
         self._on_healed = on_healed
-        self._rate_limit = RateLimit(rate(), int(rate() * BURST_S))
+        self._extra = ExtraWorkers(self._group, self._fetch_next, lambda: pace.workers)
         self._retries: dict[Multihash, tuple[float, float]] = {}
         """For each failed block, the earliest time to retry and the current backoff."""
         self._work = green.Event()
         self._healing: dict[Multihash, None] = {}
-        for number in range(CONCURRENT_FETCHES):
+        for number in range(WORKERS):
             self._add_loop(f"worker-{number}", self._step)
 
     def wake(self) -> None:
@@ -91,17 +88,22 @@ class Resync(Worker):
             del self._healing[block]
             self._heal(block)
             return 0.0
-        live = self.queue.take()
-        if live is None:
+        if not self._fetch_next():
             self._work.clear()
             self._work.wait(IDLE_S)
-            return 0.0
+        return 0.0
+
+    def _fetch_next(self) -> bool:
+        if (live := self.queue.take()) is None:
+            return False
+        self._buffers.grow(self._pace.workers - WORKERS)
+        self._extra.add()
         try:
             self._fetch(live)
         except BaseException:
             self.queue.set_aside(live, "failed")
             raise
-        return 0.0
+        return True
 
     def _fetch(self, live: LiveBlock) -> None:
         cid = CID(DAG_PB if live.is_branch else RAW, live.block)
@@ -115,16 +117,16 @@ class Resync(Worker):
             if self._is_displaced(live, cid):
                 self.queue.set_aside(live, "displaced")
                 return
-            self.throttle()
+            self._pace.throttle()
             with self._buffers.buffer() as view:
                 length = self._fetcher.remote_block(cid, view)
-                self._rate_limit.reserve(time.monotonic(), length)
+                self._pace.count(length)
                 with view[:length] as data:
                     self._store(live, cid, data)
         except errors.P2pfsError as error:
             log.info("not repaired yet: %s", error)
             if isinstance(error, errors.Corrupt):  # the bytes were transferred, so they count against the rate
-                self._rate_limit.reserve(time.monotonic(), live.size)
+                self._pace.count(live.size)
             self.queue.set_aside(live, "failed")
             self._back_off(live.block)
         else:
@@ -183,10 +185,3 @@ class Resync(Worker):
         except errors.P2pfsError as error:
             log.warning("there is no good replica of %s here: %s", cid, error)
             self._on_healed(block, False)
-
-    def throttle(self, moved_bytes: int = 0) -> None:
-        """Count bytes that another kind of repair has moved, and wait for the rate limit, which favours clients."""
-        self._rate_limit.set_rate(self._rate())
-        self._rate_limit.reserve(time.monotonic(), moved_bytes)
-        while (wait_s := self._rate_limit.reserve(time.monotonic(), 0)) > 0:
-            green.sleep(wait_s)

@@ -39,6 +39,7 @@ from p2pfs.node.stripes.audit_results import Result
 from p2pfs.node.stripes.block_exchange import Located
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.block_leases import interval_s
+from p2pfs.node.transfer.repair_pace import RepairPace
 from p2pfs.node.worker import Worker
 from p2pfs.store.baseline import Checked
 from p2pfs.store.blocks.live_index import LiveIndexLost
@@ -69,9 +70,8 @@ class StripeAudit(Worker):
 
     def __init__(
         self, stripes: StripeStore, backlog: Backlog, live_set: LiveSet, remover: Remover, horizon: Horizon,
-        config: Callable[[], Config], throttle: Callable[[int], None], on_lost_changed: Callable[[], None],
+        config: Callable[[], Config], pace: RepairPace, on_lost_changed: Callable[[], None],
     ) -> None:
-        """`throttle` waits until some more bytes may be read for repairs."""
         super().__init__("stripe-audit")
         self._stripes = stripes
         self._here = stripes.here
@@ -81,9 +81,9 @@ class StripeAudit(Worker):
         self._horizon = horizon
         self._config = config
         self._on_lost_changed = on_lost_changed
-        self.repair = StripeRepair(self._exchange, throttle, self.recheck_soon)
+        self.repair = StripeRepair(self._exchange, pace, self.recheck_soon)
         self.parts = (self.repair,)
-        self._tidy = StripeTidy(self._exchange, live_set, remover, horizon, throttle)
+        self._tidy = StripeTidy(self._exchange, live_set, remover, horizon, pace.throttle)
         self._live_set, self._baseline = live_set, stripes.here.index.baseline
         self._results: dict[int, Result] = {}
         self._save_at = math.inf

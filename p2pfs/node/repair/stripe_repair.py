@@ -12,12 +12,14 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.repair.stripe_plan import plan_repair
 from p2pfs.node.stripes.block_exchange import StripeExchange
 from p2pfs.node.stripes.rebuild import Blocks, gather, read_block, rebuild
+from p2pfs.node.transfer.repair_pace import WORKERS, ExtraWorkers, RepairPace
 from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.stripe_index import StripeIndexLost
 
 log = logging.getLogger(__name__)
 
-CONCURRENT_REPAIRS = 3
+MAX_BLOCKS = 160
+"""Wide stripes get fewer workers, so that at most this many blocks are in memory."""
 MAX_QUEUED = 20_000
 """The least urgent stripes beyond this are left to the next check of their shard."""
 IDLE_S = 5.0
@@ -26,19 +28,17 @@ IDLE_S = 5.0
 class StripeRepair(Worker):
     """The repair queue of the stripes that this node coordinates, and its workers."""
 
-    def __init__(
-        self, exchange: StripeExchange, throttle: Callable[[int], None], on_repaired: Callable[[], None]
-    ) -> None:
-        """`throttle` waits until some more bytes may be read."""
+    def __init__(self, exchange: StripeExchange, pace: RepairPace, on_repaired: Callable[[], None]) -> None:
         super().__init__("stripe-repair")
         self._exchange = exchange
-        self._throttle = throttle
+        self._pace, self._width = pace, 1
+        self._extra = ExtraWorkers(self._group, self._repair_next, lambda: min(pace.workers, MAX_BLOCKS // self._width))
         self._on_repaired = on_repaired
         self._queues: list[dict[Stripe, None]] = [{} for _ in range(MAX_PARITY + 1)]
         """By the number of further losses that the stripes survive."""
         self._running: set[Stripe] = set()
         self._work = green.Event()
-        for number in range(CONCURRENT_REPAIRS):
+        for number in range(WORKERS):
             self._add_loop(f"worker-{number}", self._step)
 
     def add(self, stripe: Stripe, losses_survived: int) -> None:
@@ -54,12 +54,17 @@ class StripeRepair(Worker):
         self._work.set()
 
     def _step(self) -> float:
-        queue = next(filter(None, self._queues), None)
-        if queue is None:
+        if not self._repair_next():
             self._work.clear()
             self._work.wait(IDLE_S)
-            return 0.0
+        return 0.0
+
+    def _repair_next(self) -> bool:
+        if (queue := next(filter(None, self._queues), None)) is None:
+            return False
         del queue[stripe := next(iter(queue))]
+        self._width = max(self._width, len(stripe.blocks))
+        self._extra.add()
         self._running.add(stripe)
         try:
             if self._is_still_due(stripe):
@@ -69,7 +74,7 @@ class StripeRepair(Worker):
             log.info("the stripe of %s is not repaired yet: %s", CID(RAW, stripe.blocks[0]), error)
         finally:
             self._running.remove(stripe)
-        return 0.0
+        return True
 
     def _is_still_due(self, stripe: Stripe) -> bool:
         """While a stripe was queued, its pins may have been removed, or its usual coordinator may have returned."""
@@ -108,7 +113,7 @@ class StripeRepair(Worker):
     def _read(self, stripe: Stripe, holders: list[list[str]], wanted: list[int]) -> Blocks:
         """Read the wanted blocks that exist, and if some do not, enough others to rebuild them."""
         blocks: Blocks = {}
-        self._throttle(0)
+        self._pace.throttle()
         for position in wanted:
             if (data := read_block(self._exchange, stripe, position, holders[position], is_patient=True)) is not None:
                 blocks[position] = data
@@ -116,5 +121,5 @@ class StripeRepair(Worker):
             gather(self._exchange, stripe, holders, blocks, is_patient=True)
         size = sum(map(len, blocks.values()))
         metrics.STRIPE_REPAIR_READ_BYTES.inc(size)
-        self._throttle(size)
+        self._pace.throttle(size)
         return blocks

@@ -26,6 +26,7 @@ from p2pfs.node.repair.lost_pins import DamagedPin
 from p2pfs.node.services import Services
 from p2pfs.node.status.local_problems import own_problems
 from p2pfs.node.status.parity import lacks_isal, policy_shortage, stored_stripes
+from p2pfs.units import format_duration
 
 MAX_LOST_PINS = 100
 """Maximum number of lost pins that one member reports."""
@@ -65,6 +66,8 @@ class NodeHealth(NamedTuple):
     lacks_isal: bool = False
     temporary_bytes: Annotated[int, between(0, 2**63 - 1)] = 0
     """The size of its copies of blocks that are also where they belong, and will be dropped."""
+    time_left_s: Annotated[int, between(0, 2**63 - 1)] | None = None
+    """How long its own repairs and moves will take at their recent speed. None from an older version."""
 
 
 def node_health(services: Services) -> NodeHealth:
@@ -72,12 +75,15 @@ def node_health(services: Services) -> NodeHealth:
     audit = services.audit
     lost = [PinLoss.of(it) for it in audit.lost_pins[:MAX_LOST_PINS]]
     is_failing = any(worker.name.startswith("ledger") for worker in green.failing_workers())
+    blocks, stripes = audit.diff.counts, audit.stripes.counts
+    left_s = max(audit.time_left_s(blocks, stripes), services.disk_manager.time_left_s or 0)
     return NodeHealth(
-        audit.diff.counts, audit.is_current, audit.has_compared and audit.stripes.has_checked,
+        blocks, audit.is_current, audit.has_compared and audit.stripes.has_checked,
         services.scrub.state()["oldest_s"], lost,
         tuple(own_problems(services)), LedgerReport(services.ledger.status(), is_failing),
-        tuple(services.disk_reports.own()), services.disk_manager.pending_shards, audit.stripes.counts,
+        tuple(services.disk_reports.own()), services.disk_manager.pending_shards, stripes,
         services.conversions.backlog, lacks_isal=lacks_isal(services), temporary_bytes=audit.stripes.temporary_bytes,
+        time_left_s=round(left_s),
     )
 
 
@@ -131,6 +137,7 @@ def cluster_health(services: Services) -> ClusterHealth:
     absent = sorted([*(it.name for it in cluster.dead_members()), *unresponsive.values()])
     unreadable_disks = [it.title for it in disks if it.is_unreadable]
     problems = worst_first([*stripe_problems(stripes, absent, unreadable_disks), *problems])
+    measured_s = _measured_s(reports.values(), _absent_members(services))
     health = evaluate(
         counts={name: report.counts for name, report in reports.items()},
         down=_absent_members(services),
@@ -138,6 +145,7 @@ def cluster_health(services: Services) -> ClusterHealth:
         achievable=services.disk_reports.replicas(unresponsive) or cluster.cap_replicas(config.cluster.replicas),
         replicas=config.cluster.replicas,
         rate=config.repair.rate,
+        measured_s=measured_s,
         is_current=all(report.is_current for report in reports.values()),
         unaudited=sorted(name for name, report in reports.items() if not report.is_done_once),
         one_way=_blocked_links(services),
@@ -148,6 +156,7 @@ def cluster_health(services: Services) -> ClusterHealth:
     )
     rebalancing = [
         f"rebalancing the disks of {name}: {report.pending_shards} of {SHARDS} shards to go"
+        + (f", about {format_duration(report.time_left_s)}" if report.time_left_s else "")
         for name, report in sorted(reports.items()) if report.pending_shards
     ]
     conversions = services.conversions.backlog.explained_by(report.conversions for report in reports.values())
@@ -155,12 +164,18 @@ def cluster_health(services: Services) -> ClusterHealth:
     health = health._replace(reasons=(*health.reasons, *rebalancing, *shared_names(cluster.members())))
     if stripes.left_bytes:
         eta_s = repair_time_s(by_node, _absent_members(services), config.repair.rate)
-        health = _add_work(health, stripes.left_bytes, None if unresponsive else eta_s)
+        health = _add_work(health, stripes.left_bytes, None if unresponsive or eta_s is None else measured_s or eta_s)
     lost = _merge_losses([lost for report in reports.values() for lost in report.lost])
     ledger = ledger_view({it.id: it.name for it in cluster.members()}, {id: it.ledger for id, it in by_id.items()})
     return ClusterHealth(
         health, counts, lost, problems, ledger, shortage, disks, stripes, conversions, reports, unresponsive
     )
+
+
+def _measured_s(reports: Iterable[NodeHealth], down: Iterable[DownMember]) -> float:
+    """Return when the slowest member will be done, or 0 if some repair has not begun or is not measured."""
+    times = [it.time_left_s for it in reports]
+    return 0.0 if None in times or any(it.left_s > 0 for it in down) else float(max(filter(None, times), default=0))
 
 
 def _add_work(health: Health, left_bytes: int, eta_s: float | None) -> Health:

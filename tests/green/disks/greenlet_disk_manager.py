@@ -11,6 +11,7 @@ from p2pfs.config import Config
 from p2pfs.node.disks.disk_manager import DiskManager
 from p2pfs.node.repair.backlog import Backlog
 from p2pfs.node.repair.remover import Kept
+from p2pfs.node.transfer.repair_pace import RepairPace
 from p2pfs.store.dirty_blocks import DirtyBlocks
 from tests.unit.store.disks.machine import NOW_NS, Machine
 
@@ -30,7 +31,7 @@ def site(tmp_path):
         )
         audit = SimpleNamespace(
             horizon=site.horizon, backlog=Backlog(), live_set=SimpleNamespace(version=0),
-            remover=SimpleNamespace(remove=remove), disks_changed=lambda: None,
+            remover=SimpleNamespace(remove=remove), disks_changed=lambda: None, pace=RepairPace(Config, bool),
         )
         site.manager = DiskManager(
             SimpleNamespace(run=lambda call, *args: call(*args), store=machine.store), machine.disks, None, Config,

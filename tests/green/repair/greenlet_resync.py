@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from p2pfs import errors, green
+from p2pfs.config import Config
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash, shard_of
 from p2pfs.core.protocol import wire
@@ -19,6 +20,7 @@ from p2pfs.node.repair.resync import Resync
 from p2pfs.node.repair.resync_queue import Amount
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.node.transfer.repair_pace import RepairPace
 from p2pfs.node.transfer.replicate import Replicas
 from tests.contract.memory_store import MemoryStore
 
@@ -57,7 +59,7 @@ class ResyncHarness:
         fetcher: Any = self.fetcher
         replicator: Any = None
         buffers = BufferPool("test", 4 * wire.MAX_BLOCK)
-        self.resync = Resync(self.local, fetcher, replicator, buffers, lambda: 1 << 30, lambda live: 2)
+        self.resync = Resync(self.local, fetcher, replicator, buffers, RepairPace(Config, bool), lambda live: 2)
         self.resync.start()
 
     def compare(self) -> None:
@@ -135,7 +137,7 @@ def test_only_received_bytes_count_against_rate(site: ResyncHarness, monkeypatch
         charged.append(size)
         return RateLimit.reserve(rate_limit, now, size)
 
-    monkeypatch.setattr(site.resync, "_rate_limit", SimpleNamespace(set_rate=lambda rate: None, reserve=reserve))
+    monkeypatch.setattr(site.resync._pace, "_limit", SimpleNamespace(set_rate=lambda rate: None, reserve=reserve))
     site.fetcher.has_block = False
     for _ in range(5):
         site.compare()

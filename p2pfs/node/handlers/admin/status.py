@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import time
 
 from p2pfs import errors, green, metrics
 from p2pfs.core.json_records import encode
@@ -74,7 +75,7 @@ def health(services: Services, session: Session, line: Line) -> None:
     lacks_records = services.replicated_catalog.run(services.replicated_catalog.catalog.lacks_records)
     extra = {
         "lacks_records": lacks_records, "missing_shards": services.audit.missing_shards,
-        "lost_shards": services.audit.lost_shards,
+        "lost_shards": services.audit.lost_shards, "is_busy": services.audit.pace.clients.is_busy(time.monotonic()),
         "oldest_store_s": services.replicator.oldest_store_s(), "relied_s": services.replicator.relied_s(),
         "places_caller": session.peer.id in services.cluster.order(0), "is_stuck": services.audit.trouble.is_stuck,
     }

@@ -17,6 +17,20 @@ TRANSFER_KINDS = {
     "POURHEAD": "get", "READPLAIN": "get", "POURPLAIN": "get", "EXPORT": "export",
 }
 """The kind that TRANSFERS reports for each verb."""
+CLIENT_VERBS = (*TRANSFER_KINDS, "READS", "BLOCK", "WRITE", "OBJECTS", "LEAVES", "OBJECT", "OBJECTWITHKEY")
+"""The requests with which clients read or write blocks."""
+
+
+def track_load(handler: Handler) -> Handler:
+    """Wrap a handler so that repair holds back while its requests run."""
+    def run(services: Services, session: Session, line: Line) -> None:
+        services.audit.pace.clients.count(time.monotonic(), 1)
+        try:
+            handler(services, session, line)
+        finally:
+            services.audit.pace.clients.count(time.monotonic(), -1)
+
+    return run
 
 
 def track_transfer(handler: Handler) -> Handler:
