@@ -45,7 +45,7 @@ CONCURRENT_MOVES = 16
 """Concurrent moves share syncs."""
 SHARDS_PER_JOB = 16
 BLOCKS_PER_JOB = 256
-MOVES_PER_ROUND = 256
+MOVES_PER_ROUND = 1024
 """The old copies are removed after this many moves, or fewer if space is short."""
 
 
@@ -255,7 +255,7 @@ class DiskManager(Worker):
 
     def _shards_per_job(self) -> int:
         """A small store needs many shards for a round of moves to share its syncs."""
-        return max(SHARDS_PER_JOB, SHARDS * 8 * MOVES_PER_ROUND // max(1, self._local.store.usage().blocks))
+        return max(SHARDS_PER_JOB, SHARDS * 4 * MOVES_PER_ROUND // max(1, self._local.store.usage().blocks))
 
     def _add_changes(self, dirty: DirtyBlocks) -> None:
         """Add the blocks that need other copies than before, or no longer wait for the horizon."""
@@ -360,7 +360,7 @@ class DiskManager(Worker):
                 self._audit.pace.throttle(moved.written_bytes)
 
         pending, surplus = list(moves), list[Proposal]()
-        workers = min(max(CONCURRENT_MOVES, self._audit.pace.workers), len(moves))
+        workers = min(max(CONCURRENT_MOVES, 2 * self._audit.pace.workers), len(moves))  # half of them wait for a sync
         green.wait([self._group.spawn("move", copy) for _ in range(workers)])
         version = self._audit.live_set.version
         holds = self._audit.remover.remove(surplus).holds
