@@ -20,12 +20,12 @@ SETTINGS = {
 
 
 @contextlib.contextmanager
-def running(folder: Path, settings: Mapping[str, str] = {}) -> Iterator[int]:
+def running(folder: Path, settings: Mapping[str, str] = {}, drives: str = "data") -> Iterator[int]:
     """Run a server with its data in `folder`, without console or update check, and yield its port."""
     port = free_port()
     folder.mkdir(parents=True, exist_ok=True)
     environment = {"PATH": os.environ["PATH"], "HOME": str(folder), **SETTINGS, **settings}
-    command = ["minio", "server", f"--address=127.0.0.1:{port}", f"--certs-dir={folder}/certs", f"{folder}/data"]
+    command = ["minio", "server", f"--address=127.0.0.1:{port}", f"--certs-dir={folder}/certs", f"{folder}/{drives}"]
     log = folder / "minio.log"
     with log.open("ab") as output, subprocess.Popen(command, env=environment, stdout=output, stderr=output) as process:
         def is_ready() -> bool:

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import bisect
+import os
 import statistics
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
+from devtools.bench.s3 import key_of
+from devtools.harness.cluster import wait_until
+from devtools.scale.bucket_load import SMALL_BYTES
 from devtools.scale.measure import ScaleRow, seconds_of
 from devtools.scale.prefill import fill_objects, fill_versions
-from devtools.scale.real_store import Store, running
+from devtools.scale.real_store import SAMPLE, Store, running
 
 RULE = (
     b"<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter/>"
@@ -19,19 +24,31 @@ VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConf
 
 
 def lifecycle(folder: Path, objects: int) -> Iterator[ScaleRow]:
-    """Expire all objects. The pass follows a start, whose own work counts too."""
+    """Expire all objects: the first ones beside a writer, the others alone."""
+    def put_s() -> float:
+        return seconds_of(lambda: store.send("PUT", [f"~{os.urandom(8).hex()}" for _ in range(SAMPLE)], SMALL_BYTES))
+
+    def left() -> float:
+        first = store.s3("GET", "/bench", query={"max-keys": "1"}).texts("}Key")[0]
+        return objects - bisect.bisect_left(keys, first)
+
+    keys = sorted(map(key_of, range(objects)))
     with running(folder, 1) as store:
         node = store.cluster[0]
         node.stop()
         fill_objects(node.data_dir, "bench", objects)
         node.start()
         store.await_idle()
+        alone_s = put_s()
         assert store.s3("PUT", "/bench", RULE, {"lifecycle": ""}).status == 200
         node.stop()
-        cpu_s = node.start().cpu_s()
-        while store.s3("GET", "/bench", query={"max-keys": "1"}).texts("}Key"):
+        node.start()
+        wait_until(lambda: left() < objects, 60, "the rule is applied")
+        yield ScaleRow("lifecycle: speed of other PUTs meanwhile", objects, alone_s / put_s(), "times")
+        count, cpu_s = left(), node.cpu_s()
+        while left():
             time.sleep(1)
-        yield ScaleRow("lifecycle: expired for each CPU second", objects, objects / (node.cpu_s() - cpu_s), "objects")
+        yield ScaleRow("lifecycle: expired for each CPU second", objects, count / (node.cpu_s() - cpu_s), "objects")
 
 
 def versions(folder: Path, count: int) -> Iterator[ScaleRow]:

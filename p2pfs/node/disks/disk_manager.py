@@ -360,7 +360,7 @@ class DiskManager(Worker):
                 self._audit.pace.throttle(moved.written_bytes)
 
         pending, surplus = list(moves), list[Proposal]()
-        workers = min(max(CONCURRENT_MOVES, 2 * self._audit.pace.workers), len(moves))  # half of them wait for a sync
+        workers = min(max(CONCURRENT_MOVES, 2 * self._audit.pace.workers), len(moves))  # half wait for a sync
         green.wait([self._group.spawn("move", copy) for _ in range(workers)])
         version = self._audit.live_set.version
         holds = self._audit.remover.remove(surplus).holds

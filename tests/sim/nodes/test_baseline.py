@@ -155,7 +155,7 @@ def test_a_damaged_index_of_stripes_does_not_keep_a_disk_from_being_repaired(fol
     _, leaf = fill(a := cluster[0], "3+1", 2)
     await_baseline(cluster)
     stop(a)
-    path = a.data.path / "index" / "stripes.sqlite"
+    path = a.system.path / "index" / "stripes.sqlite"
     with contextlib.closing(sqlite3.connect(path)) as db, db:
         db.create_function("digest", -1, lambda *_: 0)
         db.create_function("part_of", 1, lambda _: 0)

@@ -53,7 +53,7 @@ def test_an_interrupted_mark_collects_only_garbage(folder, accident, stop_at):
     gevent.sleep(1)
     a.crash()
     make_old(*cluster.drives)
-    ACCIDENTS[accident](a.data.path)
+    ACCIDENTS[accident](a.system.path)
     is_restarted = True
     a.start()
     until(lambda: a.services.audit.passes.walked_at > 0, "the mark has ended")
