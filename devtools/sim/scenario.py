@@ -19,7 +19,9 @@ from devtools.sim.loop import LOOP, Process, in_background
 from devtools.sim.themes import CATALOG, choose, some_of, theme_of
 from devtools.sim.workload import Workload
 from p2pfs import errors
-from p2pfs.node.repair import live_set
+from p2pfs.node.mark import walk
+from p2pfs.node.repair import checkpoint, live_set, stripe_audit
+from p2pfs.store.blocks import disk_store
 
 log = logging.getLogger("sim")
 
@@ -49,7 +51,8 @@ class Scenario:
         self._checks = Checks(cluster, layout, self._workload, self._rng)
         self._is_calm = False
         if random.Random(f"{seed} size").random() < 0.5:  # the nodes then behave as those of a large store
-            live_set.MIN_INDEXED_BLOCKS = 1
+            live_set.MIN_INDEXED_BLOCKS, disk_store.MAX_LISTED_BLOCKS, walk.SAVE_S = 1, 0, 0
+            checkpoint.BASELINE_S = stripe_audit.BASELINE_S = random.Random(seed).choice([1, 5, 30])
         log.info("=== %s: %s; %s", self._theme.name, layout, " ".join(actions))
 
     def run(self) -> None:

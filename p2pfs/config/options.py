@@ -316,7 +316,7 @@ class RepairSection:
     )
     idle_rate: int = _option(
         value_types.size("0"), "0",
-        "A higher limit for when they do not. 0: 1GiB, or `rate` if that was changed.",
+        "A higher limit for when they do not. 0: 1GiB if `rate` is 64MiB, and otherwise `rate`.",
         reloadable=True,
     )
     audit_interval: float = _option(

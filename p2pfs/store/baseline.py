@@ -19,7 +19,11 @@ from p2pfs.store.sqlite_transaction import transaction
 SCHEMA = """
 CREATE TABLE baseline (value);
 CREATE TABLE open (shard, key, PRIMARY KEY (shard, key)) WITHOUT ROWID;
+CREATE TABLE open_sum AS SELECT 0 AS value;
+CREATE TRIGGER opened AFTER INSERT ON open BEGIN UPDATE open_sum SET value = value + new.shard + 1; END;
+CREATE TRIGGER closed AFTER DELETE ON open BEGIN UPDATE open_sum SET value = value - old.shard - 1; END;
 """
+"""The sum shows a lost or misplaced row. A damaged key shows when the index does not have it."""
 _ALL = b""
 """The key that voids the result of a shard."""
 
@@ -51,7 +55,8 @@ class Baseline:
     def load(self, db: sqlite3.Connection) -> dict[str, Any]:
         """Read the results, and return the `context` that was saved with them."""
         for (line,) in db.execute("SELECT CAST(value AS BLOB) FROM baseline").fetchall():
-            if not line or not has_valid_checksum(line):
+            is_whole = db.execute("SELECT 1 FROM open_sum WHERE value = (SELECT total(shard + 1) FROM open)").fetchall()
+            if not is_whole or not line or not has_valid_checksum(line):
                 raise ValueError("its baseline does not match its checksum")
             saved, firsts = json.loads(line), dict(db.execute("SELECT shard, min(key) FROM open GROUP BY shard"))
             self.layout, self.open_shards = saved["layout"], set(firsts)

@@ -34,13 +34,15 @@ class Countdown:
 
     def __init__(self) -> None:
         self._samples: collections.deque[tuple[float, int]] = collections.deque()
+        """Times, and how much had been done by then."""
+        self._left = self._done = 0
 
     def note(self, now: float, left: int) -> None:
-        """Record how much is left. The estimate starts over when that has risen, or has not begun to fall."""
-        samples = self._samples
-        if not left or (samples and left >= samples[0][1]):
+        """Record how much is left. The time before that begins to fall does not count."""
+        samples, self._done, self._left = self._samples, self._done + max(0, self._left - left), left
+        if not left or (samples and self._done == samples[0][1]):
             samples.clear()
-        samples.append((now, left))
+        samples.append((now, self._done))
         while samples[0][0] < now - MAX_WINDOW_S:
             samples.popleft()
 
@@ -51,4 +53,4 @@ class Countdown:
         if not self._samples:
             return None
         (begin, first), (end, last) = self._samples[0], self._samples[-1]
-        return left * (end - begin) / (first - last) if end - begin >= MIN_WINDOW_S and first > last else None
+        return left * (end - begin) / (last - first) if end - begin >= MIN_WINDOW_S and last > first else None

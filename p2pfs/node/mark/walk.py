@@ -91,6 +91,8 @@ class Walks:
         done.reached = roots.position
         if done.flushed and self.is_steady and (done.seq or 0) <= roots.complete_up_to:
             self._local.run(done.save, self._path)
+        else:
+            self.end()
 
     @property
     def is_steady(self) -> bool:

@@ -157,19 +157,16 @@ class PeerClient:
         """Return the peer's wall-clock time. Raises P2pfsError, but unlike `call` does not then avoid the peer."""
         return self._call_with_retry("probe", lambda connection: hello(connection, self._caller).time_ms, CONNECT_S)
 
-    def call(
-        self, pool: str, use: Callable[[Connection], T], wait_s: float = 10.0,
-        expected: type[errors.ProtocolError] = errors.UnknownVerb,
-    ) -> T:
-        """Run `use` with a connection from the named pool. `expected` is how an older version refuses the request.
+    def call(self, pool: str, use: Callable[[Connection], T], wait_s: float = 10.0) -> T:
+        """Run `use` with a connection from the named pool.
 
         All requests between members are idempotent, so if an idle connection turns out to be dead, the call is retried
         once on a new one.
         """
         try:
             result = self._call_with_retry(pool, use, wait_s)
-        except expected:
-            raise
+        except errors.UnknownVerb:
+            raise  # an older version, not a failure
         except (errors.Unreachable, errors.DeadlinePassed, errors.IdentityRefused, errors.ProtocolError) as error:
             self._is_down |= pool == "probe"
             self.avoid(str(error))
@@ -260,10 +257,10 @@ class PeerClient:
         if mode == "index":
             if self._refused_index != (incarnation := self.member.incarnation):
                 with contextlib.suppress(errors.ProtocolError):
-                    return self.call("bulk", request, expected=errors.ProtocolError)
+                    return self._call_with_retry("bulk", request)
                 self._refused_index = incarnation
             mode = "check"
-        return self.call("bulk", request, expected=errors.ProtocolError if mode == "count" else errors.UnknownVerb)
+        return (self._call_with_retry if mode == "count" else self.call)("bulk", request)
 
     def put_blocks(self, blocks: Sequence[SmallBlock]) -> list[PutResult]:
         """Store blocks durably in one request, and return their outcomes as `BlockStore.put_many` does."""

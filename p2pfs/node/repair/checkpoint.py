@@ -12,7 +12,7 @@ import time
 from typing import Any, Protocol
 
 from p2pfs.core.placement import SHARDS
-from p2pfs.core.repair.audit_schedule import BASELINE_S
+from p2pfs.core.repair.audit_schedule import BASELINE_S, AuditWork
 from p2pfs.core.repair.block_decisions import CodedBlocks
 from p2pfs.node.members.own_disks import has_all_members, layout_of
 from p2pfs.node.repair.backlog import Backlog
@@ -72,6 +72,7 @@ class Checkpoint:
     def resume(self) -> None:
         """Find out which results still hold. Call this once the disks are open, and before the first pass."""
         context, changed, contents = self._restored, DirtyBlocks(), self._disks.contents()
+        self._maps.restored()
         try:
             if self.rebalancer:
                 self.rebalancer.notice_changes()
@@ -104,7 +105,6 @@ class Checkpoint:
         self._run(baseline.doubt, _ALL if had_stripes and self._demoted is None else self._demoted or ())
         if not baseline.results:
             return  # the first pass reads all shards anyway
-        self._maps.restored()
         for shard in baseline.open_shards & baseline.results.keys():
             live = self._run(lambda it: live_set.look_up(baseline.open_keys(it)), shard)
             self._maps.add(CodedBlocks.among(live.values()))
@@ -117,10 +117,10 @@ class Checkpoint:
 
     # --- while the node runs ---------------------------------------------------------------------------
 
-    def schedule(self) -> None:
-        """Have it saved soon, because a result has changed."""
+    def schedule(self, work: AuditWork | None = None) -> None:
+        """Have it saved soon, because a result has changed; at once after a walk, which has voided many."""
         if self._live_set.is_indexed and has_all_members(self._cluster):
-            self.due_at = min(self.due_at, time.monotonic() + BASELINE_S)
+            self.due_at = min(self.due_at, time.monotonic() + BASELINE_S * (work is not AuditWork.WALK))
 
     def save(self) -> None:
         """Save it, unless a member is away: the last one is then what its return needs."""

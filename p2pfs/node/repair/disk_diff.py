@@ -307,18 +307,22 @@ class DiskDiff:
 
     def _compare_shard(self, job: _Job, shard: int, on_disk: set[Multihash] | None) -> _Compared:
         baseline, store, view = self._baseline, self._local.store, job.placement(shard)
-        is_unchanged, open = shard in baseline.results, set(baseline.open_keys(shard))
-        opened = self._compare_blocks(job.live_set.look_up(open), job.placement, job.conditions) if open else {}
+        open = job.live_set.look_up(keys) if (keys := baseline.open_keys(shard)) else {}
+        if len(open) < len(keys):  # a key is damaged
+            baseline.doubt([shard])
+        is_unchanged = shard in baseline.results
+        opened = self._compare_blocks(open, job.placement, job.conditions) if open else {}
         if known := baseline.result(shard, job.layout, functools.partial(ShardResult.decode, view, job.conditions)):
             return _Compared(shard, _Part(known), opened.get(shard), None)
-        live, on_disk = job.live_set.shard(shard), (store.indexed(shard) if on_disk is None else on_disk) - open
+        live, on_disk = job.live_set.shard(shard), (store.indexed(shard) if on_disk is None else on_disk) - open.keys()
         for block in open:
             live.pop(block, None)
         comparison = compare(store, live, on_disk, job.placement, job.is_listing)
         if comparison.missing or comparison.surplus:  # blocks will move, so the old layout would need repair too
             baseline.doubt([shard])
         main = _Part(ShardResult.of(view, job.conditions, live, on_disk, comparison), comparison)
-        return _Compared(shard, main, opened.get(shard), None if is_unchanged else CodedBlocks.among(live.values()))
+        coded = None if is_unchanged else CodedBlocks.among([*live.values(), *open.values()])
+        return _Compared(shard, main, opened.get(shard), coded)
 
     def _compare_blocks(
         self, live_blocks: Mapping[Multihash, LiveBlock], placement: Callable[[int], ShardView], conditions: Conditions

@@ -182,6 +182,8 @@ class LiveSet:
         """
         self.walks.restore()
         saved, position = self._index.load(), self._gc_roots.position
+        if saved and saved.get("files") != self._gc_roots.files():  # damage to the earlier ones may have hidden a root
+            saved = None
         if saved is None or position is None or not (earlier := Position(*saved["position"])).leads_to(position):
             self._index.remove()  # another history may reach its position later
             return None
@@ -220,11 +222,13 @@ class LiveSet:
         position, read_at = self._candidate = self._candidate or (current, now)
         if now < read_at + SAVE_S or not covers(read_at + SAVE_S):
             return False
+        if not (files := self._local.run(self._gc_roots.files)) or self.is_outdated:
+            return True
         with contextlib.suppress(LiveIndexLost):  # the next pass uses the table, or walks
             self._local.run(self._index.save, {
                 "position": position, "since_ms": self._since_ms, "oldest_removal_ms": self.oldest_removal_ms,
                 "has_low_replica_pins": self._has_uncounted_pins or self.low_replica_pins.count > 0,
-                "pins": self._marked_pins, "audit": state,
+                "pins": self._marked_pins, "files": files, "audit": state,
             })
         self._saved, self._candidate = position, None if position == current else (current, now)
         return position == current

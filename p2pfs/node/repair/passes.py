@@ -41,7 +41,7 @@ class Passes:
     def __init__(
         self, stripes: StripeStore, anti_entropy: AntiEntropy, gc_roots: GcRoots, config: Callable[[], Config],
         backlog: Backlog, live_set: LiveSet, diff: DiskDiff, resync: Resync, remover: Remover, horizon: Horizon,
-        expired_maps: ExpiredMaps, on_compared: Callable[[], None], on_end: Callable[[], None],
+        expired_maps: ExpiredMaps, on_compared: Callable[[], None], on_end: Callable[[AuditWork], None],
     ) -> None:
         self._local, self._cluster, self._maps = stripes.here.local, stripes.exchange.cluster, stripes.loader
         self._anti_entropy = anti_entropy
@@ -80,7 +80,7 @@ class Passes:
             return self._try(AuditWork.WALK, is_dry, is_listing)
         finally:
             self._backlog.is_listing = False
-            self._on_end()
+            self._on_end(work)
 
     def _try(self, work: AuditWork, is_dry: bool, is_listing: bool) -> AuditReport:
         begin, report = time.monotonic(), AuditReport()

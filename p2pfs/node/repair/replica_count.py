@@ -104,6 +104,10 @@ def count_replicas(
             {id: [block for block in under_replicated if block not in queried.get(id, ())] for id in others},
             remote_replicas, mode,
         )
+        local = {live.block for _, live_blocks, is_local in groups if is_local for live in live_blocks}
+        if mode == "index":  # an index lags behind after a crash, so only the files can say that a block is gone
+            unseen = [it for it in under_replicated if it in lacking and it not in local and not remote_replicas[it]]
+            unresponsive |= _count_remote(cluster, dict.fromkeys(others, unseen), remote_replicas)
     counts = _summarize(groups, remote_replicas, lacking, bool(unresponsive), bool(cluster.dead_members()))
     counts.irregular.update(map(shard_of, under_replicated))
     return counts

@@ -47,6 +47,7 @@ from p2pfs.store.blocks.stripe_index import IndexedStripe, StripeIndexLost, stri
 
 STEP_S = 0.5
 FREE_SPACE_S = 2.0
+VERIFY_S = 30.0
 BATCH_STRIPES = 256
 """The approximate number of stripes that the members are asked about at once."""
 MAX_RECHECK_S = 30.0
@@ -87,6 +88,7 @@ class StripeAudit(Worker):
         self._live_set, self._baseline = live_set, stripes.here.index.baseline
         self._results: dict[int, Result] = {}
         self._save_at = math.inf
+        self._has_damage = False
         self._contents: object = None
         self._damaged: set[int] = set()
         """The shards that have not been in order since a check without a baseline."""
@@ -99,6 +101,7 @@ class StripeAudit(Worker):
         """Since when surplus copies have waited for the horizon to advance."""
         self._checked_horizon = horizon.cutoff_at
         self._add_loop("worker", self._step)
+        self._add_loop("verify", self._verify_index, delay_s=VERIFY_S)
         self._add_loop("free-space", self._free_space)
 
     def recheck_soon(self) -> None:
@@ -242,6 +245,15 @@ class StripeAudit(Worker):
             self._horizon.request()
         return FREE_SPACE_S
 
+    def _verify_index(self) -> float:
+        """Verify a restored index once repair and reads depend on it."""
+        if self._here.index.is_used and (
+            self._exchange.topology().lacks_disk or not has_all_members(self._cluster) or self._has_damage
+        ):
+            with contextlib.suppress(StripeIndexLost):
+                self._here.local.run(self._here.index.verify)
+        return VERIFY_S
+
     def _check_changes(self) -> None:
         index, run, backlog = self._here.index, self._here.local.run, self._backlog
         self._is_checking_changes = True
@@ -268,8 +280,8 @@ class StripeAudit(Worker):
     def _follow_basis(self) -> None:
         if (basis := self._basis()) == self._checked_basis:
             return
-        if self._exchange.topology().lacks_disk or not has_all_members(self._cluster):
-            self._here.local.run(self._here.index.verify)  # repair and reads now depend on it
+        if self._layout() == self._baseline.layout:
+            self._here.local.run(self._here.index.touch_again)
         before, self._contents = self._contents, self._here.disks.contents()
         if before is not None and before != self._contents:
             self._backlog.stripes.update(self._baseline.results)
@@ -360,8 +372,8 @@ class StripeAudit(Worker):
             if main != [] or open:
                 self._results[shard] = total
         if moving:
+            self._has_damage = True
             self._here.local.run(self._baseline.doubt, moving)
-            self._here.local.run(self._here.index.verify)
         if has_lost:
             self._on_lost_changed()
 
@@ -428,14 +440,15 @@ class StripeAudit(Worker):
         listed = self._exchange.locate(topology, counted - irregular, "index")
         doubtful = irregular | {
             it for it in counted
-            if [[one.member for one in copies] for copies in listed.of(it)] != [[id] for id in members[it]]
+            if [[one.member for one in copies] for copies in listed.of(it)]
+            != [[id] * topology.hosts[id].is_reachable for id in members[it]]
         }
         checked = {block for it in doubtful for block in it.blocks}
         doubtful.update(it for it in counted if not checked.isdisjoint(it.blocks))
         found = self._exchange.locate(topology, doubtful)
         for block in listed.copies.keys() - checked:
             found.copies[block] |= listed.copies[block]
-        return found
+        return found._replace(unresponsive=found.unresponsive | listed.unresponsive)
 
     def _tidy_up(
         self, topology: Topology, view: LocalView, assessment: Assessment | None, locations: Locations,

@@ -94,12 +94,10 @@ class LocalStripes:
         return self.local.run(disks.locate, blocks, renew)
 
     def _listing_disks(self, blocks: Sequence[Multihash]) -> list[list[str]]:
-        """Look for a file only if no index lists it. An index lags behind after a crash, and this corrects it."""
-        store, present = self.local.store, self.indexed(blocks)
-        present.update(filter(store.has, set(blocks) - present))
-        held = {DATA_DIR_ID: present}
-        if isinstance(store, MultiDiskStore):
-            held = {disk.id: store.held_by(disk, present) for disk in self.disks.readable()}
+        if isinstance(store := self.local.store, MultiDiskStore):
+            held = {disk.id: store.held_by(disk, blocks) for disk in self.disks.readable()}
+        else:
+            held = {DATA_DIR_ID: self.indexed(blocks)}
         return [[id for id in held if block in held[id]] for block in blocks]
 
     def put_many(self, blocks: Sequence[Block], is_verified: bool) -> list[PutResult]:

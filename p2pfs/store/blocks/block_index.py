@@ -67,8 +67,8 @@ class BlockIndex(SqliteCache):
         self.lost_shards: set[int] = set()
         """Shards in which a file has vanished. `DiskStore.take_changed_shards` empties both sets."""
         self._damaged_shards: set[int] = set()
-        self.flushed_ns = 0
-        """When the index that was opened had last been written, as a Unix time; 0 if that is not known."""
+        self.unlisted_since_ns: int | None = None
+        """The Unix time from which it may have missed changes of the disk. Whoever has listed those resets it."""
         self._is_closed = False
         self._all_renewed = 0 if is_empty else stamp_ns()
         self.is_complete = False
@@ -95,7 +95,7 @@ class BlockIndex(SqliteCache):
             self._all_renewed = min(self._all_renewed, int(all_renewed))
         db.execute("UPDATE state SET generation = ?", (_RUNNING,))
         db.executescript(_ADDED_TABLES)
-        self.flushed_ns = sum(int(it) for (it,) in self._query("SELECT at FROM flushed"))
+        self.unlisted_since_ns = sum(int(it) for (it,) in self._query("SELECT at FROM flushed"))
 
     def create_if_dropped(self) -> None:
         """Start an empty, incomplete index if there is none."""
@@ -159,8 +159,12 @@ class BlockIndex(SqliteCache):
             execute_rows(db, _UPSERT, ((key, *entry) for key, entry in changes if entry))
             execute_rows(db, "DELETE FROM blocks WHERE key IN ({})", ((key,) for key, entry in changes if not entry))
             index_stamps.note_removals(db, (shard_of(block) for block, entry in self._pending.items() if not entry))
-            db.execute("REPLACE INTO flushed (rowid, at) VALUES (1, ?)", (time.time_ns(),))
+            self._note_time()
         self._pending.clear()
+
+    def _note_time(self) -> None:
+        if self.unlisted_since_ns is None:
+            self._query("REPLACE INTO flushed (rowid, at) VALUES (1, ?)", time.time_ns())
 
     def set_complete(self, is_complete: bool) -> None:
         """Record whether the index covers the whole disk."""
@@ -198,6 +202,7 @@ class BlockIndex(SqliteCache):
             self.flush()
             if generation is not None and not self._pending:
                 self._query("UPDATE state SET generation = ?, all_renewed = ?", generation, self._all_renewed)
+                self._note_time()
             self.is_complete = False
             self._disconnect()
 

@@ -82,7 +82,6 @@ class DiskStore:
                 with contextlib.suppress(OSError):  # the store works without an index
                     make_folder(os.path.dirname(own_index))
             self.index = BlockIndex(index_path or own_index, generation(self._data_dir), is_new)
-            self._has_listed_modified = self.is_small
             self._leases: Leases = FileLeases() if index_path is None else IndexLeases(self.index)
             self._space = Space(self._data_dir, max_size, reserve_free, is_new)
             self._quarantine = Quarantine(self._data_dir, self._space, self._locks, self.index)
@@ -391,13 +390,13 @@ class DiskStore:
             self.index.create_if_dropped()
             self._recount.run()
             self.index.set_complete(True)
+        self.index.unlisted_since_ns = None
         return self._space.usage()
 
     def _list_modified(self) -> None:
         """Once after opening, correct the index for the last moments before a crash, and for changes by others."""
-        if not self._has_listed_modified:
-            self._has_listed_modified = True
-            for shard in self._listing.modified_shards(self.index.flushed_ns - INDEX_LAG_NS):
+        if (since_ns := self.index.unlisted_since_ns) is not None:
+            for shard in self._listing.modified_shards(since_ns - INDEX_LAG_NS):
                 self._recount.check_running()
                 with contextlib.suppress(errors.NoSpace, errors.Refused):  # the scrub reports a damaged directory
                     self._listing.blocks(shard)

@@ -131,9 +131,6 @@ class StripeIndex(SqliteCache):
             with contextlib.suppress(StripeIndexLost), self._guarded():
                 if (demoted := index_stamps.removed_since(db := self._open(), stamp)) is not None:
                     self.baseline.load(db)
-                    for shard in self.baseline.open_shards:
-                        if touched := [it[:_ID_BYTES] for it in self.baseline.open_keys(shard) if it[_ID_BYTES:]]:
-                            self._changed[shard] = dict.fromkeys(touched, False)
                     self._unverified, self._has_stamp = set(range(_PARTS)), True
                     return demoted
         self._remove()
@@ -213,6 +210,13 @@ class StripeIndex(SqliteCache):
                     for id in ids:
                         self._note_change(db, id, False)
 
+    def touch_again(self) -> None:
+        """Count the stripes as changed that were touched since the baseline was saved."""
+        with self._lock:
+            for shard in self.baseline.open_shards:
+                if touched := [it[:_ID_BYTES] for it in self.baseline.open_keys(shard) if it[_ID_BYTES:]]:
+                    self._changed[shard] = dict.fromkeys(touched, False) | self._changed.get(shard, {})
+
     def _note_change(self, db: sqlite3.Connection, id: bytes, is_new: bool) -> None:
         changed = self._changed.setdefault(shard := _shard_in(id), {})
         self.baseline.open(db, [(shard, id if is_new else id + _TOUCHED)])
@@ -236,6 +240,8 @@ class StripeIndex(SqliteCache):
         with self._lock:
             changed, open = self._changed.pop(shard, {}), self.open_ids(shard)
             opened = [it for id in sorted(open) for it in self._with_id(id)]
+            if len(opened) < len(open):  # a key is damaged
+                self.baseline.doubt([shard])
             if not skips_covered or shard not in self.baseline.results:
                 return list(itertools.filterfalse(set(opened).__contains__, self.stripes(shard))), opened
             if touched := changed.keys() - open:

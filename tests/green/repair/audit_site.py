@@ -65,6 +65,7 @@ class Site:
         ledger.applied, ledger.digest_at = SimpleNamespace(seq=0), lambda seq: 0
         ledger.ledger = SimpleNamespace(history="")
         world, roots = self.world, GcRoots(replicated, ledger, lambda: None, lambda: 1)
+        roots.files = lambda: "the same"
         stripes = world.stripe_store(self.config.node.data_dir)
         audit = Audit(stripes, world.replicator, anti_entropy, roots, lambda: self.config)
         for worker in audit.parts:

@@ -5,6 +5,7 @@ import collections
 import gevent
 
 from devtools.sim.cluster import until
+from p2pfs.core.repair.audit_schedule import AuditWork
 from p2pfs.gateway.s3.handlers import multipart
 from p2pfs.node.repair import audit, live_set
 from p2pfs.node.scrub.scrub import Scrub
@@ -49,3 +50,7 @@ def large_store(folder, disks, **options):
 
 def remove(machine, key):
     assert machine.s3("DELETE", f"/bkt/{key}").status == 204
+
+
+def begin_walk(machine):
+    machine.call(lambda: machine.services.audit.backlog.add(AuditWork.WALK))

@@ -16,8 +16,9 @@ from p2pfs.node.repair.resync import Resync
 from p2pfs.node.repair.stripe_repair import StripeRepair
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import put
-from tests.sim.nodes.clusters import LEAF_BYTES, await_healthy, block_of, kill, leaves, stop, store
-from tests.sim.nodes.large_store import large_store
+from tests.sim.nodes.catalogs import hide_oldest_of_three_pins
+from tests.sim.nodes.clusters import LEAF_BYTES, await_healthy, block_of, kill, leaf_on, leaves, restart, stop, store
+from tests.sim.nodes.large_store import begin_walk, large_store, remove
 
 pytestmark = pytest.mark.trouble
 LAYOUTS = pytest.mark.parametrize(("disks", "code"), [([4], "3+1"), ([0, 0, 0], "2+1")])
@@ -50,6 +51,11 @@ def assert_counts_are_true(cluster):
     assert counts(cluster) == before
 
 
+def ranked(cluster):
+    order = cluster[0].services.cluster.order(SHARD)
+    return sorted(cluster, key=lambda it: order.index(it.services.cluster.id))
+
+
 def copies(cluster, block):
     return sum(block in it.blocks for it in cluster.drives)
 
@@ -79,7 +85,7 @@ def test_a_start_costs_the_same_with_50_times_the_objects(folder, disks, code):
 @pytest.mark.parametrize(("nodes", "options"), [
     (3, {"cluster__replicas": "3"}), (4, {"cluster__parity": "2+1", "repair__out_after": "2h"}),
 ])
-def test_the_return_of_a_member_costs_the_same_with_50_times_the_objects(folder, nodes, options):
+def test_the_return_of_a_member_costs_only_what_it_has_missed(folder, nodes, options):
     def cost_after(more):
         fill(a, "2+1", more)
         await_baseline(cluster)
@@ -98,10 +104,9 @@ def test_the_return_of_a_member_costs_the_same_with_50_times_the_objects(folder,
         return work.copy()
 
     cluster, work = large_store(folder, [0] * nodes, repair__audit_interval="1d", **options)
-    first = cluster[0].services.cluster.order(SHARD)[0]
-    a, *_, away = sorted(cluster, key=lambda it: it.services.cluster.id == first)
-    sparse, dense = cost_after(1), cost_after(50)
-    assert not dense["walks"] and not dense["whole shards"], (sparse, dense)
+    away, a, *_ = ranked(cluster)
+    cost = cost_after(25)
+    assert not cost["walks"] and not cost["whole shards"]
     assert_counts_are_true(cluster)
 
 
@@ -128,8 +133,7 @@ def test_a_loss_is_repaired_although_all_crash_after_it_was_noticed(folder, disk
 
 def test_a_member_that_returns_from_a_backup_gets_what_the_others_have_long_counted(folder):
     cluster, _ = large_store(folder, [0, 0, 0], cluster__parity="2+1")
-    coordinator = cluster[0].services.cluster.order(SHARD)[0]
-    b, _, a = sorted(cluster, key=lambda it: it.services.cluster.id == coordinator)
+    a, b, _ = ranked(cluster)
     fill(a, "2+1", 1)
     await_baseline(cluster)
     stop(b)
@@ -163,3 +167,84 @@ def test_a_damaged_index_of_stripes_does_not_keep_a_disk_from_being_repaired(fol
     next(it for it in cluster.drives if leaf in it.blocks).wipe()
     a.start()
     until(lambda: copies(cluster, leaf), "the leaf is rebuilt")
+
+
+def test_a_live_set_from_a_damaged_catalog_is_not_restored(folder):
+    cluster, _ = large_store(folder, [0, 0])
+    a, b = cluster
+    store(a, content := leaf_on(a, b), "two")
+    store(a, content, "one", replicas=1)
+    store(a, leaves(1), "other")
+    await_baseline(cluster)
+    hide_oldest_of_three_pins(b)
+    begin_walk(b)
+    until(lambda: b.services.replicated_catalog.catalog.quarantined, "it is rebuilt")
+    restart(b)
+    gevent.sleep(60)
+    assert copies(cluster, block_of(content)) == 2
+
+
+def test_a_removed_stripe_is_forgotten_although_a_crash_has_left_no_baseline(folder):
+    cluster, _ = large_store(folder, [4], cluster__parity="3+1")
+    put(a := cluster[0], "big", leaves(3))
+    await_baseline(cluster)
+    remove(a, "big")
+    audit = a.services.audit
+    gevent.sleep(6)
+    with Gate(audit.diff, "compare") as comparing:
+        with Gate(audit.passes, "_walk"):
+            a.call(audit.run)  # `gc`, once `gc_grace` has passed
+            gevent.sleep(1)
+            pass_time(25 * HOUR_S)
+        comparing.wait()
+        a.crash()
+    a.start()
+    gevent.sleep(20)
+    for _ in range(2):
+        pass_time(25 * HOUR_S)
+        a.cli("gc", code=None)
+        gevent.sleep(20)
+    a.ask("audit", wait=True)
+    gevent.sleep(10)
+    assert not a.services.audit.stripes.counts.stripes
+
+
+@pytest.mark.parametrize("name", ["live", "stripes"])
+def test_a_damaged_table_of_open_entries_falsifies_no_count(folder, name):
+    cluster, _ = large_store(folder, [4], cluster__parity="3+1")
+    fill(a := cluster[0], "3+1", 1)
+    await_baseline(cluster)
+    gevent.sleep(60)
+    fill(a, "3+1", 1)
+    gevent.sleep(8)
+    before = counts(cluster)
+    stop(a)
+    with contextlib.closing(sqlite3.connect(a.system.path / "index" / f"{name}.sqlite")) as db, db:
+        assert db.execute("UPDATE open SET shard = shard + 2").rowcount
+    a.start()
+    gevent.sleep(20)
+    assert counts(cluster) == before
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_substitutes_go_when_the_member_returns(folder, is_late):
+    def big(machine):
+        return max(machine.system.blocks.values()) >= LEAF_BYTES
+
+    cluster, _ = large_store(folder, [0] * 4, cluster__parity="2+1")
+    put(cluster[0], "big", dense_leaf(LEAF_BYTES) + leaves(1))
+    await_baseline(cluster)
+    (spare,) = (it for it in cluster if not big(it))
+    away = [it for it in ranked(cluster) if it is not spare][-1]
+    kill(cluster, away)
+    gevent.sleep(5)
+    with Gate(spare.services.audit.stripes, "_check_changes") if is_late else contextlib.nullcontext():
+        pass_time(11 * 60)
+        until(lambda: big(spare), "it has the substitute")
+    gevent.sleep(10)
+    away.start()
+    await_baseline(cluster)
+    for _ in range(3):
+        pass_time(HOUR_S)
+        gevent.sleep(10)
+    assert not big(spare)

@@ -4,13 +4,14 @@ import gevent
 import pytest
 
 from devtools.sim.cluster import DAY_S, pass_time, until
-from p2pfs.core.repair.audit_schedule import AuditWork
+from devtools.sim.gate import Gate
 from p2pfs.node.mark import mark_cache, walk
 from p2pfs.node.mark.mark import Marker
 from tests.sim.nodes.blocks import make_old
 from tests.sim.nodes.buckets import body, has_objects, put
+from tests.sim.nodes.catalogs import hide_oldest_of_three_pins
 from tests.sim.nodes.clusters import block_of, pin, pins, stored
-from tests.sim.nodes.large_store import large_store, remove
+from tests.sim.nodes.large_store import begin_walk, large_store, remove
 
 pytestmark = pytest.mark.trouble
 COUNT = 8
@@ -45,7 +46,7 @@ def test_an_interrupted_mark_collects_only_garbage(folder, accident, stop_at):
     gevent.sleep(9)
     marked, is_restarted, real_mark = [], False, Marker.mark
     Marker.mark, walk.SAVE_S, walk.PAGE, mark_cache.PAGE = mark, 0, 1, 1
-    a.call(lambda: a.services.audit.backlog.add(AuditWork.WALK))
+    begin_walk(a)
     until(lambda: len(marked) == stop_at, "the mark is under way")
     pin(a, "late")
     put(a, f"key{COUNT}", body(COUNT))
@@ -56,6 +57,8 @@ def test_an_interrupted_mark_collects_only_garbage(folder, accident, stop_at):
     ACCIDENTS[accident](a.system.path)
     is_restarted = True
     a.start()
+    if accident == "progress":  # the test has asked for the first one too
+        begin_walk(a)
     until(lambda: a.services.audit.passes.walked_at > 0, "the mark has ended")
     assert marked.count(marked[0]) == (1 if accident == "none" else 2)
     assert len(pins(a)) == COUNT + 1 and has_objects(a, COUNT + 1)
@@ -63,3 +66,21 @@ def test_an_interrupted_mark_collects_only_garbage(folder, accident, stop_at):
     for _ in range(5):
         pass_time(DAY_S / 2)
     assert block_of(b"garbage") not in stored(cluster)
+
+
+@pytest.mark.parametrize("is_rebuilt", [False, True])
+def test_a_resumed_mark_of_a_damaged_catalog_loses_no_pin(folder, is_rebuilt):
+    cluster, _ = large_store(folder, [0])
+    pin(a := cluster[0], "m", "n", "o")
+    pass_time(1.1 * DAY_S)
+    walk.SAVE_S = 0
+    hide_oldest_of_three_pins(a)
+    with Gate(a.services.audit.live_set.walks, "mark_live", is_after=True) as gate:
+        begin_walk(a)
+        gate.wait()
+        if is_rebuilt:
+            a.call(a.services.replicated_catalog.check)
+        a.crash()
+    a.start()
+    gevent.sleep(30)
+    assert len(pins(a)) == 3

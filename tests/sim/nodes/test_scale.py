@@ -13,7 +13,18 @@ from p2pfs.node.repair import audit, live_set
 from p2pfs.store.meta.ledger_reader import LedgerReader
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import get, prepare_fork, put, with_bucket
-from tests.sim.nodes.clusters import LEAF_BYTES, Moves, await_healthy, block_of, leaves, restart, stored, verdict
+from tests.sim.nodes.clusters import (
+    LEAF_BYTES,
+    Moves,
+    PausingSource,
+    await_healthy,
+    block_of,
+    leaves,
+    restart,
+    start,
+    stored,
+    verdict,
+)
 from tests.sim.nodes.large_store import large_store, remove
 
 pytestmark = pytest.mark.trouble
@@ -151,3 +162,13 @@ def test_a_small_object_gets_no_copy_that_is_removed_again(folder):
     put(a, "key", b"x" * 999)
     gevent.sleep(20)
     assert (len(moves.written), moves.removed) == (2, [])
+
+
+def test_repair_holds_back_while_a_client_uses_any_member(folder):
+    def rate_mib():
+        gevent.sleep(30)
+        return b.call(lambda: b.services.audit.pace.rate) // 1024**2
+
+    (a, b), rates = start(folder, [0, 0]), []
+    a.ask("store", PausingSource(leaves(8), 6 * LEAF_BYTES, lambda: rates.append(rate_mib())))
+    assert (rates, rate_mib()) == ([64], 1024)

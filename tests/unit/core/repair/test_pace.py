@@ -28,6 +28,8 @@ def test_the_time_left_follows_the_speed_since_the_work_began_to_fall():
     assert countdown.left_s(1000) is None
     countdown.note(60, 900)
     assert (countdown.left_s(900), countdown.left_s(0)) == (135, 0)
+    countdown.note(75, 990)
+    assert countdown.left_s(990) == 297
 
 
 @pytest.mark.parametrize(("settings", "mib"), [
