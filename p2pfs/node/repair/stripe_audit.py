@@ -16,27 +16,25 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.config import Config
-from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.audit_schedule import BASELINE_S, PAUSE_FACTOR, RECHECK_S
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.repair.rate_limit import pause_after
-from p2pfs.core.stripes.counts import StripeCounts, count_stripe, total_counts
-from p2pfs.core.stripes.decisions import Assessment, assess
-from p2pfs.core.stripes.placement import Host, Topology
+from p2pfs.core.stripes.counts import StripeCounts, total_counts
+from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.core.stripes.survival import Locations, survival_of
+from p2pfs.core.stripes.survival import survival_of
 from p2pfs.node.members.own_disks import has_all_members, is_short_of_space, layout_of, present_disks
 from p2pfs.node.repair.backlog import Backlog
 from p2pfs.node.repair.horizon import Horizon
 from p2pfs.node.repair.live_set import LiveSet
 from p2pfs.node.repair.remover import Remover
 from p2pfs.node.repair.resync_queue import Amount
-from p2pfs.node.repair.stripe_plan import plan_repair
+from p2pfs.node.repair.stripe_check import StripeCheck, absent_leaves
 from p2pfs.node.repair.stripe_repair import StripeRepair
 from p2pfs.node.repair.stripe_tidy import LocalView, StripeTidy
 from p2pfs.node.stripes.audit_results import Result
-from p2pfs.node.stripes.block_exchange import Located
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.block_leases import interval_s
 from p2pfs.node.transfer.repair_pace import RepairPace
@@ -85,13 +83,15 @@ class StripeAudit(Worker):
         self.repair = StripeRepair(self._exchange, pace, self.recheck_soon)
         self.parts = (self.repair,)
         self._tidy = StripeTidy(self._exchange, live_set, remover, horizon, pace.throttle)
+        self._checker = StripeCheck(self._exchange, backlog, self.repair, self._tidy)
         self._live_set, self._baseline = live_set, stripes.here.index.baseline
         self._results: dict[int, Result] = {}
         self._save_at = math.inf
         self._has_damage = False
+        """Whether a stripe that is not new has needed work since the start."""
         self._contents: object = None
         self._damaged: set[int] = set()
-        """The shards that have not been in order since a check without a baseline."""
+        """The shards in which this node misses a block of a stripe that is not new."""
         self._is_checking_changes = False
         self._checked_basis: object = None
         self._rechecked_at, self._recheck_s, self._pause_s = 0.0, RECHECK_S, 0.0
@@ -201,7 +201,7 @@ class StripeAudit(Worker):
             for stripe in stripes:
                 rest = [{it for it in copies if it.member != self._cluster.id} for copies in located.of(stripe)]
                 if survival_of(topology, stripe.policy, rest).disks < 0:
-                    yield _absent_leaves(stripe, rest)
+                    yield absent_leaves(stripe, rest)
 
     def _held_stripes(self, pending: list[int]) -> list[Stripe]:
         """Take some shards from `pending`, and return their live stripes with a block here. Runs in a native thread."""
@@ -400,93 +400,12 @@ class StripeAudit(Worker):
                 backlog.open_stripes.add(shard)
 
     def _check_batch(self, topology: Topology, views: list[LocalView]) -> dict[Stripe, Result]:
-        """Return the state of each stripe."""
-        results = {it.stripe: Result(it.stripe.shard) for it in views}
         if has_all_members(self._cluster):
             self._save_at = min(self._save_at, time.monotonic() + BASELINE_S)
-        me, present = self._cluster.id, present_disks(self._cluster, self._here.disks)
-        coordinated = {it.stripe for it in views if it.is_live and topology.coordinator(it.stripe.shard) == me}
-        irregular = {it.stripe for it in views if it.is_live and _is_irregular(it, topology.hosts[me])}
-        located = self._locate(topology, {it.stripe: it.members for it in views}, coordinated, irregular)
-        dead = {it.id for it in self._cluster.dead_members()}
-        is_certain = not located.unresponsive and all(it.is_reachable for it in topology.hosts.values())
-        half_full = self._exchange.half_full()
-        assessments = {it: assess(topology, it, located.of(it), half_full) for it in coordinated | irregular}
-        for stripe in coordinated:
-            result, assessment = results[stripe], assessments[stripe]
-            result.counts = count_stripe(stripe, assessment, is_certain)
-            if result.counts.lost:
-                result.lost, result.lost_with = _absent_leaves(stripe, located.of(stripe)), present
-            if assessment.absent and plan_repair(
-                topology, stripe, located.of(stripe), dead, located.unresponsive, half_full
-            ).transfers:
-                self.repair.add(stripe, assessment.survival.disks)
-            # A new disk, space on a full one, or the return of a member changes the basis.
-            is_done = not assessment.absent and assessment.survival.covers(assessment.planned)
-            is_away = [not topology.hosts[assessment.members[it]].is_reachable for it in assessment.absent]
-            must_wait = assessment.lacks_space or (bool(is_away) and all(is_away))
-            result.is_settled = is_done or (must_wait and not located.unresponsive)
-        for view in views:
-            result, locations = results[view.stripe], located.of(view.stripe)
-            self._tidy_up(topology, view, assessments.get(view.stripe), locations, result)
-        return results
-
-    def _locate(
-        self, topology: Topology, members: Mapping[Stripe, list[str]], counted: set[Stripe], irregular: set[Stripe]
-    ) -> Located:
-        """Believe the members' indexes only for stripes that they show in place, of which nothing is removed."""
-        if self._backlog.checks_files:
-            return self._exchange.locate(topology, counted | irregular)
-        listed = self._exchange.locate(topology, counted - irregular, "index")
-        doubtful = irregular | {
-            it for it in counted
-            if [[one.member for one in copies] for copies in listed.of(it)]
-            != [[id] * topology.hosts[id].is_reachable for id in members[it]]
-        }
-        checked = {block for it in doubtful for block in it.blocks}
-        doubtful.update(it for it in counted if not checked.isdisjoint(it.blocks))
-        found = self._exchange.locate(topology, doubtful)
-        for block in listed.copies.keys() - checked:
-            found.copies[block] |= listed.copies[block]
-        return found._replace(unresponsive=found.unresponsive | listed.unresponsive)
-
-    def _tidy_up(
-        self, topology: Topology, view: LocalView, assessment: Assessment | None, locations: Locations,
-        result: Result,
-    ) -> None:
-        members = assessment.members if assessment else view.members
-        is_in_place = assessment is None or not assessment.absent
-        result.has_moved = not view.is_arranged or bool(view.belonging_elsewhere(self._cluster.id, view.members))
-        if assessment is not None:
-            is_missing = any(members[position] == self._cluster.id for position in assessment.absent)
-            waiting = self._tidy.hand_over(view, members, locations)
-            # Otherwise a copy that comes back would give its shard the expected checksum again, and stay unnoticed.
-            self._backlog.unexpected.update(map(shard_of, view.belonging_elsewhere(self._cluster.id, members)))
-            result.surplus_blocks += len(waiting)
-            result.surplus_bytes += sum(waiting)
-            result.temporary_bytes += sum(waiting) * is_in_place
-            result.waits_for_stores |= bool(waiting) and is_in_place
-            result.is_missing_here |= is_missing
-            result.is_settled &= not waiting and (assessment.lacks_space or not is_missing)
-        if view.local and (not view.is_arranged or members != view.members):
-            waiting, is_final = self._tidy.arrange(topology, view, members, locations, is_in_place)
-            result.temporary_bytes += sum(waiting)
-            result.waits_for_stores |= (bool(waiting) or not is_final) and is_in_place
-            result.is_settled &= is_final and not waiting
+        return self._checker.run(topology, views)
 
 
 def _take(shards: set[int]) -> set[int]:
     taken = set(shards)
     shards.clear()
     return taken
-
-
-def _is_irregular(view: LocalView, me: Host) -> bool:
-    """Return whether this node's blocks are not the planned ones on the planned disks, or may share a disk."""
-    planned = [position for position, id in enumerate(view.members) if id == me.id]
-    return view.local != planned or not view.is_arranged or max(1, me.free_disks) < min(me.disks, len(planned))
-
-
-def _absent_leaves(stripe: Stripe, locations: Locations) -> list[LiveBlock]:
-    leaves = zip(stripe.leaves, stripe.leaf_sizes, locations, strict=False)
-    return [LiveBlock(leaf, 1, size, False) for leaf, size, copies in leaves if not copies]

@@ -55,7 +55,8 @@ def test_large_store_is_counted_after_a_crash_without_a_listing(store, open_stor
 
 def test_large_store_lists_the_directories_that_changed_behind_its_index(store, open_store, tmp_path, monkeypatch):
     monkeypatch.setattr(disk_store, "MAX_LISTED_BLOCKS", 10)
-    store.check_index()
+    store.close()  # or the write-ahead log would bring the file back
+    store = open_store()
     store.put(late := multihash(SHA2_256, b"late"), memoryview(b"late"))
     store.index._pending.clear()
     store.abandon()

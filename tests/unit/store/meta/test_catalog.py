@@ -1146,3 +1146,13 @@ def test_a_disk_that_becomes_read_only_leaves_the_journal_as_it_was(
     with pytest.raises(errors.NoSpace, match="Read-only"):
         list(steps)
     assert journal.read_bytes() == before
+
+
+def test_the_file_shrinks_after_a_purge_and_keeps_its_reserve(catalog, path):
+    catalog.merge([pin(it)._replace(name="x" * 700, removed=it % 10 > 0, stamp=1) for it in range(2000)])
+    before = path.stat().st_size
+    assert catalog.purge(1000) == 1800
+    while catalog.shrink():
+        pass
+    assert path.stat().st_size < before / 2 and len(all_records(catalog)) == 200
+    assert catalog._db.execute("PRAGMA freelist_count").fetchone()[0] >= RESERVE_PAGES
