@@ -56,10 +56,12 @@ def ensure_quorum(services: Services, ingest: Ingest, cids: Iterable[CID]) -> No
         _ensure_quorum(services, ingest, [*zip(batch, services.fetcher.holders(batch, "renew")[0], strict=True)])
 
 
-def find_incomplete(services: Services, roots: list[CID], check: Callable[[], None] = lambda: None) -> dict[CID, str]:
+def find_incomplete(
+    services: Services, roots: list[CID], check: Callable[[], None] = lambda: None, mode: str = "check"
+) -> dict[CID, str]:
     """Return the roots that cannot be read, each with the reason. This renews no lease. `check` may raise to stop."""
     incomplete: dict[CID, str] = {}
-    for _ in _locate(services, roots, incomplete, "check"):
+    for _ in _locate(services, roots, incomplete, mode):
         check()
     return incomplete
 

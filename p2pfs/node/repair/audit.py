@@ -103,7 +103,7 @@ class Audit(Worker):
         self.diff = DiskDiff(
             local, cluster, self.resync.queue, stripes.loader, self.remover, self.live_set.baseline,
             lambda: layout_of(cluster, self._disks), lambda: present_disks(cluster, self._disks),
-            self._schedule.doubts_losses, stripes.here.indexed,
+            self._schedule.doubts_losses,
         )
         self.checkpoint = Checkpoint(stripes, self.live_set, self.diff, backlog)
         self.stripes = StripeAudit(

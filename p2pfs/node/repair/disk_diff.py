@@ -44,8 +44,6 @@ SETTLE_BLOCKS = 100_000
 """About how many blocks one pass checks again. A longer pass, and the pause after it, would leave repair idle."""
 MAX_LOST_TOTAL = 50_000
 
-Indexed = Callable[[Collection[Multihash]], set[Multihash]]
-
 
 class _Part(NamedTuple):
     """Blocks of one shard that were compared with the disk. Asking the members completes the result."""
@@ -80,7 +78,7 @@ class DiskDiff:
     def __init__(
         self, local: LocalStore, cluster: Cluster, queue: ResyncQueue, maps: MapLoader, remover: Remover,
         baseline: Baseline, layout: Callable[[], str] = str, present_disks: Callable[[], PresentDisks] = frozenset,
-        doubts_losses: Callable[[], bool] = bool, indexed: Indexed | None = None,
+        doubts_losses: Callable[[], bool] = bool,
     ) -> None:
         self._local = local
         self._cluster = cluster
@@ -91,7 +89,6 @@ class DiskDiff:
         self._layout = layout
         self._present_disks = present_disks
         self._doubts_losses = doubts_losses
-        self._indexed = indexed
         self._results: dict[int, ShardResult] = {}
         """A shard that has no live and no local block has none, and costs nothing."""
         self._uncompared = set(range(SHARDS))
@@ -328,7 +325,7 @@ class DiskDiff:
         self, live_blocks: Mapping[Multihash, LiveBlock], placement: Callable[[int], ShardView], conditions: Conditions
     ) -> dict[int, _Part]:
         """Compare only these blocks, by shard. Runs in a native thread."""
-        store, indexed = self._local.store, None if conditions.is_draining else self._indexed
+        store, indexed = self._local.store, None if conditions.is_draining else self._local.indexed
         present = indexed(live_blocks) if indexed else set(filter(store.has, live_blocks))
         parts = {}
         for shard, blocks in itertools.groupby(sorted(live_blocks, key=shard_of), shard_of):

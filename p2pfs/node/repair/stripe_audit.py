@@ -208,7 +208,7 @@ class StripeAudit(Worker):
         stripes: list[Stripe] = []
         while pending and len(stripes) < BATCH_STRIPES:
             stripes += (it.stripe for it in self._here.index.stripes(pending.pop()) if it.is_live)
-        return [it for it in stripes if self._here.indexed(it.blocks)]
+        return [it for it in stripes if self._here.local.indexed(it.blocks)]
 
     # --- the worker ----------------------------------------------------------------------------------
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from p2pfs import errors
@@ -73,17 +73,6 @@ class LocalStripes:
             return bool(disks.holders(block))
         return block in store.index if isinstance(store, DiskStore) and store.index.is_complete else store.has(block)
 
-    def indexed(self, blocks: Collection[Multihash]) -> set[Multihash]:
-        """Like `is_indexed`, for many blocks at once."""
-        store, absent = self.local.store, set(blocks)
-        if isinstance(store, MultiDiskStore):
-            for disk in self.disks.readable():
-                absent -= store.held_by(disk, absent)
-            return set(blocks) - absent
-        if isinstance(store, DiskStore) and store.index.is_complete:
-            return store.index.among(blocks)
-        return set(filter(store.has, blocks))
-
     def locate(self, blocks: Sequence[Multihash], mode: str) -> list[list[str]]:
         """Return the ids of the disks that have each block, in one of the modes of LOCATE."""
         if mode == "index" and not self.local.run(self.local.store.fault):
@@ -97,7 +86,7 @@ class LocalStripes:
         if isinstance(store := self.local.store, MultiDiskStore):
             held = {disk.id: store.held_by(disk, blocks) for disk in self.disks.readable()}
         else:
-            held = {DATA_DIR_ID: self.indexed(blocks)}
+            held = {DATA_DIR_ID: self.local.indexed(blocks)}
         return [[id for id in held if block in held[id]] for block in blocks]
 
     def put_many(self, blocks: Sequence[Block], is_verified: bool) -> list[PutResult]:

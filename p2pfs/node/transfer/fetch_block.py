@@ -145,7 +145,7 @@ class Fetcher:
     def holders(self, cids: list[CID], mode: str = "check") -> tuple[list[set[str]], dict[str, errors.P2pfsError]]:
         """Return the ids of the members that have each of up to HAVE_BATCH blocks, and the errors of those that failed.
 
-        With `mode` "renew", the lease of every replica is renewed.
+        With `mode` "renew", the lease of every replica is renewed. With "index", no file is looked for.
         """
         holder_sets: list[set[str]] = [set() for _ in cids]
         failures: dict[str, errors.P2pfsError] = {}
@@ -161,7 +161,12 @@ class Fetcher:
             except errors.P2pfsError as error:
                 failures[peer.member.id] = error
 
-        record(self._cluster.id, self._local.have([cid.multihash for cid in cids], mode == "renew"))
+        local, blocks = self._local, [cid.multihash for cid in cids]
+        if mode == "index":
+            listed = local.run(local.indexed, blocks)
+            record(self._cluster.id, [it in listed for it in blocks])
+        else:
+            record(self._cluster.id, local.have(blocks, mode == "renew"))
         peers = self._cluster.live_peers()
         for start in range(0, len(peers), SEARCH_FANOUT):
             wave = [

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import ParamSpec, TypeVar
 
 from p2pfs import errors, green, metrics
 from p2pfs.batcher import Batcher
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.node.transfer.buffers import SMALL
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.io_jobs import IngestedLeaf, ingest_file_leaf, ingest_leaf, read_each, read_small
 from p2pfs.store.blocks.store_interface import BlockStore, PutResult, Usage
 from p2pfs.store.disks.multi_store import MultiDiskStore
@@ -179,6 +180,14 @@ class LocalStore:
         if len(blocks) == 1 and not renew:
             return [self._disk.run(self.store.search, blocks[0])]
         return self._disk.run(lambda: [self.store.has(block, renew) for block in blocks])
+
+    def indexed(self, blocks: Collection[Multihash]) -> set[Multihash]:
+        """Return those of the blocks that a block index lists, or whose files exist if there is none. This blocks."""
+        if isinstance(store := self.store, MultiDiskStore):
+            return store.indexed_among(blocks)
+        if isinstance(store, DiskStore) and store.index.is_complete:
+            return store.index.among(blocks)
+        return set(filter(store.has, blocks))
 
     def count_copies(self, blocks: Sequence[Multihash]) -> list[int]:
         """Return on how many of this node's disks each block is, in one job."""

@@ -241,13 +241,21 @@ class MultiDiskStore:
     @staticmethod
     def indexed_on(disk: Disk, shard: int) -> set[Multihash]:
         """Return the blocks of a shard on one disk. It has none if it would have to be listed, and cannot be."""
-        store = disk.store
-        if store is not None and store.index.is_complete and (blocks := store.index.blocks(shard)) is not None:
+        if (store := disk.store) is None:
+            return set()
+        if store.index.is_complete and (blocks := store.index.blocks(shard)) is not None:
             return blocks
         try:
             return disk.submit(lambda it: it.indexed(shard), is_long=True).result()
         except (DiskStalled, errors.NoSpace, errors.Refused):
             return set()
+
+    def indexed_among(self, blocks: Collection[Multihash]) -> set[Multihash]:
+        """Like `indexed`, for some blocks."""
+        absent = set(blocks)
+        for disk in self._disks.readable():
+            absent -= self.held_by(disk, absent)
+        return set(blocks) - absent
 
     def held_by(self, disk: Disk, blocks: Collection[Multihash]) -> set[Multihash]:
         """Like `indexed_on`, for some blocks."""

@@ -172,3 +172,18 @@ def test_repair_holds_back_while_a_client_uses_any_member(folder):
     (a, b), rates = start(folder, [0, 0]), []
     a.ask("store", PausingSource(leaves(8), 6 * LEAF_BYTES, lambda: rates.append(rate_mib())))
     assert (rates, rate_mib()) == ([64], 1024)
+
+
+def test_forgetting_a_disk_looks_only_for_the_files_that_it_may_lose(folder):
+    cluster, work = large_store(folder, [2], cluster__replicas="1", cluster__write_quorum="1")
+    for number in range(40):
+        put(a := cluster[0], number, content := dense_leaf(999))
+    (drive,) = (it for it in cluster.drives if it is not a.system and block_of(content) not in it.blocks)
+    while not drive.blocks:
+        put(a, f"lost{leaves(1)[:4].hex()}", leaves(1))
+    a.pull(drive)
+    until(lambda: verdict(a) == "lost", "the loss is known")
+    (bay,) = (it.path for it in a.ask("disks") if it.state != "ok")
+    work.clear()
+    assert a.cli("--json", "disk", "forget", "--dry-run", bay).json["file_count"] == 1
+    assert work["file lookups"] < 20

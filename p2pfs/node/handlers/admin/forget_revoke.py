@@ -115,5 +115,8 @@ def _of_disk(services: Services, name: str, work: Work) -> dict[str, Any]:
 
 def _unreadable(services: Services, work: Work) -> Iterator[Pin]:
     for page in services.gc_roots.live(BATCH_SIZE):
-        incomplete = find_incomplete(services, list(dict.fromkeys(pin.cid for pin in page)), work.check)
+        roots = list(dict.fromkeys(pin.cid for pin in page))
+        if services.audit.live_set.is_indexed:  # to look for each file of a large store would take days
+            roots = list(find_incomplete(services, roots, work.check, "index"))
+        incomplete = find_incomplete(services, roots, work.check)
         yield from (pin for pin in page if pin.cid in incomplete)
