@@ -279,7 +279,8 @@ class LiveSet:
         table = self.walks.begin(since_ms, MAX_MEMORY_BYTES, may_resume=not is_awaited)
         self._since_ms = since_ms = self.walks.progress.since_ms
         with self._buffers.buffer() as view:
-            marker = Marker(self._local, self._fetcher, view, table.add, is_paced=not is_awaited)
+            is_paced = not is_awaited and self.blocks is not None  # repair waits for the first
+            marker = Marker(self._local, self._fetcher, view, table.add, is_paced)
             self.walks.mark_live(table, marker, self._next_low_replica_pins.update, count)
             has_gaps = bool(marker.unreadable)
             for page in self._gc_roots.removed(since_ms, PAGE):
