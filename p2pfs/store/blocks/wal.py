@@ -23,6 +23,8 @@ MIN_BLOCKS = 2
 """Logging a single block gains too little to justify writing its bytes twice."""
 MAX_BYTES = 16 * 1024 * 1024
 """The size limit of a log. At most two exist: the active one, and the previous one until it is deleted."""
+MAX_BLOCKS = 4096
+"""A log with this many blocks is retired early: a start after a crash looks at the file of each."""
 _HEADER = struct.Struct(">BI")
 """The record header: the lengths of the multihash and the data that follow it."""
 Block = tuple[Multihash, memoryview]
@@ -66,22 +68,26 @@ class WriteAheadLog:
         pieces: list[bytes | memoryview] = []
         for block, data in blocks:
             pieces += (_HEADER.pack(len(block), len(data)), block, data)
-        wal_file = self._add(b"".join(pieces))
+        wal_file = self._add(b"".join(pieces), len(pieces) // 3)
         try:
             yield wal_file is not None
         finally:
             if wal_file is not None:
                 wal_file.release()
 
-    def _add(self, body: bytes) -> _WalFile | None:
+    def _add(self, body: bytes, blocks: int) -> _WalFile | None:
         with self._lock:
             try:
+                is_retiring = self._retiring is not None and self._retiring.is_alive()
                 if self._log is None or self._log.size + len(body) > MAX_BYTES:
-                    if self._retiring is not None and self._retiring.is_alive():
+                    if is_retiring:
                         return None
+                    self._rotate()
+                elif self._log.blocks >= MAX_BLOCKS and not is_retiring:
                     self._rotate()
                 assert self._log is not None
                 self._log.add(body)
+                self._log.blocks += blocks
             except OSError as error:
                 log.warning("small blocks are synced one by one: %s: %s", self._folder, error)
                 if self._log is not None:
@@ -133,7 +139,7 @@ class _WalFile:
     def __init__(self, path: str, blocks: str) -> None:
         """`blocks` is the directory of the block files. Raises OSError."""
         self.path = path
-        self.size = 0
+        self.size = self.blocks = 0
         # A descriptor that is opened after a write error misses it, once any other `syncfs` has reported it.
         self._blocks_fd = os.open(blocks, os.O_RDONLY | os.O_DIRECTORY)
         try:

@@ -21,6 +21,8 @@ from p2pfs.store.disks.mounted_disk import DATA_DIR_ID, READ_ONLY, DataDirDisk, 
 from p2pfs.store.disks.registry import ACTIVE, DRAINED, DRAINING, FORGOTTEN, DiskRecord, Registry
 
 POLL_S = 0.1
+RECOVERY_S = 30.0
+"""How long a start waits for a disk that has answered, and is recovering from a crash. Reads would fail without it."""
 
 
 class Copies(NamedTuple):
@@ -124,7 +126,8 @@ class DiskSet:
     def _open_all(self, timeout_s: float) -> None:
         # Known paths come first, so that a disk wins over a copy of it.
         paths = {self.data_dir.path, *(it.path for it in self._known())}
-        _wait({disk: disk.check() for disk in self.disks if disk.path in paths}, timeout_s)
+        known = {disk: disk.check() for disk in self.disks if disk.path in paths}
+        _wait(known, timeout_s if self._is_configured else max(timeout_s, RECOVERY_S))
         _wait({disk: disk.check() for disk in self.disks if disk.path not in paths}, timeout_s)
         # All markers were read, so the list now says whether a blank directory is the mount point of a known disk.
         is_list_lost = not self.registry.records and has_feature(self.data_dir.path, WITH_DISKS)

@@ -10,6 +10,7 @@ from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, pass_time, until
 from devtools.sim.gate import Gate
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.node.repair import audit, live_set
+from p2pfs.store.blocks.crash_recovery import Recovery
 from p2pfs.store.meta.ledger_reader import LedgerReader
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import get, prepare_fork, put, with_bucket
@@ -187,3 +188,11 @@ def test_forgetting_a_disk_looks_only_for_the_files_that_it_may_lose(folder):
     work.clear()
     assert a.cli("--json", "disk", "forget", "--dry-run", bay).json["file_count"] == 1
     assert work["file lookups"] < 20
+
+
+def test_a_node_is_not_ready_before_its_disks_have_recovered(folder):
+    (a,), recover = with_bucket(folder, [2], objects=1), Recovery.run
+    a.crash()
+    Recovery.run = lambda *args, **options: gevent.sleep(15) or recover(*args, **options)
+    a.start()
+    assert {it.state for it in a.ask("disks")} == {"ok"}
