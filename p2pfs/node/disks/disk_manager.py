@@ -13,7 +13,7 @@ from p2pfs.config import Config
 from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.placement import SHARDS, copies_on_member
 from p2pfs.core.problems import Problem
-from p2pfs.core.protocol.wire import MAX_BLOCK
+from p2pfs.core.protocol.wire import MAX_BLOCK, MAX_SMALL
 from p2pfs.core.repair.pace import Countdown
 from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.core.repair.removal import Hold, Proposal
@@ -257,6 +257,11 @@ class DiskManager(Worker):
         """A small store needs many shards for a round of moves to share its syncs."""
         return max(SHARDS_PER_JOB, SHARDS * 4 * MOVES_PER_ROUND // max(1, self._local.store.usage().blocks))
 
+    def _workers(self) -> int:
+        """Half of them wait for a sync. For small blocks, more would only take the CPU from the other repairs."""
+        usage = self._local.store.usage()
+        return max(CONCURRENT_MOVES, 2 * self._audit.pace.workers * (usage.bytes > usage.blocks * MAX_SMALL))
+
     def _add_changes(self, dirty: DirtyBlocks) -> None:
         """Add the blocks that need other copies than before, or no longer wait for the horizon."""
         horizon, repinned = self._audit.horizon, self._audit.backlog.repinned.take()
@@ -360,8 +365,7 @@ class DiskManager(Worker):
                 self._audit.pace.throttle(moved.written_bytes)
 
         pending, surplus = list(moves), list[Proposal]()
-        workers = min(max(CONCURRENT_MOVES, 2 * self._audit.pace.workers), len(moves))  # half wait for a sync
-        green.wait([self._group.spawn("move", copy) for _ in range(workers)])
+        green.wait([self._group.spawn("move", copy) for _ in range(min(self._workers(), len(moves)))])
         version = self._audit.live_set.version
         holds = self._audit.remover.remove(surplus).holds
         has_walked = version != self._audit.live_set.version  # then try again before the next walk, not after a pause

@@ -78,7 +78,8 @@ class Checkpoint:
                 self.rebalancer.notice_changes()
             self._backlog.suspect.clear()  # the stamps tell more
             removed = self._run(self._removed_since, context["disks"])
-            self._backlog.stripe_blocks.shards |= removed
+            # With a dead disk, finding the stripes of each block would only delay their repair.
+            (self._backlog.stripes if removed == _ALL else self._backlog.stripe_blocks.shards).update(removed)
             self._resume_maps(context["stripes"] is not None, changed)
             self._run(self._baseline.doubt, removed)
         except LiveIndexLost:
