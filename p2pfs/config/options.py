@@ -334,14 +334,6 @@ class RepairSection:
         "How often the whole member list is exchanged with a random member.",
     )
 
-    @property
-    def rate_when_idle(self) -> int:
-        """What `idle_rate` comes to. A `rate` that someone has chosen may be there to spare a link."""
-        return max(self.rate, self.idle_rate or (1024**3 if self.rate == _DEFAULT_REPAIR.rate else 0))
-
-
-_DEFAULT_REPAIR = RepairSection()
-
 
 @dataclass(frozen=True)
 class GatewaySection:

@@ -7,9 +7,11 @@ from collections.abc import Callable
 
 from p2pfs import green
 from p2pfs.config import Config
+from p2pfs.config.options import RepairSection
 from p2pfs.core.repair.pace import ClientLoad
 from p2pfs.core.repair.rate_limit import RateLimit
 
+DEFAULT_RATE, DEFAULT_IDLE_RATE = RepairSection().rate, 1024**3
 BURST_S = 0.25
 WORKERS = 3
 """Concurrent repairs of each kind: enough to keep the network busy, few enough to leave capacity for clients."""
@@ -30,8 +32,11 @@ class RepairPace:
     @property
     def rate(self) -> int:
         """The present limit, in bytes per second."""
-        settings, is_busy = self._config().repair, self.clients.is_busy(time.monotonic()) or self._are_peers_busy()
-        return settings.rate if is_busy else settings.rate_when_idle
+        repair = self._config().repair
+        if self.clients.is_busy(time.monotonic()) or self._are_peers_busy():
+            return repair.rate
+        # A `rate` that someone has chosen may be there to spare a link.
+        return max(repair.rate, repair.idle_rate or DEFAULT_IDLE_RATE * (repair.rate == DEFAULT_RATE))
 
     @property
     def workers(self) -> int:

@@ -1,7 +1,9 @@
 import pytest
 
+from p2pfs.config import Config
 from p2pfs.config.options import RepairSection
 from p2pfs.core.repair.pace import ClientLoad, Countdown
+from p2pfs.node.transfer.repair_pace import RepairPace
 
 MIB = 1024**2
 
@@ -36,4 +38,4 @@ def test_the_time_left_follows_the_speed_since_the_work_began_to_fall():
     ({}, 1024), ({"rate": 8 * MIB}, 8), ({"idle_rate": 64 * MIB}, 64), ({"rate": 8 * MIB, "idle_rate": 99 * MIB}, 99),
 ])
 def test_a_chosen_rate_also_holds_while_the_cluster_is_idle(settings, mib):
-    assert RepairSection(**settings).rate_when_idle == mib * MIB
+    assert RepairPace(lambda: Config(repair=RepairSection(**settings)), bool).rate == mib * MIB
