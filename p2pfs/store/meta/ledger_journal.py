@@ -59,12 +59,18 @@ class LedgerJournal:
 
     def is_current(self) -> bool:
         """Return whether the header guarantees that the file has every applied change."""
+        return self._read_state() in (CLOSED.ljust(_STATE_WIDTH), _boot_id())
+
+    def is_from_this_boot(self) -> bool:
+        """Return whether a node has been appending to the file since the machine started."""
+        return self._read_state() == _boot_id()
+
+    def _read_state(self) -> object:
         try:
             with self.path.open("rb") as file:
-                state = dump.parse_header(file.readline(dump.MAX_LINE_BYTES)).get("state")
+                return dump.parse_header(file.readline(dump.MAX_LINE_BYTES)).get("state")
         except (OSError, errors.P2pfsError):
-            return False
-        return state in (CLOSED.ljust(_STATE_WIDTH), _boot_id())
+            return None
 
     def last_state(self) -> JournalState | None:
         """Return the state at the last checkpoint, without the terms. Reads only the end of the file."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 from pathlib import Path
@@ -18,7 +17,6 @@ from p2pfs.core.meta.ledger import MAX_ROWS, Row
 from p2pfs.core.raft.effects import LogWrite
 from p2pfs.core.raft.log import AppliedState, Log, PersistentState
 from p2pfs.store import layout
-from p2pfs.store.age_clock import since_boot_s
 from p2pfs.store.datadir import TEMP_SUFFIX, disk_errors, has_feature, make_folder, sync_folder
 from p2pfs.store.meta.catalog_schema import quarantine
 from p2pfs.store.meta.ledger_journal import JournalState, LedgerJournal
@@ -87,15 +85,15 @@ def _open_or_rebuild(path: Path, member: str, damage: str) -> RaftStorage:
 
 
 def _open(path: Path) -> RaftStorage:
-    was_killed = (wal := path.with_name(f"{path.name}-wal")).exists()
-    has_lost_power = was_killed and wal.stat().st_mtime < time.time() - since_boot_s()
+    was_killed = path.with_name(f"{path.name}-wal").exists()
     if has_had_ledger(path.parent) and not (path.exists() and path.stat().st_size):
         raise errors.Corrupt(f"{path} is missing or empty")
     ledger = RaftStorage(path)
     try:
         if is_small := path.stat().st_size <= SMALL_BYTES:
             ledger.verify()
-        elif has_lost_power:  # a disk may have lied about its cache; the end of a process tears no page
+        elif was_killed and not ledger.journal.is_from_this_boot():
+            # After a power cut, a disk may have lied about its cache. The end of a process tears no page.
             ledger.check_structure()
         saved = ledger.saved()
         _check_not_rolled_back(ledger, saved, was_killed)

@@ -1,7 +1,6 @@
 """Lookups cost the same in a large ledger, and its file shrinks with its content."""
 
 import contextlib
-import os
 import sqlite3
 
 import pytest
@@ -12,7 +11,7 @@ from p2pfs.core.buckets.rows import dump_value
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.raft.log import AppliedState
 from p2pfs.store.datadir import prepare_data_dir
-from p2pfs.store.meta import ledger_recovery, ledger_writer
+from p2pfs.store.meta import ledger_journal, ledger_recovery, ledger_writer
 from p2pfs.store.meta.ledger_reader import LedgerReader
 from p2pfs.store.meta.ledger_writer import Ledger
 
@@ -131,8 +130,9 @@ def test_a_statement_is_not_compiled_again_for_each_row(ledger):
 def test_only_a_crash_of_the_machine_makes_a_start_read_a_large_file(tmp_path, monkeypatch, has_rebooted):
     prepare_data_dir(tmp_path)
     ledger_recovery.open_ledger(path := tmp_path / "ledger.sqlite", "me").close()
-    (wal := tmp_path / "ledger.sqlite-wal").touch()
-    os.utime(wal, (1, 1) if has_rebooted else None)
+    (tmp_path / "ledger.sqlite-wal").touch()
+    boot_id = "0" * 36 if has_rebooted else ledger_journal._boot_id()
+    path.with_suffix(".jsonl").write_bytes(ledger_journal._header(boot_id))
     checks = []
     monkeypatch.setattr(ledger_recovery, "SMALL_BYTES", 0)
     monkeypatch.setattr(LedgerReader, "check_structure", lambda it: checks.append(it.path))
