@@ -419,8 +419,9 @@ class DiskStore:
         return {shards.pop() for _ in range(len(shards))}
 
     def check_index(self) -> bool:
-        """See `BlockStore.check_index`."""
+        """See `BlockStore.check_index`. This also retires an old write-ahead log."""
         self.index.flush()
+        self._wal.retire_if_old()
         if time.monotonic() - self._sampled_at > SAMPLE_INTERVAL_S and self._mount_check.is_mounted:
             self._sampled_at = time.monotonic()
             if self._listing.has_lost_many():

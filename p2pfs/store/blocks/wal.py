@@ -12,6 +12,7 @@ import logging
 import os
 import struct
 import threading
+import time
 from collections.abc import Iterable, Iterator
 
 from p2pfs.core.ipld.multihash import DIGEST_SIZES, Multihash, matches
@@ -25,6 +26,8 @@ MAX_BYTES = 16 * 1024 * 1024
 """The size limit of a log. At most two exist: the active one, and the previous one until it is deleted."""
 MAX_BLOCKS = 4096
 """A log with this many blocks is retired early: a start after a crash looks at the file of each."""
+MAX_AGE_S = 30.0
+"""So is a log of this age. Linux then writes the files back anyway."""
 _HEADER = struct.Struct(">BI")
 """The record header: the lengths of the multihash and the data that follow it."""
 Block = tuple[Multihash, memoryview]
@@ -78,14 +81,14 @@ class WriteAheadLog:
     def _add(self, body: bytes, blocks: int) -> _WalFile | None:
         with self._lock:
             try:
-                is_retiring = self._retiring is not None and self._retiring.is_alive()
-                if self._log is None or self._log.size + len(body) > MAX_BYTES:
-                    if is_retiring:
-                        return None
-                    self._rotate()
-                elif self._log.blocks >= MAX_BLOCKS and not is_retiring:
-                    self._rotate()
-                assert self._log is not None
+                if self._log is not None and self._log.size + len(body) > MAX_BYTES and not self._begin_retiring():
+                    return None
+                if self._log is not None and self._log.blocks >= MAX_BLOCKS:
+                    self._begin_retiring()
+                if self._log is None:
+                    self._number += 1
+                    self._log = _WalFile(self._path(self._number), self._blocks)
+                    sync_folder(self._folder)
                 self._log.add(body)
                 self._log.blocks += blocks
             except OSError as error:
@@ -95,15 +98,24 @@ class WriteAheadLog:
                 return None
             return self._log
 
-    def _rotate(self) -> None:
-        """Start a new log and retire the previous one in the background."""
-        previous, self._log = self._log, None
-        if previous is not None:
-            self._retiring = threading.Thread(target=self._retire, args=(previous,), name="recent", daemon=True)
-            self._retiring.start()
-        self._number += 1
-        self._log = _WalFile(self._path(self._number), self._blocks)
-        sync_folder(self._folder)
+    def retire_if_old(self) -> None:
+        """Call this regularly, so that a start replays only the last moments before a crash."""
+        if (wal_file := self._log) is not None and time.monotonic() >= wal_file.created_at + MAX_AGE_S:
+            with self._lock:
+                if wal_file is self._log:
+                    self._begin_retiring()
+
+    def _begin_retiring(self) -> bool:
+        """Retire the active log in the background. Returns False if that has to wait."""
+        if self._retiring is not None and self._retiring.is_alive():
+            return False
+        thread = threading.Thread(target=self._retire, args=(self._log,), name="recent", daemon=True)
+        try:
+            thread.start()
+        except RuntimeError:  # the limit of threads
+            return False
+        self._retiring, self._log = thread, None
+        return True
 
     def _retire(self, wal_file: _WalFile) -> None:
         try:
@@ -140,6 +152,7 @@ class _WalFile:
         """`blocks` is the directory of the block files. Raises OSError."""
         self.path = path
         self.size = self.blocks = 0
+        self.created_at = time.monotonic()
         # A descriptor that is opened after a write error misses it, once any other `syncfs` has reported it.
         self._blocks_fd = os.open(blocks, os.O_RDONLY | os.O_DIRECTORY)
         try:

@@ -100,6 +100,17 @@ def test_full_log_is_deleted_after_sync(tmp_path: Path, monkeypatch: pytest.Monk
     assert not os.listdir(folder)
 
 
+@pytest.mark.parametrize(("max_age_s", "replayed"), [(3600, len(BLOCKS)), (0, 2)])
+def test_an_old_log_is_not_left_for_the_next_start(tmp_path, monkeypatch, max_age_s, replayed):
+    monkeypatch.setattr(wal, "MAX_AGE_S", max_age_s)
+    (store := DiskStore(tmp_path)).put_many(BLOCKS[2:])
+    store.check_index()
+    store.put_many(BLOCKS[:2])
+    if store._wal._retiring:
+        store._wal._retiring.join()
+    assert len(list(store._wal.replay())) == replayed
+
+
 def test_without_a_log_each_file_is_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store = DiskStore(tmp_path)
     synced: list[str] = []
@@ -112,7 +123,7 @@ def test_without_a_log_each_file_is_synced(tmp_path: Path, monkeypatch: pytest.M
     def refuse(*_: Any) -> None:
         raise OSError("no room")
 
-    monkeypatch.setattr(wal.WriteAheadLog, "_rotate", refuse)
+    monkeypatch.setattr(wal, "_WalFile", refuse)
     monkeypatch.setattr(blockfile.NewFile, "sync", sync)
     assert None not in store.put_many(BLOCKS)
     assert len(synced) == len(BLOCKS)
