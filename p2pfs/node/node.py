@@ -290,7 +290,7 @@ class Node:
                 replicated_catalog, ledger.raft_node, ledger.proposer, cluster.id, self._replicas
             ),
             reader=Reader(local, fetcher, own, paced),
-            small_reader=SmallReader(local, cluster, fetcher, own, self._replicas),
+            small_reader=SmallReader(local, fetcher, own, self._replicas),
             audit=audit,
             disk_manager=disk_manager,
             disk_reports=disk_manager.reports,
@@ -332,7 +332,7 @@ class Node:
                 lambda: services.audit.passes.collected_ms,
             ),
             services.notifier, services.ledger, services.replicated_catalog, clock,
-            services.reader.close, services.small_reader.close, services.fetcher.close, cluster.peers.close,
+            services.reader.close, services.fetcher.close, cluster.peers.close,
             BlockCounter(local, cluster, services.audit),
             MetadataCopyWorker(MetadataCopier(self._disks, self._guard), self._disks, local, cluster),
             lambda: local.run(local.store.close), local.close, self._tls_pool.close, services.send_threads.close,

@@ -358,9 +358,9 @@ class DiskManager(Worker):
         """Copy the blocks, and have their surplus copies removed. Returns the moves to try instead of some of them."""
         def copy() -> None:
             while pending:
-                moved = self._local.run(rebalancer.move, move := pending.pop(), self._audit.horizon.cutoff_ns)
+                moved = self._local.run(rebalancer.move, pending, self._audit.horizon.cutoff_ns)
                 surplus.extend(moved.surplus)
-                waiting.update([shard_of(move.block)] * moved.has_waited)
+                waiting.update(moved.waiting)
                 self.moved_bytes += moved.written_bytes
                 self._audit.pace.throttle(moved.written_bytes)
 

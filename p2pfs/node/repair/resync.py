@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import itertools
 import logging
 import time
 from collections.abc import Callable
@@ -11,9 +13,9 @@ from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.node.repair.resync_queue import MAX_TRACKED_BLOCKS, ResyncQueue
-from p2pfs.node.transfer.buffers import BufferPool
+from p2pfs.node.transfer.buffers import SMALL, BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
-from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.node.transfer.local_store import SMALL_BATCH, LocalStore
 from p2pfs.node.transfer.repair_pace import WORKERS, ExtraWorkers, RepairPace
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.worker import Worker
@@ -23,13 +25,16 @@ log = logging.getLogger(__name__)
 
 IDLE_S = 5.0
 HEAL_BATCH_SIZE = 64
+BATCH_BYTES = 256 * 1024
+"""Small blocks are fetched together, up to this size."""
+BATCH_TIMEOUT_S = 10.0
 RETRY_S = 2.0
 RETRY_MAX_S = 300.0
 """Limit of the exponential backoff, starting at RETRY_S, for a block that could not be fetched or stored."""
 
 
 class Resync(Worker):
-    """Drains the resync queue at the pace's rate, plus at most a burst and a block for each worker."""
+    """Drains the resync queue at the pace's rate, plus at most a burst, and a block or batch for each worker."""
 
     def __init__(
         self, local: LocalStore, fetcher: Fetcher, replicator: Replicator, buffers: BufferPool, pace: RepairPace,
@@ -56,6 +61,8 @@ class Resync(Worker):
         self._extra = ExtraWorkers(self._group, self._fetch_next, lambda: pace.workers)
         self._retries: dict[Multihash, tuple[float, float]] = {}
         """For each failed block, the earliest time to retry and the current backoff."""
+        self._batches = green.Semaphore(WORKERS)
+        """More batches at once would take all write jobs from the clients."""
         self._work = green.Event()
         self._healing: dict[Multihash, None] = {}
         for number in range(WORKERS):
@@ -94,16 +101,50 @@ class Resync(Worker):
         return 0.0
 
     def _fetch_next(self) -> bool:
-        if (live := self.queue.take()) is None:
+        if not (pending := self._take()):
             return False
-        self._buffers.grow(self._pace.workers - WORKERS)
-        self._extra.add()
         try:
-            self._fetch(live)
-        except BaseException:
-            self.queue.set_aside(live, "failed")
-            raise
+            self._buffers.grow(self._pace.workers - WORKERS)
+            self._extra.add()
+            if len(pending) > 1:
+                with self._batches:
+                    stored = self._fetch_together([it for it in pending if it.block not in self._retries])
+                for live in stored:
+                    self.queue.done(live)
+                pending = [it for it in pending if it not in stored]
+            while pending:
+                self._fetch(pending[0])
+                del pending[0]
+        finally:
+            for live in pending:
+                self.queue.set_aside(live, "failed")
         return True
+
+    def _take(self) -> list[LiveBlock]:
+        """Take some small blocks from the queue, or a large one."""
+        batch, left = list[LiveBlock](), BATCH_BYTES
+        while len(batch) < SMALL_BATCH and (live := self.queue.take(min(SMALL, left))):
+            batch.append(live)
+            left -= live.size
+        return batch or ([live] if (live := self.queue.take()) else [])
+
+    def _fetch_together(self, batch: list[LiveBlock]) -> set[LiveBlock]:
+        """Return the blocks that are here after one request to each owner. `_fetch` deals with every difficulty."""
+        local, stored = self._local, set[LiveBlock]()
+        with contextlib.suppress(errors.P2pfsError):
+            stored.update(itertools.compress(batch, local.have([it.block for it in batch], renew=True)))
+            wanted = {CID(RAW, it.block): it for it in batch if it not in stored}
+            if wanted and local.run(local.store.free_bytes) >= BATCH_BYTES:
+                self._pace.throttle()
+                # A single replica is on the member whose place this node has taken.
+                found = self._fetcher.small_blocks({it: max(2, wanted[it].replicas) for it in wanted}, BATCH_TIMEOUT_S)
+                self._pace.count(sum(map(len, found.values())))
+                outcomes = local.put_many([(it.multihash, memoryview(found[it])) for it in found], is_verified=True)
+                for (cid, data), outcome in zip(found.items(), outcomes, strict=True):
+                    if not isinstance(outcome, errors.P2pfsError):
+                        stored.add(wanted[cid])
+                        self._record_fetch(len(data))
+        return stored
 
     def _fetch(self, live: LiveBlock) -> None:
         cid = CID(DAG_PB if live.is_branch else RAW, live.block)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import math
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -125,13 +126,14 @@ class ResyncQueue:
         self._tracked -= 1
         return True
 
-    def take(self) -> LiveBlock | None:
-        """Return the next block to fetch, or None. The caller must pass it to `done` or `set_aside`."""
-        if not self._queue:
+    def take(self, max_bytes: float = math.inf) -> LiveBlock | None:
+        """Return the next block to fetch, unless it is larger. The caller must pass it to `done` or `set_aside`."""
+        block = next(iter(self._queue), None)
+        if block is None or (live := self._shards[shard_of(block)][block]).size > max_bytes:
             return None
-        block, _ = self._queue.popitem(last=False)
+        del self._queue[block]
         self._in_flight.add(block)
-        return self._shards[shard_of(block)][block]
+        return live
 
     def done(self, live: LiveBlock) -> None:
         """Remove a block that is now on this disk."""

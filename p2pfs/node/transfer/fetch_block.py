@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import collections
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
-from p2pfs import errors, green
+from p2pfs import errors, green, metrics
 from p2pfs.core.ipld import multihash
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
@@ -22,6 +22,8 @@ log = logging.getLogger(__name__)
 CACHE_BYTES = 4 * 1024 * 1024
 """Size of the in-memory branch cache, enough for the branches of a few tens of GiB of files."""
 BRANCH_BUFFERS = 4
+MAX_UNSPREAD_BLOCKS = 32
+"""Up to this many small blocks, as few owners as possible are asked, to save messages. Larger batches are spread."""
 
 
 class StripeSource(Protocol):
@@ -142,6 +144,40 @@ class Fetcher:
             self._group, view, local_corrupt
         )
 
+    def small_blocks(self, replicas: Mapping[CID, int], timeout_s: float) -> dict[CID, bytes]:
+        """Ask one owner for each block, among as many as it has replicas. Return those that arrive intact in time."""
+        def cost(peer: PeerClient) -> tuple[bool, float]:
+            requested = len(queries[peer])
+            return len(replicas) <= MAX_UNSPREAD_BLOCKS and not requested, peer.cost * (1 + requested)
+
+        def query(peer: PeerClient) -> None:
+            results.update(self._small_blocks_of(peer, queries[peer], timeout_s))
+
+        queries: dict[PeerClient, list[CID]] = collections.defaultdict(list)
+        results: dict[CID, bytes] = {}
+        for cid, count in replicas.items():
+            if candidates := [peer for peer in self._cluster.owner_peers(cid.shard, count) if not peer.is_avoided]:
+                queries[min(candidates, key=cost)].append(cid)
+        green.wait([self._group.spawn(f"gets-{it.member.name}", query, it) for it in queries if queries[it]])
+        return results
+
+    def _small_blocks_of(self, peer: PeerClient, cids: list[CID], timeout_s: float) -> dict[CID, bytes]:
+        try:
+            with green.deadline(timeout_s, f"small blocks of {peer.member.name}"):
+                blocks = peer.get_blocks(cids)
+        except errors.DeadlinePassed:
+            peer.avoid(f"did not send small blocks in time ({timeout_s} s)")
+            return {}
+        except errors.P2pfsError as error:
+            log.info("no small blocks from %s: %s", peer.member.name, error)
+            return {}
+        is_small = sum(map(len, blocks.values())) <= wire.MAX_SMALL  # hashing this is faster than starting a job
+        verified = _verified(cids, blocks) if is_small else self._local.run(_verified, cids, blocks)
+        if len(verified) < len(blocks):
+            metrics.BLOCKS_CORRUPT.inc()
+            peer.penalize("sent wrong bytes for a small block, or blocks that were not requested")
+        return verified
+
     def holders(self, cids: list[CID], mode: str = "check") -> tuple[list[set[str]], dict[str, errors.P2pfsError]]:
         """Return the ids of the members that have each of up to HAVE_BATCH blocks, and the errors of those that failed.
 
@@ -178,3 +214,8 @@ class Fetcher:
     def close(self) -> None:
         """Cancel all running requests."""
         self._group.close()
+
+
+def _verified(cids: list[CID], blocks: dict[CID, memoryview]) -> dict[CID, bytes]:
+    """Return the blocks that were requested and match their hashes."""
+    return {it: bytes(blocks[it]) for it in cids if it in blocks and multihash.matches(it.multihash, blocks[it])}

@@ -5,22 +5,16 @@ There is deliberately no verb for a whole directory: its reader would have to sp
 
 from __future__ import annotations
 
-import collections
-import logging
 import time
 from collections.abc import Callable, Iterable
 
-from p2pfs import errors, green, metrics
+from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import digest_of, matches
+from p2pfs.core.ipld.multihash import digest_of
 from p2pfs.core.protocol import block_batch, wire
-from p2pfs.node.members.cluster_view import Cluster
-from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
-
-log = logging.getLogger(__name__)
 
 BATCH_TIMEOUT_S = 1.5
 """Timeout for a batch request to an owner. After it, each block is fetched by a hedged read."""
@@ -28,8 +22,6 @@ READ_TIMEOUT_S = 10.0
 """Blocks not found within this time are omitted, because the client is waiting. It then reads them individually."""
 CONCURRENT_READS = 8
 """Concurrent hedged reads for one request."""
-MAX_UNSPREAD_BLOCKS = 32
-"""Up to this many blocks, as few owners as possible are asked, to save messages. Larger batches are spread."""
 
 BlockMap = dict[CID, bytes]
 
@@ -37,15 +29,11 @@ BlockMap = dict[CID, bytes]
 class SmallReader:
     """Reads files that consist of one small leaf."""
 
-    def __init__(
-        self, local: LocalStore, cluster: Cluster, fetcher: Fetcher, buffers: BufferPool, replicas: Callable[[], int]
-    ) -> None:
+    def __init__(self, local: LocalStore, fetcher: Fetcher, buffers: BufferPool, replicas: Callable[[], int]) -> None:
         self._local = local
-        self._cluster = cluster
         self._fetcher = fetcher
         self._buffers = buffers
         self._replicas = replicas
-        self._group = green.Group("small")
 
     def read(self, cids: list[CID], scratch: memoryview, search: bool = True) -> list[tuple[CID, bytes]]:
         """Return the verified content of up to `block_batch.MAX_BLOCKS_PER_BATCH` files, in order. `scratch` is a read
@@ -58,7 +46,7 @@ class SmallReader:
         leaves = [cid for cid in dict.fromkeys(cids) if cid.codec == RAW]
         results: BlockMap = {cid: digest_of(cid.multihash) for cid in leaves if cid.is_identity}
         missing = self._read_local([cid for cid in leaves if not cid.is_identity], results, scratch)
-        self._query_owners(missing, results)
+        results |= self._fetcher.small_blocks(dict.fromkeys(missing, self._replicas()), BATCH_TIMEOUT_S)
         if search:
             self._hedged_read([cid for cid in missing if cid not in results], results)
         return _fit_message((cid, results[cid]) for cid in leaves if cid in results)
@@ -72,43 +60,6 @@ class SmallReader:
             elif not isinstance(outcome, errors.TooBig):
                 missing.append(cid)
         return missing
-
-    # --- owners --------------------------------------------------------------------------------------
-
-    def _query_owners(self, cids: list[CID], results: BlockMap) -> None:
-        queries: dict[PeerClient, list[CID]] = collections.defaultdict(list)
-
-        def cost(peer: PeerClient) -> tuple[bool, float]:
-            requested = len(queries[peer])
-            return len(cids) <= MAX_UNSPREAD_BLOCKS and not requested, peer.cost * (1 + requested)
-
-        for cid in cids:
-            owners = self._cluster.owner_peers(cid.shard, self._replicas())
-            if candidates := [peer for peer in owners if not peer.is_avoided]:
-                queries[min(candidates, key=cost)].append(cid)
-        green.wait([
-            self._group.spawn(f"gets-{peer.member.name}", self._query, peer, requested, results)
-            for peer, requested in queries.items() if requested
-        ])
-
-    def _query(self, peer: PeerClient, cids: list[CID], results: BlockMap) -> None:
-        try:
-            with green.deadline(BATCH_TIMEOUT_S, f"small blocks of {peer.member.name}"):
-                blocks = peer.get_blocks(cids)
-        except errors.DeadlinePassed:
-            peer.avoid(f"did not send small blocks in time ({BATCH_TIMEOUT_S} s)")
-            return
-        except errors.P2pfsError as error:
-            log.info("no small blocks from %s: %s", peer.member.name, error)
-            return
-        is_small = sum(map(len, blocks.values())) <= wire.MAX_SMALL  # hashing this is faster than starting a job
-        verified = _verified(cids, blocks) if is_small else self._local.run(_verified, cids, blocks)
-        if len(verified) < len(blocks):
-            metrics.BLOCKS_CORRUPT.inc()
-            peer.penalize("sent wrong bytes for a small block, or blocks that were not requested")
-        results.update(verified)
-
-    # --- hedged reads --------------------------------------------------------------------------------
 
     def _hedged_read(self, cids: list[CID], results: BlockMap) -> None:
         failures: list[errors.P2pfsError] = []
@@ -134,16 +85,6 @@ class SmallReader:
                     return
         finally:
             group.close()
-
-    def close(self) -> None:
-        """Cancel all running requests to owners."""
-        self._group.close()
-
-
-def _verified(cids: list[CID], blocks: dict[CID, memoryview]) -> BlockMap:
-    """Return the blocks that were requested and match their hashes."""
-    requested = set(cids)
-    return {cid: bytes(data) for cid, data in blocks.items() if cid in requested and matches(cid.multihash, data)}
 
 
 def _fit_message(files: Iterable[tuple[CID, bytes]]) -> list[tuple[CID, bytes]]:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 from collections.abc import Collection
+from operator import methodcaller
+from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash
@@ -13,21 +16,35 @@ from p2pfs.store.disks.mounted_disk import Disk
 from p2pfs.store.disks.multi_store import MultiDiskStore
 
 
-def copy_block(
-    store: MultiDiskStore, block: Multihash, holders: Collection[Disk], targets: Collection[Disk]
-) -> dict[Disk, int]:
-    """Copy a block. Return the targets that have a verified copy now, each with the bytes that were written to it."""
-    sources = sorted(holders, key=lambda it: not it.is_readable) if targets else []
-    data = next((it for disk in sources if (it := store.read_intact(disk, block)) is not None), None)
-    if data is None:
-        return {}
-    written = {}
-    for disk in targets:
+class Copy(NamedTuple):
+    """A block that is to be copied from one of its holders to all targets."""
+
+    block: Multihash
+    holders: Collection[Disk]
+    targets: Collection[Disk]
+
+
+def copy_blocks(store: MultiDiskStore, copies: Collection[Copy]) -> dict[Multihash, dict[Disk, int]]:
+    """Return for each block the targets that have a verified copy now, with the bytes that were written to each.
+
+    A disk writes its blocks in one job. Each read is a job of its own, or a busy hard disk would seem to hang.
+    """
+    batches: dict[Disk, list[tuple[Multihash, memoryview]]] = collections.defaultdict(list)
+    for block, holders, targets in copies:
+        sources = sorted(holders, key=lambda it: not it.is_readable) if targets else []
+        if (data := next((it for disk in sources if (it := store.read_intact(disk, block)) is not None), None)) is None:
+            continue
+        for disk in targets:
+            batches[disk].append((block, memoryview(data)))
+    written: dict[Multihash, dict[Disk, int]] = {it.block: {} for it in copies}
+    for disk, batch in batches.items():
         with contextlib.suppress(DiskStalled, errors.P2pfsError):
-            if disk.submit(lambda it: it.put(block, memoryview(data), is_verified=True)).result() is not None:
-                written[disk] = len(data)
-            elif store.read_intact(disk, block) is not None:  # it had a file that its index lacked
-                written[disk] = 0
+            outcomes = disk.submit(methodcaller("put_many", batch, is_verified=True)).result()
+            for (block, content), outcome in zip(batch, outcomes, strict=True):
+                if isinstance(outcome, int):
+                    written[block][disk] = len(content)
+                elif outcome is None and store.read_intact(disk, block) is not None:  # a file that its index lacked
+                    written[block][disk] = 0
     return written
 
 

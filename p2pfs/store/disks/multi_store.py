@@ -185,14 +185,18 @@ class MultiDiskStore:
 
     def read_from(self, disk: Disk, block: Multihash, into: memoryview, read: Read = DiskStore.read) -> int:
         """Read a block from one disk. Raises DiskStalled, and as `read` does."""
+        with self._content(disk, block, read) as data:
+            into[: len(data)] = data
+            return len(data)
+
+    @contextlib.contextmanager
+    def _content(self, disk: Disk, block: Multihash, read: Read) -> Iterator[memoryview]:
         try:
             buffer = self._spare_buffers.pop()
         except IndexError:
             buffer = direct_io.new_buffer()
-        length = disk.submit(lambda store: read(store, block, buffer)).result()
-        into[:length] = buffer[:length]
-        self._spare_buffers.append(buffer)
-        return length
+        yield buffer[: disk.submit(lambda store: read(store, block, buffer)).result()]
+        self._spare_buffers.append(buffer)  # not after an error: a stalled job may still write to it
 
     def verify(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.verify`. Raises Busy if a disk stalls."""
@@ -404,9 +408,9 @@ class MultiDiskStore:
 
     def read_intact(self, disk: Disk, block: Multihash) -> bytes | None:
         """Return the content of a copy, or None if it is absent or corrupt."""
-        buffer = direct_io.new_buffer()
         try:
-            return bytes(buffer[: self.read_from(disk, block, buffer)])
+            with self._content(disk, block, DiskStore.read) as data:
+                return bytes(data)
         except errors.Corrupt as error:
             metrics.BLOCKS_CORRUPT.inc()
             log.warning("%s", error)

@@ -10,8 +10,9 @@ from typing import NamedTuple, Protocol
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.repair.removal import Proposal
+from p2pfs.store.blocks.store_interface import BlockStat
 from p2pfs.store.dirty_blocks import Scope
-from p2pfs.store.disks.disk_copies import copy_block, surplus_of
+from p2pfs.store.disks.disk_copies import Copy, copy_blocks, surplus_of
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import Disk
@@ -22,6 +23,8 @@ log = logging.getLogger(__name__)
 
 MAX_OPEN_BLOCKS = 32
 """The most blocks of a shard that are planned again one by one."""
+BATCH_BLOCKS, BATCH_BYTES = 64, 256 * 1024
+"""Small blocks are moved together, until they reach one of these."""
 
 Among = int | Collection[Multihash]
 """A shard, or some blocks of any shards."""
@@ -70,8 +73,38 @@ class Moved(NamedTuple):
 
     written_bytes: int
     surplus: list[Proposal]
-    has_waited: bool
-    """Whether a copy was left on the wrong disk because it is newer than the cutoff."""
+    waiting: set[int]
+    """The shards in which a copy was left on the wrong disk because it is newer than the cutoff."""
+
+
+class _Moving:
+    """The progress of a move. A copy that could not be removed yet keeps its place."""
+
+    def __init__(self, move: Move, holders: Mapping[Disk, BlockStat], candidates: list[Disk], cutoff_ns: int) -> None:
+        self.block, self.holders, self._copies = move.block, holders, move.copies
+        self.written: dict[Disk, int] = {}
+        self._kept = [disk for disk, it in holders.items() if it.token > cutoff_ns and disk.is_writable]
+        self.has_waited = not set(self._kept).issubset(candidates[: move.copies])
+        if self.has_waited and len(holders) >= move.copies and all(disk.is_writable for disk in holders):
+            self._kept = list(holders)
+        self._candidates = [it for it in candidates if it not in self._kept]
+
+    @property
+    def _missing(self) -> int:
+        return self._copies - len(self._kept) - len(self.written)
+
+    def next_targets(self) -> list[Disk]:
+        """Take as many candidates as copies are missing, and return those that lack the block."""
+        targets: list[Disk] = []
+        while self._candidates and len(targets) < self._missing:
+            disk = self._candidates.pop(0)
+            (self._kept if disk in self.holders else targets).append(disk)
+        return targets
+
+    def surplus(self) -> list[Proposal]:
+        """Return the old copies, if there are enough others."""
+        targets = [*self._kept, *self.written]
+        return [] if self._missing > 0 else surplus_of(self.block, self.holders, targets, self.written)
 
 
 class Rebalancer:
@@ -171,21 +204,29 @@ class Rebalancer:
             }
         return {disks: group for disks, group in groups.items() if group}
 
-    def move(self, move: Move, cutoff_ns: int) -> Moved:
-        """Copy a block to the disks where it belongs. A copy that could not be removed yet keeps its place."""
-        tokens = {disk: info.token for disk in move.holders if (info := self._store.stat_on(disk.id, move.block))}
-        candidates = self._candidates(move, tokens)
-        targets = [disk for disk, token in tokens.items() if token > cutoff_ns and disk.is_writable]
-        has_waited = not set(targets).issubset(candidates[: move.copies])
-        if has_waited and len(tokens) >= move.copies and all(disk.is_writable for disk in tokens):
-            return Moved(0, [], True)
-        written: dict[Disk, int] = {}
-        for disk in candidates:
-            if disk not in targets and len(targets) < move.copies:
-                written |= {} if disk in tokens else copy_block(self._store, move.block, tokens, [disk])
-                targets += [disk] if disk in tokens or disk in written else []
-        surplus = surplus_of(move.block, tokens, targets, written) if len(targets) >= move.copies else []
-        return Moved(sum(written.values()), surplus, has_waited)
+    def move(self, pending: list[Move], cutoff_ns: int) -> Moved:
+        """Take a batch from `pending`, which other threads may share, and copy it to the disks where it belongs."""
+        batch = self._take(pending, cutoff_ns)
+        while copies := [Copy(it.block, it.holders, targets) for it in batch if (targets := it.next_targets())]:
+            written = copy_blocks(self._store, copies)
+            for it in batch:
+                it.written |= written.get(it.block, {})
+        return Moved(
+            sum(size for it in batch for size in it.written.values()), [old for it in batch for old in it.surplus()],
+            {shard_of(it.block) for it in batch if it.has_waited},
+        )
+
+    def _take(self, pending: list[Move], cutoff_ns: int) -> list[_Moving]:
+        batch, size = list[_Moving](), 0
+        while len(batch) < BATCH_BLOCKS and size < BATCH_BYTES:
+            try:
+                move = pending.pop()
+            except IndexError:
+                break
+            holders = {disk: info for disk in move.holders if (info := self._store.stat_on(disk.id, move.block))}
+            batch.append(_Moving(move, holders, self._candidates(move, holders), cutoff_ns))
+            size += max((it.size for it in holders.values()), default=0)
+        return batch
 
     def mark_drained(self) -> None:
         """Mark the draining disks that a listing shows to be empty. Raises NoSpace, Busy, Refused."""

@@ -19,7 +19,7 @@ from p2pfs.core.repair.removal import Proposal
 from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.store_interface import check_block
-from p2pfs.store.disks.disk_copies import copy_block, surplus_of
+from p2pfs.store.disks.disk_copies import Copy, copy_blocks, surplus_of
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import Disk
@@ -151,10 +151,9 @@ class StripeDisks:
         keep = final = self._needed(groups, copies, holders, is_balanced)
         if self._disks.is_short and not self._may_move(final, holders, cutoff_ns):
             keep = self._needed(groups, copies, holders, is_balanced=False)
-        written = {
-            block: copy_block(self._store, block, holders[block], disks.difference(holders[block]))
-            for block, disks in keep.items()
-        }
+        written: dict[Multihash, dict[Disk, int]] = {}
+        for block, disks in keep.items():  # they are large, so only one is held in memory
+            written |= copy_blocks(self._store, [Copy(block, holders[block], disks.difference(holders[block]))])
         is_copied = all(disks and disks.issubset(self.holders(block)) for block, disks in keep.items())
         is_final = is_copied and keep == final and all(disk.is_writable for disks in keep.values() for disk in disks)
         done = [block for block in copies if is_copied and block in keep]

@@ -12,7 +12,7 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import IDENTITY, SHA2_256, multihash
 from p2pfs.core.protocol import block_batch
 from p2pfs.core.protocol.wire import MAX_SMALL
-from p2pfs.node.transfer import small_reads
+from p2pfs.node.transfer import fetch_block, small_reads
 from p2pfs.node.transfer.small_reads import SmallReader
 from tests.green.world import ScriptedCluster
 
@@ -25,10 +25,8 @@ def world() -> Iterator[ScriptedCluster]:
 
 
 @pytest.fixture
-def reader(world: ScriptedCluster) -> Iterator[SmallReader]:
-    reader = SmallReader(world.local, world.cluster, world.fetcher, world.buffers, lambda: 2)
-    yield reader
-    reader.close()
+def reader(world: ScriptedCluster) -> SmallReader:
+    return SmallReader(world.local, world.fetcher, world.buffers, lambda: 2)
 
 
 def files(count: int, size: int = 100) -> dict[CID, bytes]:
@@ -66,7 +64,7 @@ def test_one_message_per_owner(world: ScriptedCluster, reader: SmallReader) -> N
 
 
 @pytest.mark.parametrize(
-    ("count", "messages"), [(small_reads.MAX_UNSPREAD_BLOCKS, 1), (small_reads.MAX_UNSPREAD_BLOCKS + 1, 2)]
+    ("count", "messages"), [(fetch_block.MAX_UNSPREAD_BLOCKS, 1), (fetch_block.MAX_UNSPREAD_BLOCKS + 1, 2)]
 )
 def test_few_files_come_from_one_owner_and_more_from_both(
     world: ScriptedCluster, reader: SmallReader, count: int, messages: int
@@ -81,7 +79,7 @@ def test_bad_owner_falls_back_to_hedged_read(
     world: ScriptedCluster, reader: SmallReader, trouble: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(small_reads, "BATCH_TIMEOUT_S", 0.05)
-    blocks = owned_by(world, {"n0", "n1"}, 2 * small_reads.MAX_UNSPREAD_BLOCKS)
+    blocks = owned_by(world, {"n0", "n1"}, 2 * fetch_block.MAX_UNSPREAD_BLOCKS)
     bad = world.peers["n0"]
     bad.lies, bad.hangs = trouble == "lies", trouble == "hangs"
     bad.refuses = errors.Busy("no") if trouble == "refuses" else None

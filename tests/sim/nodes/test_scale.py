@@ -11,6 +11,7 @@ from devtools.sim.gate import Gate
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.node.repair import audit, live_set
 from p2pfs.store.blocks.crash_recovery import Recovery
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.meta.ledger_reader import LedgerReader
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import get, prepare_fork, put, with_bucket
@@ -196,3 +197,25 @@ def test_a_node_is_not_ready_before_its_disks_have_recovered(folder):
     Recovery.run = lambda *args, **options: gevent.sleep(15) or recover(*args, **options)
     a.start()
     assert {it.state for it in a.ask("disks")} == {"ok"}
+
+
+@pytest.mark.parametrize("disks", [[3], [1, 1, 1]])
+def test_small_blocks_are_repaired_in_batches(folder, disks):
+    def count_batch(store, blocks, *args, **options):
+        batches.append(len(blocks))
+        return put_many(store, blocks, *args, **options)
+
+    cluster, batches, put_many = start(folder, disks, cluster__replicas="2"), [], DiskStore.put_many
+    a, contents = cluster[0], [dense_leaf(999) for _ in range(200)]
+    (tree := a.folder / "tree").mkdir()
+    for number, content in enumerate(contents):
+        (tree / str(number)).write_bytes(content)
+    a.ask("store", tree)
+    await_healthy(*cluster)
+    DiskStore.put_many, lost = count_batch, set(map(block_of, contents))
+    drive = next(it for it in cluster.drives if lost.issubset(it.blocks))
+    delete([drive], lambda block, _: block in lost)
+    for machine in cluster:
+        machine.ask("audit")
+    until(lambda: lost.issubset(drive.blocks), "they are back")
+    assert len(batches) < len(lost) / 8

@@ -72,7 +72,10 @@ class Machine:
         """Return the number of blocks that were moved or copied."""
         rebalancer = Rebalancer(self.disks, self.store, self)
         moves = [move for shard in {*map(shard_of, blocks)} for move in rebalancer.plan(shard).moves]
-        self.remove([it for move in moves for it in rebalancer.move(move, cutoff_ns).surplus], cutoff_ns)
+        pending, surplus = moves[::-1], []
+        while pending:
+            surplus += rebalancer.move(pending, cutoff_ns).surplus
+        self.remove(surplus, cutoff_ns)
         rebalancer.mark_drained()
         return len(moves)
 
