@@ -7,6 +7,7 @@ never re-encoded.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import TypeAlias
 
@@ -27,6 +28,8 @@ _LINK = 0x12
 _HASH = 0x0A
 _NAME = 0x12
 _TSIZE = 0x18
+_EQUAL_LINKS = re.compile(rb"(\x12.\x0a\x24).{36}(\x12\x00\x18[\x80-\xff]{0,8}[\0-\x7f])(?:\1.{36}\2)+", re.DOTALL)
+"""Links that differ only in their hashes, as in a file with leaves of one size."""
 
 
 def encode_link(hash: bytes, name: bytes, tsize: int) -> bytes:
@@ -53,9 +56,8 @@ def decode(block: Buffer) -> tuple[list[PBLink], bytes | None]:
     if len(block) > MAX_BLOCK_BYTES:
         raise errors.Malformed(f"a dag-pb block of {len(block)} bytes; the limit is {MAX_BLOCK_BYTES}")
     buf = bytes(block)
-    links: list[PBLink] = []
+    links, pos = _leading_equal_links(buf)
     data: bytes | None = None
-    pos = 0
     size = len(buf)
     is_past_links = False
     while pos < size:
@@ -74,6 +76,15 @@ def decode(block: Buffer) -> tuple[list[PBLink], bytes | None]:
             raise errors.Malformed(f"a dag-pb block has an unknown or second field (tag {tag:#04x} at byte {pos})")
         pos = end
     return links, data
+
+
+def _leading_equal_links(buf: bytes) -> tuple[list[PBLink], int]:
+    """Return them and their end, with only the first one decoded. A mark reads a link for every block."""
+    if not (run := _EQUAL_LINKS.match(buf)) or (step := run.end(2)) != 2 + buf[1]:
+        return [], 0
+    hash, name, tsize = _decode_link(buf, 2, step)
+    length = len(hash)
+    return [(buf[it : it + length], name, tsize) for it in range(run.end(1), run.end(), step)], run.end()
 
 
 def _span(buf: bytes, pos: int, size: int) -> tuple[int, int]:

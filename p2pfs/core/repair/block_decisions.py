@@ -7,7 +7,8 @@ membership. That is safe because nothing here removes a block: `DROP` and `COLLE
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Sequence
+import functools
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from p2pfs.core.audit_counts import AuditCounts
@@ -50,6 +51,10 @@ class LiveBlock(NamedTuple):
         """Raise `replicas` to `fallback` if no stripe protects the block enough. Call this after merging."""
         is_protected = self.parity >= max(1, self.fallback - 1)
         return self if is_protected else self._replace(replicas=max(self.replicas, self.fallback))
+
+
+new_live_block: Callable[[tuple[object, ...]], LiveBlock] = functools.partial(tuple.__new__, LiveBlock)
+"""`LiveBlock._make` without its checks, in a third of the time."""
 
 
 class CodedBlocks(NamedTuple):

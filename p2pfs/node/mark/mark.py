@@ -6,7 +6,7 @@ in one native job, leaves are not kept in memory, and the walk sleeps for as lon
 
 from __future__ import annotations
 
-import functools
+import collections
 import logging
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -17,7 +17,7 @@ from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID, LEAF_CODECS
 from p2pfs.core.ipld.multihash import IDENTITY, Multihash, digest_of
 from p2pfs.core.meta.pins import Pin
-from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.block_decisions import LiveBlock, new_live_block
 from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.stripe import Stripe
@@ -31,8 +31,6 @@ PAGE = 250
 """Pins per batch. Progress is reported after each batch."""
 MAX_VISITED = 100_000
 """The most visited branches to remember, about 15 MB. Beyond that, all are forgotten and may be read again."""
-_new: Callable[[tuple[object, ...]], LiveBlock] = functools.partial(tuple.__new__, LiveBlock)
-"""`LiveBlock._make` without its checks, in a third of the time."""
 
 
 class BranchSource(Protocol):
@@ -51,9 +49,9 @@ class _Need(NamedTuple):
     """Whether the pin has a stripe map. If not, its leaves need replicas even where another pin's stripe has them."""
     is_map: bool = False
 
-    def leaf(self, block: Multihash, size: int) -> LiveBlock:
-        replicas, has_parity, has_stripes, _ = self
-        return _new((block, 0 if has_stripes else replicas, size, False, replicas * has_parity, 0, False, False))
+    def leaves(self, sized: Iterable[tuple[Multihash, int]]) -> list[LiveBlock]:
+        replicas, fallback = 0 if self.has_stripes else self.replicas, self.replicas * self.has_parity
+        return [new_live_block((it, replicas, size, False, fallback, 0, False, False)) for it, size in sized]
 
     def branch(self, block: Multihash, size: int) -> LiveBlock:
         return LiveBlock(block, self.replicas, size, True, self.replicas * self.has_parity, is_map=self.is_map)
@@ -61,7 +59,7 @@ class _Need(NamedTuple):
     def stripe(self, stripe: Stripe) -> list[LiveBlock]:
         parity = stripe.policy.parity if self.replicas else 0
         blocks = zip(stripe.blocks, stripe.sizes, strict=True)
-        return [_new((it, 0, size, False, 0, parity, False, True)) for it, size in blocks]
+        return [new_live_block((it, 0, size, False, 0, parity, False, True)) for it, size in blocks]
 
 
 def _need_of(pin: Pin) -> _Need:
@@ -96,7 +94,7 @@ class Marker:
 
         An unreadable branch is still marked, and the walk continues with the rest of the root.
         """
-        leaves: list[LiveBlock] = []
+        leaves: dict[_Need, list[tuple[Multihash, int]]] = collections.defaultdict(list)
         for pin in pins:
             if len(self._visited) > MAX_VISITED:
                 self.clear_visited()  # only between roots: within one, the set guards against exponential fan-out
@@ -104,14 +102,14 @@ class Marker:
             if not pin.cid.is_leaf:
                 is_readable = self._walk(pin.cid, need)
             elif not pin.cid.is_identity:
-                leaves.append(need.leaf(pin.cid.multihash, pin.size))
+                leaves[need].append((pin.cid.multihash, pin.size))
             if pin.coding and pin.coding.map:
                 is_readable &= self._walk(pin.coding.map, need._replace(is_map=True))
             # A lost map that no record names any more must not stop collection: the leaves have roots of their own.
             if not is_readable and not (pin.removed and pin.coding and pin.coding.map == pin.cid):
                 self.unreadable.append(pin.cid)
         if leaves:
-            self._local.run(self._add, leaves)
+            self._local.run(self._add, [live for need, sized in leaves.items() for live in need.leaves(sized)])
             self._rest()
 
     def _rest(self) -> None:
@@ -165,9 +163,9 @@ class Marker:
         else:
             children = dag.children(cid, block)
             branches = [child for child, _ in children if child.codec not in LEAF_CODECS]
-            live_blocks = [
-                need.leaf(it, size) for (codec, it, _), size in children if codec in LEAF_CODECS and it[0] != IDENTITY
-            ]
+            live_blocks = need.leaves(
+                [(it, size) for (codec, it, _), size in children if codec in LEAF_CODECS and it[0] != IDENTITY]
+            )
         if not cid.is_identity:
             live_blocks.append(need.branch(cid.multihash, len(block)))
         self._add(live_blocks)

@@ -11,7 +11,6 @@ import itertools
 import json
 import os
 import sqlite3
-import struct
 from collections.abc import Collection, Iterable, Iterator
 from typing import Any
 
@@ -21,14 +20,12 @@ from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.store import baseline
-from p2pfs.store.blocks.live_table import by_block, pack
+from p2pfs.store.blocks.live_table import by_block, pack, unpack
 from p2pfs.store.sqlite_batch import execute_rows, select_keys
 from p2pfs.store.sqlite_cache import SqliteCache
 from p2pfs.store.sqlite_transaction import transaction
 
 VERSION = 5
-_KEYS = {46: struct.Struct(">32sHI?HB??2s"), 78: struct.Struct(">64sHI?HB??2s")}
-"""A key, by its length: a record of `live_table.py` with the multihash's prefix moved to the end."""
 _LAST = b"\xff" * 80
 _MODULUS = 2**64
 _TOTAL = -1
@@ -207,6 +204,7 @@ def _between(db: sqlite3.Connection, ranges: list[tuple[bytes, bytes]]) -> list[
 
 
 def _key(record: bytes) -> bytes:
+    """Move the multihash's prefix to the end of a record of `live_table.py`, so that a shard is a range of keys."""
     return record[2:] + record[:2]
 
 
@@ -215,5 +213,4 @@ def _checksum(keys: Iterable[bytes]) -> int:
 
 
 def _unpack(keys: Iterable[bytes]) -> list[LiveBlock]:
-    rows = (_KEYS[len(key)].unpack(key) for key in keys)
-    return [LiveBlock(row[-1] + row[0], *row[1:-1]) for row in rows]
+    return unpack([key[-2:] + key[:-2] for key in keys])

@@ -26,7 +26,7 @@ import xxhash
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
-from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.block_decisions import LiveBlock, new_live_block
 from p2pfs.store.datadir import write_all
 
 PARTITIONS = 256
@@ -34,6 +34,7 @@ SHARDS_PER_PARTITION = SHARDS // PARTITIONS
 _RECORDS = {34: struct.Struct(">34sHI?HB??"), 66: struct.Struct(">66sHI?HB??")}
 """The packed form of a `LiveBlock`, by the length of its multihash."""
 _FORMATS = tuple(_RECORDS.values())
+_UNPACK = {fmt.size: fmt.unpack for fmt in _FORMATS}
 _SPLIT = {fmt: re.compile(b"(?s).{%d}" % fmt.size).findall for fmt in _FORMATS}
 _BUFFERS = PARTITIONS * len(_FORMATS)
 """The number of record buffers and files: one per bucket for the first record format, then for the second."""
@@ -195,14 +196,14 @@ class LiveTable:
 
     def demands(self, number: int) -> list[LiveBlock]:
         """Return a bucket's distinct records as they were added, before a fallback applies. Raises OSError."""
-        return list(map(LiveBlock._make, dict.fromkeys(self._records(number))))
+        return list(map(new_live_block, dict.fromkeys(self._records(number))))
 
     def shard(self, shard: int) -> dict[Multihash, LiveBlock]:
         """Like `partition`, for one shard. Reading a bucket's shards one after another costs one read of the bucket."""
         if not (packed := self._packed_shard(shard)):
             return {}
         records = itertools.chain.from_iterable(fmt.iter_unpack(it) for fmt, it in packed)
-        return by_block(list(map(LiveBlock._make, dict.fromkeys(records))))
+        return by_block(list(map(new_live_block, dict.fromkeys(records))))
 
     def shards(self) -> set[int]:
         """Return the shards that may have blocks. It reads no file, and names every shard of a large bucket."""
@@ -250,7 +251,7 @@ class LiveTable:
         with self._lock:
             records = self._records(number) if len(blocks) > _MAX_SEARCHED else self._search(number, blocks)
             found = {record for record in records if record[0] in blocks}
-        return by_block(list(map(LiveBlock._make, found)))
+        return by_block(list(map(new_live_block, found)))
 
     def look_up(self, blocks: Collection[Multihash]) -> dict[Multihash, LiveBlock]:
         """Like `find`, for blocks of any buckets."""
@@ -339,6 +340,11 @@ def pack(live: LiveBlock) -> bytes:
         fallback=min(live.fallback, _MAX_REPLICAS),
     )
     return _RECORDS[len(live.block)].pack(*clamped)
+
+
+def unpack(records: Iterable[bytes]) -> list[LiveBlock]:
+    """Reverse `pack`. Raises KeyError for a wrong length."""
+    return [new_live_block(_UNPACK[len(it)](it)) for it in records]
 
 
 def by_block(live_blocks: list[LiveBlock]) -> dict[Multihash, LiveBlock]:

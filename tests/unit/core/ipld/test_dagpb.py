@@ -22,6 +22,19 @@ def test_round_trip(links: list[dagpb.PBLink], data: bytes) -> None:
     assert block.startswith(b"".join(dagpb.encode_link(*link) for link in links))
 
 
+@given(st.lists(st.binary(min_size=36, max_size=36), max_size=5), st.integers(0, 2**64 - 1), st.lists(links))
+def test_links_of_one_size_round_trip(hashes, tsize, others):
+    links = [(it, b"", tsize) for it in hashes] + others
+    assert dagpb.decode(dagpb.encode(links, b"data")) == (links, b"data")
+
+
+@pytest.mark.parametrize("length", [41, 43])
+def test_links_of_one_size_must_have_their_length(length):
+    link = dagpb.encode_link(bytes(36), b"", 5)
+    with pytest.raises(errors.Malformed):
+        dagpb.decode(3 * (bytes([link[0], length]) + link[2:]))
+
+
 def field(tag: int, body: bytes) -> bytes:
     return bytes([tag]) + varint.encode(len(body)) + body
 
