@@ -31,6 +31,7 @@ class SqliteCache(abc.ABC):
         db = self._db = sqlite3.connect(path or self._path, timeout=0, isolation_level=None, check_same_thread=False)
         # Exclusive locking avoids the shared-memory file, which a full disk would turn into SIGBUS.
         db.execute("PRAGMA locking_mode = EXCLUSIVE")
+        db.execute("PRAGMA temp_store = MEMORY")  # or a statement that changes many pages copies them to /var/tmp
         if not db.execute("PRAGMA page_count").fetchone()[0]:  # a new file is to shrink with its content
             db.executescript("PRAGMA synchronous = OFF; PRAGMA auto_vacuum = FULL")
         db.executescript(f"{pragmas}; PRAGMA journal_size_limit = 1048576")

@@ -31,7 +31,7 @@ from p2pfs.store.sqlite_transaction import transaction
 
 MAX_CHANGED_PER_SHARD = 32
 """Beyond this many changed stripes, their whole shard counts as changed."""
-_PRAGMAS = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA cache_size = -4096; PRAGMA temp_store = 2"
+_PRAGMAS = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA cache_size = -4096"
 _SCHEMA = """
 CREATE TABLE checksums (part INTEGER PRIMARY KEY, value);
 CREATE TABLE maps (shard, block, is_live, PRIMARY KEY (shard, block)) WITHOUT ROWID;

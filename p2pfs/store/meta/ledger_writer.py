@@ -66,6 +66,8 @@ class Ledger(LedgerReader):
                     schema.upgrade(self._db, self.found_format)
             with suppress(errors.NoSpace), self.writing(is_synced=False):  # the next start tries again
                 schema.ensure_indexes(self._db)
+            with self._errors():  # only now, since the steps above may touch all rows
+                self._db.execute("PRAGMA temp_store = MEMORY")  # or each batch copies its pages to /var/tmp
         except BaseException:
             self._db.close()
             raise

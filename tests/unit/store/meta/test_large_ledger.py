@@ -1,6 +1,7 @@
 """Lookups cost the same in a large ledger, and its file shrinks with its content."""
 
 import contextlib
+import os
 import sqlite3
 
 import pytest
@@ -138,3 +139,11 @@ def test_only_a_crash_of_the_machine_makes_a_start_read_a_large_file(tmp_path, m
     monkeypatch.setattr(LedgerReader, "check_structure", lambda it: checks.append(it.path))
     ledger_recovery.open_ledger(path, "me").close()
     assert checks == [path] * has_rebooted
+
+
+def test_scattered_writes_use_no_temporary_file(ledger):
+    write(ledger, [(id, {"etag": "x" * 900}) for id in range(1000)])
+    before = os.listdir("/proc/self/fd")
+    with ledger.writing():
+        ledger.write_rows(Row(RowKey("version", "b", "k", -id), 2, "{}") for id in range(0, 1000, 5))
+        assert len(os.listdir("/proc/self/fd")) <= len(before)
