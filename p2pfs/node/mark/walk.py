@@ -31,6 +31,7 @@ class Walks:
         self._path = folder / "mark.json"
         self.interrupted: MarkProgress | None = None
         self.progress = MarkProgress(0, 0.0, TABLES[0], None)
+        self.completed = 0
         self.is_resumed = False
         """Whether the last walk began before the start, so that it has content that was removed since."""
         self.basis = gc_roots.basis
@@ -107,6 +108,7 @@ class Walks:
     def complete(self) -> None:
         """Note that the table has replaced the last one."""
         self._used_table, self._cache = self.progress.table, self._next_cache
+        self.completed += 1
 
     def end(self) -> None:
         """Keep a restart from resuming the last walk."""

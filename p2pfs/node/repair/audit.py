@@ -26,7 +26,7 @@ from p2pfs.core.repair.pace import Countdown
 from p2pfs.core.repair.trouble import SAMPLE_S, Trouble
 from p2pfs.core.repair.verification import Verification
 from p2pfs.core.stripes.counts import StripeCounts
-from p2pfs.node.members.own_disks import is_short_of_space, layout_of, present_disks
+from p2pfs.node.members.own_disks import layout_of, present_disks
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.audit_report import AuditQueue, AuditReport, AuditRequest
@@ -38,6 +38,7 @@ from p2pfs.node.repair.live_set import SAVE_S, LiveSet
 from p2pfs.node.repair.loss_watch import LossWatch
 from p2pfs.node.repair.lost_pins import DamagedPin, LostPinFinder
 from p2pfs.node.repair.passes import Passes
+from p2pfs.node.repair.regular_audit import RegularAudit
 from p2pfs.node.repair.remover import Remover
 from p2pfs.node.repair.resync import Resync
 from p2pfs.node.repair.resync_queue import Amount
@@ -79,7 +80,6 @@ class Audit(Worker):
         local, cluster, fetcher = stripes.here.local, stripes.exchange.cluster, stripes.fetcher
         self._local, self._cluster, self._maps, self._disks = local, cluster, stripes.loader, stripes.here.disks
         self._stripe_index = stripes.here.index
-        self._anti_entropy = anti_entropy
         self._gc_roots = gc_roots
         self._config = config
         self._buffers = buffers = BufferPool("audit", BUFFERS * wire.MAX_BLOCK)
@@ -117,14 +117,17 @@ class Audit(Worker):
         self.parts = self.resync, self._lost_pin_finder, self._loss_watch, self.stripes, self.horizon
         self._requests = AuditQueue(backlog.wake)
         self._members_deadline = 0.0
-        self._checked_at = self._searched_at = time.monotonic()
-        self._verification = self._saved_verification = Verification(0, time.time())
+        self._regular = RegularAudit(
+            stripes, anti_entropy, config, backlog, self.live_set, self.diff, self.passes,
+            lambda: self.surplus.blocks > 0,
+        )
+        self._saved_verification = self._regular.verification
         self.trouble = Trouble()
 
     def start(self) -> None:
         """Start the worker. Its first pass is a walk, unless the saved live set is still valid."""
         if saved := self.live_set.restore():
-            self._verification = Verification(*saved["verification"])
+            self._regular.verification = Verification(*saved["verification"])
             history = WalkHistory(*saved["history"])
             if self.live_set.has_missed_rows:  # some may have replaced others
                 history = history._replace(removed_at=min(history.removed_at, saved["at"]))
@@ -157,7 +160,7 @@ class Audit(Worker):
 
     def _members_changed(self) -> None:
         self.resync.reset_backoff()
-        self._schedule.members_changed(time.monotonic(), self._owes_sweep)
+        self._schedule.members_changed(time.monotonic(), self.passes.owes_sweep)
         self.backlog.hurry()
         if self._cluster.is_draining:
             self.passes.suspect_written_shards()  # for the blocks without a known pin
@@ -208,7 +211,7 @@ class Audit(Worker):
 
     def retry_collection(self) -> None:
         """Find out whether garbage collection is still blocked."""
-        if not self._owes_sweep:
+        if not self.passes.owes_sweep:
             self._update_blocker()
         elif self.live_set.is_indexed:
             self.backlog.add(AuditWork.WALK)
@@ -319,11 +322,6 @@ class Audit(Worker):
         period_s = min(MAX_WALK_PAUSE_S, self._config().storage.gc_grace)
         self._schedule.period_s = period_s if self.live_set.is_indexed else 0.0
 
-    @property
-    def _owes_sweep(self) -> bool:
-        """Whether to walk when collection is no longer blocked."""
-        return self.passes.was_blocked if self.live_set.is_indexed else bool(self.report.gc_blocker)
-
     def _watch(self) -> float:
         """Bring the walk for removed pins forward if their blocks may be what is missing or in the way."""
         cluster, blocks, stripes = self._cluster, self.diff.counts, self.stripes.counts
@@ -347,13 +345,13 @@ class Audit(Worker):
         return SAMPLE_S
 
     def _update_blocker(self) -> None:
-        if self.report.gc_blocker and not self._owes_sweep and not self.passes.phase:
+        if self.report.gc_blocker and not self.passes.owes_sweep and not self.passes.phase:
             self.report.gc_blocker = self.passes.gc.blocker()
 
     def _step(self) -> float:
         self._set_period()
         now, wait_s = time.monotonic(), 0.0
-        check_at = max(self._checked_at, self.passes.walked_at) + self._config().repair.audit_interval
+        check_at = self._regular.due_at if self.has_compared else math.inf
         try:
             if not self.has_compared and now < self._members_deadline and not self._cluster.has_gossiped:
                 wait_s = MEMBERS_POLL_S
@@ -363,12 +361,12 @@ class Audit(Worker):
                 self.checkpoint.save()
             elif self._requests:
                 self._requests.serve(self._serve)
-            elif self.has_compared and now >= check_at:
-                self._check()
+            elif now >= check_at:
+                self._regular.run()
             elif (work := self._schedule.next(now)) is not None:
                 self._run_pass(work)
             else:
-                wait_s = min(self._schedule.wait_s(now), check_at - now if self.has_compared else math.inf)
+                wait_s = min(self._schedule.wait_s(now), check_at - now)
                 wait_s = min(wait_s, self.checkpoint.due_at - now, math.inf if self._save(now) else SAVE_S)
         finally:
             self.passes.phase = ""
@@ -395,48 +393,10 @@ class Audit(Worker):
         """Save the live set if it is complete. Returns False if this must be tried again soon."""
         if self.report.unreadable:
             return True
-        history = self._schedule.history(time.time() - now)
-        state = {"verification": self._verification, "history": history, "at": time.time()}
-        is_new, self._saved_verification = self._verification != self._saved_verification, self._verification
+        history, verification = self._schedule.history(time.time() - now), self._regular.verification
+        state = {"verification": verification, "history": history, "at": time.time()}
+        is_new, self._saved_verification = verification != self._saved_verification, verification
         return self.live_set.save_if_due(now, self._schedule.covers_pins_up_to, state, is_new)
-
-    def _check(self) -> None:
-        """Run the regular audit: compare what has changed or is due for verification, and decide whether to walk."""
-        config, report, gc = self._config(), self.report, self.passes.gc
-        self._checked_at = time.monotonic()
-        verification, due = self._verification.advance(time.time(), config.storage.scrub_period)
-        cutoff_ms = gc.begin_walk(config.storage.gc_grace)
-        blocker = gc.blocker()
-        is_short = is_short_of_space(self._cluster, self._disks)
-        self.backlog.stale.update(due)
-        if is_short or self._checked_at >= max(self._searched_at, self.passes.walked_at) + self._schedule.period_s:
-            self._searched_at = self._checked_at
-            self.live_set.verify_indexes()
-            # Garbage may have been renewed or pinned since it was found, so look again before paying for a walk.
-            self.backlog.stale.update(self.diff.repinned, () if blocker else self.diff.with_garbage(cutoff_ms * 10**6))
-            self.passes.suspect_written_shards()
-        self.passes.run(AuditWork.COMPARE)
-        self._verification, self._checked_at = verification, time.monotonic()
-        if report is not self.report:  # it became a walk
-            return
-        report.waiting = self.diff.waiting
-        has_garbage = self.live_set.oldest_removal_ms < cutoff_ms or self.diff.with_garbage(cutoff_ms * 1_000_000)
-        is_urgent = report.unreadable or self.live_set.is_outdated or (not blocker and self._owes_sweep)
-        if is_urgent or due.stop == SHARDS or (not blocker and has_garbage):
-            if not self.live_set.is_indexed:  # the walk of a small store is cheap, even if the last one was long
-                self.backlog.add(AuditWork.WALK)
-            elif is_urgent or is_short:
-                self._schedule.walk_when_affordable(time.monotonic())
-            else:
-                self._schedule.walk_in_turn(time.monotonic())
-        if self._cluster.is_draining and self.surplus.blocks and not self._schedule.covers_removals:
-            self.backlog.add(AuditWork.WALK, self._schedule.verify_s)  # nobody fetches the blocks of a removed pin
-        if blocker and not report.unreadable:
-            report.gc_blocker = blocker
-        if not report.gc_blocker:
-            # `ExpiredMaps` needs the tombstones that no sweep has passed.
-            needed_ms = self.live_set.oldest_removal_ms if self._maps.has_seen_parity else math.inf
-            self._anti_entropy.purge(config.cluster.tombstone_life, needed_ms)
 
     def _serve(self, request: AuditRequest) -> AuditReport:
         if not request.is_stop_check:

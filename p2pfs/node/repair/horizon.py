@@ -123,7 +123,7 @@ class Horizon(Worker):
             if not self._await_audit(deadline):
                 return False
             if is_draining:  # it may end without any removal, which would do this
-                self._live_set.verify()
+                self._live_set.checks.verify()
                 if not self.covers_placement and self._expired_maps.still_needed(is_leaving=True):
                     self.waits_for = "the replicas of blocks that only the parity of removed content protects"
                     return False

@@ -9,18 +9,18 @@ from __future__ import annotations
 import contextlib
 import itertools
 import math
-import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
-from p2pfs import errors, green
+from p2pfs import green
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import CodedBlocks, LiveBlock
 from p2pfs.node.mark.mark import PAGE, Marker
 from p2pfs.node.mark.walk import Walks
+from p2pfs.node.mark.walk_checks import WalkChecks
 from p2pfs.node.meta.gc_roots import Basis, GcRoots, Position
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.low_replica_pins import LowReplicaPins
@@ -31,7 +31,6 @@ from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.compare_shard import LiveBlocks
 from p2pfs.store.blocks.live_index import LiveIndex, LiveIndexLost
 from p2pfs.store.blocks.live_table import LiveTable, by_block
-from p2pfs.store.blocks.stripe_index import StripeIndexLost
 
 T = TypeVar("T")
 MAX_MEMORY_BYTES = 8 * 1024 * 1024
@@ -74,19 +73,14 @@ class LiveSet:
         self._local = local
         self._fetcher = fetcher
         self._gc_roots = gc_roots
-        self._replicated_catalog = gc_roots.replicated_catalog
         self._buffers = buffers
         self._folder = folder
-        self._completed = 0
         self._revision = 0
         """Counts the walks that may have lost a record. While the index is in use, it counts its own changes."""
         self._has_skipped_pins = False
         """Whether queued pins were left to a walk that has not ended yet."""
-        self._verified: dict[Callable[[], None], int] = {}
-        """For each check of the metadata, the last walk after which it has passed."""
-        self._verify_s = 0.0
-        self._verifying = green.Semaphore()
         self.walks = Walks(local, gc_roots, folder)
+        self.checks = WalkChecks(self.walks, gc_roots, self._verify_restored)
         self._basis: Basis | None = None
         """The basis of `blocks`, which follows once the last walk's result has replaced all of them."""
         self._since_ms = 0
@@ -298,7 +292,6 @@ class LiveSet:
         replaced, self._has_uncounted_pins = self.table, self.walks.is_resumed
         self.table, self.low_replica_pins = table, self._next_low_replica_pins
         self.walks.complete()
-        self._completed += 1
         self.has_gaps, self._walked_blocks, self._missed = has_gaps, table.size, None
         if replaced is not None:
             self._local.run(replaced.close)
@@ -328,53 +321,9 @@ class LiveSet:
         self._changed = set()
         self._local.run(self._index.remove)
 
-    def walked_all_pins(self) -> bool:
-        """Return whether the walk visited every pin. A damaged catalog hides some, and is rebuilt by this check."""
-        self._once_per_walk(self._replicated_catalog.check)
-        return self.walks.basis.catalog == self._gc_roots.basis.catalog
-
-    def walked_all_rows(self) -> bool:
-        """Return whether the walk visited every ledger row. A damaged or replaced ledger hides some."""
-        try:
-            self._once_per_walk(self._gc_roots.check_complete)
-        except errors.Unready:
-            return False
-        return self.walks.basis == self._gc_roots.basis
-
-    def verify(self) -> None:
-        """Look for damage that may have hidden a record from the last walk. Raises P2pfsError.
-
-        The first call after a walk reads the catalog and the ledger. Damage starts a rebuild, which changes `version`.
-        """
-        begin = time.monotonic()
-        self._once_per_walk(self._replicated_catalog.check)
-        self._once_per_walk(self._gc_roots.check_complete)
-        if not self.verify_indexes():
-            raise errors.Unready("a damaged index is being rebuilt")
-        self._verify_s = max(self._verify_s, time.monotonic() - begin)
-
-    def verify_indexes(self) -> bool:
-        """Read the indexes that were restored at the start, once. Returns False if one was damaged, and is gone."""
-        try:
-            self._once_per_walk(self._verify_restored)
-        except (LiveIndexLost, StripeIndexLost):
-            return False
-        return True
-
     def _verify_restored(self) -> None:
         self._local.run(self._index.verify)
         self._local.run(self._verify_stripes)
-
-    def take_verify_s(self) -> float:
-        """Return the longest time that `verify` has taken since the last call."""
-        verify_s, self._verify_s = self._verify_s, 0.0
-        return verify_s
-
-    def _once_per_walk(self, check: Callable[[], None]) -> None:
-        with self._verifying:
-            if self._verified.get(check) != (walks := self._completed):
-                check()
-                self._verified[check] = walks
 
     def add_new_pins(self, on_update: Callable[[LiveSetUpdate], None]) -> bool:
         """Add the queued pins, and pass their new blocks to `on_update` in batches, since one pin may have millions.

@@ -63,12 +63,17 @@ class Passes:
         """When the last walk or comparison ended, as a Unix time."""
         self.walked_at = -math.inf
         """When the last walk ended, on the monotonic clock."""
-        self.was_blocked = False
+        self._was_blocked = False
         """Whether the last sweep was blocked."""
         self.unsearched: set[int] = set()
         """The shards whose results are from before the start."""
         self.collected_ms = 0
         """A sweep has dealt with the content that was removed before this time."""
+
+    @property
+    def owes_sweep(self) -> bool:
+        """Whether to walk when collection is no longer blocked."""
+        return self._was_blocked if self._live_set.is_indexed else bool(self.report.gc_blocker)
 
     def run(self, work: AuditWork, is_dry: bool = False, is_listing: bool = False) -> AuditReport:
         """Run one pass and update the schedule. With `is_listing`, a full pass lists the disks in all shards."""
@@ -106,7 +111,7 @@ class Passes:
         now, counts = time.monotonic(), self._diff.counts
         report.seconds = now - begin
         if work is AuditWork.WALK:
-            self._schedule.verify_s = self._live_set.take_verify_s()
+            self._schedule.verify_s = self._live_set.checks.take_verify_s()
         self._schedule.end(work, now, bool(self._diff.unsettled), math.inf)  # the regular audit decides on walks
         if (counts.below_blocks or counts.missing_blocks) and not self._cluster.dead_members():
             self._schedule.replicas_are_short(now, self._config().storage.gc_grace)
@@ -151,7 +156,7 @@ class Passes:
         self._live_set.walk(since_ms, report, self._progress_or_repair, is_awaited)
         if (walks := self._live_set.walks).is_resumed:
             self._schedule.pins_removed(time.monotonic() - max(0.0, time.time() - walks.progress.began_at))
-        self._live_set.verify_indexes()
+        self._live_set.checks.verify_indexes()
         changed: set[int] = set()
         try:
             self._live_set.update_index(changed.update, self._repair_if_urgent)
@@ -244,7 +249,7 @@ class Passes:
     def _collect(self, gc_result: GcResult, report: AuditReport, is_dry: bool) -> None:
         self.begin_phase("collect", len(gc_result.candidates))
         self._sweep.run(self._live_set, gc_result, report, is_dry)
-        self.was_blocked = bool(report.gc_blocker)
+        self._was_blocked = bool(report.gc_blocker)
         if is_dry:
             return
         if report.collected.blocks:

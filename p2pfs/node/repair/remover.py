@@ -133,7 +133,7 @@ class Remover:
 
     def _is_verified(self) -> bool:
         try:
-            self._live_set.verify()
+            self._live_set.checks.verify()
         except errors.P2pfsError as error:
             log.info("surplus copies have to wait: %s", error)
             return False

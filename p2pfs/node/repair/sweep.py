@@ -76,14 +76,14 @@ class Sweep:
             )
         # This check costs more than the walk. With nothing to collect, once after startup is enough.
         needs_check, self._has_checked_catalog = gc_result.candidates or not self._has_checked_catalog, True
-        if needs_check and not live_set.walked_all_pins():
+        if needs_check and not live_set.checks.walked_all_pins():
             self._schedule.pins_missed()
             return "the catalog was damaged, and is rebuilt from its journal: its pins are walked again in a moment"
         gc, unknown_writes = self._gc, self._spare_writes(gc_result)
         # Check again after the sync, because a member may have gone down during it.
         if reason := gc.blocker() or gc.sync_with_all() or gc.blocker() or unknown_writes:
             return reason
-        if gc_result.candidates and not live_set.walked_all_rows():
+        if gc_result.candidates and not live_set.checks.walked_all_rows():
             self._schedule.fail(AuditWork.WALK)
             return "the ledger was rebuilt during the walk: buckets are walked again in a moment"
         return self._add_new_pins(live_set)

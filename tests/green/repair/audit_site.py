@@ -97,7 +97,7 @@ class Site:
         return calls
 
     def hourly(self) -> Counter[str]:
-        self.audit._check()
+        self.audit._regular.run()
         return self.work()
 
     def restart(self, meanwhile: Callable[[], object] = lambda: None) -> None:

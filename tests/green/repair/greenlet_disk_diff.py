@@ -36,7 +36,7 @@ class DrainHarness:
         self.world.cluster.changed()
         stripes, self.table = self.world.stripe_store(folder), LiveTable(folder, 1 << 20)
         live_set = SimpleNamespace(look_up=lambda blocks: {it: self.table.shard(shard_of(it))[it] for it in blocks})
-        live_set.verify, live_set.version = bool, 0
+        live_set.checks, live_set.version = SimpleNamespace(verify=bool), 0
         remover = Remover(stripes, live_set, SimpleNamespace(covers_placement=True, covers_walk=False), lambda: 2)
         baseline = LiveIndex(folder / "live").baseline
         self.diff = DiskDiff(self.world.local, self.world.cluster, ResyncQueue(), stripes.loader, remover, baseline)

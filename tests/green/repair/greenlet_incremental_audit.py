@@ -60,7 +60,7 @@ def test_only_garbage_of_age_or_verification_ends_idleness(site: Site, monkeypat
     assert site.hourly()["walks"] == 1
     assert site.has(kept, added, removed, *failed) == [True, True] + [False] * 6
     assert not site.hourly()["walks"]
-    site.audit._verification = Verification(last := max(shard_of(kept), shard_of(added)), 0.0)
+    site.audit._regular.verification = Verification(last := max(shard_of(kept), shard_of(added)), 0.0)
     site.config.storage.scrub_period = 1.0
     site.shards.clear()
     assert (site.hourly()["walks"], site.shards) == (1, {last})
@@ -90,7 +90,7 @@ def test_walk_of_a_small_store_reports_only_changed_shards(site: Site, monkeypat
 
 def test_restart_resumes_and_never_collects_on_the_saved_set(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     site.put("first", 1)
-    site.audit._verification = verification = Verification(77, time.time())
+    site.audit._regular.verification = verification = Verification(77, time.time())
     site.work()
     # A pin that the fingerprint covers and the index lacks, as a bug would leave it.
     hidden = site.put("hidden")
@@ -98,7 +98,8 @@ def test_restart_resumes_and_never_collects_on_the_saved_set(site: Site, monkeyp
     site.work()
     site.restart()
     assert not site.work()["walks"]
-    assert site.audit.is_current and (site.audit.diff.counts.live_blocks, site.audit._verification) == (1, verification)
+    assert site.audit.is_current and site.audit.diff.counts.live_blocks == 1
+    assert site.audit._regular.verification == verification
     age(monkeypatch)
     assert site.hourly()["walks"] == 1
     assert (site.has(hidden), site.audit.diff.counts.live_blocks) == ([True], 2)

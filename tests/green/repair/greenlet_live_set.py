@@ -167,10 +167,10 @@ def test_damaged_catalog_forces_another_walk(tmp_path: Path) -> None:
     subject = LiveSet(cast(Any, fake), cast(Any, fake), gc_roots_of(fake), BufferPool("test", wire.MAX_BLOCK), tmp_path)
     fake.is_damaged = True
     subject.walk(0, AuditReport(), lambda done: None)
-    assert not subject.walked_all_pins()
-    assert not subject.walked_all_pins()
+    assert not subject.checks.walked_all_pins()
+    assert not subject.checks.walked_all_pins()
     subject.walk(0, AuditReport(), lambda done: None)
-    assert subject.walked_all_pins()
+    assert subject.checks.walked_all_pins()
 
 
 @pytest.mark.parametrize(("before", "now", "replaces"), [

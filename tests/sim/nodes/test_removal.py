@@ -245,8 +245,8 @@ def test_the_metadata_is_verified_once_for_garbage_and_surplus(folder):
     live_set._gc_roots.check_complete = lambda: checks.append("ledger")
     for walks in (1, 2):
         a.ask("gc")
-        assert a.call(live_set.walked_all_rows)
-        a.call(live_set.verify)
+        assert a.call(live_set.checks.walked_all_rows)
+        a.call(live_set.checks.verify)
         assert len(checks) == walks
 
 

@@ -73,7 +73,7 @@ def can_stop(services: Services, session: Session, line: Line) -> None:
         waiter.wait_for_pass(request)
         report = request.report
         try:
-            services.audit.live_set.verify()
+            services.audit.live_set.checks.verify()
         except errors.Unready:
             has_rows = False
         has_pins_elsewhere = services.anti_entropy.is_known_elsewhere(1)

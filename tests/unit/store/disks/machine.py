@@ -94,7 +94,7 @@ class Machine:
             ),
             SimpleNamespace(
                 look_up=lambda blocks: {it: live._replace(block=it) for it in blocks if self.is_pinned},
-                verify=bool, version=0,
+                checks=SimpleNamespace(verify=bool), version=0,
             ),
             SimpleNamespace(cutoff_ns=cutoff_ns, covers_walk=True), lambda: replicas,
         )
