@@ -90,7 +90,7 @@ def test_a_move_that_cannot_complete_does_not_renew_the_block(start, monkeypatch
     (block,) = machine.put(1)
     store = machine.disk(machine.paths[0]).store
     store.delete(block)
-    monkeypatch.setattr(store, "put", refuse)
+    monkeypatch.setattr(store, "put_many", refuse)
     token = machine.store.stat_block(block).token
     assert machine.rebalance([block]) == 1
     assert machine.store.discard(block, token)
