@@ -56,9 +56,8 @@ class Store(BucketLoad):
         """Return what the nodes have done since they started, without their gateways."""
         work = Counter(messages=requests(self.cluster.running()).total())
         for node in self.cluster.running():
-            assert node.process is not None
-            io = dict(line.split(": ") for line in Path(f"/proc/{node.process.pid}/io").read_text().splitlines())
-            work.update(cpu_ms=round(1000 * node.cpu_s()), io_calls=int(io["syscr"]) + int(io["syscw"]))
+            io = _io(node)
+            work.update(cpu_ms=round(1000 * node.cpu_s()), io_calls=io["syscr"] + io["syscw"])
         return work
 
     def cost(self, action: Callable[[], object], aftermath_s: float = 0.0) -> Counter[str]:
@@ -69,6 +68,12 @@ class Store(BucketLoad):
             time.sleep(aftermath_s)
             self.await_healthy()
         return self.work() - before
+
+
+def _io(node: Node) -> dict[str, int]:
+    assert node.process is not None
+    lines = Path(f"/proc/{node.process.pid}/io").read_text().splitlines()
+    return {name: int(count) for name, count in (it.split(": ") for it in lines)}
 
 
 @contextlib.contextmanager
@@ -120,7 +125,9 @@ def _each(what: str, work: Counter[str], count: int) -> Figure:
 def _requests(store: Store, objects: int, stripe_bytes: int) -> Iterator[Figure]:
     put_s = seconds_of(partial(store.send, "PUT", range(2 * objects, 2 * objects + SAMPLE), SMALL_BYTES))
     yield "PUTs", SAMPLE / put_s, "1/s", ""
+    store.send("PUT", ["large0"], stripe_bytes)  # the first surplus branch of a day has the metadata verified
     time.sleep(AFTERMATH_S)
+    store.await_idle()
     yield "a page of 1,000 keys", store.list_ms(), "ms", ""
     for title, method, keys, size in (
         ("a PUT", "PUT", range(objects, objects + SAMPLE), SMALL_BYTES),
@@ -145,7 +152,7 @@ def _crash(store: Store) -> Iterator[Figure]:
     store.await_healthy()
     healthy_s = time.monotonic() - begin
     store.await_quiet()
-    yield "healthy after kill -9", healthy_s, "s", f"{node.cpu_s()} CPU s until idle"
+    yield "healthy after kill -9", healthy_s, "s", f"{node.cpu_s()} CPU s, {_io(node)['rchar'] // MIB} MiB read"
     time.sleep(AFTERMATH_S)
 
 

@@ -21,7 +21,7 @@ from p2pfs.core.meta import ledger_dump
 from p2pfs.core.meta.hlc import stamp_of
 from p2pfs.core.raft.log import Log
 from p2pfs.store.datadir import write_atomically
-from p2pfs.store.disks.metadata_copy import CATALOG, CHUNK_BYTES, FOLDER, LEDGER, Entry, Manifest
+from p2pfs.store.disks.metadata_copy import CATALOG, CHUNK_BYTES, FOLDER, LARGE_BYTES, LEDGER, Entry, Manifest
 from p2pfs.store.json_checksum import add_checksum, has_valid_checksum
 from p2pfs.store.meta.catalog import Catalog
 from p2pfs.store.meta.catalog_dump import MAX_HEADER
@@ -75,7 +75,7 @@ def copy_position(disk: str, manifest: Manifest, data_dir: str) -> Position:
         for line in stored_lines(disk, entry):
             if (found := stamp_in(line)) > stamp and has_valid_checksum(line):
                 stamp = found
-    if (entry := manifest.files.get(LEDGER)) and not _is_contained(disk, entry, os.path.join(data_dir, LEDGER)):
+    if (entry := manifest.files.get(LEDGER)) and not _has_last_changes(disk, entry, os.path.join(data_dir, LEDGER)):
         for line in stored_lines(disk, entry, entry.size - _LEDGER_TAIL_BYTES):
             with contextlib.suppress(errors.Corrupt, errors.ProtocolError, TypeError):
                 if line.startswith(b"{") and isinstance(it := ledger_dump.parse_line(line), ledger_dump.DumpCheckpoint):
@@ -95,6 +95,18 @@ def stored_lines(disk: str, entry: Entry, start: int = 0) -> Iterator[bytes]:
         while line := file.readline(min(left, MAX_HEADER)):
             left -= len(line)
             yield line
+
+
+def _has_last_changes(disk: str, entry: Entry, path: str) -> bool:
+    """Like `_is_contained`. For a large ledger, the end stands for the rest, since it has the digest of all rows."""
+    if entry.size <= LARGE_BYTES:
+        return _is_contained(disk, entry, path)
+    with contextlib.suppress(OSError), open(path, "rb") as own, Path(disk, FOLDER, entry.file).open("rb") as stored:
+        start = entry.size - _LEDGER_TAIL_BYTES
+        own.seek(start + len(own.readline(MAX_HEADER)) - len(stored.readline(MAX_HEADER)))
+        stored.seek(start)
+        return len(tail := stored.read(_LEDGER_TAIL_BYTES)) == _LEDGER_TAIL_BYTES and own.read(len(tail)) == tail
+    return False
 
 
 def _is_contained(disk: str, entry: Entry, path: str) -> bool:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from p2pfs.store.disks import metadata_copy
+from p2pfs.store.disks import metadata_copy, metadata_position
 from p2pfs.store.disks.metadata_copy import LEDGER, MetadataCopy, read_entry
 
 JOURNAL = b"header\n" + b"row\n" * 10_000
@@ -23,3 +23,15 @@ def test_the_copy_is_continued_if_its_end_is_the_same(tmp_path, monkeypatch, is_
     entry = start_with(later := JOURNAL + b"change %d\nmore\n" % is_same, 2)
     assert (sum(sizes) < len(JOURNAL)) == is_same
     assert b"".join(read_entry(str(tmp_path), entry)) == later
+
+
+@pytest.mark.parametrize(("end", "has_them"), [(b"1\n", True), (b"1\nmore\n", True), (b"2\n", False), (b"", False)])
+def test_the_end_shows_whether_data_dir_has_the_changes_of_a_copy(tmp_path, monkeypatch, end, has_them):
+    (tmp_path / "format").write_text("1")
+    (path := tmp_path / LEDGER).write_bytes(JOURNAL + b"1\n")
+    (copy := MetadataCopy(str(tmp_path), str(tmp_path), "me")).update(1, verify=True)
+    path.write_bytes(b"longer " + JOURNAL + end)
+    monkeypatch.setattr(metadata_position, "LARGE_BYTES", 1000)
+    monkeypatch.setattr(metadata_position, "_LEDGER_TAIL_BYTES", 100)
+    monkeypatch.delattr(metadata_position, "_is_contained")
+    assert metadata_position._has_last_changes(str(tmp_path), copy.manifest.files[LEDGER], str(path)) == has_them
