@@ -43,6 +43,8 @@ RETRY_PAUSE_FACTOR = 20
 """After a retry that moved nothing, the pause is this many times as long as the retry took."""
 CONCURRENT_MOVES = 16
 """Concurrent moves share syncs."""
+MOVING_BLOCKS = 256
+"""For all their batches together. With more, a hard disk would finish none within `disk_timeout`."""
 SHARDS_PER_JOB = 16
 BLOCKS_PER_JOB = 256
 MOVES_PER_ROUND = 1024
@@ -100,6 +102,8 @@ class DiskManager(Worker):
         self._resumed = DirtyBlocks()
         """The single blocks that may have changed since the checkpoint."""
         self._running: Scope = {}
+        self._losses: list[int] = []
+        """The shards with a vanished copy that are being planned."""
 
     def start(self) -> None:
         """Start the workers."""
@@ -139,12 +143,13 @@ class DiskManager(Worker):
 
     @property
     def has_unchecked_copies(self) -> bool:
-        """Whether `short_blocks` may be too low: a disk was lost, more copies are due, or a write got too few."""
+        """Whether `short_blocks` may be too low: a disk or copy was lost, more are due, or a write got too few."""
         (disks, copies), (checked_disks, checked_copies) = self._redundancy(), self._checked
         store = self._local.store
         if isinstance(store, MultiDiskStore) and store.short_write_at > self._counted_write_at:
             return True
-        return copies > 1 and not (checked_disks <= disks and copies <= checked_copies)
+        has_losses = bool(self._losses) or (isinstance(store, MultiDiskStore) and store.has_losses)
+        return copies > 1 and (has_losses or not (checked_disks <= disks and copies <= checked_copies))
 
     def _redundancy(self) -> tuple[set[tuple[str, int]], int]:
         copies = copies_on_member(self._config().cluster.replicas, self._needs.members, 0)
@@ -202,7 +207,8 @@ class DiskManager(Worker):
         if not isinstance(store := self._local.store, MultiDiskStore) or self._pressures != self.disks.pressures():
             return {}
         work = DirtyBlocks()
-        for scope in (dict.fromkeys(self._pending), self._open(self._unsettled), self._running):
+        work.shards.update(self._pending, self._losses, store.lost_shards)
+        for scope in (self._open(self._unsettled), self._running):
             work.include(scope)
         for it in (store.misplaced, self._stripes.loader.changed_replicas, self._audit.backlog.repinned, self._resumed):
             work.shards |= it.shards
@@ -244,14 +250,15 @@ class DiskManager(Worker):
         shards = _take(pending, self._shards_per_job())
         is_last = knows_pin and not store.misplaced
         pending.update(shards)
-        if misplaced or shards:
-            self._balance(rebalancer, misplaced | dict.fromkeys(shards))
+        self._losses += _take(store.lost_shards, self._shards_per_job())
+        if misplaced or shards or self._losses:
+            self._balance(rebalancer, misplaced | dict.fromkeys(shards + self._losses))
             pending.difference_update(shards)  # a change of the disks meanwhile has replaced the set
-        self._running = {}
+        self._running, self._losses = {}, []
         if is_last:
             self._counted_write_at = written_at
-        is_busy = shards or self._resumed or (store.misplaced and time.monotonic() < self._retry_at)
-        return 0.0 if is_busy else self._when_idle(rebalancer)
+        has_more = store.lost_shards or (store.misplaced and time.monotonic() < self._retry_at)
+        return 0.0 if shards or self._resumed or has_more else self._when_idle(rebalancer)
 
     def _shards_per_job(self) -> int:
         """A small store needs many shards for a round of moves to share its syncs."""
@@ -289,7 +296,8 @@ class DiskManager(Worker):
     def _when_idle(self, rebalancer: Rebalancer) -> float:
         if (begin := time.monotonic()) >= self._retry_at:
             moved_bytes = self.moved_bytes
-            self._balance_until_change(rebalancer, sorted(self._unsettled))
+            due = (shard for shard, it in self._unsettled.items() if it.needs_retry or it.open_blocks)
+            self._balance_until_change(rebalancer, sorted(due))
             wasted_s = time.monotonic() - begin if self.moved_bytes == moved_bytes else 0.0
             self._retry_at = time.monotonic() + max(RETRY_S, pause_after(wasted_s, RETRY_PAUSE_FACTOR, MAX_RETRY_S))
         try:
@@ -345,6 +353,7 @@ class DiskManager(Worker):
                 self._unsettled[shard] = last._replace(
                     short_blocks=max(last.short_blocks, plan.short_blocks),
                     single_blocks=max(last.single_blocks, plan.single_blocks),
+                    needs_retry=last.needs_retry or plan.needs_retry,
                 )
             elif plan.moves or not plan.is_settled:
                 self._unsettled[shard] = plan._replace(moves=[])
@@ -358,14 +367,15 @@ class DiskManager(Worker):
         """Copy the blocks, and have their surplus copies removed. Returns the moves to try instead of some of them."""
         def copy() -> None:
             while pending:
-                moved = self._local.run(rebalancer.move, pending, self._audit.horizon.cutoff_ns)
+                moved = self._local.run(rebalancer.move, pending, MOVING_BLOCKS // workers, horizon.cutoff_ns)
                 surplus.extend(moved.surplus)
                 waiting.update(moved.waiting)
                 self.moved_bytes += moved.written_bytes
                 self._audit.pace.throttle(moved.written_bytes)
 
         pending, surplus = list(moves), list[Proposal]()
-        green.wait([self._group.spawn("move", copy) for _ in range(min(self._workers(), len(moves)))])
+        workers, horizon = min(self._workers(), len(moves)), self._audit.horizon
+        green.wait([self._group.spawn("move", copy) for _ in range(workers)])
         version = self._audit.live_set.version
         holds = self._audit.remover.remove(surplus).holds
         has_walked = version != self._audit.live_set.version  # then try again before the next walk, not after a pause

@@ -70,6 +70,8 @@ class MultiDiskStore:
         self._spare_buffers: collections.deque[memoryview] = collections.deque(maxlen=MAX_SPARE_BUFFERS)
         self.misplaced = DirtyBlocks()
         """Blocks that were seen on the wrong disks, or on too few. `DiskManager` takes them."""
+        self.lost_shards: set[int] = set()
+        """Likewise, the shards in which a copy has vanished."""
         self.duplicated = DirtyBlocks()
         """Blocks to which a write gave another copy, which no comparison of blocks shows."""
         self.short_write_at = -math.inf
@@ -449,8 +451,13 @@ class MultiDiskStore:
         """See `BlockStore.take_changed_shards`."""
         shards = set[int]().union(*(store.take_changed_shards(only_losses) for store in self._stores()))
         if only_losses:  # the audit does not miss a block of which another disk has a copy
-            self.misplaced.shards |= shards
+            self.lost_shards |= shards
         return shards
+
+    @property
+    def has_losses(self) -> bool:
+        """Whether `lost_shards` has any, or will have."""
+        return bool(self.lost_shards) or any(store.index.lost_shards for store in self._stores())
 
     def check_index(self) -> bool:
         """See `BlockStore.check_index`. Each disk checks and rebuilds its own."""

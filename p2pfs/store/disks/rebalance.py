@@ -23,8 +23,8 @@ log = logging.getLogger(__name__)
 
 MAX_OPEN_BLOCKS = 32
 """The most blocks of a shard that are planned again one by one."""
-BATCH_BLOCKS, BATCH_BYTES = 64, 256 * 1024
-"""Small blocks are moved together, until they reach one of these."""
+BATCH_BYTES = 256 * 1024
+"""Small blocks are moved together, until they have this size."""
 
 Among = int | Collection[Multihash]
 """A shard, or some blocks of any shards."""
@@ -66,6 +66,8 @@ class ShardPlan(NamedTuple):
     """Whether blocks were left alone because no pin needs them. They may be garbage, or belong to a running store."""
     open_blocks: set[Multihash] | None = None
     """The blocks that have a move or are not settled. None if they are too many."""
+    needs_retry: bool = True
+    """False if they are on every disk that there is, so that only a change of the disks can help."""
 
 
 class Moved(NamedTuple):
@@ -142,6 +144,7 @@ class Rebalancer:
         readable = set(self._disks.readable())
         moves: list[Move] = []
         short, single, unsettled, has_unpinned = 0, 0, set[Multihash](), False
+        everywhere: set[Multihash] = set()
         for disks, wanted, blocks in self._groups(shard, held_by, ranked, exceptions):
             available = readable.intersection(disks)
             removable = {it for it in available if not it.fault}
@@ -158,6 +161,7 @@ class Rebalancer:
                 short += len(replicas) * (len(available) < wanted)
                 single += len(replicas) * (len(available) == 1 < wanted)
                 unsettled.update(() if is_regular else replicas)
+                everywhere.update(replicas if {*ranked} == removable and len(ranked) < wanted else ())
             if unpinned := set(blocks).difference(replicas):
                 has_unpinned = True
                 move = move._replace(copies=self._capped(min(len(available), len(ranked))), is_replica=False)
@@ -165,8 +169,8 @@ class Rebalancer:
                     moves += [move._replace(block=it) for it in unpinned] if self._improves(move, removable) else []
                     unsettled |= unpinned
         open_blocks = unsettled.union(it.block for it in moves)
-        is_few = len(open_blocks) <= MAX_OPEN_BLOCKS
-        return ShardPlan(moves, short, single, not unsettled, has_unpinned, open_blocks if is_few else None)
+        few = open_blocks if len(open_blocks) <= MAX_OPEN_BLOCKS else None
+        return ShardPlan(moves, short, single, not unsettled, has_unpinned, few, bool(moves or unsettled - everywhere))
 
     def _candidates(self, move: Move, holders: Collection[Disk]) -> list[Disk]:
         disks = self._disks.preferred(shard_of(move.block), holders)
@@ -204,9 +208,9 @@ class Rebalancer:
             }
         return {disks: group for disks, group in groups.items() if group}
 
-    def move(self, pending: list[Move], cutoff_ns: int) -> Moved:
+    def move(self, pending: list[Move], max_blocks: int, cutoff_ns: int) -> Moved:
         """Take a batch from `pending`, which other threads may share, and copy it to the disks where it belongs."""
-        batch = self._take(pending, cutoff_ns)
+        batch = self._take(pending, max_blocks, cutoff_ns)
         while copies := [Copy(it.block, it.holders, targets) for it in batch if (targets := it.next_targets())]:
             written = copy_blocks(self._store, copies)
             for it in batch:
@@ -216,9 +220,9 @@ class Rebalancer:
             {shard_of(it.block) for it in batch if it.has_waited},
         )
 
-    def _take(self, pending: list[Move], cutoff_ns: int) -> list[_Moving]:
+    def _take(self, pending: list[Move], max_blocks: int, cutoff_ns: int) -> list[_Moving]:
         batch, size = list[_Moving](), 0
-        while len(batch) < BATCH_BLOCKS and size < BATCH_BYTES:
+        while len(batch) < max_blocks and size < BATCH_BYTES:
             try:
                 move = pending.pop()
             except IndexError:

@@ -74,7 +74,7 @@ class Machine:
         moves = [move for shard in {*map(shard_of, blocks)} for move in rebalancer.plan(shard).moves]
         pending, surplus = moves[::-1], []
         while pending:
-            surplus += rebalancer.move(pending, cutoff_ns).surplus
+            surplus += rebalancer.move(pending, 16, cutoff_ns).surplus
         self.remove(surplus, cutoff_ns)
         rebalancer.mark_drained()
         return len(moves)
