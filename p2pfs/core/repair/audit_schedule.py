@@ -85,7 +85,7 @@ class AuditSchedule:
         """What that was when the open walk began."""
         self.period_s = 0.0
         """How long the walk after a removal waits, and how far apart those for garbage are. 0 in a small store."""
-        self._lost_since = math.inf
+        self._lost_since, self._lost_blocks = math.inf, 0
         self._has_replaced_replicas = False
         """Whether parity has replaced replicas since the last walk began."""
         self._is_walk_open = False
@@ -171,10 +171,12 @@ class AuditSchedule:
         due = self._removed_at + wait_s + UNPIN_DELAY_S
         self.schedule(AuditWork.WALK, max(due, self._walked_at + self._walk_pause_s))
 
-    def note_losses(self, now: float, has_losses: bool) -> None:
-        """Record whether any block counts as lost. If it may be removed content, walk at once."""
-        self._lost_since = min(self._lost_since, now) if has_losses else math.inf
-        if has_losses and self.period_s and self._removed_at < self._lost_since:
+    def note_losses(self, now: float, blocks: int) -> None:
+        """Record how many blocks count as lost. If new ones may be removed content, walk at once."""
+        if not blocks or blocks > self._lost_blocks:
+            self._lost_since = now if blocks else math.inf
+        self._lost_blocks = blocks
+        if blocks and self.period_s and self._removed_at < self._lost_since:
             self.schedule(AuditWork.WALK, now)
 
     def doubts_losses(self) -> bool:

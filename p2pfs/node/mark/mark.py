@@ -29,6 +29,7 @@ SLEEP_RATIO = 1.0
 """Seconds of sleep per second of work, which limits the walk to half a core."""
 PAGE = 250
 """Pins per batch. Progress is reported after each batch."""
+MAX_MISSING = 100
 MAX_VISITED = 100_000
 """The most visited branches to remember, about 15 MB. Beyond that, all are forgotten and may be read again."""
 
@@ -88,6 +89,8 @@ class Marker:
         self._visited: dict[tuple[Multihash, bool, bool, bool], int] = {}
         self.unreadable: list[CID] = []
         """Roots with an unreadable branch or stripe map, whose blocks are only partly known."""
+        self.missing_branches: list[CID] = []
+        """The first MAX_MISSING of those branches that may yet turn up."""
 
     def mark(self, pins: Iterable[Pin]) -> None:
         """Mark all blocks below the pins' roots and maps. Those of removed pins are retained, with 0 replicas.
@@ -135,6 +138,8 @@ class Marker:
             except errors.P2pfsError as error:
                 log.info("below %s: %s", root, error)
                 is_readable = False
+                if not isinstance(error, errors.Malformed) and len(self.missing_branches) < MAX_MISSING:
+                    self.missing_branches.append(cid)
                 self._local.run(self._add, [need.branch(cid.multihash, 0)])
             if len(pending) > dag.MAX_PENDING:
                 log.warning("%s has too many pending branches to be walked", root)

@@ -51,8 +51,9 @@ JOURNAL_S = 5.0
 JOURNAL_RETRY_S = 60.0
 CHECK_S = 3600.0
 """How often the catalog and its journal are verified while they change."""
+MAX_HOURLY_CHECKED_PINS = 10_000
 MAX_SKIPPED_CHECKS = 23
-"""An unchanged catalog is verified once a day."""
+"""A larger or unchanged catalog is verified once a day."""
 MAX_WATERMARKS = 8192
 """Limit on indirect watermarks, in a response and in memory. Pins removed by members beyond it may reappear."""
 
@@ -387,7 +388,8 @@ class ReplicatedCatalog(Worker):
 
     def _check_regularly(self) -> float:
         digests = self.run(self.catalog.digests)
-        if digests == self._checked and self._skipped_checks < MAX_SKIPPED_CHECKS:
+        is_large = self._checked is not None and self.run(self.catalog.counts).live > MAX_HOURLY_CHECKED_PINS
+        if (is_large or digests == self._checked) and self._skipped_checks < MAX_SKIPPED_CHECKS:
             self._skipped_checks += 1
         else:
             self.check()

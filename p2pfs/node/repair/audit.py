@@ -198,7 +198,7 @@ class Audit(Worker):
 
     def _find_lost_pins(self) -> None:
         self._lost_pin_finder.set_lost(lost := self.diff.lost | self.stripes.lost)
-        self._schedule.note_losses(time.monotonic(), bool(lost))
+        self._schedule.note_losses(time.monotonic(), len(lost))
         if lost:
             self.backlog.wake.set()
 

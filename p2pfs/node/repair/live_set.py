@@ -13,7 +13,8 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
-from p2pfs import green
+from p2pfs import errors, green
+from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import SHARDS
@@ -57,8 +58,8 @@ class LiveSetUpdate(NamedTuple):
     """Blocks that no pin referenced before."""
     raised_shards: set[int]
     """The shards in which existing blocks now need more replicas, so that they must be compared again."""
-    replaces_replicas: bool = False
-    """Whether blocks with replicas are now in stripes. Only a walk finds that they need fewer."""
+    replaced_bytes: int = 0
+    """The size of the blocks with replicas that are now in stripes. Only a walk finds that they need fewer."""
 
 
 class LiveSet:
@@ -91,6 +92,7 @@ class LiveSet:
         self.table: LiveTable | None = None
         self.has_gaps = False
         """Whether it may lack blocks of a live pin, because a branch was unreadable."""
+        self._missing_branches: list[CID] = []
         self._index = LiveIndex(index_path or folder / "live.sqlite")
         self.baseline = self._index.baseline
         self._verify_stripes = verify_stripes
@@ -280,7 +282,7 @@ class LiveSet:
             for page in self._gc_roots.removed(since_ms, PAGE):
                 self._note_removals(page)
                 marker.mark(page)
-        report.unreadable = marker.unreadable
+        report.unreadable, self._missing_branches = marker.unreadable, marker.missing_branches
         changed, self._changed = self._changed, None
         if changed is not None and self.table is not None and table.size < MIN_INDEXED_BLOCKS:
             with contextlib.suppress(OSError):
@@ -295,6 +297,14 @@ class LiveSet:
         self.has_gaps, self._walked_blocks, self._missed = has_gaps, table.size, None
         if replaced is not None:
             self._local.run(replaced.close)
+
+    def finds_missing_branch(self) -> bool:
+        """Return whether another walk would get further than the last one."""
+        for cid in self._missing_branches:
+            with contextlib.suppress(errors.P2pfsError):
+                self._fetcher.branch(cid)
+                return True
+        return False
 
     def update_index(self, on_changed: Callable[[Iterable[int]], None], between_jobs: Callable[[], None]) -> None:
         """Copy the result of the walk to the index. `on_changed` gets the shards that may differ from before."""
@@ -389,7 +399,7 @@ def _merge(
     assert target is not None
     new: dict[Multihash, LiveBlock] = {}
     raised: set[int] = set()
-    replaces_replicas = False
+    replaced_bytes = 0
     added = [live for partition in partitions for live in additions.demands(partition)]
     known = target.look_up(live_blocks := by_block(added))
     for live in live_blocks.values():
@@ -398,10 +408,10 @@ def _merge(
             new[live.block] = live if before is None else live.merged(before)
         elif before.merged(live._replace(size=0)) != before:
             raised.add(shard_of(live.block))
-        replaces_replicas |= bool(live.parity and before and before.with_fallback().replicas)
+        replaced_bytes += live.size * bool(live.parity and before and before.with_fallback().replicas)
     # Even records that raise nothing now: the known replicas may be a fallback, which ends when a stripe arrives.
     if table is not None:
         table.add(added)
     if index is not None:
         index.add(added, new, raised)
-    return LiveSetUpdate(new, raised, replaces_replicas)
+    return LiveSetUpdate(new, raised, replaced_bytes)

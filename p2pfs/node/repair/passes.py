@@ -16,6 +16,7 @@ from p2pfs.config import Config
 from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.audit_schedule import DEBOUNCE_S, AuditWork
+from p2pfs.node.members.own_disks import is_short_of_space
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.audit_report import AuditReport
@@ -31,6 +32,8 @@ from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.stripes.expired_maps import ExpiredMaps
 from p2pfs.store.blocks.live_index import LiveIndexLost
 
+REPLACED_SHARE = 0.01
+"""Replicas that parity has replaced wait for the daily walk, until they are this share of all data."""
 GAPS_RETRY_S = 30.0
 """How often a drain tries again to read the branches that it waits for."""
 
@@ -44,6 +47,7 @@ class Passes:
         expired_maps: ExpiredMaps, on_compared: Callable[[], None], on_end: Callable[[AuditWork], None],
     ) -> None:
         self._local, self._cluster, self._maps = stripes.here.local, stripes.exchange.cluster, stripes.loader
+        self._disks = stripes.here.disks
         self._anti_entropy = anti_entropy
         self._gc_roots = gc_roots
         self._config = config
@@ -65,6 +69,7 @@ class Passes:
         """When the last walk ended, on the monotonic clock."""
         self._was_blocked = False
         """Whether the last sweep was blocked."""
+        self._replaced_bytes = 0
         self.unsearched: set[int] = set()
         """The shards whose results are from before the start."""
         self.collected_ms = 0
@@ -151,6 +156,7 @@ class Passes:
     # --- the live set --------------------------------------------------------------------------------
 
     def _walk(self, report: AuditReport, is_awaited: bool) -> None:
+        self._replaced_bytes = 0
         self.begin_phase("walk", self._gc_roots.count)
         since_ms = self.gc.begin_walk(self._config().storage.gc_grace)
         self._live_set.walk(since_ms, report, self._progress_or_repair, is_awaited)
@@ -171,8 +177,8 @@ class Passes:
         return is_complete
 
     def _apply_update(self, update: LiveSetUpdate) -> None:
-        if update.replaces_replicas:
-            self._schedule.replicas_replaced()
+        if update.replaced_bytes:
+            self._note_replaced(update.replaced_bytes)
         if update.raised_shards:
             self._backlog.stale |= update.raised_shards
             self._backlog.add(AuditWork.COMPARE, DEBOUNCE_S)
@@ -183,6 +189,12 @@ class Passes:
         except BaseException:
             self._backlog.stale.update(map(shard_of, update.new))  # the next walk would find nothing new in them
             raise
+
+    def _note_replaced(self, size: int) -> None:
+        self._replaced_bytes += size
+        is_worth_walk = not self._live_set.is_indexed or self._replaced_bytes >= REPLACED_SHARE * self._diff.live.bytes
+        if is_worth_walk or is_short_of_space(self._cluster, self._disks):
+            self._schedule.replicas_replaced()
 
     # --- comparisons ---------------------------------------------------------------------------------
 

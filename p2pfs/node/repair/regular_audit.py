@@ -48,21 +48,24 @@ class RegularAudit:
         cutoff_ms, blocker = passes.gc.begin_walk(config.storage.gc_grace), passes.gc.blocker()
         is_short = is_short_of_space(self._cluster, self._disks)
         self._backlog.stale.update(due)
-        if is_short or self._checked_at >= max(self._searched_at, passes.walked_at) + self._schedule.period_s:
+        if is_daily := self._checked_at >= max(self._searched_at, passes.walked_at) + self._schedule.period_s:
             self._searched_at = self._checked_at
+            passes.suspect_written_shards()
+        if is_daily or is_short:
             live_set.checks.verify_indexes()
             # Garbage may have been renewed or pinned since it was found, so look again before paying for a walk.
             self._backlog.stale.update(self._diff.repinned, () if blocker else self._with_garbage(cutoff_ms))
-            passes.suspect_written_shards()
         passes.run(AuditWork.COMPARE)
         self.verification, self._checked_at = verification, time.monotonic()
         if report is not passes.report:  # it became a walk
             return
         report.waiting = self._diff.waiting
         has_garbage = live_set.oldest_removal_ms < cutoff_ms or self._with_garbage(cutoff_ms)
-        is_urgent = bool(report.unreadable) or live_set.is_outdated or (not blocker and passes.owes_sweep)
-        if is_urgent or due.stop == SHARDS or (not blocker and has_garbage):
-            self._schedule_walk(is_urgent or is_short)
+        is_wanted = due.stop == SHARDS or (not blocker and bool(has_garbage))
+        is_unblocked = live_set.finds_missing_branch() if report.unreadable else not blocker and passes.owes_sweep
+        is_urgent = live_set.is_outdated or is_unblocked or (is_wanted and is_short)
+        if is_urgent or is_wanted or report.unreadable:
+            self._schedule_walk(is_urgent)
         if self._cluster.is_draining and self._has_surplus() and not self._schedule.covers_removals:
             self._backlog.add(AuditWork.WALK, self._schedule.verify_s)  # nobody fetches the blocks of a removed pin
         if blocker and not report.unreadable:

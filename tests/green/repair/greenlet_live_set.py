@@ -185,7 +185,7 @@ def test_an_update_says_when_parity_replaces_replicas(tmp_path: Path, before, no
     leaf, tables = LiveBlock(pin(1).cid.multihash, 0, 1, False), [LiveTable(tmp_path / it, 1 << 20) for it in "ab"]
     for table, fields in zip(tables, (before, now), strict=True):
         table.add([leaf._replace(**fields)])
-    assert live_set._merge(tables[0], None, tables[1], range(256)).replaces_replicas == replaces
+    assert live_set._merge(tables[0], None, tables[1], range(256)).replaced_bytes == replaces * leaf.size
 
 
 def test_a_pin_with_replicas_keeps_them_when_the_stripe_of_another_pin_arrives(tmp_path: Path) -> None:

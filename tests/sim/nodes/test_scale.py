@@ -9,9 +9,9 @@ from devtools.harness.dense import dense_leaf
 from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, pass_time, until
 from devtools.sim.gate import Gate
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.node.repair import audit, live_set
+from p2pfs.node.meta import replicated_catalog
+from p2pfs.node.repair import audit, live_set, passes
 from p2pfs.store.blocks.crash_recovery import Recovery
-from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.meta.ledger_reader import LedgerReader
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import get, prepare_fork, put, with_bucket
@@ -21,9 +21,11 @@ from tests.sim.nodes.clusters import (
     PausingSource,
     await_healthy,
     block_of,
+    kill,
     leaves,
     restart,
     start,
+    store,
     stored,
     verdict,
 )
@@ -199,23 +201,25 @@ def test_a_node_is_not_ready_before_its_disks_have_recovered(folder):
     assert {it.state for it in a.ask("disks")} == {"ok"}
 
 
-@pytest.mark.parametrize("disks", [[3], [1, 1, 1]])
-def test_small_blocks_are_repaired_in_batches(folder, disks):
-    def count_batch(store, blocks, *args, **options):
-        batches.append(len(blocks))
-        return put_many(store, blocks, *args, **options)
-
-    cluster, batches, put_many = start(folder, disks, cluster__replicas="2"), [], DiskStore.put_many
-    a, contents = cluster[0], [dense_leaf(999) for _ in range(200)]
-    (tree := a.folder / "tree").mkdir()
-    for number, content in enumerate(contents):
-        (tree / str(number)).write_bytes(content)
-    a.ask("store", tree)
+@pytest.mark.parametrize(("count", "walks"), [(2, 0), (12, 3)])
+def test_parity_that_replaces_few_replicas_causes_no_walk(folder, count, walks):
+    cluster, work = large_store(folder, [0] * 3, cluster__parity="2+1", repair__out_after="2h")
+    (a, _, away), passes.REPLACED_SHARE = cluster, 0.2
+    put(a, "before", leaves(12))
+    kill(cluster, away)
+    put(a, "meanwhile", leaves(count))
+    away.start()
+    gevent.sleep(90)
     await_healthy(*cluster)
-    DiskStore.put_many, lost = count_batch, set(map(block_of, contents))
-    drive = next(it for it in cluster.drives if lost.issubset(it.blocks))
-    delete([drive], lambda block, _: block in lost)
-    for machine in cluster:
-        machine.ask("audit")
-    until(lambda: lost.issubset(drive.blocks), "they are back")
-    assert len(batches) < len(lost) / 8
+    assert work["walks"] == walks
+
+
+def test_a_large_catalog_is_verified_once_a_day(folder):
+    (a,), checks, replicated_catalog.MAX_HOURLY_CHECKED_PINS = start(folder, [0]), [], 0
+    await_healthy(a)
+    gevent.sleep(5)  # the first walk has a check of its own
+    a.services.replicated_catalog.check = lambda: checks.append(1)
+    for hour in range(26):
+        store(a, b"content", str(hour))
+        pass_time(HOUR_S + 60)
+    assert len(checks) == 2, "the first is an hour after the start"
