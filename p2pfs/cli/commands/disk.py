@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import collections
+import time
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
+from p2pfs import errors
 from p2pfs.cli.commands import forget_warnings
 from p2pfs.cli.invocation import Invocation, format_blocks, jsonable, plural, size
 from p2pfs.cli.output import ProgressStep
@@ -13,6 +15,9 @@ from p2pfs.cli.output import ProgressStep
 if TYPE_CHECKING:
     from p2pfs.client.reports import DiskRecovery
     from p2pfs.core.disk_report import DiskReport
+
+MAX_IMPACT_S = 10.0
+"""How long `forget` looks for the files that it gives up. The repair onto a new disk waits meanwhile."""
 
 
 def disk(call: Invocation) -> int:
@@ -34,10 +39,14 @@ def disk(call: Invocation) -> int:
 
 
 def _forget(call: Invocation) -> int:
-    name = call.options["DISK"]
+    def check_time(_: object) -> None:
+        if time.monotonic() > end and not call.options["--json"]:  # a program expects the files
+            raise errors.Unready("there are too many files to check now; keep the disk until `status` is healthy")
+
+    name, end = call.options["DISK"], time.monotonic() + MAX_IMPACT_S
     if call.options["--dry-run"]:
         return forget_warnings.dry_run(call, call.client.forget_disk_impact(name))
-    impact = forget_warnings.warn(call, lambda: call.client.forget_disk_impact(name))
+    impact = forget_warnings.warn(call, lambda: call.client.forget_disk_impact(name, progress=check_time))
     change = call.client.forget_disk(name)
     call.output.result(jsonable(change) | impact, (
         f"forgot the disk {change.id}; mount a new one and create {change.path} on it for the node's user, or remove "

@@ -41,9 +41,9 @@ class DisksApi(ClientBase):
         request = {"do": "cancel" if cancel else "drain", "disk": _reject_link(disk), "wait": bool(wait)}
         return self._calls.run_task(self._deadline(), "DISK", request, DiskChange, progress, DiskChange)
 
-    def forget_disk_impact(self, disk: str) -> Impact:
+    def forget_disk_impact(self, disk: str, *, progress: Callable[[Tick], None] | None = None) -> Impact:
         """Return the files that `forget_disk` would give up. This looks up every block, and raises like that method."""
-        return self._calls.run_task(self._deadline(), "IMPACT", {"disk": _reject_link(disk)}, Tick, None, Impact)
+        return self._calls.run_task(self._deadline(), "IMPACT", {"disk": _reject_link(disk)}, Tick, progress, Impact)
 
     def forget_disk(self, disk: str) -> DiskChange:
         """Stop expecting a drained, failed or missing disk. Nothing on it is deleted. Raises NotFound, Refused."""

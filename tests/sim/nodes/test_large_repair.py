@@ -11,6 +11,7 @@ from devtools.sim.cluster import HOUR_S, pass_time, until
 from devtools.sim.gate import Gate
 from devtools.sim.loop import LOOP
 from p2pfs.node.disks.disk_manager import DiskManager
+from p2pfs.node.handlers.admin import forget_revoke
 from p2pfs.store.blocks.blockfile import NewFile
 from p2pfs.store.blocks.disk_store import DiskStore
 from tests.sim.nodes.blocks import delete
@@ -134,3 +135,13 @@ def test_removed_content_is_not_lost_beside_a_real_loss(folder):
     lose(removed)
     assert a.services.audit.diff.counts.lost_blocks <= 1
     until(lambda: verdict(a) == "lost", "the walk has decided")
+
+
+def test_forgetting_a_disk_does_not_wait_for_a_long_search(folder):
+    (a,) = start(folder, [3])
+    a.pull(a.drives[-1])
+    gevent.sleep(9)
+    (bay,) = (it.path for it in a.ask("disks") if it.state != "ok")
+    with Gate(forget_revoke, "_of_disk"):
+        said = str(a.cli("disk", "forget", bay))
+    assert "keep the disk until" in said and "forgot the disk" in said
