@@ -10,6 +10,8 @@ import math
 
 SAMPLE_S = 15.0
 STUCK_SAMPLES = 2
+BLOCKS_PER_SAMPLE = 25_000
+"""For each this many live blocks, it takes one more sample: the counts lag by a pass over the store."""
 FIRST_PAUSE_S, MAX_PAUSE_S = 60.0, 3600.0
 
 
@@ -17,19 +19,19 @@ class Trouble:
     """Follows a node's counts, which the caller passes in every SAMPLE_S."""
 
     def __init__(self) -> None:
-        self._unrepaired = self._samples = 0
+        self._unrepaired = self._samples = self._lag = 0
         self._pause_s, self._pause_end = FIRST_PAUSE_S, -math.inf
         self._amount = 0
 
     @property
     def is_stuck(self) -> bool:
         """Whether repair makes no progress."""
-        return self._samples >= STUCK_SAMPLES
+        return self._samples >= STUCK_SAMPLES + self._lag
 
-    def note_repair(self, unrepaired: int) -> None:
+    def note_repair(self, unrepaired: int, live_blocks: int = 0) -> None:
         """Record how many blocks and stripes repair has left, or 0 while it cannot be expected to get on."""
         self._samples = self._samples + 1 if 0 < self._unrepaired <= unrepaired else 0
-        self._unrepaired = unrepaired
+        self._unrepaired, self._lag = unrepaired, live_blocks // BLOCKS_PER_SAMPLE
 
     def needs_walk(self, now: float, others: int, has_removals: bool) -> bool:
         """Return whether to walk. `others` counts all trouble but stuck repair."""

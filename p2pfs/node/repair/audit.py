@@ -330,7 +330,7 @@ class Audit(Worker):
         unrepaired = blocks.below_blocks + blocks.missing_blocks + self.diff.surplus.blocks
         unrepaired += stripes.degraded + stripes.at_risk + len(self.stripes.missing_shards)
         can_repair = self._schedule.covers_membership and not cluster.dead_members()
-        self.trouble.note_repair(unrepaired if can_repair and self._schedule.period_s else 0)
+        self.trouble.note_repair(unrepaired if can_repair and self._schedule.period_s else 0, self.diff.live.blocks)
         stuck_peers = self._loss_watch.stuck
         self.stripes.doubt(set().union(*stuck_peers.values()))
         others = blocks.lost_blocks + blocks.silent_blocks + stripes.lost + stripes.unreachable + len(stuck_peers)
