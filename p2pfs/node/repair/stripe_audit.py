@@ -341,16 +341,25 @@ class StripeAudit(Worker):
 
     def _take_shards(self, topology: Topology, layout: str, pending: list[int]) -> list[_Shard]:
         """Take some shards from `pending`. Runs in a native thread."""
-        batch, size, view = [], 0, functools.partial(self._tidy.view, topology)
-        while pending and size < BATCH_STRIPES:
+        taken, stripes = [], list[IndexedStripe]()
+        while pending and len(stripes) < BATCH_STRIPES:
             known = self._baseline.result(shard := pending.pop(), layout, functools.partial(Result.decode, shard))
             main, open = self._here.index.take_shard(shard, skips_covered=known is not None)
-            if main is None:
-                batch.append(_Shard(copy.copy(known), None, [*map(view, open)]))
-            else:
-                batch.append(_Shard(Result(shard), [*map(view, main)], [*map(view, open)]))
-            size += len(main or ()) + len(open)
-        return batch
+            taken.append((copy.copy(known) if main is None else Result(shard), main, open))
+            stripes += (*(main or ()), *open)
+        view = dict(zip(stripes, self._views(topology, stripes), strict=True)).__getitem__
+        return [
+            _Shard(result, None if main is None else [*map(view, main)], [*map(view, open)])
+            for result, main, open in taken
+        ]
+
+    def _views(self, topology: Topology, stripes: list[IndexedStripe]) -> list[LocalView]:
+        views: list[LocalView] = []
+        for first in range(0, len(stripes), BATCH_STRIPES):
+            some = stripes[first : first + BATCH_STRIPES]
+            self._here.prefetch([block for it in some for block in it.stripe.blocks])
+            views += (self._tidy.view(topology, it) for it in some)
+        return views
 
     def _record(self, batch: list[_Shard], layout: str, results: Mapping[Stripe, Result]) -> None:
         moving, has_lost = [], False
@@ -381,7 +390,7 @@ class StripeAudit(Worker):
         """Check stripes without the rest of their shards. Each value says whether the stripe has become live."""
         topology, run, backlog = self._exchange.topology(), self._here.local.run, self._backlog
         try:
-            results = self._check_batch(topology, run(lambda: [self._tidy.view(topology, it) for it in stripes]))
+            results = self._check_batch(topology, run(self._views, topology, list(stripes)))
         except BaseException:
             backlog.stripes.update(it.stripe.shard for it in stripes)
             raise

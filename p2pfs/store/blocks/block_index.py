@@ -9,6 +9,7 @@ It can also hold leases (`leases.py`). Whenever some may have been lost, all blo
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import sqlite3
 import time
@@ -27,6 +28,7 @@ from p2pfs.store.sqlite_transaction import transaction
 VERSION = 1
 MAX_PENDING = 1000
 """Changes are written in batches of this size, and by `flush`."""
+MAX_RECENT = 4096
 _RUNNING = -1
 _MAX_LEAD_NS = 3600 * 10**9
 _SCHEMA = """
@@ -60,6 +62,8 @@ class BlockIndex(SqliteCache):
         super().__init__(path)
         self._pending: dict[Multihash, tuple[int, int] | None] = {}
         """Unwritten changes: size and time of renewal, or None for a removal."""
+        self._recent: dict[Multihash, bool] = {}
+        """Whether it lists these blocks. Repair asks about each many times, and on a busy node queries wait in line."""
         self._occupied = set(range(SHARDS))
         """All shards but those that a query has found empty. In a small store, most queries would be for those."""
         self._has_scanned = False
@@ -111,6 +115,7 @@ class BlockIndex(SqliteCache):
     def _drop(self) -> None:
         self.is_complete = False
         self._pending.clear()
+        self._recent.clear()
         self._all_renewed = max(self._all_renewed, stamp_ns())
         self._remove()
 
@@ -137,6 +142,7 @@ class BlockIndex(SqliteCache):
 
     def _queue(self, block: Multihash, entry: tuple[int, int] | None) -> None:
         self._pending[block] = entry
+        self._recent.pop(block, None)
         self.changed_shards.add(shard := shard_of(block))
         self._occupied.add(shard)
         if len(self._pending) >= MAX_PENDING:
@@ -204,6 +210,7 @@ class BlockIndex(SqliteCache):
                 self._query("UPDATE state SET generation = ?, all_renewed = ?", generation, self._all_renewed)
                 self._note_time()
             self.is_complete = False
+            self._recent.clear()
             self._disconnect()
 
     # --- queries -------------------------------------------------------------------------------------
@@ -211,11 +218,26 @@ class BlockIndex(SqliteCache):
     def __contains__(self, block: Multihash) -> bool:
         if shard_of(block) not in self._occupied:
             return False
+        if (is_listed := self._recent.get(block)) is not None:
+            return is_listed
         with self._guarded():
             if block in self._pending:
                 return self._pending[block] is not None
-            return bool(self._query("SELECT 1 FROM blocks WHERE key = ?", _key(block)))
+            is_listed = bool(self._query("SELECT 1 FROM blocks WHERE key = ?", _key(block)))
+            self._remember({block: is_listed})
+            return is_listed
         return False
+
+    def prefetch(self, blocks: Iterable[Multihash]) -> None:
+        """Look up together the blocks that `in` will be asked about."""
+        with self._lock:
+            listed = self.among(wanted := list(itertools.islice(blocks, MAX_RECENT)))
+            self._remember({it: it in listed for it in wanted})
+
+    def _remember(self, answers: dict[Multihash, bool]) -> None:
+        if len(self._recent) + len(answers) > MAX_RECENT:
+            self._recent.clear()
+        self._recent.update(answers)
 
     def among(self, blocks: Iterable[Multihash]) -> set[Multihash]:
         """Return those of the blocks that it lists."""

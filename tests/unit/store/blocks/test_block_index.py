@@ -11,6 +11,7 @@ import time
 
 import pytest
 
+from p2pfs.store.blocks import block_index
 from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, multihash, shard_of
 from p2pfs.store.blocks import blockfile, disk_store, listing
 from p2pfs.store.blocks.disk_store import DiskStore
@@ -191,3 +192,20 @@ def test_damaged_inode_does_not_fail_the_listing_of_its_shard(store, tmp_path, m
     store.index.set_complete(False)
     monkeypatch.setattr(blockfile, "stat_or_none", stat)
     assert FIRST in store.indexed(shard_of(FIRST)) and FIRST in store.in_disk_order(shard_of(FIRST))
+
+
+def test_remembered_answers_follow_every_change(tmp_path, monkeypatch):
+    index = block_index.BlockIndex(str(tmp_path / "index"), None, is_empty=True)
+    first, second = (b"\x12\x20" + bytes(31) + it for it in (b"a", b"b"))
+    index.add(first, 1)
+    index.flush()
+    index.prefetch([first, second])
+    with monkeypatch.context() as patch:
+        patch.delattr(block_index.BlockIndex, "_query")
+        assert first in index and second not in index
+    index.remove(first)
+    index.add(second, 1)
+    index.flush()
+    assert first not in index and second in index
+    index.close(None)
+    assert second not in index
