@@ -101,8 +101,12 @@ class Resync(Worker):
         return 0.0
 
     def _fetch_next(self) -> bool:
-        if not (pending := self._take()):
+        if not (batch := self._take()):
             return False
+        self._fetch_all(batch)
+        return True
+
+    def _fetch_all(self, pending: list[LiveBlock]) -> None:
         try:
             self._buffers.grow(self._pace.workers - WORKERS)
             self._extra.add()
@@ -118,7 +122,6 @@ class Resync(Worker):
         finally:
             for live in pending:
                 self.queue.set_aside(live, "failed")
-        return True
 
     def _take(self) -> list[LiveBlock]:
         """Take some small blocks from the queue, or a large one."""

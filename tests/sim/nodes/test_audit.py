@@ -71,7 +71,7 @@ def test_the_gauge_of_the_backlog_follows_the_repair(folder):
     store(a, leaves(1))
     cluster.settle()
     delete([a.system])
-    with Gate(a.services.audit.resync, "_fetch") as fetching:
+    with Gate(a.services.audit.resync, "_fetch_all") as fetching:
         a.ask("audit")
         fetching.wait()
         gevent.sleep(1)

@@ -116,7 +116,7 @@ def test_a_loss_is_repaired_although_all_crash_after_it_was_noticed(folder, disk
     cluster, _ = large_store(folder, disks, cluster__parity=code)
     before = {it: copies(cluster, it) for it in fill(cluster[0], code, 2)}
     await_baseline(cluster)
-    with Gate(Resync, "_fetch"), Gate(StripeRepair, "repair"), Gate(DiskManager, "_balance"):
+    with Gate(Resync, "_fetch_all"), Gate(StripeRepair, "repair"), Gate(DiskManager, "_balance"):
         for lost in before:
             delete([it for it in cluster.drives if lost in it.blocks][:1], lambda block, _, lost=lost: block == lost)
         for machine in cluster:

@@ -75,7 +75,7 @@ def test_the_stripes_stay_until_the_replicas_are_there(folder):
     cluster, content = start(folder, [0, 0, 0]), leaves(5) + random.randbytes(9999)
     promise(cluster, cid := store(cluster[0], content, parity="2+1").cid)
     cluster.settle()
-    with Gate(Resync, "_fetch") as fetching:
+    with Gate(Resync, "_fetch_all") as fetching:
         cluster[0].ask("convert", "file", replicas=2)
         fetching.wait()
         gevent.sleep(5)

@@ -28,7 +28,7 @@ def collect(cluster):
 
 @contextlib.contextmanager
 def slow_repair():
-    with Gate(Resync, "_fetch"), Gate(StripeTidy, "arrange"), Gate(DiskManager, "_balance"):
+    with Gate(Resync, "_fetch_all"), Gate(StripeTidy, "arrange"), Gate(DiskManager, "_balance"):
         yield
 
 

@@ -72,7 +72,7 @@ def test_second_copies_stay_until_a_new_member_has_its_own(folder, setting, poli
     for cid in cids:
         promise(cluster, cid, disks, 0)
     newcomer = cluster.add_machine(2)
-    with Gate(newcomer.services.audit.resync, "_fetch"):
+    with Gate(newcomer.services.audit.resync, "_fetch_all"):
         gevent.sleep(30)
     cluster.settle()
     until(lambda: copies(cluster) == len(cids) * (disks + 1), "the surplus copies are gone")
@@ -81,7 +81,7 @@ def test_second_copies_stay_until_a_new_member_has_its_own(folder, setting, poli
 def test_a_disk_is_drained_although_a_new_member_takes_nothing(folder):
     cluster = start(folder, [3])
     promise(cluster, store(cluster[0], leaves(6)).cid, 1, 0)
-    with Gate(cluster.add_machine().services.audit.resync, "_fetch"):
+    with Gate(cluster.add_machine().services.audit.resync, "_fetch_all"):
         gevent.sleep(5)
         until(lambda: cluster[0].ask("drain_disk", str(next(iter(cluster[0].bays)))).mode == "drained", "it is drained")
 

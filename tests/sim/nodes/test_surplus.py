@@ -18,7 +18,7 @@ def test_a_drain_keeps_the_replicas_of_a_pin_that_its_audit_has_not_seen_yet(fol
     cluster, content = start(folder, [0, 0, 0]), leaves(12)
     store(cluster[0], content, "old", replicas=1)
     cluster.settle()
-    with Gate(cluster[1].services.audit.resync, "_fetch"), Gate(cluster[2].services.audit.resync, "_fetch"):
+    with Gate(cluster[1].services.audit.resync, "_fetch_all"), Gate(cluster[2].services.audit.resync, "_fetch_all"):
         with Gate(cluster[0].services.audit.passes, "run", is_after=True) as long_pass:
             cluster[0].ask("audit", wait=False)
             long_pass.wait()
@@ -35,7 +35,7 @@ def test_a_disk_with_replicas_in_stripes_is_drained_although_a_new_member_takes_
     promise(cluster, store(cluster[0], content, "replicated").cid, 1, 0)
     cluster.settle()
     newcomer = cluster.add_machine()
-    with Gate(newcomer.services.local, "put"), Gate(newcomer.services.audit.resync, "_fetch"):
+    with Gate(newcomer.services.local, "put"), Gate(newcomer.services.audit.resync, "_fetch_all"):
         gevent.sleep(5)
         until(lambda: cluster[0].ask("drain_disk", str(next(iter(cluster[0].bays)))).mode == "drained", "it is drained")
 
