@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from operator import itemgetter
 from typing import NamedTuple
 
 from p2pfs.core.advice import Advice
@@ -53,9 +54,9 @@ def count_stripe(stripe: Stripe, assessment: Assessment, is_certain: bool) -> St
 
 def total_counts(counts: Iterable[StripeCounts]) -> StripeCounts:
     """Sum the counts, and take the weakest survival."""
-    rows = [StripeCounts(), *counts]
-    survivals = [it.survival for it in rows if it.survival]
-    sums = [sum(column) for column in zip(*(it[:-1] for it in rows), strict=True)]
+    rows = list(counts)  # each HEALTH sums thousands, and `zip` would make an object for each
+    survivals = {it.survival for it in rows if it.survival}
+    sums = [sum(map(itemgetter(column), rows)) for column in range(len(StripeCounts._fields) - 1)]
     return StripeCounts._make([*sums, weakest(survivals) if survivals else None])
 
 
