@@ -91,7 +91,7 @@ class AuditSchedule:
         self._is_walk_open = False
         """Whether a walk has begun and not completed."""
         self._changes_at_start = 0
-        self._was_compared = False
+        self._was_compared = self._is_hurried = False
         self._needs_walk = False
         """Some new pins were not recorded individually, so only a walk covers them."""
         self._has_missed_pins = False
@@ -114,6 +114,7 @@ class AuditSchedule:
 
     def hurry(self, now: float) -> None:
         """Shorten the pause before the next comparison, because replicas may have been lost."""
+        self._is_hurried = True
         self._full_pause_end = min(self._full_pause_end, now + URGENT_S)
         self._pause_ends[AuditWork.COMPARE] = min(self._pause_ends[AuditWork.COMPARE], now + URGENT_S)
 
@@ -239,7 +240,7 @@ class AuditSchedule:
             self._needs_walk, self._removed_at, self._is_walk_open = False, math.inf, True
             self._has_replaced_replicas = self._has_missed_pins = False
         if work in (AuditWork.WALK, AuditWork.COMPARE):
-            self._due[AuditWork.COMPARE] = math.inf
+            self._due[AuditWork.COMPARE], self._is_hurried = math.inf, False
         if work is not AuditWork.RECENT:
             self._due[AuditWork.SETTLE] = math.inf
         else:
@@ -272,6 +273,8 @@ class AuditSchedule:
             self._covered = self._changes_at_start if self._was_compared else self._covered
         if work in (AuditWork.WALK, AuditWork.COMPARE):
             self._full_pause_end = now + pause_after(elapsed_s, 1)
+            if self._is_hurried:  # during this pass
+                self.hurry(now)
             # A comparison does not cover earlier pins that still await their first check.
             is_whole_walk = work is AuditWork.WALK and not self._has_missed_pins
             covers_all = is_whole_walk or (math.isinf(self._due[AuditWork.RECENT]) and not self._needs_walk)

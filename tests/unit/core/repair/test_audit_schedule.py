@@ -325,3 +325,16 @@ def test_short_space_hurries_the_walk_after_a_conversion_but_not_after_removals(
     schedule.end(AuditWork.WALK, 360.0, False, 3600.0)
     schedule.space_is_short(600.0)
     assert schedule.next(600.0) is None
+
+
+def test_a_loss_during_a_long_comparison_does_not_wait_for_the_pause_after_it():
+    schedule = AuditSchedule(0.0)
+    schedule.begin(AuditWork.WALK, 0.0)
+    schedule.end(AuditWork.WALK, 1.0, False, 1e9)
+    for begin, is_hurried, wait_s in ((100.0, True, 3.0), (300.0, False, 300.0)):
+        schedule.begin(AuditWork.COMPARE, begin)
+        schedule.replicas_lost(begin + 1)
+        if is_hurried:
+            schedule.hurry(begin + 1)
+        schedule.end(AuditWork.COMPARE, begin + 100, False, 1e9)
+        assert schedule.wait_s(begin + 100) == wait_s
