@@ -12,6 +12,8 @@ SAMPLE_S = 15.0
 STUCK_SAMPLES = 2
 BLOCKS_PER_SAMPLE = 25_000
 """For each this many live blocks, it takes one more sample: the counts lag by a pass over the store."""
+MAX_LAG_SAMPLES = 40
+"""A needless walk does less harm than a longer wait: peers look for a hidden loss only once this node is stuck."""
 FIRST_PAUSE_S, MAX_PAUSE_S = 60.0, 3600.0
 
 
@@ -31,7 +33,7 @@ class Trouble:
     def note_repair(self, unrepaired: int, live_blocks: int = 0) -> None:
         """Record how many blocks and stripes repair has left, or 0 while it cannot be expected to get on."""
         self._samples = self._samples + 1 if 0 < self._unrepaired <= unrepaired else 0
-        self._unrepaired, self._lag = unrepaired, live_blocks // BLOCKS_PER_SAMPLE
+        self._unrepaired, self._lag = unrepaired, min(MAX_LAG_SAMPLES, live_blocks // BLOCKS_PER_SAMPLE)
 
     def needs_walk(self, now: float, others: int, has_removals: bool) -> bool:
         """Return whether to walk. `others` counts all trouble but stuck repair."""
