@@ -334,7 +334,10 @@ class Node:
             services.notifier, services.ledger, services.replicated_catalog, clock,
             services.reader.close, services.fetcher.close, cluster.peers.close,
             BlockCounter(local, cluster, services.audit),
-            MetadataCopyWorker(MetadataCopier(self._disks, self._guard), self._disks, local, cluster),
+            MetadataCopyWorker(
+                MetadataCopier(self._disks, self._guard, lambda: services.raft_node.ledger.may_lack_rows), self._disks,
+                local, cluster,
+            ),
             lambda: local.run(local.store.close), local.close, self._tls_pool.close, services.send_threads.close,
             self._lock.close,
         ]

@@ -9,6 +9,7 @@ import math
 import os
 import threading
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from p2pfs import errors
@@ -62,11 +63,12 @@ class _Target:
 class MetadataCopier:
     """Keeps the metadata on up to COPIES disks. `step` and `flush` block on `data_dir`; one thread calls them."""
 
-    def __init__(self, disks: DiskSet, guard: RollbackGuard) -> None:
+    def __init__(self, disks: DiskSet, guard: RollbackGuard, ledger_lacks_rows: Callable[[], bool] = bool) -> None:
         self.guard = guard
         self.problem = ""
         """Why no disk can take a copy; empty if one can, or if the node has no disks."""
         self._disks = disks
+        self._ledger_lacks_rows = ledger_lacks_rows
         self._targets: list[_Target] = []
         self._lock = threading.Lock()
         self._sequence = 0
@@ -172,7 +174,8 @@ class MetadataCopier:
 
     def _load(self, target: _Target) -> None:
         self.guard.admit(target.disk)
-        copy = MetadataCopy(target.disk.path, self._disks.data_dir.path, self._disks.registry.node_id)
+        disks = self._disks
+        copy = MetadataCopy(target.disk.path, disks.data_dir.path, disks.registry.node_id, self._ledger_lacks_rows)
         with self._lock:
             self._sequence = max(self._sequence, copy.manifest.sequence + _RESTART_GAP if copy.manifest else 0)
         target.copy = copy

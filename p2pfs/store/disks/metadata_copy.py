@@ -15,7 +15,7 @@ import re
 import shutil
 import time
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import BinaryIO, NamedTuple
 
 from p2pfs import errors
@@ -38,8 +38,8 @@ SMALL_FILES = (
     "identity.pem", "own-secret", "own-secret.copy", "cluster", "clock", *members_file.COPIES, *revoked_file.COPIES,
     registry.LIST_FILE, SETTINGS, FORMAT_FILE,
 )
-BEFORE_LOSS = "catalog-before-loss.jsonl"
-"""The last complete catalog, which is kept for as long as the node's own may lack pins."""
+BEFORE_LOSS = {CATALOG: "catalog-before-loss.jsonl", LEDGER: "ledger-before-loss.jsonl"}
+"""The manifest's names for the last complete journals, which are kept for as long as the node's own may lack lines."""
 CHUNK_BYTES = 1024 * 1024
 TAIL_BYTES = 4096
 LARGE_BYTES = 32 * 1024 * 1024
@@ -55,7 +55,7 @@ class Entry(NamedTuple):
     size: int
     crc32: int
     is_complete: bool = True
-    """False for a catalog that may lack pins."""
+    """False for a journal that may lack pins or rows."""
 
 
 class Manifest(NamedTuple):
@@ -161,9 +161,10 @@ class Source(NamedTuple):
 class MetadataCopy:
     """Updates the copy on one disk. One thread at a time may use it. All methods raise OSError."""
 
-    def __init__(self, disk: str, data_dir: str, node_id: str) -> None:
+    def __init__(self, disk: str, data_dir: str, node_id: str, ledger_lacks_rows: Callable[[], bool] = bool) -> None:
         """Reads the disk's manifests. Raises Refused if a newer version wrote them."""
         self._disk, self._data_dir, self._node_id = disk, data_dir, node_id
+        self._ledger_lacks_rows = ledger_lacks_rows
         self._folder = os.path.join(disk, FOLDER)
         manifests = read_manifests(disk)
         self._newest = max(manifests, key=lambda name: manifests[name].sequence, default=MANIFESTS[1])
@@ -227,16 +228,17 @@ class MetadataCopy:
             with open(fd, "rb") as file:
                 sources[name] = source = Source.of(os.fstat(fd))
                 files[name] = self._copy_file(name, file, source, old.get(name), sequence)
-        if CATALOG in files and not files[CATALOG].is_complete:
-            kept = old[CATALOG] if CATALOG in old and old[CATALOG].is_complete else old.get(BEFORE_LOSS)
-            files |= {BEFORE_LOSS: kept} if kept else {}
+        for name, kept_name in BEFORE_LOSS.items():
+            if name in files and not files[name].is_complete:
+                kept = old[name] if name in old and old[name].is_complete else old.get(kept_name)
+                files |= {kept_name: kept} if kept else {}
         return files, sources
 
     def _copy_file(self, name: str, file: BinaryIO, source: Source, old: Entry | None, sequence: int) -> Entry:
         known = self._sources.get(name)
         if old is not None and known == source:
             return old
-        is_complete = name != CATALOG or _is_complete_catalog(file)
+        is_complete = _is_complete_catalog(file) if name == CATALOG else name != LEDGER or not self._ledger_lacks_rows()
         if old is not None and old.is_complete == is_complete:
             is_journal = name in JOURNALS
             may_continue = source.size >= old.size if is_journal else source.size == old.size

@@ -154,6 +154,11 @@ class RaftStorage(Ledger):
         return changed
 
     @property
+    def may_lack_rows(self) -> bool:
+        """Whether rows may have been lost, and the operator has not accepted that. Any thread may ask."""
+        return self.is_partial or bool(self.alerts.incidents)
+
+    @property
     def is_full_transfer(self) -> bool:
         """Whether all rows come from snapshot chunks that started at the first change."""
         return self.get_meta(FULL_TRANSFER_KEY) == "yes"

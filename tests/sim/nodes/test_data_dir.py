@@ -18,7 +18,7 @@ from devtools.sim.server import ROOT
 from p2pfs import errors
 from p2pfs.store.disks.metadata_copy import FOLDER, JOURNALS, read_manifests
 from p2pfs.store.disks.metadata_position import STARTS_FILE
-from tests.sim.nodes.buckets import get, put, with_bucket
+from tests.sim.nodes.buckets import get, has_objects, put, with_bucket
 from tests.sim.nodes.clusters import (
     advised,
     await_healthy,
@@ -270,3 +270,22 @@ def test_member_rejoins_and_catches_up(folder):
     a.start()
     await_healthy(*cluster, voters=3)
     assert len(a.ask("peers")) == 3 and pins(a) == {"early", "late"} and get(a, "key") == b"content"
+
+
+def test_the_last_complete_ledger_is_kept_until_its_loss_is_accepted(folder):
+    (a,) = with_bucket(folder, [2], objects=5)
+    await_copies(a)
+    stop(a)
+    journal = a.system.path / "ledger.jsonl"
+    journal.write_bytes(journal.read_bytes().replace(b'"key3"', b'"kez3"'))
+    journal.with_suffix(".sqlite").unlink()
+    a.start()
+    gevent.sleep(30)
+    restart(a)
+    gevent.sleep(30)
+    assert a.s3("GET", "/bkt/key3").status == 503
+    a.cli("s3", "import", kept := min(a.drives[-1].path.glob(f"{FOLDER}/ledger.jsonl.*")))
+    a.cli("ledger", "accept-loss")
+    await_healthy(a)
+    assert has_objects(a, 5)
+    until(lambda: not kept.exists(), "it is no longer kept")

@@ -151,7 +151,7 @@ def test_losses_in_data_dir_do_not_reach_the_copy(machine: Machine) -> None:
     (machine.data_dir / LEDGER).unlink()
     machine.update()
     assert machine.copy.manifest is not None
-    assert b"".join(read_entry(str(machine.disk), machine.copy.manifest.files[BEFORE_LOSS])) == complete
+    assert b"".join(read_entry(str(machine.disk), machine.copy.manifest.files[BEFORE_LOSS[CATALOG]])) == complete
     shutil.rmtree(machine.data_dir)
     with pytest.raises(OSError, match="holds no data"):
         machine.update()
