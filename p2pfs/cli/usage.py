@@ -174,7 +174,7 @@ Verbs for the cluster (work that they start continues on the node if you do not 
   disk drain  move the blocks of a disk of this node, given by id or path, to its other disks;
             with --wait, exit code 0 means that the disk can be removed
   disk forget  stop expecting a drained, failed or missing disk of this node; disk drain --cancel undoes it.
-            It first names the files that cannot be read without the disk
+            It first names the files that cannot be read without the disk; in a large store, use --dry-run
   disk recover  read the disks of a dead member, mounted at PATHs on this node's machine, and copy the
             blocks that the cluster lacks; nothing is written to them
   recovery-kit  write this node's configuration, secret and keys to FILE, for p2pfs-node restore; it

@@ -41,7 +41,10 @@ def disk(call: Invocation) -> int:
 def _forget(call: Invocation) -> int:
     def check_time(_: object) -> None:
         if time.monotonic() > end and not call.options["--json"]:  # a program expects the files
-            raise errors.Unready("there are too many files to check now; keep the disk until `status` is healthy")
+            raise errors.Unready(
+                "the search takes too long. Do not erase the disk until `status` is healthy; if that lists lost files, "
+                "`p2pfs-cli disk drain --cancel` takes the disk back"
+            )
 
     name, end = call.options["DISK"], time.monotonic() + MAX_IMPACT_S
     if call.options["--dry-run"]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import enum
 import math
+from collections.abc import Iterable, Set
 from typing import NamedTuple
 
 from p2pfs.core.repair.rate_limit import MAX_PAUSE_S, pause_after
@@ -85,7 +86,10 @@ class AuditSchedule:
         """What that was when the open walk began."""
         self.period_s = 0.0
         """How long the walk after a removal waits, and how far apart those for garbage are. 0 in a small store."""
-        self._lost_since, self._lost_blocks = math.inf, 0
+        self._lost_since = math.inf
+        self._lost: Set[bytes] = set()
+        self._confirmed: Set[bytes] = set()
+        """The lost blocks that no removal can explain."""
         self._has_replaced_replicas = False
         """Whether parity has replaced replicas since the last walk began."""
         self._is_walk_open = False
@@ -172,17 +176,21 @@ class AuditSchedule:
         due = self._removed_at + wait_s + UNPIN_DELAY_S
         self.schedule(AuditWork.WALK, max(due, self._walked_at + self._walk_pause_s))
 
-    def note_losses(self, now: float, blocks: int) -> None:
-        """Record how many blocks count as lost. If new ones may be removed content, walk at once."""
-        if not blocks or blocks > self._lost_blocks:
-            self._lost_since = now if blocks else math.inf
-        self._lost_blocks = blocks
-        if blocks and self.period_s and self._removed_at < self._lost_since:
-            self.schedule(AuditWork.WALK, now)
+    def note_losses(self, now: float, lost: Set[bytes]) -> None:
+        """Record the blocks that count as lost. If new ones may be removed content, walk; for the first, at once."""
+        self._confirmed = lost & (self._confirmed if self.doubts_losses(()) else self._lost)
+        if not lost or len(lost) > len(self._lost):
+            self._lost_since = now if lost else math.inf
+        self._lost = lost
+        if lost and self.period_s and self._removed_at < self._lost_since:
+            if self._confirmed:
+                self.walk_when_affordable(now)
+            else:
+                self.schedule(AuditWork.WALK, now)
 
-    def doubts_losses(self) -> bool:
-        """Return whether the lost blocks may have been removed before they were missed."""
-        return bool(self.period_s) and self._unwalked_since < self._lost_since
+    def doubts_losses(self, blocks: Iterable[bytes]) -> bool:
+        """Return whether all of these lost blocks may have been removed before they were missed."""
+        return bool(self.period_s) and self._unwalked_since < self._lost_since and self._confirmed.isdisjoint(blocks)
 
     @property
     def _unwalked_since(self) -> float:

@@ -37,9 +37,13 @@ class Countdown:
         """Times, and how much had been done by then."""
         self._left = self._done = 0
 
-    def note(self, now: float, left: int) -> None:
-        """Record how much is left. The time before that begins to fall does not count."""
-        samples, self._done, self._left = self._samples, self._done + max(0, self._left - left), left
+    def note(self, now: float, left: int, done: int | None = None) -> None:
+        """Record how much is left. The time before the first progress does not count.
+
+        Without the total that is `done`, only a fall shows progress, and newly found work hides it.
+        """
+        self._done = self._done + max(0, self._left - left) if done is None else done
+        samples, self._left = self._samples, left
         if not left or (samples and self._done == samples[0][1]):
             samples.clear()
         samples.append((now, self._done))

@@ -353,7 +353,7 @@ class DiskManager(Worker):
                 self._unsettled[shard] = last._replace(
                     short_blocks=max(last.short_blocks, plan.short_blocks),
                     single_blocks=max(last.single_blocks, plan.single_blocks),
-                    needs_retry=last.needs_retry or plan.needs_retry,
+                    needs_retry=last.needs_retry or plan.needs_retry or plan.short_blocks > 0,  # to count them all
                 )
             elif plan.moves or not plan.is_settled:
                 self._unsettled[shard] = plan._replace(moves=[])

@@ -198,7 +198,7 @@ class Audit(Worker):
 
     def _find_lost_pins(self) -> None:
         self._lost_pin_finder.set_lost(lost := self.diff.lost | self.stripes.lost)
-        self._schedule.note_losses(time.monotonic(), len(lost))
+        self._schedule.note_losses(time.monotonic(), lost.keys())
         if lost:
             self.backlog.wake.set()
 
@@ -272,7 +272,9 @@ class Audit(Worker):
     def lost_pins(self) -> list[DamagedPin]:
         """The pins that reference lost blocks for which this node is responsible, unless that is in doubt."""
         pins = self._lost_pin_finder.pins
-        return [] if pins and (self.diff.doubtful_losses() or self.stripes.doubtful_losses()) else pins
+        if not pins or not (self.diff.counts.lost_blocks or self.stripes.counts.lost):
+            return []
+        return [] if any(it.doubtful_losses(with_removed=False) for it in (self.diff, self.stripes)) else pins
 
     @property
     def is_drained(self) -> bool:
@@ -325,7 +327,7 @@ class Audit(Worker):
     def _watch(self) -> float:
         """Bring the walk for removed pins forward if their blocks may be what is missing or in the way."""
         cluster, blocks, stripes = self._cluster, self.diff.counts, self.stripes.counts
-        self._fetches.note(time.monotonic(), blocks.missing_blocks)
+        self._fetches.note(time.monotonic(), blocks.missing_blocks, self.resync.fetched_blocks)
         self._rebuilds.note(time.monotonic(), stripes.read_bytes)
         unrepaired = blocks.below_blocks + blocks.missing_blocks + self.diff.surplus.blocks
         unrepaired += stripes.degraded + stripes.at_risk + len(self.stripes.missing_shards)

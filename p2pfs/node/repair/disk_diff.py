@@ -78,7 +78,7 @@ class DiskDiff:
     def __init__(
         self, local: LocalStore, cluster: Cluster, queue: ResyncQueue, maps: MapLoader, remover: Remover,
         baseline: Baseline, layout: Callable[[], str] = str, present_disks: Callable[[], PresentDisks] = frozenset,
-        doubts_losses: Callable[[], bool] = bool,
+        doubts_losses: Callable[[Iterable[Multihash]], bool] = lambda blocks: False,
     ) -> None:
         self._local = local
         self._cluster = cluster
@@ -123,12 +123,15 @@ class DiskDiff:
             displaced_blocks=displaced.blocks, displaced_bytes=displaced.bytes,
         )
 
-    def doubtful_losses(self) -> list[ShardResult]:
-        """Return the results whose lost blocks may be removed content, or on a disk that has arrived since."""
+    def doubtful_losses(self, with_removed: bool = True) -> list[ShardResult]:
+        """Return the results whose lost blocks may be on a disk that has arrived since, or removed content."""
         if not self._total.lost_blocks:
             return []
-        present, doubts = self._present_disks(), self._doubts_losses()
-        return [it for it in self._troubles() if it.lost_with is not None and (doubts or not present <= it.lost_with)]
+        present, doubts = self._present_disks(), self._doubts_losses
+        return [
+            it for it in self._troubles() if it.lost_with is not None
+            if not present <= it.lost_with or (with_removed and doubts(live.block for live in it.lost))
+        ]
 
     @property
     def shards(self) -> str:

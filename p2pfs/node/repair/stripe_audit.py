@@ -150,12 +150,12 @@ class StripeAudit(Worker):
         doubtful = self.doubtful_losses() if counts.lost else 0
         return counts._replace(lost=counts.lost - doubtful, unreachable=counts.unreachable + doubtful)
 
-    def doubtful_losses(self) -> int:
-        """Return the number of lost stripes that may be removed content, or that a new disk may complete."""
-        present, doubts = present_disks(self._cluster, self._here.disks), self._backlog.schedule.doubts_losses()
+    def doubtful_losses(self, with_removed: bool = True) -> int:
+        """Return the number of lost stripes that a new disk may complete, or that may be removed content."""
+        present, doubts = present_disks(self._cluster, self._here.disks), self._backlog.schedule.doubts_losses
         return sum(
-            it.counts.lost for it in self._results.values()
-            if it.lost_with is not None and (doubts or not present <= it.lost_with)
+            it.counts.lost for it in self._results.values() if it.lost_with is not None
+            if not present <= it.lost_with or (with_removed and doubts(live.block for live in it.lost))
         )
 
     @property

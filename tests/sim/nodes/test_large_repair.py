@@ -12,6 +12,7 @@ from devtools.sim.gate import Gate
 from devtools.sim.loop import LOOP
 from p2pfs.node.disks.disk_manager import DiskManager
 from p2pfs.node.handlers.admin import forget_revoke
+from p2pfs.node.repair.live_set import LiveSet
 from p2pfs.store.blocks.blockfile import NewFile
 from p2pfs.store.blocks.disk_store import DiskStore
 from tests.sim.nodes.blocks import delete
@@ -132,9 +133,25 @@ def test_removed_content_is_not_lost_beside_a_real_loss(folder):
     lose(kept)
     until(lambda: verdict(a) == "lost", "the loss is known")
     remove(a, "removed")
-    lose(removed)
-    assert a.services.audit.diff.counts.lost_blocks <= 1
-    until(lambda: verdict(a) == "lost", "the walk has decided")
+    with Gate(LiveSet, "walk"):
+        lose(removed)
+        gevent.sleep(10)
+        counts = a.services.audit.diff.counts
+        assert (counts.lost_blocks, counts.silent_blocks) == (1, 1)
+        assert verdict(a) == "lost" and len(a.ask("status").lost_pins) == 1
+    until(lambda: not a.services.audit.diff.counts.silent_blocks, "the walk has decided")
+    assert a.services.audit.diff.counts.lost_blocks == 1
+
+
+def test_all_writes_without_a_disk_are_counted(folder):
+    (a,), _ = large_store(folder, [2])
+    a.pull(a.drives[-1])
+    gevent.sleep(20)
+    before = a.services.disk_manager.short_blocks
+    for number in range(80):
+        put(a, f"key{number}", dense_leaf(999))
+        gevent.sleep(15 * (number % 20 == 19))
+    until(lambda: a.services.disk_manager.short_blocks == before + 80, "they are counted")
 
 
 def test_forgetting_a_disk_does_not_wait_for_a_long_search(folder):
@@ -144,4 +161,4 @@ def test_forgetting_a_disk_does_not_wait_for_a_long_search(folder):
     (bay,) = (it.path for it in a.ask("disks") if it.state != "ok")
     with Gate(forget_revoke, "_of_disk"):
         said = str(a.cli("disk", "forget", bay))
-    assert "keep the disk until" in said and "forgot the disk" in said
+    assert "Do not erase" in said and "drain --cancel" in said and "forgot the disk" in said

@@ -34,6 +34,13 @@ def test_the_time_left_follows_the_speed_since_the_work_began_to_fall():
     assert countdown.left_s(990) == 297
 
 
+def test_the_speed_is_known_while_more_work_is_still_found():
+    countdown = Countdown()
+    for now, left, done in ((0, 500, 0), (15, 900, 100), (30, 1300, 200)):
+        countdown.note(now, left, done)
+    assert countdown.left_s(1300) == 195
+
+
 @pytest.mark.parametrize(("settings", "mib"), [
     ({}, 1024), ({"rate": 8 * MIB}, 8), ({"idle_rate": 64 * MIB}, 64), ({"rate": 8 * MIB, "idle_rate": 99 * MIB}, 99),
 ])
