@@ -91,6 +91,7 @@ class Audit(Worker):
         self.resync = Resync(
             local, fetcher, replicator, buffers, self.pace,
             lambda live: cluster.cap_replicas(live.replicas), lambda id: not cluster.member(id).drains, self._on_healed,
+            backlog.wake.set,
         )
         data_dir = config().node.data_dir
         self.live_set = LiveSet(
@@ -367,6 +368,8 @@ class Audit(Worker):
                 self._regular.run()
             elif (work := self._schedule.next(now)) is not None:
                 self._run_pass(work)
+            elif self.has_compared and self.resync.take_refill():
+                self._run_pass(AuditWork.SETTLE)
             else:
                 wait_s = min(self._schedule.wait_s(now), check_at - now)
                 wait_s = min(wait_s, self.checkpoint.due_at - now, math.inf if self._save(now) else SAVE_S)

@@ -28,6 +28,8 @@ HEAL_BATCH_SIZE = 64
 BATCH_BYTES = 256 * 1024
 """Small blocks are fetched together, up to this size."""
 BATCH_TIMEOUT_S = 10.0
+REFILL_BLOCKS = 1000
+"""After this many fetches, an empty queue is worth a comparison without the usual pause."""
 RETRY_S = 2.0
 RETRY_MAX_S = 300.0
 """Limit of the exponential backoff, starting at RETRY_S, for a block that could not be fetched or stored."""
@@ -40,11 +42,13 @@ class Resync(Worker):
         self, local: LocalStore, fetcher: Fetcher, replicator: Replicator, buffers: BufferPool, pace: RepairPace,
         target_replicas: Callable[[LiveBlock], int], is_staying: Callable[[str], bool] = lambda id: True,
         on_healed: Callable[[Multihash, bool], None] = lambda block, is_replaced: None,
+        on_run_dry: Callable[[], None] = lambda: None,
     ) -> None:
         """`target_replicas` returns a block's target replica count, given the current members.
 
         `is_staying` returns whether a member id is not draining. Replicas on draining members do not count.
         `on_healed` learns whether a corrupt replica could be replaced, and must not block.
+        `on_run_dry` is called when `take_refill` would return True.
         """
         super().__init__("repair")
         self.queue = ResyncQueue()
@@ -57,7 +61,8 @@ class Resync(Worker):
         self._pace = pace
         self._target_replicas = target_replicas
         self._is_staying = is_staying
-        self._on_healed = on_healed
+        self._on_healed, self._on_run_dry = on_healed, on_run_dry
+        self._fetched_at_refill = 0
         self._extra = ExtraWorkers(self._group, self._fetch_next, lambda: pace.workers)
         self._retries: dict[Multihash, tuple[float, float]] = {}
         """For each failed block, the earliest time to retry and the current backoff."""
@@ -89,6 +94,15 @@ class Resync(Worker):
         """Whether nothing is left that can be fetched now."""
         return self.queue.is_idle and not self._healing
 
+    def take_refill(self) -> bool:
+        """Return whether the caller has to compare shards now, so that a large repair goes on."""
+        if is_due := self._needs_refill():
+            self._fetched_at_refill = self.fetched_blocks
+        return is_due
+
+    def _needs_refill(self) -> bool:
+        return self.queue.has_run_dry and self.fetched_blocks >= self._fetched_at_refill + REFILL_BLOCKS
+
     def _step(self) -> float:
         if self._healing:
             block = next(iter(self._healing))
@@ -104,6 +118,8 @@ class Resync(Worker):
         if not (batch := self._take()):
             return False
         self._fetch_all(batch)
+        if self._needs_refill():
+            self._on_run_dry()
         return True
 
     def _fetch_all(self, pending: list[LiveBlock]) -> None:

@@ -58,6 +58,11 @@ class ResyncQueue:
         """Whether no block is queued or being fetched."""
         return not self._queue and not self._in_flight
 
+    @property
+    def has_run_dry(self) -> bool:
+        """Whether no block is queued, although some are missing that got no slot."""
+        return not self._queue and self.missing.blocks > self._tracked
+
     def is_missing_in(self, shard: int) -> bool:
         """Return whether a shard has missing blocks other than displaced ones, which a retry cannot help."""
         return len(self._shards[shard]) + self._untracked[shard].blocks > self._displaced_by_shard[shard].blocks

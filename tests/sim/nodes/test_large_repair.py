@@ -12,6 +12,8 @@ from devtools.sim.gate import Gate
 from devtools.sim.loop import LOOP
 from p2pfs.node.disks.disk_manager import DiskManager
 from p2pfs.node.handlers.admin import forget_revoke
+from p2pfs.node.repair import resync, resync_queue
+from p2pfs.node.repair.disk_diff import DiskDiff
 from p2pfs.node.repair.live_set import LiveSet
 from p2pfs.store.blocks.blockfile import NewFile
 from p2pfs.store.blocks.disk_store import DiskStore
@@ -54,6 +56,18 @@ def test_small_blocks_are_repaired_in_batches(folder, disks):
         machine.ask("audit")
     until(lambda: lost.issubset(drive.blocks), "they are back")
     assert len(batches) < len(lost) / 8
+
+
+def test_repair_does_not_pause_when_more_is_missing_than_its_queue_holds(folder):
+    cluster, compare = start(folder, [0, 0], cluster__replicas="2"), DiskDiff.compare
+    lost = store_tree(a := cluster[0], [os.urandom(999) for _ in range(200)])
+    await_healthy(*cluster)
+    resync_queue.MAX_TRACKED_BLOCKS = resync.REFILL_BLOCKS = 10
+    DiskDiff.compare = lambda *args: gevent.sleep(2) or compare(*args)
+    delete(a.drives, lambda block, _: block in lost)
+    a.ask("audit")
+    gevent.sleep(2 * len(lost) / 10 + 10)
+    assert lost.issubset(a.system.blocks)
 
 
 def test_repair_does_not_make_a_hard_disk_seem_hung(folder):
