@@ -143,7 +143,7 @@ class MetadataCopier:
         elif is_holder or (target.error and target.is_usable and len(holders) < COPIES):
             if target.error or _is_due(target, sources, is_shared):
                 self._start(target, sources)
-        elif target.copy.exists and not target.disk.fault and holders and all(it.copied for it in holders):
+        elif target.copy.exists and not target.disk.fault and _is_replaced(target.copy, holders):
             self._start(target, None)  # an outdated copy is of no use, and holds secrets
 
     def _start(self, target: _Target, sources: Sources | None) -> None:
@@ -189,6 +189,10 @@ class MetadataCopier:
         target.copied, target.updated_at = sources, now
         if verify:
             target.verified_at = now
+
+
+def _is_replaced(copy: MetadataCopy, holders: list[_Target]) -> bool:
+    return bool(holders) and all(it.copied and it.copy and not copy.has_more_than(it.copy) for it in holders)
 
 
 def _is_due(target: _Target, sources: Sources, is_shared: bool) -> bool:

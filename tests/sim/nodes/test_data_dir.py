@@ -18,6 +18,7 @@ from devtools.sim.server import ROOT
 from p2pfs import errors
 from p2pfs.store.disks.metadata_copy import FOLDER, JOURNALS, read_manifests
 from p2pfs.store.disks.metadata_position import STARTS_FILE
+from p2pfs.store.meta import ledger_recovery
 from tests.sim.nodes.buckets import get, has_objects, put, with_bucket
 from tests.sim.nodes.clusters import (
     advised,
@@ -272,16 +273,26 @@ def test_member_rejoins_and_catches_up(folder):
     assert len(a.ask("peers")) == 3 and pins(a) == {"early", "late"} and get(a, "key") == b"content"
 
 
-def test_the_last_complete_ledger_is_kept_until_its_loss_is_accepted(folder):
-    (a,) = with_bucket(folder, [2], objects=5)
+def damage_ledger(folder, disks, *files):
+    """Return a node that has started with a damaged row in these files."""
+    (a,) = with_bucket(folder, [disks], objects=5)
     await_copies(a)
     stop(a)
-    journal = a.system.path / "ledger.jsonl"
-    journal.write_bytes(journal.read_bytes().replace(b'"key3"', b'"kez3"'))
-    journal.with_suffix(".sqlite").unlink()
+    for path in (a.system.path / it for it in files):
+        path.write_bytes(path.read_bytes().replace(b"key3", b"kez3"))
     a.start()
     gevent.sleep(30)
-    restart(a)
+    return a
+
+
+def intact_copies(machine):
+    return [it for bay in machine.bays for it in Path(bay).glob(f"{FOLDER}/ledger.*") if b"key3" in it.read_bytes()]
+
+
+@pytest.mark.parametrize("is_verified_at_start", [True, False])
+def test_the_last_complete_ledger_is_kept_until_its_loss_is_accepted(folder, is_verified_at_start):
+    ledger_recovery.SMALL_BYTES *= is_verified_at_start
+    restart(a := damage_ledger(folder, 2, "ledger.jsonl", "ledger.sqlite"))
     gevent.sleep(30)
     assert a.s3("GET", "/bkt/key3").status == 503
     a.cli("s3", "import", kept := min(a.drives[-1].path.glob(f"{FOLDER}/ledger.jsonl.*")))
@@ -289,3 +300,18 @@ def test_the_last_complete_ledger_is_kept_until_its_loss_is_accepted(folder):
     await_healthy(a)
     assert has_objects(a, 5)
     until(lambda: not kept.exists(), "it is no longer kept")
+
+
+def test_a_damaged_journal_does_not_replace_its_copies(folder):
+    put(a := damage_ledger(folder, 2, "ledger.jsonl"), "later", b"later")
+    await_copies(a)
+    assert len(intact_copies(a)) == 2
+
+
+def test_the_last_complete_ledger_stays_when_another_disk_takes_over(folder):
+    kept = intact_copies(a := damage_ledger(folder, 4, "ledger.jsonl", "ledger.sqlite"))
+    a.cli("disk", "drain", kept[0].parents[1])
+    gevent.sleep(20)
+    assert intact_copies(a) == kept
+    a.cli("ledger", "accept-loss")
+    until(lambda: not kept[0].parent.exists(), "its copy is removed")
