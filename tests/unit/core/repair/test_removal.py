@@ -23,6 +23,7 @@ EIGHT = topology_of(LAYOUTS["8 nodes"])
 ORDER, MEMBERS = EIGHT.placement.order(shard_of(BLOCK)), place(EIGHT, STRIPE)
 SPARE = sorted(EIGHT.hosts.keys() - MEMBERS - {*ORDER[:3]})[0]
 HORIZON = 1000
+FAILED = {"capacity": 0, "fault": "it does not answer"}
 
 
 def view_of(live, topology=EIGHT, me=SPARE, stripes=(), changed=None, **fields):
@@ -80,10 +81,11 @@ def test_the_next_rank_stands_in_for_a_full_owner():
     assert leave(view, ORDER[1:3]) is None and leave(view, ORDER[1:2]) is Hold.UNCONFIRMED
 
 
-def test_a_member_that_is_out_lowers_no_promise():
+@pytest.mark.parametrize("row", [{"state": "dead"}, FAILED])
+def test_a_member_that_is_out_lowers_no_promise(row):
     topology = topology_of(hosts_with([1] * 3))
-    topology = topology._replace(placement=topology_of(hosts_with([1])).placement)  # n1 drains, and n2 is dead
-    view = view_of(REPLICA, topology, "n1", changed={"n1": {"drains": True}})
+    topology = topology._replace(placement=topology_of(hosts_with([1])).placement)  # n1 drains, and n2 is out
+    view = view_of(REPLICA, topology, "n1", changed={"n1": {"drains": True}, "n2": row})
     assert leave(view, ["n0"]) is Hold.UNCONFIRMED
     assert leave(view._replace(members={id: view.members[id] for id in ("n0", "n1")}), ["n0"]) is None, "forgotten"
 
@@ -154,6 +156,15 @@ def test_no_copy_goes_while_the_stripe_is_weak_without_a_member_that_is_away(is_
     *up, away = hosts_with([3, 3, 3])
     topology = topology_of([*up, away._replace(is_reachable=is_back)], out=[away.id])
     assert (leave_stripe(topology, spread(place(topology, STRIPE))) is None) == is_back
+
+
+@pytest.mark.parametrize("nodes", [3, 6])
+@pytest.mark.parametrize(("row", "may_go"), [(FAILED, False), ({"capacity": 0}, True), (FAILED | {"drains": 1}, True)])
+def test_a_member_whose_disk_has_failed_keeps_what_its_stripe_needs(nodes, row, may_go):
+    before = place(topology_of(hosts := hosts_with([1] * nodes)), STRIPE)
+    topology = topology_of(hosts, out=[me := before[0]])
+    located = [old | new for old, new in zip(on(*before), on(*place(topology, STRIPE)), strict=True)]
+    assert (leave(view_of(STRIPED, topology, me, [STRIPE], {me: row}), located=located) is None) == may_go
 
 
 @pytest.mark.parametrize("is_located", [False, True])
