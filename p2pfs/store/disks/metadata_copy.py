@@ -188,6 +188,7 @@ class MetadataCopy:
         }
         try:
             files, sources = self._copy_files(usable, sequence)
+            files |= _irreplaceable(files, previous, usable, verify)
             is_listed = self.manifest is not None and read_manifests(self._disk).get(self._newest) == self.manifest
             if files != previous or not is_listed or not self._sources:
                 self._commit(files, sequence, has_new_names=not is_listed or _names(files) != _names(previous))
@@ -233,16 +234,10 @@ class MetadataCopy:
             except FileNotFoundError:
                 if name == FORMAT_FILE:
                     raise OSError(errno.ENOENT, f"{self._data_dir} holds no data") from None
-                if name in JOURNALS and name in old:  # until the node has rewritten it
-                    files[name] = old[name]
                 continue
             with open(fd, "rb") as file:
                 sources[name] = source = Source.of(os.fstat(fd))
                 files[name] = self._copy_file(name, file, source, old.get(name), sequence)
-        for name, kept_name in BEFORE_LOSS.items():
-            if name in files and not files[name].is_complete:
-                kept = old[name] if name in old and old[name].is_complete else old.get(kept_name)
-                files |= {kept_name: kept} if kept else {}
         return files, sources
 
     def _copy_file(self, name: str, file: BinaryIO, source: Source, old: Entry | None, sequence: int) -> Entry:
@@ -261,7 +256,7 @@ class MetadataCopy:
                 return old if source.size == old.size else self._append(old, file, source.size)
         if known is not None and known.inode != source.inode:
             self._has_damage.pop((name, known.inode), None)
-        elif old and known is None and is_complete and name in JOURNALS and key not in self._has_damage:
+        elif not (old and known) and is_complete and name in JOURNALS and key not in self._has_damage:
             # The node may not notice such damage for hours.
             self._has_damage[key] = not (is_complete := _has_intact_lines(name, file))
         return self._append(Entry(f"{name}.{sequence}", 0, 0, is_complete), file, source.size)
@@ -310,6 +305,25 @@ class MetadataCopy:
         listed = set(MANIFESTS).union(*(_names(it.files) for it in manifests))
         for name in set(os.listdir(self._folder)) - listed:
             os.unlink(self._path(name))
+
+
+def _irreplaceable(
+    files: dict[str, Entry], previous: dict[str, Entry], usable: dict[str, Entry], is_verified: bool
+) -> dict[str, Entry]:
+    """Return the previous journals that have to stay, because `files` has no complete ones to replace them.
+
+    One that could not be read stays too, since most of it may be intact. It is not complete until it has been verified.
+    """
+    kept = {}
+    for name, kept_name in BEFORE_LOSS.items():
+        if name not in files and name in usable:  # until the node has rewritten it
+            kept[name] = usable[name]
+        if (current := files.get(name) or kept.get(name)) and current.is_complete:
+            continue
+        last = name if name in previous and previous[name].is_complete else kept_name
+        if entry := previous.get(last):
+            kept[kept_name] = entry._replace(is_complete=last in usable and (is_verified or entry.is_complete))
+    return kept
 
 
 def _names(files: dict[str, Entry]) -> set[str]:

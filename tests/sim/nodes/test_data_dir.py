@@ -315,3 +315,11 @@ def test_the_last_complete_ledger_stays_when_another_disk_takes_over(folder):
     assert intact_copies(a) == kept
     a.cli("ledger", "accept-loss")
     until(lambda: not kept[0].parent.exists(), "its copy is removed")
+
+
+def test_a_disk_that_takes_over_does_not_count_a_damaged_journal_as_complete(folder):
+    ledger_recovery.SMALL_BYTES = 0
+    kept = intact_copies(a := damage_ledger(folder, 4, "ledger.jsonl"))
+    a.cli("disk", "drain", kept[0].parents[1])
+    gevent.sleep(20)
+    assert b"kez3" in (a.system.path / "ledger.jsonl").read_bytes() and intact_copies(a) == kept

@@ -66,7 +66,8 @@ class Machine:
 
 
 @pytest.fixture
-def machine(tmp_path: Path) -> Machine:
+def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
+    monkeypatch.setattr("p2pfs.store.disks.metadata_copy._has_intact_lines", lambda *_: True)  # these have no checksums
     return Machine(tmp_path)
 
 
@@ -156,6 +157,20 @@ def test_losses_in_data_dir_do_not_reach_the_copy(machine: Machine) -> None:
     with pytest.raises(OSError, match="holds no data"):
         machine.update()
     assert machine.restored_rows() == b"one\n" and (machine.new / "identity.pem").read_bytes() == b"key"
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+@pytest.mark.parametrize("is_known", [False, True])
+def test_a_failed_read_does_not_delete_the_last_complete_journal(machine, is_deleted, is_known):
+    write_atomically(journal := machine.data_dir / CATALOG, complete := header_line({}))
+    machine.update()
+    (stored,) = (machine.disk / FOLDER).glob(f"{CATALOG}.*")
+    journal.unlink() if is_deleted else write_atomically(journal, b"damaged\n")
+    if is_known:
+        machine.update()
+    stored.write_bytes(complete.upper())
+    machine.update(verify=True)
+    assert stored.exists() and machine.restored_rows() == b"one\n"
 
 
 @pytest.mark.parametrize("renames", range(4))

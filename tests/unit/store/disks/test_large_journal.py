@@ -16,6 +16,7 @@ def test_the_copy_is_continued_if_its_end_is_the_same(tmp_path, monkeypatch, is_
         return copy.manifest.files[LEDGER]
 
     (tmp_path / "format").write_text("1")
+    monkeypatch.setattr(metadata_copy, "_has_intact_lines", lambda *_: True)  # these have no checksums
     start_with(JOURNAL + b"change 1\n", 1)
     sizes, chunks = [], metadata_copy._chunks
     monkeypatch.setattr(metadata_copy, "LARGE_BYTES", 1000)
