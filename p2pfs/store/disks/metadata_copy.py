@@ -22,7 +22,7 @@ from p2pfs import errors
 from p2pfs.core.meta import ledger_dump
 from p2pfs.store.datadir import FORMAT_FILE, make_folder, sync_folder
 from p2pfs.store.disks import registry
-from p2pfs.store.json_checksum import add_checksum, has_valid_checksum
+from p2pfs.store.json_checksum import add_checksum, has_valid_checksum, parse_checked
 from p2pfs.store.meta import catalog_dump, members_file, revoked_file
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY
 
@@ -173,8 +173,8 @@ class MetadataCopy:
         self.exists = os.path.lexists(self._folder)
         self._sources: dict[str, Source] = {}
         """For each file, the state of its source when this process last copied it."""
-        self._has_damage: dict[tuple[str, int], bool] = {}
-        """By name and inode, for the journals that differed from their copies at the start."""
+        self._damaged: set[tuple[str, int]] = set()
+        """The names and inodes of the journals with a damaged line. The node may not notice that for hours."""
         self._mount_point = registry.mount_point(data_dir)
 
     def update(self, sequence: int, verify: bool) -> None:
@@ -198,8 +198,9 @@ class MetadataCopy:
                 self._remove_unlisted()
 
     def has_more_than(self, other: MetadataCopy) -> bool:
-        """Return whether this copy has a complete journal that the other lacks. Any thread may ask."""
-        return any(self._has_complete(it) and not other._has_complete(it) for it in JOURNALS)
+        """Return whether this copy may have a complete journal that the other lacks. Any thread may ask."""
+        files = manifest.files if (manifest := self.manifest) else {}
+        return any(not other._has_complete(it) for it in JOURNALS if BEFORE_LOSS[it] in files or self._has_complete(it))
 
     def _has_complete(self, journal: str) -> bool:
         files = manifest.files if (manifest := self.manifest) else {}
@@ -245,7 +246,7 @@ class MetadataCopy:
         if old is not None and known == source:
             return old
         is_complete = _is_complete_catalog(file) if name == CATALOG else name != LEDGER or not self._ledger_lacks_rows()
-        is_complete &= not self._has_damage.get(key := (name, source.inode))
+        is_complete &= (name, source.inode) not in self._damaged
         if old is not None and old.is_complete == is_complete:
             is_journal = name in JOURNALS
             may_continue = source.size >= old.size if is_journal else source.size == old.size
@@ -254,12 +255,13 @@ class MetadataCopy:
             is_same_journal |= self._is_trusted(name, old)
             if may_continue and self._is_prefix(old, file, is_journal, old.size - TAIL_BYTES if is_same_journal else 0):
                 return old if source.size == old.size else self._append(old, file, source.size)
-        if known is not None and known.inode != source.inode:
-            self._has_damage.pop((name, known.inode), None)
-        elif not (old and known) and is_complete and name in JOURNALS and key not in self._has_damage:
-            # The node may not notice such damage for hours.
-            self._has_damage[key] = not (is_complete := _has_intact_lines(name, file))
-        return self._append(Entry(f"{name}.{sequence}", 0, 0, is_complete), file, source.size)
+        entry = self._append(Entry(f"{name}.{sequence}", 0, 0, is_complete), file, source.size)
+        if known is not None and known.inode != source.inode:  # the node has just written it
+            self._damaged.discard((name, known.inode))
+        elif is_complete and name in JOURNALS and not _has_intact_lines(name, file):
+            self._damaged.add((name, source.inode))
+            return entry._replace(is_complete=False)
+        return entry
 
     def _is_prefix(self, entry: Entry, file: BinaryIO, has_header: bool, start: int) -> bool:
         """Return whether the stored file equals the source from `start` on, but for the content of a header."""
@@ -340,6 +342,6 @@ def _has_intact_lines(name: str, file: BinaryIO) -> bool:
     file.seek(0)
     file.readline(catalog_dump.MAX_HEADER)
     lines = (it for it in iter(lambda: file.readline(ledger_dump.MAX_LINE_BYTES), b"") if it.endswith(b"\n"))
-    with contextlib.suppress(errors.Corrupt):
-        return all(map(has_valid_checksum if name == CATALOG else ledger_dump.parse_line, lines))
+    with contextlib.suppress(errors.Corrupt, ValueError, RecursionError):
+        return all(map(parse_checked if name == CATALOG else ledger_dump.parse_line, lines))
     return False

@@ -323,3 +323,12 @@ def test_a_disk_that_takes_over_does_not_count_a_damaged_journal_as_complete(fol
     a.cli("disk", "drain", kept[0].parents[1])
     gevent.sleep(20)
     assert b"kez3" in (a.system.path / "ledger.jsonl").read_bytes() and intact_copies(a) == kept
+
+
+def test_damage_while_the_node_runs_does_not_replace_the_copies(folder):
+    (a,) = with_bucket(folder, [2], objects=5)
+    await_copies(a)
+    (path := a.system.path / "ledger.jsonl").write_bytes(path.read_bytes().replace(b"key3", b"kez3"))
+    put(a, "later", b"later")
+    gevent.sleep(30)
+    assert len(intact_copies(a)) == 2
