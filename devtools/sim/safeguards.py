@@ -66,7 +66,7 @@ SAFEGUARDS = {
         "if token > view.horizon_ns and not is_leaving": "if False",
     }),
     "owners": Safeguard("a surplus replica stays until its owners have theirs", _RULE, {
-        "if len(holders.keys() & shard.order) < max(target_replicas(shard, live), min(live.replicas, staying)):":
+        "if len(sound.intersection(shard.order)) < max(target_replicas(shard, live), min(live.replicas, staying)):":
         "if live.replicas and not holders:",
         "if not all(id in holders or view.is_full(id, live.size) for id in wanted):": "if False:",
     }),

@@ -71,11 +71,6 @@ class View(NamedTuple):
         order = self.topology.placement.order(shard_of(block))
         return ShardView(self.me.id, order, frozenset(), len(order))
 
-    @property
-    def failed_members(self) -> int:
-        """How many members own nothing only because their disks have failed for `out_after`."""
-        return sum(bool(it.fault) and not it.capacity and not it.drains for it in self.members.values())
-
     def is_full(self, id: str, size: int) -> bool:
         """Return whether a member has said that it cannot take a block of this size."""
         return id in self.members and not self.members[id].has_space(size)
@@ -129,8 +124,9 @@ def _owners_have(live: LiveBlock, view: View, found: Found) -> Hold | None:
     if view.me.id in (wanted := owners(shard, live)):
         return Hold.NEEDED
     # A member that has been dead or without a disk for `out_after` owns nothing, but that lowers no promise.
-    staying = sum(not it.drains and it.capacity > 0 for it in view.members.values()) + view.failed_members
-    if len(holders.keys() & shard.order) < max(target_replicas(shard, live), min(live.replicas, staying)):
+    staying = sum(it.is_staying for it in view.members.values())
+    sound = holders.keys() - {id for id, it in view.members.items() if it.fault}
+    if len(sound.intersection(shard.order)) < max(target_replicas(shard, live), min(live.replicas, staying)):
         return Hold.UNCONFIRMED
     if not all(id in holders or view.is_full(id, live.size) for id in wanted):
         return Hold.UNCONFIRMED
@@ -152,9 +148,10 @@ def _members_have(block: Multihash, stripe: Stripe, view: View, found: Found) ->
     if not topology.lacks_disk:  # otherwise nobody knows what the stripe survives with the blocks on that disk
         # `survival` may be too low: the search ends once each block is found on its member. So the plan is a floor.
         required = weakest([required, Survival(*map(max, assessment.survival, assessment.planned))])
-    if view.failed_members:  # the placement is without them, but their blocks may still be readable
+    has_failed_member = any(it.is_staying and not it.capacity for it in view.members.values())
+    if has_failed_member:  # it owns nothing, but its blocks may still be readable
         required = Survival(*map(max, required, assessment.survival))
-    if view.failed_members or not all(it.is_reachable for it in topology.hosts.values()):
+    if has_failed_member or not all(it.is_reachable for it in topology.hosts.values()):
         required = required._replace(nodes=max(1, required.nodes))  # it may survive that with the member that is away
     is_safe = all(in_place) and survival_of(topology, stripe.policy, in_place).covers(required)
     return None if is_safe else Hold.UNCONFIRMED

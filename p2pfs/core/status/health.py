@@ -122,7 +122,7 @@ def check_stop(
 
     `only_here_*` count the blocks that no other member has, and `unreadable` the roots whose blocks cannot be
     enumerated. `others` is the number of other members that can accept blocks, `quorum` the write quorum, and `down`
-    the names of dead members.
+    the names of those that are dead or without their disk.
     """
     reasons, remarks = [], []
     if only_here_blocks:

@@ -108,6 +108,11 @@ class Member(NamedTuple):
         return self.state in ("alive", "suspect")
 
     @property
+    def is_staying(self) -> bool:
+        """Whether it is meant to hold blocks, even if it reports no capacity for now because its disk has failed."""
+        return not self.drains and bool(self.capacity or self.fault)
+
+    @property
     def shown_state(self) -> str:
         """The state that `peers` prints. An alive member shows as `no-disk` or `draining` where that applies."""
         if self.fault and self.state == "alive":

@@ -53,7 +53,7 @@ def convert_content(
 def _write_stripes(
     services: Services, pin: Pin, policy: Redundancy, budget: ConversionBudget, until_commit: contextlib.ExitStack
 ) -> Protection:
-    down, old_map = [it.name for it in services.cluster.dead_members()], Protection.of(pin).map
+    down, old_map = [it.name for it in services.cluster.down_members()], Protection.of(pin).map
     if reason := why_not_now(services.stripes.exchange.topology(), policy, down):
         if not down:
             require_capacity(services, policy)
@@ -120,11 +120,11 @@ def _confirm_replicas(services: Services, leaves: Iterable[Multihash], replicas:
     exchange, leaves = services.stripes.exchange, iter(leaves)
     while batch := list(islice(leaves, BATCH_SIZE)):
         topology = exchange.topology()
-        staying = [topology.hosts[it.id] for it in services.cluster.members() if not it.drains and it.capacity]
+        staying = [topology.hosts[it.id] for it in services.cluster.members() if it.is_staying]
         located = exchange.ask([(it.id, leaf) for it in staying if it.is_reachable for leaf in batch], "renew")
         for leaf in batch:
             if not has_replicas(topology, staying, shard_of(leaf), located.copies[leaf], replicas, on_disks):
-                down = ", ".join(it.name for it in services.cluster.dead_members())
+                down = ", ".join(it.name for it in services.cluster.down_members())
                 raise errors.TooFewNodes(
                     f"the audit has not made all {replicas} replicas yet{f'; bring back {down}' * bool(down)}"
                 )

@@ -88,7 +88,7 @@ def _renew(services: Services, record: Record, until_commit: contextlib.ExitStac
     if old.map is None or not _is_lost(services, old.map):
         return
     new = Protection(old.replicas, Coding(old.policy, old.map, is_pending=True))
-    down = [it.name for it in services.cluster.dead_members()]
+    down = [it.name for it in services.cluster.down_members()]
     # The parts of uploads and the conflicts are only converted once they have become objects.
     is_convertible = record.row is None or record.row.row_key.kind in (OBJECT, VERSION)
     if not is_convertible or (

@@ -161,6 +161,10 @@ class Cluster:
         """Return the members that are dead but not forgotten."""
         return [member for member in self.members() if member.state == "dead"]
 
+    def down_members(self) -> list[Member]:
+        """Return the dead members and those whose disk has failed. The placement may lack them, but they may return."""
+        return [it for it in self.members() if it.state == "dead" or (it.fault and not it.drains)]
+
     def names(self, ids: Iterable[str]) -> str:
         """Return the members' names as a sorted, comma-separated string."""
         return ", ".join(sorted(self.name_of(id) for id in ids))

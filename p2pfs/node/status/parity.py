@@ -47,7 +47,7 @@ def new_stripe_survival(services: Services, policy: Redundancy) -> Survival | No
     """Return what content with stripes would survive if written now, or None if it would get replicas instead."""
     topology = services.stripes.exchange.topology()
     survival = writable_survival(topology, policy)
-    possible = policy.parity if services.cluster.dead_members() else policy_survival(topology, policy).nodes
+    possible = policy.parity if services.cluster.down_members() else policy_survival(topology, policy).nodes
     nodes = min(possible, services.config.cluster.write_quorum - 1)
     if survival.disks != policy.parity or survival.nodes < nodes:
         return None

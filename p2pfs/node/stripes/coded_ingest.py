@@ -103,8 +103,8 @@ class CodedIngest(Ingest):
         if topology != self._judged[0]:
             self._survivals.clear()
             required = weakest([policy_survival(topology, self._policy), Survival(self._losses, self._losses, 0)])
-            # The placement may already exclude dead members, and would then be content with too little.
-            nodes = self._losses if self._exchange.cluster.dead_members() else required.nodes
+            # The placement may already exclude those that are down, and would then be content with too little.
+            nodes = self._losses if self._exchange.cluster.down_members() else required.nodes
             required = required._replace(disks=self._losses, nodes=nodes)
             possible = writable_survival(topology, self._policy)
             self._judged = topology, required, possible.covers(required._replace(disks=self._policy.parity))

@@ -317,7 +317,7 @@ def test_dead_members_do_not_lower_what_a_write_must_survive(site: Site, monkeyp
     left = Placement(tuple(it for it in placement.candidates if it.id in ("n0", "n1")))
     topology = Topology({id: it._replace(disks=3) for id, it in hosts.items()}, left)
     monkeypatch.setattr(site.stripes.exchange, "topology", lambda: topology)
-    monkeypatch.setattr(site.cluster, "dead_members", lambda: [site.peers["n2"].member])
+    monkeypatch.setattr(site.cluster, "down_members", lambda: [site.peers["n2"].member])
     for peer in site.peers.values():
         monkeypatch.setattr(peer, "place_block", lambda cid, data, earlier, peer=peer: (
             f"disk{len(earlier)}", peer.put_block(cid, data)

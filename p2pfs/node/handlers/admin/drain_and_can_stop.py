@@ -80,11 +80,12 @@ def can_stop(services: Services, session: Session, line: Line) -> None:
         sole_keys = keys_needed_here(services.master_keys, 1)
         ledger_reasons, ledger_remarks = check_voter_stop(cluster_health(services).ledger, cluster.id)
     blocks, size = report.sole_replicas
-    writable = [peer for peer in cluster.live_peers() if not peer.member.drains and peer.member.capacity]
+    writable = [peer for peer in cluster.live_peers() if peer.member.is_staying and not peer.member.fault]
+    down = [it.name for it in cluster.down_members() if it.id != cluster.id]
     reasons, remarks = check_stop(
         only_here_blocks=blocks, only_here_bytes=size, unreadable=len(report.unreadable),
         has_pins_elsewhere=has_pins_elsewhere, others=len(writable),
-        quorum=cluster.quorum(services.config.cluster.write_quorum), down=[it.name for it in cluster.dead_members()],
+        quorum=cluster.quorum(services.config.cluster.write_quorum), down=down,
     )
     reasons += ledger_reasons
     if not has_rows or basis != services.gc_roots.basis:

@@ -90,6 +90,11 @@ def test_a_member_that_is_out_lowers_no_promise(row):
     assert leave(view._replace(members={id: view.members[id] for id in ("n0", "n1")}), ["n0"]) is None, "forgotten"
 
 
+def test_a_replica_on_a_failed_disk_replaces_none():
+    view = view_of(REPLICA, changed={ORDER[0]: {"fault": "it is read-only"}})
+    assert leave(view, ORDER[:2]) is Hold.UNCONFIRMED and leave(view, ORDER[:3]) is None
+
+
 def test_a_branch_stays_even_when_all_others_have_it():
     view = view_of(REPLICA._replace(is_branch=True), me="stranger")
     assert leave(view, ORDER) is Hold.NEEDED and leave(view, ORDER[:-1]) is Hold.UNCONFIRMED

@@ -1,0 +1,46 @@
+"""A member that is out, because it is dead or its disk has failed, lowers no promise."""
+
+import gevent
+import pytest
+
+from devtools.sim.cluster import until
+from tests.sim.nodes.clusters import kill, leaves, pass_out_after, start, store, survival
+
+
+def fail_disk(_, machine):
+    machine.services.local.store.fault = lambda: "it is read-only"
+    gevent.sleep(10)
+
+
+pytestmark = [pytest.mark.trouble, pytest.mark.parametrize("accident", [kill, fail_disk])]
+
+
+def without_last(folder, nodes, accident, **policy):
+    a, *_, last = cluster = start(folder, [2] * nodes)
+    store(a, leaves(4), **policy)
+    cluster.settle()
+    accident(cluster, last)
+    pass_out_after()
+    until(lambda: len(a.services.cluster.placement.owners(0, nodes)) < nodes, "it is out")
+    return cluster
+
+
+def test_a_write_survives_the_loss_of_another_node(folder, accident):
+    a, *_ = cluster = without_last(folder, 3, accident, parity="2+1")
+    assert survival(cluster, store(a, leaves(4), "new", parity="2+1").cid).nodes >= 1
+
+
+def test_a_conversion_waits_and_no_other_node_may_stop(folder, accident):
+    a, *_ = without_last(folder, 3, accident, replicas=3)
+    a.ask("convert", "file", parity="2+1")
+    gevent.sleep(40)
+    assert a.ask("status").conversions.pending and a.ask("can_stop").reasons
+
+
+def test_a_drain_names_the_member_that_it_waits_for(folder, accident):
+    a, *_ = without_last(folder, 4, accident, parity="2+1")
+    a.ask("drain")
+    gevent.sleep(30)
+    pass_out_after()
+    gevent.sleep(20)
+    assert "d" in a.ask("drain").waits_for.split()
