@@ -245,8 +245,8 @@ class Faults:
     def _forget_disk(self, machine: Machine, bay: Path, is_replaced: bool) -> None:
         until(lambda: machine not in self._taken, f"{machine} is back", PATIENCE_S)
         with self._taking(machine, "disk forget"):
-            # A reload for a new disk still has this path, and would adopt its empty mount point.
-            until(lambda: set(machine.services.config.storage.disks) >= set(machine.bays), "the reload", PATIENCE_S)
+            # The reload for the previous change still has this path, and would adopt its empty mount point.
+            until(lambda: {*machine.services.config.storage.disks} - {bay} == {*machine.bays}, "the reload", PATIENCE_S)
             until(lambda: machine.ask("forget_disk", str(bay)), f"{bay} is forgotten")
             if is_replaced:
                 self._cluster.add_drive(machine, self._layout.size_bytes)
