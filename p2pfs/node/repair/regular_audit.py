@@ -64,7 +64,9 @@ class RegularAudit:
         is_wanted = due.stop == SHARDS or (not blocker and bool(has_garbage))
         is_unblocked = live_set.finds_missing_branch() if report.unreadable else not blocker and passes.owes_sweep
         is_urgent = live_set.is_outdated or is_unblocked or (is_wanted and is_short)
-        if is_urgent or is_wanted or report.unreadable:
+        if is_unblocked and live_set.has_gaps and self._cluster.is_draining:
+            self._backlog.add(AuditWork.WALK)  # the last one may have been long only because it waited for that branch
+        elif is_urgent or is_wanted or report.unreadable:
             self._schedule_walk(is_urgent)
         if self._cluster.is_draining and self._has_surplus() and not self._schedule.covers_removals:
             self._backlog.add(AuditWork.WALK, self._schedule.verify_s)  # nobody fetches the blocks of a removed pin

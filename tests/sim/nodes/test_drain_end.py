@@ -18,6 +18,7 @@ from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import by_role, put, with_bucket, without_rows
 from tests.sim.nodes.catalogs import hide_oldest_of_three_pins
 from tests.sim.nodes.clusters import LEAF_BYTES, block_of, leaf_on, leaves, promise, start, store
+from tests.sim.nodes.large_store import large_store
 
 
 @pytest.mark.parametrize("parity", ["off", "2+1"])
@@ -209,6 +210,22 @@ def test_a_drain_does_not_wait_a_day_for_the_blocks_of_a_removed_pin(folder):
     a.ask("remove", "file")
     gevent.sleep(20)
     until(lambda: b.ask("drain", wait=False).left_blocks, "it waits")
+    pass_time(HOUR_S)
+    until(lambda: b.ask("drain", wait=False).is_drained, "it is drained")
+
+
+def test_a_drain_does_not_wait_a_day_for_a_branch_that_is_back(folder):
+    cluster, _ = large_store(folder, [0, 0], cluster__replicas="1")
+    a, b = cluster
+    store(a, leaf_on(b), "removed")
+    a.ask("remove", "removed")
+    root = store(a, content := leaves(8)).cid.multihash
+    delete(cluster.drives, lambda block, _: block == root)
+    b.ask("gc")
+    gevent.sleep(30)
+    b.services.audit.backlog.schedule._walk_s = 3 * HOUR_S
+    store(a, content, "again")
+    until(lambda: "cannot be read" in b.ask("drain", wait=False).waits_for, "it waits")
     pass_time(HOUR_S)
     until(lambda: b.ask("drain", wait=False).is_drained, "it is drained")
 
