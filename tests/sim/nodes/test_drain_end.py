@@ -215,7 +215,7 @@ def test_a_drain_does_not_wait_a_day_for_the_blocks_of_a_removed_pin(folder):
 
 
 def test_a_drain_does_not_wait_a_day_for_a_branch_that_is_back(folder):
-    cluster, _ = large_store(folder, [0, 0], cluster__replicas="1")
+    cluster, _ = large_store(folder, [0, 0], cluster__replicas="1", repair__audit_interval="1m")
     a, b = cluster
     store(a, leaf_on(b), "removed")
     a.ask("remove", "removed")
@@ -226,7 +226,6 @@ def test_a_drain_does_not_wait_a_day_for_a_branch_that_is_back(folder):
     b.services.audit.backlog.schedule._walk_s = 3 * HOUR_S
     store(a, content, "again")
     until(lambda: "cannot be read" in b.ask("drain", wait=False).waits_for, "it waits")
-    pass_time(HOUR_S)
     until(lambda: b.ask("drain", wait=False).is_drained, "it is drained")
 
 
