@@ -246,11 +246,16 @@ class Faults:
         until(lambda: machine not in self._taken, f"{machine} is back", PATIENCE_S)
         with self._taking(machine, "disk forget"):
             # The reload for the previous change still has this path, and would adopt its empty mount point.
-            until(lambda: {*machine.services.config.storage.disks} - {bay} == {*machine.bays}, "the reload", PATIENCE_S)
+            until(lambda: _has_reloaded(machine, bay), "the reload", PATIENCE_S)
             until(lambda: machine.ask("forget_disk", str(bay)), f"{bay} is forgotten")
             if is_replaced:
                 self._cluster.add_drive(machine, self._layout.size_bytes)
             machine.reload()
+
+
+def _has_reloaded(machine: Machine, emptied: Path) -> bool:
+    services = machine.services
+    return {*services.config.storage.disks} - {emptied} == {*machine.bays} and not services.reloading.locked()
 
 
 def _forgets(member: Machine, lost: Machine) -> bool:
