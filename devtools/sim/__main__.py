@@ -102,7 +102,8 @@ def report(results: Iterable[tuple[int, Outcome]], variant: Variant) -> bool:
 def prove(name: str, options: dict[str, Any], jobs: int) -> bool:
     """Print a row of the table. A seed counts only if a promise fails, and holds with the safeguard."""
     begin, row = time.monotonic(), functools.partial(print, f"{name:<16}", flush=True)
-    with contextlib.closing(run_seeds(choose_seeds(options), jobs, Variant(name))) as results:
+    seeds = choose_seeds(options | {"--theme": SAFEGUARDS[name].theme})
+    with contextlib.closing(run_seeds(seeds, jobs, Variant(name))) as results:
         for seed, outcome in results:
             found_s = time.monotonic() - begin
             if outcome.check not in ("", "ends", "logs", "error") and not start(seed, Variant()).wait().check:

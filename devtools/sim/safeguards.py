@@ -18,6 +18,8 @@ class Safeguard(NamedTuple):
     module: str
     edits: dict[str, str]
     """Each text occurs once, and is replaced."""
+    theme: str
+    """The seeds that aim at it."""
 
     def source_without(self) -> str:
         """Return the module's source without it. Raises LookupError if the code has changed."""
@@ -47,47 +49,45 @@ SAFEGUARDS = {
     "horizon-first": Safeguard("the horizon is read before the stripes (fceffe74)", _REMOVER, {
         "        holds = {it: hold for": "        view = view._replace(horizon_ns=self._horizon.cutoff_ns)\n"
         "        holds = {it: hold for",
-    }),
-    "replica-count": Safeguard("a leaf keeps its replicas while stripes come and go (ade8aaff)", _REMOVER, {
-        "in live.items() if it.parity and is_indexed)": "in live.items() if is_indexed)",
-        "view._replace(live=live, stripes=stripes)": "view._replace(stripes=stripes, live=live | {"
-        "it: live[it]._replace(replicas=self._live_set.coded_replicas([it]).get(it, 0), parity=1) "
-        "for it in stripes if stripes[it]})",
-    }),
+    }, "stripes"),
+    "replica-count": Safeguard("a leaf in a stripe keeps the replicas of its other pins", _REMOVER, {
+        "view._replace(live=live, stripes=stripes)":
+        "view._replace(stripes=stripes, live=live | {it: live[it]._replace(replicas=0) for it in stripes})",
+    }, "stripes"),
     "just-joined": Safeguard("second copies stay just after a node joins (6712c8e3)", "node.disks.disk_manager", {
         "        holds = self._audit.remover": "        if self._needs.members == 1:\n"
         "            surplus = [it._replace(fresh=frozenset(it.id for it in self.disks.disks)) for it in surplus]\n"
         "        holds = self._audit.remover",
-    }),
+    }, "growth"),
     "second-copies": Safeguard("second copies stay until another member has one", _RULE, {
         "needed = max(1, min(wanted, len(holders - proposal.fresh), view.active_disks))": "needed = 1",
-    }),
+    }, "growth"),
     "horizon": Safeguard("a copy stays while a write may rely on it", _RULE, {
         "if token > view.horizon_ns and not is_leaving": "if False",
-    }),
+    }, "stripes"),
     "owners": Safeguard("a surplus replica stays until its owners have theirs", _RULE, {
         "if len(sound.intersection(shard.order)) < max(target_replicas(shard, live), min(live.replicas, staying)):":
         "if live.replicas and not holders:",
         "if not all(id in holders or view.is_full(id, live.size) for id in wanted):": "if False:",
-    }),
+    }, "moves"),
     "other-stripes": Safeguard("a copy stays where any stripe of its block needs it", _RULE, {
         "view.stripes.get(proposal.block, ())": "view.stripes.get(proposal.block, ())[:1]",
-    }),
-    "grace": Safeguard("garbage is older than `gc_grace`", _RULE, {" and token <= cutoff_ns": ""}),
+    }, "stripes"),
+    "grace": Safeguard("garbage is older than `gc_grace`", _RULE, {" and token <= cutoff_ns": ""}, "garbage"),
     "all-catalogs": Safeguard("no garbage goes while a member is away", "node.repair.sweep", {
         "gc.blocker() or gc.sync_with_all() or gc.blocker() or unknown_writes": "''",
-    }),
+    }, "absence"),
     "renewal": Safeguard("a block that is stored again is renewed", "store.blocks.leases", {
         "        blockfile.renew(path)\n": "",
         "max(stamp_ns(), self.renewed_ns(block, info) + 2)": "0",
-    }),
+    }, "garbage"),
     "drain": Safeguard("a drain waits until the blocks are elsewhere", "node.status.drain", {
         "services.audit.is_drained and not": "not",
-    }),
+    }, "moves"),
     "quorum": Safeguard("a store waits for its write quorum", "node.members.cluster_view", {
         "sum(not member.drains for member in self.members())))": "1 + len(self.live_peers())))",
-    }),
+    }, "members"),
     "read-index": Safeguard("a read of a bucket first catches up with the leader", "node.meta.proposer", {
         "        self.sync()\n        self._check_open()": "        self._check_open()",
-    }),
+    }, "buckets"),
 }
