@@ -102,6 +102,8 @@ def report(results: Iterable[tuple[int, Outcome]], variant: Variant) -> bool:
 def prove(name: str, options: dict[str, Any], jobs: int) -> bool:
     """Print a row of the table. A seed counts only if a promise fails, and holds with the safeguard."""
     begin, row = time.monotonic(), functools.partial(print, f"{name:<16}", flush=True)
+    if error := Run(lambda _: SAFEGUARDS[name].remove(), 0).wait().evidence:
+        sys.exit(f"{name} cannot be taken out: {error}")
     seeds = choose_seeds(options | {"--theme": SAFEGUARDS[name].theme})
     with contextlib.closing(run_seeds(seeds, jobs, Variant(name))) as results:
         for seed, outcome in results:
