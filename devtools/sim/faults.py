@@ -247,7 +247,8 @@ class Faults:
         with self._taking(machine, "disk forget"):
             # The reload for the previous change still has this path, and would adopt its empty mount point.
             until(lambda: _has_reloaded(machine, bay), "the reload", PATIENCE_S)
-            until(lambda: machine.ask("forget_disk", str(bay)), f"{bay} is forgotten")
+            if is_replaced or bay in machine.services.config.storage.disks:  # a start forgets a drained disk
+                until(lambda: machine.ask("forget_disk", str(bay)), f"{bay} is forgotten")
             if is_replaced:
                 self._cluster.add_drive(machine, self._layout.size_bytes)
             machine.reload()
