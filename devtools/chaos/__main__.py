@@ -91,8 +91,11 @@ class Chaos:
 
     # --- the run ---------------------------------------------------------------------------------------
 
-    def run(self, seconds: float) -> None:
-        """Start the cluster, inject faults for `seconds`, run the final checks and fill in `report`."""
+    def run(self, seconds: float, min_stores: int = 0) -> None:
+        """Start the cluster, inject faults for `seconds`, run the final checks and fill in `report`.
+
+        The faults go on for up to ten times as long, until `min_stores` have succeeded.
+        """
         with self._log_file, self.world:
             self._begin = time.monotonic()
             self._kinds = self._faults.supported(self._kinds)
@@ -101,7 +104,7 @@ class Chaos:
                 self._objects.create_buckets()
                 self.report["voters"] = len(self.world.await_voters())
                 idle = {node.name: greenlets(node) for node in self.world.nodes}
-                self._run_faults(seconds, monitor)
+                self._run_faults(seconds, min_stores, monitor)
                 self._final_checks(idle)
             except Exception as error:  # noqa: BLE001  # the report has to be written, this in it
                 self.fail("the harness works", repr(error))
@@ -117,7 +120,7 @@ class Chaos:
             if self.violations:
                 self.world.save_evidence()
 
-    def _run_faults(self, seconds: float, monitor: ResourceMonitor) -> None:
+    def _run_faults(self, seconds: float, min_stores: int, monitor: ResourceMonitor) -> None:
         stop_clients = threading.Event()
         threads = [threading.Thread(target=worker.run, args=(stop_clients,)) for worker in self._workers]
         threads += [
@@ -129,7 +132,9 @@ class Chaos:
         for thread in threads + injectors:
             thread.start()
         try:
-            self._stop.wait(seconds)
+            for _ in range(10):
+                if self._stop.wait(seconds) or sum(it.outcomes["store", "OK"] for it in self._workers) >= min_stores:
+                    break
         finally:
             self._stop.set()
             # Clients keep running until the last fault has ended, so that stopping them cannot cause a failure.

@@ -69,7 +69,7 @@ def test_an_unknown_fault_is_refused(capsys: pytest.CaptureFixture[str]) -> None
 @pytest.mark.timeout(600)
 def test_invariants_hold_under_kills_pauses_and_flips(tmp_path: Path) -> None:
     chaos = Chaos(tmp_path, SEED, 3, ["kill", "pause", "flip"], use_netns=False)
-    chaos.run(8)
+    chaos.run(8, min_stores=5)
     assert chaos.violations == []
     assert len(chaos.report["faults"]) >= 2
     assert chaos.report["operations"]["store"]["OK"] >= 5
