@@ -33,6 +33,7 @@ FOLDER = "metadata"
 MANIFESTS = ("manifest.0", "manifest.1")
 CATALOG, LEDGER = JOURNALS = ("catalog.jsonl", "ledger.jsonl")
 """Between rewrites these only grow, except for their first line, which a restore replaces."""
+_NOT_TEXT = re.compile(rb"[\x00-\x08\xf8-\xff]")
 SETTINGS = "settings.json"
 """The node's options without its secrets, for a restore without its configuration."""
 SMALL_FILES = (
@@ -338,10 +339,15 @@ def _is_complete_catalog(file: BinaryIO) -> bool:
 
 
 def _has_intact_lines(name: str, file: BinaryIO) -> bool:
-    """Verify a journal, but for its header and a line that is still being written."""
+    """Verify a journal, but for a catalog's header. A last line that is still being written only has to be text."""
+    parse = parse_checked if name == CATALOG else ledger_dump.parse_line
     file.seek(0)
-    file.readline(catalog_dump.MAX_HEADER)
-    lines = (it for it in iter(lambda: file.readline(ledger_dump.MAX_LINE_BYTES), b"") if it.endswith(b"\n"))
-    with contextlib.suppress(errors.Corrupt, ValueError, RecursionError):
-        return all(map(parse_checked if name == CATALOG else ledger_dump.parse_line, lines))
+    header = file.readline(catalog_dump.MAX_HEADER)
+    with contextlib.suppress(errors.Corrupt, errors.Refused, ValueError, RecursionError):
+        if name == LEDGER:
+            ledger_dump.parse_header(header)
+        while (line := file.readline(ledger_dump.MAX_LINE_BYTES)).endswith(b"\n"):
+            if not parse(line):
+                return False
+        return len(line) < ledger_dump.MAX_LINE_BYTES and not _NOT_TEXT.search(line)
     return False
