@@ -119,12 +119,11 @@ def _confirm_stripes(services: Services, stripes: list[Stripe]) -> None:
 def _confirm_replicas(services: Services, leaves: Iterable[Multihash], replicas: int, on_disks: int) -> None:
     exchange, leaves = services.stripes.exchange, iter(leaves)
     while batch := list(islice(leaves, BATCH_SIZE)):
-        topology = exchange.topology()
+        topology, down = exchange.topology(), {it.id: it.name for it in services.cluster.down_members()}
         staying = [topology.hosts[it.id] for it in services.cluster.members() if it.is_staying]
-        located = exchange.ask([(it.id, leaf) for it in staying if it.is_reachable for leaf in batch], "renew")
+        sound = [it.id for it in staying if it.is_reachable and it.id not in down]  # a failed disk may still answer
+        located = exchange.ask([(id, leaf) for id in sound for leaf in batch], "renew")
         for leaf in batch:
             if not has_replicas(topology, staying, shard_of(leaf), located.copies[leaf], replicas, on_disks):
-                down = ", ".join(it.name for it in services.cluster.down_members())
-                raise errors.TooFewNodes(
-                    f"the audit has not made all {replicas} replicas yet{f'; bring back {down}' * bool(down)}"
-                )
+                advice = f"; bring back {', '.join(down.values())}" if down else ""
+                raise errors.TooFewNodes(f"the audit has not made all {replicas} replicas yet{advice}")

@@ -4,7 +4,9 @@ import gevent
 import pytest
 
 from devtools.sim.cluster import until
-from tests.sim.nodes.clusters import kill, leaves, pass_out_after, start, store, survival
+from p2pfs import errors
+from p2pfs.node.conversion.convert_record import _confirm_replicas
+from tests.sim.nodes.clusters import block_of, kill, leaves, pass_out_after, start, store, survival
 
 
 def fail_disk(_, machine):
@@ -44,3 +46,19 @@ def test_a_drain_names_the_member_that_it_waits_for(folder, accident):
     pass_out_after()
     gevent.sleep(20)
     assert "d" in a.ask("drain").waits_for.split()
+
+
+def test_a_conversion_does_not_count_its_replicas(folder, accident):
+    def confirm():
+        try:
+            _confirm_replicas(a.services, [block_of(content)], replicas=3, on_disks=3)
+        except errors.TooFewNodes as error:
+            return str(error)
+
+    a, _, c = cluster = start(folder, [2] * 3)
+    store(a, content := leaves(1), replicas=3)
+    cluster.settle()
+    assert a.call(confirm) is None
+    accident(cluster, c)
+    pass_out_after()
+    assert a.call(confirm) == "the audit has not made all 3 replicas yet; bring back c"
