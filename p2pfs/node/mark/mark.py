@@ -151,13 +151,15 @@ class Marker:
         """Mark a branch and its leaves, and return its child branches."""
         if cid.is_identity:
             return self._local.run(self._mark_children, cid, digest_of(cid.multihash), need)
-        try:
-            return self._local.run(self._mark_local, cid, need)
-        except (errors.NotFound, errors.Corrupt):
-            return self._local.run(self._mark_children, cid, self._fetcher.branch(cid), need)
+        if (branches := self._local.run(self._mark_local, cid, need)) is not None:
+            return branches
+        return self._local.run(self._mark_children, cid, self._fetcher.branch(cid), need)
 
-    def _mark_local(self, cid: CID, need: _Need) -> Sequence[CID]:
-        length = self._local.store.read(cid.multihash, self._view)
+    def _mark_local(self, cid: CID, need: _Need) -> Sequence[CID] | None:
+        try:
+            length = self._local.store.read(cid.multihash, self._view)
+        except errors.P2pfsError:  # the fetcher decides whether it is missing, as it does before the next walk
+            return None
         with self._view[:length] as block:
             return self._mark_children(cid, block, need)
 

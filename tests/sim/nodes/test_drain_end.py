@@ -230,6 +230,24 @@ def test_a_drain_does_not_wait_a_day_for_a_branch_that_is_back(folder):
     until(lambda: b.ask("drain", wait=False).is_drained, "it is drained")
 
 
+def test_a_drain_does_not_keep_walking_for_a_branch_that_only_the_cache_has(folder):
+    def read_others(block, into):
+        if block == root.multihash:
+            raise errors.Busy("too many open files")
+        return read(block, into)
+
+    (a, b), work = large_store(folder, [0, 0], cluster__replicas="1", repair__audit_interval="1m")
+    root = store(a, leaves(4)).cid
+    b.call(lambda: b.services.fetcher.branch(root))
+    read, b.services.local.store.read = b.services.local.store.read, read_others
+    b.ask("gc")
+    b.ask("drain", wait=False)
+    gevent.sleep(30)
+    work.clear()
+    gevent.sleep(150)
+    assert not work["walks"] and b.ask("drain", wait=False).is_drained
+
+
 def test_a_drain_syncs_again_with_a_faulty_member(folder):
     a, b, c, _ = cluster = start(folder, [0, 0, 0, 0])
     store(a, leaf_on(b), "removed")
