@@ -310,7 +310,14 @@ def send(machine: Machine, *request: object, **options: object) -> S3Response | 
     if response.status == 500:
         fail("right", f"{machine} has answered {request[:2]} with {response.status} {response.body!r}")
     is_unanswered = response.status in (503, 507) or response.outcome[1] in ("RequestTimeTooSkewed", "RequestTimeout")
+    is_unanswered |= response.outcome[1] == "InvalidAccessKeyId" and _may_be_first_node(machine)
     return None if is_unanswered else response
+
+
+def _may_be_first_node(machine: Machine) -> bool:
+    """A new node that has tried its seeds in vain has no keys, and says so, unless `bootstrap_expect` is set."""
+    cluster = machine.process.node and machine.services.cluster
+    return bool(cluster and cluster.is_undiscovered and cluster.has_no_seed_answered and not cluster.has_lost_members)
 
 
 def require(machine: Machine, *request: object, **options: object) -> S3Response:
