@@ -52,6 +52,8 @@ class Drive:
         """Unmount it, which leaves an empty directory, and mount it elsewhere."""
         del DRIVES.by_path[str(self.path)]
         path.parent.mkdir(parents=True, exist_ok=True)
+        for folder in path.glob("incoming"):  # a write during the unmount leaves it, and a real mount would hide it
+            folder.rmdir()
         _rename(self.path, path)
         self.path.mkdir()
         self.path, DRIVES.by_path[str(path)] = path, self
