@@ -146,6 +146,7 @@ class Node:
             membership.drain()
         cluster = Cluster(membership, peers, self.config.repair.out_after, bool(self.config.cluster.seeds))
         cluster.expected_size = self.config.cluster.bootstrap_expect
+        cluster.disk_losses.own_disks = self._disks.readable_ids
         if is_list_lost(self._data_dir) and catalog.get_meta_prefix(SYNCED_PREFIX):
             cluster.has_lost_members = True
             log.error(

@@ -15,7 +15,7 @@ from p2pfs.core.meta.ledger import Txn
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.stripes import stripe_map
 from p2pfs.node.content.ingest_setup import new_ingest, open_ingest
-from p2pfs.node.content.replicate_and_pin import ensure_quorum
+from p2pfs.node.content.replicate_and_pin import ensure_quorum, find_incomplete
 from p2pfs.node.meta.proposer import Outcome
 from p2pfs.node.services import Services
 from p2pfs.node.stripes.coded_ingest import CodedIngest
@@ -76,12 +76,14 @@ def committing(services: Services, contents: Iterable[Content]) -> Iterator[list
         for content, upload in uploads.items():
             if content in lapsed or _is_outdated(services, upload, upload.ended_at + interval_s(grace_s)):
                 uploads[content] = confirm_content(services, content, upload.replicas)
+            _check_after_disk_loss(services, content, uploads[content])
         committed: list[Content] = []
         yield committed
         for content in filter(uploads.__contains__, committed):
             # While this node was frozen or cut off, the others kept each copy only for a lease from its renewal.
             if _is_outdated(services, upload := uploads[content], upload.since + lease_s(grace_s)):
                 uploads[content] = confirm_content(services, content, upload.replicas)
+            _check_after_disk_loss(services, content, uploads[content])
             uncommitted.release(content)
 
 
@@ -95,6 +97,16 @@ def _contents(change: Txn) -> Iterator[Content]:
 def _is_outdated(services: Services, upload: Upload, due_at: float) -> bool:
     """Return whether its leases are due, or a member may have left with its copies."""
     return since_boot_s() > due_at or upload.placement != services.cluster.order(0)
+
+
+def _check_after_disk_loss(services: Services, content: Content, upload: Upload) -> None:
+    """Raise TooFewNodes if that has made the content unreadable. Lost redundancy is left to repair."""
+    if not services.cluster.disk_losses.any_since(upload.since):
+        return
+    if content.coding and (root := Coding.parse(content.coding).map):
+        services.stripes.preload(root)
+    if find_incomplete(services, [CID.parse(content.cid)]):
+        raise _give_up(services, content)
 
 
 def confirm_content(services: Services, content: Content, replicas: int) -> Upload:
@@ -114,6 +126,10 @@ def confirm_content(services: Services, content: Content, replicas: int) -> Uplo
             ensure_quorum(services, ingest, (it for it in blocks if it.multihash not in striped))
             return services.replicator.uncommitted.add(content, ingest.relied_since, replicas, placement, writers=0)
     except (errors.NotFound, errors.Corrupt) as error:
-        # The change may have been about a damaged object with the same content, which must stay deletable.
-        services.replicator.uncommitted.release(content)
-        raise errors.TooFewNodes("some blocks of this upload were lost before its commit; store it again") from error
+        raise _give_up(services, content) from error
+
+
+def _give_up(services: Services, content: Content) -> errors.TooFewNodes:
+    # The change may have been about a damaged object with the same content, which must stay deletable.
+    services.replicator.uncommitted.release(content)
+    return errors.TooFewNodes("some blocks of this upload were lost before its commit; store it again")

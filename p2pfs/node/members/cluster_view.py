@@ -13,6 +13,7 @@ from p2pfs import errors, green, metrics
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.core.swim.member import STATES, Member
 from p2pfs.core.swim.membership import Membership
+from p2pfs.node.members.disk_losses import DiskLosses
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.members.peer_registry import Peers
 
@@ -72,6 +73,7 @@ class Cluster:
         """Whether this node was draining when it started, and has had no request about that since."""
         self.on_change: Callable[[], None] | None = None
         """Called when shard ownership, reachability or a peer's disks change, and when this disk fails or recovers."""
+        self.disk_losses = DiskLosses()
 
     def changed(self) -> None:
         """Recompute the state derived from the membership table, where it has changed."""
@@ -81,6 +83,7 @@ class Cluster:
         # A peer's disk may have had replicas that stood in for a full owner. That peer does not miss them.
         disks = {member.id: member.disks for member in self.members() if member.id != self.id}
         inputs = (candidates, reachable, self.has_disk_fault, disks)
+        self.disk_losses.observe(self.membership.members())
         if inputs != self._inputs:
             self._inputs = inputs
             self._placement = Placement(candidates)

@@ -440,6 +440,12 @@ class CodedIngest(Ingest):
                 for leaf in stripe.leaves:
                     self._replicate_leaf(leaf, self._read(leaf))
 
+    def _require_readable(self) -> None:
+        super()._require_readable()
+        for topology, stripe, locations in self._renewed_stripes():
+            if survival_of(topology, stripe.policy, locations).disks < 0:
+                raise errors.TooFewNodes("a stripe of this upload was lost with a disk; store it again")
+
     def close(self) -> None:
         """See `Ingest.close`."""
         super().close()

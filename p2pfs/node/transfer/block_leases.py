@@ -115,6 +115,11 @@ class LeaseRenewal:
             self._cluster.order(0) != self._order or since_boot_s() - self.relied_since > 2 * self._interval_s()
         )
 
+    @property
+    def has_lost_disk(self) -> bool:
+        """Whether a disk has gone since the store began. A renewal would not have noticed a lost stripe."""
+        return self._cluster.disk_losses.any_since(self.started)
+
     def finish(self, quorum: int, repair: Callable[[CID], None], is_due: bool = False) -> int | None:
         """Before pinning, renew once more if `is_due`, if the store took long, or if the placement changed.
 

@@ -303,13 +303,24 @@ class Ingest(Work):
         held = self._renewal.finish(self.quorum, repair, is_raised)
         if held is not None:
             self._count_replicas(held)
+        self._check_after_disk_loss()
 
     def recheck(self) -> None:
         """After the commit, repeat `renew` if that is outdated: a member may have drained before it saw the record."""
-        if self._repair and self._is_committed and self.is_outdated:
-            self.renew(self._repair)
-            self.join()
+        if self._repair and self._is_committed:
+            if self.is_outdated:
+                self.renew(self._repair)
+                self.join()
+            self._check_after_disk_loss()
         self._repair = None
+
+    def _check_after_disk_loss(self) -> None:
+        if self._renewal.has_lost_disk and not self._dry_run:
+            self._require_readable()
+
+    def _require_readable(self) -> None:
+        """Raise TooFewNodes if a block is gone. Lost redundancy is left to repair, as it is for older content."""
+        self._renewal.renew()
 
     @property
     def is_outdated(self) -> bool:

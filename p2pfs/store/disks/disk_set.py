@@ -199,6 +199,10 @@ class DiskSet:
         """Return the disks whose blocks count as replicas."""
         return [disk for disk in self.disks if disk.is_readable]
 
+    def readable_ids(self) -> set[str]:
+        """Return the ids of those disks."""
+        return {disk.id for disk in self.disks if disk.is_readable}
+
     def working(self) -> tuple[int, tuple[str, ...], int]:
         """Return how many of `[storage] disks` accept blocks, the ids of the full ones, and how many more should."""
         disks = [disk for disk in self.disks if disk.is_writable]
@@ -222,7 +226,7 @@ class DiskSet:
 
     def unavailable(self) -> list[DiskRecord]:
         """Return the known disks whose blocks cannot be read now."""
-        readable = {disk.id for disk in self.readable()}
+        readable = self.readable_ids()
         return [it for it in self._known() if it.id not in readable and it.mode != DRAINED]
 
     def topology(self) -> object:

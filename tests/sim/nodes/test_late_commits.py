@@ -12,11 +12,9 @@ from devtools.sim.drives import DRIVES
 from devtools.sim.gate import Gate, before
 from devtools.sim.loop import LOOP, in_background
 from p2pfs import errors
-from p2pfs.core.buckets.rows import OBJECT
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.meta.ledger import RowKey, Txn
-from p2pfs.core.protocol import object_batch
+from p2pfs.core.meta.ledger import Txn
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.node.content import commit_uploads, snapshot_builder
 from p2pfs.node.conversion import convert_record
@@ -36,8 +34,8 @@ from tests.sim.nodes.clusters import (
     stripes_of,
     survival,
 )
+from tests.sim.nodes.uploads import DATA, KEY, WRITES, upload
 
-KEY, DATA = RowKey(OBJECT, "bkt", "late"), leaves(2)
 SHORT = {"storage__gc_grace": "8s"}
 """Leases are renewed every two seconds, and last for four."""
 
@@ -47,12 +45,6 @@ def one_machine(folder, **options):
     (a,) = cluster = start(folder, [4], cluster__parity="2+2", **options)
     cluster.create_bucket("bkt")
     return cluster, a, NodeClient(str(a.control))
-
-
-def upload(client, pause_s=0):
-    """Store DATA, and return the change that would commit it."""
-    content = client.uploads.store_object(lambda _: (gevent.sleep(pause_s) or it for it in [DATA]), "bkt")
-    return Txn(((KEY, json.dumps({name: it for name, it in content._asdict().items() if it != ""})),))
 
 
 def may_drop(machine, written_at):
@@ -70,17 +62,6 @@ def lose_blocks(cluster, count):
     (stripe,) = stripes_of(cluster, CID(RAW, multihash(SHA2_256, DATA[:LEAF_BYTES])))
     delete(cluster.drives, lambda block, _: block in [*stripe.leaves, *stripe.parity][:count])
     return stripe.leaves
-
-
-WRITES = {
-    "CHANGE": lambda client: client.ledger.change(upload(client)),
-    "WRITE": lambda client, content=DATA[:99999]: client.transport.call(
-        "WRITE", object_batch.pack([(Txn(((KEY, "{}"),)).to_wire(), content)])
-    ),
-    "PUTOBJECTS": lambda client, content=DATA[:999]: client._calls.request(
-        client._deadline(), "PUTOBJECTS", "bkt", body=object_batch.pack([("late", content)])
-    ),
-}
 
 
 @pytest.mark.parametrize("verb", WRITES)
