@@ -126,5 +126,6 @@ def has_replicas(
     `members` are those that are to hold blocks, including dead ones. They limit both numbers.
     """
     owners = topology.owners(shard)[:on_disks]
-    disks = sum(min(it.disks, copies_on_member(on_disks, len(owners), rank)) for rank, it in enumerate(owners))
+    all_disks = [it.all_disks for it in owners]
+    disks = sum(min(it.disks, copies_on_member(on_disks, all_disks, rank)) for rank, it in enumerate(owners))
     return len({it.member for it in copies}) >= max(1, min(replicas, len(members))) and len(copies) >= disks

@@ -129,9 +129,16 @@ class Placement:
         return tuple(map(self._ids.__getitem__, self._order(shard)[: min(n, self._owner_count)]))
 
 
-def copies_on_member(replicas: int, members: int, rank: int) -> int:
-    """Return on how many of its disks the member of this rank keeps a block.
+def copies_on_member(replicas: int, disks: Sequence[int], rank: int) -> int:
+    """Return on how many disks the member of this rank keeps a block, if it has that many.
 
-    Replicas go to different members first. Those that are left over are dealt out again, in rank order.
+    Replicas go to different members first. Those that are left over are dealt out again, in rank order, to the members
+    that have another disk. `disks` has their numbers in that order.
     """
-    return max(1, (replicas - rank + members - 1) // members)
+    def dealt_before_next(own: int) -> int:
+        return sum(min(it, own + 1) for it in disks[:rank]) + own + sum(min(it, own) for it in disks[rank + 1 :])
+
+    copies = 1
+    while dealt_before_next(copies) < replicas:
+        copies += 1
+    return copies

@@ -10,12 +10,15 @@ from p2pfs.core.swim.member import Member
 
 def replicas_on_disks(members: Iterable[Member], unresponsive: Container[str], replicas: int) -> int | None:
     """Return the replicas that a new block can have now. Returns None if no disk adds one, so that nodes count."""
-    members = [it for it in members if not it.drains]
-    disks = sorted(
-        max(0, max(1, it.disks) - len(it.full_disks)) * (it.is_reachable and not it.fault and it.id not in unresponsive)
-        for it in members
-    )
-    if len(disks) >= replicas or all(it.disks < 2 or not it.is_reachable or it.id in unresponsive for it in members):
+    def answers(it: Member) -> bool:
+        return it.is_reachable and it.id not in unresponsive
+
+    def usable_disks(it: Member) -> int:
+        return max(0, max(1, it.disks) - len(it.full_disks)) if answers(it) and not it.fault else 0
+
+    # In the worst shard, the members with the fewest usable disks have the ranks that keep the most replicas.
+    ranked = sorted((it for it in members if not it.drains), key=usable_disks)
+    if len(ranked) >= replicas or not any(it.disks > 1 and answers(it) for it in ranked):
         return None
-    # In the worst shard, the members with the fewest disks have the ranks that keep the most replicas.
-    return sum(min(count, copies_on_member(replicas, len(disks), rank)) for rank, count in enumerate(disks))
+    disks = [it.all_disks for it in ranked]
+    return sum(min(usable_disks(it), copies_on_member(replicas, disks, rank)) for rank, it in enumerate(ranked))

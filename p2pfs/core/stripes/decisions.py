@@ -63,7 +63,7 @@ def _absent(members: Sequence[str], holders: Sequence[Set[str]]) -> list[int]:
 
 def best_survival(topology: Topology, stripe: Stripe) -> Survival:
     """Return what the stripe would survive in place if no disk were full or absent."""
-    whole = topology.with_disks(lambda host: host.disks + host.absent_disks)
+    whole = topology.with_disks(lambda host: host.all_disks)
     return planned_survival(whole, stripe.policy, place(whole, stripe))
 
 

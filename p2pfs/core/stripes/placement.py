@@ -29,6 +29,11 @@ class Host(NamedTuple):
     """The disks that may come back. They are not counted in `disks`."""
 
     @property
+    def all_disks(self) -> int:
+        """The number of its disks, including absent ones."""
+        return self.disks + self.absent_disks
+
+    @property
     def free_disks(self) -> int:
         """The number of its disks that have space for a block."""
         return 0 if self.is_full else max(0, self.disks - len(self.full_disks))

@@ -103,6 +103,11 @@ class Member(NamedTuple):
                 self.addresses, self.version)
 
     @property
+    def all_disks(self) -> int:
+        """The number of disks that should hold its blocks, including absent ones."""
+        return max(1, self.disks + self.absent_disks)
+
+    @property
     def is_reachable(self) -> bool:
         """Whether the member is worth contacting: alive or only suspect."""
         return self.state in ("alive", "suspect")

@@ -11,9 +11,10 @@ from typing import Any
 from p2pfs import errors, green
 from p2pfs.config import Config
 from p2pfs.core.ipld.multihash import shard_of
-from p2pfs.core.placement import SHARDS, copies_on_member
+from p2pfs.core.placement import SHARDS
 from p2pfs.core.problems import Problem
 from p2pfs.core.protocol.wire import MAX_BLOCK, MAX_SMALL
+from p2pfs.core.redundancy import MAX_PARITY
 from p2pfs.core.repair.pace import Countdown
 from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.core.repair.removal import Hold, Proposal
@@ -92,7 +93,7 @@ class DiskManager(Worker):
         """The shards whose moves wait until the horizon has passed this time."""
         self._draining_since: dict[Disk, float] = {}
         self._retry_at = 0.0
-        self._checked: tuple[set[tuple[str, int]], int] = (set(), 1)
+        self._checked: tuple[set[tuple[str, int]], int, int] = (set(), 1, 1)
         """`_redundancy` when all shards were last checked."""
         self._counted_write_at = -math.inf
         """The time of the last write with too few copies that `short_blocks` is known to include."""
@@ -144,16 +145,16 @@ class DiskManager(Worker):
     @property
     def has_unchecked_copies(self) -> bool:
         """Whether `short_blocks` may be too low: a disk or copy was lost, more are due, or a write got too few."""
-        (disks, copies), (checked_disks, checked_copies) = self._redundancy(), self._checked
+        (disks, fewest, most), (checked_disks, checked_fewest, checked_most) = self._redundancy(), self._checked
         store = self._local.store
         if isinstance(store, MultiDiskStore) and store.short_write_at > self._counted_write_at:
             return True
         has_losses = bool(self._losses) or (isinstance(store, MultiDiskStore) and store.has_losses)
-        return copies > 1 and (has_losses or not (checked_disks <= disks and copies <= checked_copies))
+        return most > 1 and (has_losses or not checked_disks <= disks or fewest > checked_fewest or most > checked_most)
 
-    def _redundancy(self) -> tuple[set[tuple[str, int]], int]:
-        copies = copies_on_member(self._config().cluster.replicas, self._needs.members, 0)
-        return {(it.id, it.rebuilds) for it in self.disks.readable()}, min(copies, self.disks.active_count())
+    def _redundancy(self) -> tuple[set[tuple[str, int]], int, int]:
+        fewest, most = (min(it, self.disks.active_count()) for it in self.reports.copy_range())
+        return {(it.id, it.rebuilds) for it in self.disks.readable()}, fewest, most
 
     # --- checks --------------------------------------------------------------------------------------
 
@@ -185,7 +186,9 @@ class DiskManager(Worker):
             self._pending, self._are_empty_shards_pending = set(range(SHARDS)), True
 
     def _sampled_copies(self) -> object:
-        return [self._needs.copies(shard) for shard in range(0, SHARDS, SHARDS // 16)]
+        counts = self._config().cluster.replicas, *range(2, MAX_PARITY + 2)  # the maps of K+M have M+1 replicas
+        ranges = [self.reports.copy_range(it) for it in counts]
+        return [self._needs.copies(shard) for shard in range(0, SHARDS, SHARDS // 16)], ranges
 
     def _log_changes(self) -> None:
         previous, rows = self._states, self.disks.statuses()
@@ -345,7 +348,8 @@ class DiskManager(Worker):
     def _plan(self, rebalancer: Rebalancer, scope: Scope, partial: set[int]) -> list[Move]:
         """The `partial` shards have more to do than `scope` covers, so their counts do not fall."""
         # A plan for fewer copies erases what was known about the others, as between `disk forget` and a new disk.
-        self._checked = self._checked[0], min(self._checked[1], self._redundancy()[1])
+        (_, fewest, most), (disks, checked_fewest, checked_most) = self._redundancy(), self._checked
+        self._checked = disks, min(checked_fewest, fewest), min(checked_most, most)
         moves: list[Move] = []
         for shard, plan in self._local.run(rebalancer.plans, scope).items():
             moves += plan.moves

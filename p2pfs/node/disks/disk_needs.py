@@ -7,7 +7,6 @@ from collections.abc import Callable, Collection, Container
 
 from p2pfs.config import Config
 from p2pfs.core.ipld.multihash import Multihash, shard_of
-from p2pfs.core.placement import copies_on_member
 from p2pfs.core.repair.block_decisions import CodedBlocks
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.repair.live_set import LiveSet
@@ -39,9 +38,9 @@ class DiskNeeds:
         if members >= settings.replicas:
             return Copies()
         order = self._cluster.order(shard)
-        rank = order.index(self._cluster.id) if self._cluster.id in order else members
+        order += tuple(id for id in self._cluster.disk_counts if id not in order)
         quorum = settings.write_quorum if members == 1 else 1
-        return Copies(copies_on_member(settings.replicas, members, rank), quorum)
+        return Copies(self._cluster.own_copies(order, settings.replicas), quorum)
 
     def exceptions(self, among: Among) -> dict[Multihash, int]:
         """See `Needs.exceptions`. Raises StripeIndexLost, rather than treat blocks of stripes as replicas."""
@@ -58,7 +57,7 @@ class DiskNeeds:
     def _copies_for(self, shard: int, replicas: int) -> int:
         usual = self.copies(shard)
         least = min(usual) if self.members == 1 else usual.target  # a running store may rely on that many
-        return max(least, disk_copies(self._cluster.order(shard), self._cluster.id, replicas))
+        return max(least, disk_copies(self._cluster, shard, replicas))
 
     def replicated(self, blocks: Collection[Multihash], exceptions: Container[Multihash]) -> list[Multihash]:
         """See `Needs.replicated`. With parity, a block waits until `exceptions` says how many copies it needs."""

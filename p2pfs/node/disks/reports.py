@@ -7,7 +7,6 @@ from typing import NamedTuple
 
 from p2pfs.config import Config
 from p2pfs.core.disk_report import MAX_DISKS, DiskReport, ReportedDisks, printable_text
-from p2pfs.core.placement import copies_on_member
 from p2pfs.core.problems import Problem
 from p2pfs.core.protocol import wire
 from p2pfs.core.status.disk_health import DiskCopies, copy_problems, disk_problems, space_problems
@@ -77,8 +76,15 @@ class DiskReports:
 
     def target_copies(self) -> int:
         """Return the most disks on which this node should keep a block."""
-        replicas = self._config().cluster.replicas
-        return copies_on_member(replicas, self._cluster.quorum(replicas), 0)
+        return self.copy_range()[1]
+
+    def copy_range(self, wanted: int | None = None) -> tuple[int, int]:
+        """Return the fewest and the most: those of the shards in which it ranks last, and first."""
+        cluster, replicas = self._cluster, wanted or self._config().cluster.replicas
+        if cluster.quorum(replicas) == replicas:
+            return 1, 1
+        others = [id for id in cluster.disk_counts if id != cluster.id]
+        return cluster.own_copies([*others, cluster.id], replicas), cluster.own_copies([cluster.id, *others], replicas)
 
     def quorum(self) -> int:
         """Return how many of this node's disks must take a block. It is more than 1 only on a single machine."""

@@ -5,12 +5,12 @@ from __future__ import annotations
 import contextlib
 import math
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from p2pfs import errors, green, metrics
-from p2pfs.core.placement import Candidate, Placement
+from p2pfs.core.placement import Candidate, Placement, copies_on_member
 from p2pfs.core.swim.member import STATES, Member
 from p2pfs.core.swim.membership import Membership
 from p2pfs.node.members.disk_losses import DiskLosses
@@ -74,6 +74,8 @@ class Cluster:
         self.on_change: Callable[[], None] | None = None
         """Called when shard ownership, reachability or a peer's disks change, and when this disk fails or recovers."""
         self.disk_losses = DiskLosses()
+        self.disk_counts: dict[str, int] = {}
+        """`Member.all_disks` of those that are not draining, including dead ones. Native threads may read it."""
 
     def changed(self) -> None:
         """Recompute the state derived from the membership table, where it has changed."""
@@ -83,6 +85,7 @@ class Cluster:
         # A peer's disk may have had replicas that stood in for a full owner. That peer does not miss them.
         disks = {member.id: member.disks for member in self.members() if member.id != self.id}
         inputs = (candidates, reachable, self.has_disk_fault, disks)
+        self.disk_counts = {it.id: it.all_disks for it in self.members() if not it.drains}
         self.disk_losses.observe(self.membership.members())
         if inputs != self._inputs:
             self._inputs = inputs
@@ -253,6 +256,12 @@ class Cluster:
         """The current ranking of the members."""
         assert self._placement is not None, "changed() was not called yet"
         return self._placement
+
+    def own_copies(self, order: Sequence[str], replicas: int) -> int:
+        """Return on how many of its disks this node keeps a block, if these members share its replicas."""
+        owners = order[:replicas]
+        rank = owners.index(self.id) if self.id in owners else len(owners)
+        return copies_on_member(replicas, [self.disk_counts.get(id, 1) for id in owners], rank)
 
     def ranks(self, shard: int) -> tuple[str, ...]:
         """Return the members that can accept a block of the shard now, in rank order. Native threads call it too."""

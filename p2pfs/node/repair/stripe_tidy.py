@@ -6,12 +6,12 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
-from p2pfs.core.placement import copies_on_member
 from p2pfs.core.repair.removal import Hold, Proposal
 from p2pfs.core.stripes.decisions import assess
 from p2pfs.core.stripes.placement import Topology, place
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations
+from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.repair.horizon import Horizon
 from p2pfs.node.repair.live_set import LiveSet
 from p2pfs.node.repair.remover import Remover
@@ -61,7 +61,7 @@ class StripeTidy:
         is_arranged = disks is None or not local or disks.is_arranged(group, [it for it in blocks if it not in group])
         if is_arranged and disks is not None:  # a pin without parity, or on its way there, needs replicas too
             is_arranged = all(
-                disk_copies(topology.placement.order(shard_of(block)), self._me, count) <= len(disks.holders(block))
+                disk_copies(self._exchange.cluster, shard_of(block), count) <= len(disks.holders(block))
                 for block, count in self._live_set.coded_replicas(blocks).items()
             )
         return LocalView(stripe, is_live, members, local, is_arranged)
@@ -89,7 +89,7 @@ class StripeTidy:
             located = self._exchange.locate(topology, sharing)
             placed |= {it: assess(topology, it, located.of(it)).members for it in sharing}
         groups = [group_on(self._me, stripe, ids) for stripe, ids in (placed | {view.stripe: members}).items()]
-        copies = {it: disk_copies(cluster.order(shard_of(it)), self._me, count) for it, count in replicas.items()}
+        copies = {it: disk_copies(cluster, shard_of(it), count) for it, count in replicas.items()}
         fresh: dict[Multihash, frozenset[str]] = {}
         while True:
             # The old copies of a removed pin's blocks would stay, so those move only if they have to.
@@ -122,6 +122,7 @@ def group_on(member: str, stripe: Stripe, members: list[str]) -> list[Multihash]
     return [block for block, id in zip(stripe.blocks, members, strict=False) if id == member]
 
 
-def disk_copies(order: tuple[str, ...], me: str, replicas: int) -> int:
+def disk_copies(cluster: Cluster, shard: int, replicas: int) -> int:
     """Return on how many of its disks this node keeps a block with this many replicas."""
-    return copies_on_member(replicas, len(order), order.index(me)) if me in order[:replicas] else 0
+    order = cluster.order(shard)
+    return cluster.own_copies(order, replicas) if cluster.id in order[:replicas] else 0

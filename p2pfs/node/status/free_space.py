@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import collections
-import math
 from collections.abc import Iterable, Iterator, Sequence
 
 from p2pfs.core.advice import Advice
 from p2pfs.core.disk_report import DiskReport
+from p2pfs.core.placement import copies_on_member
 from p2pfs.core.problems import Problem
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.status.capacity import Layout, NodeSpace, fill_level, repair_level
@@ -42,7 +42,7 @@ def coded_layout(services: Services, policy: Redundancy) -> Layout | None:
 
 def replica_layout(replicas: int, nodes: Sequence[NodeSpace]) -> Layout:
     """Return how replicas are spread. Their number is limited by what the members' disks can hold."""
-    per_node = math.ceil(replicas / max(1, len(nodes)))
+    per_node = copies_on_member(replicas, sorted((len(it.disks) for it in nodes), reverse=True), 0)
     possible = sum(min(per_node, len(it.disks)) for it in nodes)
     return Layout(Redundancy.of_replicas(max(1, min(replicas, possible))), per_node)
 

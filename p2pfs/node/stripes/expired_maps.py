@@ -96,5 +96,6 @@ def _lacks_copies(topology: Topology, leaf: LiveBlock, copies: Set[Location]) ->
     owners, possible = topology.owners(shard_of(leaf.block)), 0
     for rank, host in enumerate(owners[: leaf.fallback]):
         on_full = sum(it.member == host.id and (host.is_full or it.disk in host.full_disks) for it in copies)
-        possible += min(host.free_disks + on_full, copies_on_member(leaf.fallback, len(owners), rank))
+        wanted = copies_on_member(leaf.fallback, [it.all_disks for it in owners], rank)
+        possible += min(host.free_disks + on_full, wanted)
     return len(copies) < max(1, possible)

@@ -9,7 +9,18 @@ from devtools.sim.cluster import HOUR_S, MINUTE_S, pass_time, until
 from devtools.sim.gate import Gate
 from devtools.sim.machines import MIB
 from tests.sim.nodes.blocks import delete
-from tests.sim.nodes.clusters import LEAF_BYTES, Moves, await_disk, block_of, leaves, read, start, store, survival
+from tests.sim.nodes.clusters import (
+    LEAF_BYTES,
+    Moves,
+    await_disk,
+    await_healthy,
+    block_of,
+    leaves,
+    read,
+    start,
+    store,
+    survival,
+)
 
 
 def store_files(machine, name, count=20):
@@ -131,3 +142,29 @@ def test_a_restore_replaces_the_copies_that_a_disk_has_lost_meanwhile(folder, pa
     with Gate(a.services.audit.passes, "run"):
         a.ask("restore", "file")
         assert survival(cluster, cid).disks == 1
+
+
+@pytest.mark.parametrize(("disks", "replicas"), [([3, 0], 3), ([3, 1], 4), ([0, 2, 0], 4)])
+def test_the_replicas_for_which_there_is_no_node_go_where_there_are_disks(folder, disks, replicas):
+    cluster = start(folder, disks, cluster__replicas=str(replicas))
+    cluster.settle()
+    store_files(cluster[0], "files")
+    assert blocks(*cluster.drives) == sorted(replicas * [*{*blocks(*cluster.drives)}])
+
+
+def test_a_node_takes_over_the_second_copies_of_a_peer_that_has_given_up_a_disk(folder):
+    a, b = cluster = start(folder, [2, 2], cluster__replicas="3")
+    cluster.settle()
+    cid = store(a, leaves(16)).cid
+    cluster.settle()
+    (bay, drive), before = next(iter(b.bays.items())), blocks(*a.drives)
+    cluster.remove_drive(b, drive)
+    gevent.sleep(30)
+    assert blocks(*a.drives) == before, "the disk may come back"
+    with Gate(a.services.disk_manager, "_balance") as planning:
+        b.ask("forget_disk", str(bay))
+        b.reload()
+        planning.wait()
+        assert any("a is still checking" in it for it in a.ask("status").reasons)
+    await_healthy(a, b)
+    assert survival(cluster, cid).disks == 2

@@ -178,12 +178,20 @@ def test_three_machines_survive_any_machine_or_two_disks_and_a_fourth_takes_its_
     assert_readable(fourth, files)
 
 
-@pytest.mark.parametrize(("other_disks", "losses"), [(0, 1), (2, 2)])
-def test_status_promises_no_more_than_the_branches_survive(folder, other_disks, losses):
+@pytest.mark.parametrize(("other_disks", "accident", "losses"), [
+    (0, "", 2), (2, "", 2), (2, "absent", 1), (2, "forgotten", 2),
+])
+def test_status_promises_no_more_than_the_branches_survive(folder, other_disks, accident, losses):
     cluster = start(folder, [4, other_disks], cluster__parity="2+2")
     cids = [store(cluster[0], leaves(2), f"file{number}").cid for number in range(12)]
     cluster.settle()
-    gevent.sleep(5)
+    if accident:
+        bay, drive = next(iter(cluster[1].bays.items()))
+        cluster.remove_drive(cluster[1], drive)
+        gevent.sleep(10)
+        if accident == "forgotten":
+            cluster[1].ask("forget_disk", str(bay))
+    gevent.sleep(40)
     census, status = cluster.promises.census, cluster[0].ask("status")
     assert status.parity.survives.disks == min(census.survival(census.blocks_of(it)).disks for it in cids) == losses
     assert ("outside stripes" in str(status.parity_notes)) == (losses == 1)

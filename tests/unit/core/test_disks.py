@@ -23,7 +23,8 @@ def members(*disks: int) -> list[Member]:
 
 
 @pytest.mark.parametrize(("disks", "replicas", "possible"), [
-    ((0,), 3, None), ((1,), 3, None), ((3,), 2, 2), ((2,), 3, 2), ((4, 4), 3, 3), ((4, 0), 3, 2), ((4, 4), 2, None),
+    ((0,), 3, None), ((1,), 3, None), ((3,), 2, 2), ((2,), 3, 2), ((4, 4), 3, 3), ((4, 0), 3, 3), ((4, 4), 2, None),
+    ((2, 0), 4, 3), ((4, 0, 2), 6, 6),
 ])
 def test_replicas_on_disks(disks: tuple[int, ...], replicas: int, possible: int | None) -> None:
     assert replicas_on_disks(members(*disks), (), replicas) == possible
