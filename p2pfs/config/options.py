@@ -179,7 +179,7 @@ class ClusterSection:
     replicas: int = _option(
         value_types.integer(1, 16), "3",
         """The replication factor; `store --replicas` overrides it for one file. A cluster with fewer members keeps one
-        replica on each. Use the same on all nodes.""",
+        replica on each, and the rest on their other disks. Use the same on all nodes.""",
         reloadable=True,
     )
     parity: str = _option(

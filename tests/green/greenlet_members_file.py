@@ -32,7 +32,7 @@ def test_concurrent_changes_are_saved_serially(
     pool = green.NativePool("disk", 4)
     node = node_module.Node(cast(Any, SimpleNamespace(node=SimpleNamespace(data_dir=tmp_path))))
     membership = SimpleNamespace(snapshot=lambda: list(rows), me=SimpleNamespace(fault=""), revoked=())
-    cluster: Any = SimpleNamespace(has_lost_members=False, dead_members=list, membership=membership)
+    cluster: Any = SimpleNamespace(has_lost_members=False, disk_counts={}, dead_members=list, membership=membership)
     node._saver = membership_saver.MembershipSaver(tmp_path, cast(Any, pool), cluster)
     failures: list[BaseException] = []
     group = green.Group("test", lambda name, error: failures.append(error))

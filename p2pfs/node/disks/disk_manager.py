@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -14,7 +15,7 @@ from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.problems import Problem
 from p2pfs.core.protocol.wire import MAX_BLOCK, MAX_SMALL
-from p2pfs.core.redundancy import MAX_PARITY
+from p2pfs.core.redundancy import MAX_PARITY, Redundancy
 from p2pfs.core.repair.pace import Countdown
 from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.core.repair.removal import Hold, Proposal
@@ -50,6 +51,9 @@ SHARDS_PER_JOB = 16
 BLOCKS_PER_JOB = 256
 MOVES_PER_ROUND = 1024
 """The old copies are removed after this many moves, or fewer if space is short."""
+
+_ExtraCopies = Counter[int]
+"""How many copies of a block this node keeps beyond the first, by its rank."""
 
 
 def use_disks(local: LocalStore, disks: DiskSet, config: Config) -> None:
@@ -93,7 +97,7 @@ class DiskManager(Worker):
         """The shards whose moves wait until the horizon has passed this time."""
         self._draining_since: dict[Disk, float] = {}
         self._retry_at = 0.0
-        self._checked: tuple[set[tuple[str, int]], int, int] = (set(), 1, 1)
+        self._checked: tuple[set[tuple[str, int]], _ExtraCopies] = (set(), Counter())
         """`_redundancy` when all shards were last checked."""
         self._counted_write_at = -math.inf
         """The time of the last write with too few copies that `short_blocks` is known to include."""
@@ -145,16 +149,23 @@ class DiskManager(Worker):
     @property
     def has_unchecked_copies(self) -> bool:
         """Whether `short_blocks` may be too low: a disk or copy was lost, more are due, or a write got too few."""
-        (disks, fewest, most), (checked_disks, checked_fewest, checked_most) = self._redundancy(), self._checked
+        (disks, copies), (checked_disks, checked_copies) = self._redundancy(), self._checked
         store = self._local.store
         if isinstance(store, MultiDiskStore) and store.short_write_at > self._counted_write_at:
             return True
         has_losses = bool(self._losses) or (isinstance(store, MultiDiskStore) and store.has_losses)
-        return most > 1 and (has_losses or not checked_disks <= disks or fewest > checked_fewest or most > checked_most)
+        return bool(copies) and (has_losses or not (checked_disks <= disks and copies <= checked_copies))
 
-    def _redundancy(self) -> tuple[set[tuple[str, int]], int, int]:
-        fewest, most = (min(it, self.disks.active_count()) for it in self.reports.copy_range())
-        return {(it.id, it.rebuilds) for it in self.disks.readable()}, fewest, most
+    def _redundancy(self) -> tuple[set[tuple[str, int]], _ExtraCopies]:
+        settings = self._config().cluster
+        copies = self._extra_copies(settings.replicas)
+        if settings.parity != "off":
+            copies |= self._extra_copies(Redundancy.parse(settings.parity).replicas)
+        return {(it.id, it.rebuilds) for it in self.disks.readable()}, copies
+
+    def _extra_copies(self, replicas: int) -> _ExtraCopies:
+        capped = (min(it, self.disks.active_count()) for it in self.reports.copies_by_rank(replicas))
+        return Counter({rank: it - 1 for rank, it in enumerate(capped) if it > 1})
 
     # --- checks --------------------------------------------------------------------------------------
 
@@ -187,8 +198,8 @@ class DiskManager(Worker):
 
     def _sampled_copies(self) -> object:
         counts = self._config().cluster.replicas, *range(2, MAX_PARITY + 2)  # the maps of K+M have M+1 replicas
-        ranges = [self.reports.copy_range(it) for it in counts]
-        return [self._needs.copies(shard) for shard in range(0, SHARDS, SHARDS // 16)], ranges
+        by_rank = [self._extra_copies(it) for it in counts]
+        return [self._needs.copies(shard) for shard in range(0, SHARDS, SHARDS // 16)], by_rank
 
     def _log_changes(self) -> None:
         previous, rows = self._states, self.disks.statuses()
@@ -348,8 +359,7 @@ class DiskManager(Worker):
     def _plan(self, rebalancer: Rebalancer, scope: Scope, partial: set[int]) -> list[Move]:
         """The `partial` shards have more to do than `scope` covers, so their counts do not fall."""
         # A plan for fewer copies erases what was known about the others, as between `disk forget` and a new disk.
-        (_, fewest, most), (disks, checked_fewest, checked_most) = self._redundancy(), self._checked
-        self._checked = disks, min(checked_fewest, fewest), min(checked_most, most)
+        self._checked = self._checked[0], self._checked[1] & self._redundancy()[1]
         moves: list[Move] = []
         for shard, plan in self._local.run(rebalancer.plans, scope).items():
             moves += plan.moves

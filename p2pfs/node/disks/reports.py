@@ -76,15 +76,15 @@ class DiskReports:
 
     def target_copies(self) -> int:
         """Return the most disks on which this node should keep a block."""
-        return self.copy_range()[1]
+        return self.copies_by_rank(self._config().cluster.replicas)[0]
 
-    def copy_range(self, wanted: int | None = None) -> tuple[int, int]:
-        """Return the fewest and the most: those of the shards in which it ranks last, and first."""
-        cluster, replicas = self._cluster, wanted or self._config().cluster.replicas
+    def copies_by_rank(self, replicas: int) -> list[int]:
+        """Return the most copies of a block that this node may have to keep, for each rank that it can have."""
+        cluster, counts = self._cluster, self._cluster.disk_counts
         if cluster.quorum(replicas) == replicas:
-            return 1, 1
-        others = [id for id in cluster.disk_counts if id != cluster.id]
-        return cluster.own_copies([*others, cluster.id], replicas), cluster.own_copies([cluster.id, *others], replicas)
+            return [1]
+        others = sorted(counts.keys() - {cluster.id}, key=counts.__getitem__)
+        return [cluster.own_copies([*others[:it], cluster.id, *others[it:]], replicas) for it in range(len(others) + 1)]
 
     def quorum(self) -> int:
         """Return how many of this node's disks must take a block. It is more than 1 only on a single machine."""

@@ -31,6 +31,7 @@ class MembershipSaver(Worker):
         self._revoked_saved = len(self._revoked)
         self._save_lock = green.Semaphore(1)
         self._saved_at = 0.0
+        self._saved_disks: dict[str, int] = {}
         self._add_loop("save-members", self.save_members, delay_s=SAVE_INTERVAL_S)
         self._add_loop("save-revoked", self.save_revoked, delay_s=SAVE_INTERVAL_S)
 
@@ -61,10 +62,12 @@ class MembershipSaver(Worker):
             return  # an empty list would claim that this node is alone
         # The file records how long each dead member has been down, so that a restart does not reset `out_after`.
         is_old = time.monotonic() - self._saved_at > SAVE_DEAD_INTERVAL_S
+        # With an old number of a dead member's disks, a restart would take over its extra copies.
+        self.has_changes |= self._saved_disks != self._cluster.disk_counts
         is_due = self.has_changes or (is_old and self._cluster.dead_members())
         if is_due and not self._cluster.membership.me.fault:  # never write into an empty mount point
             self.has_changes = False
-            self._saved_at = time.monotonic()
+            self._saved_at, self._saved_disks = time.monotonic(), self._cluster.disk_counts
             rows = self._cluster.membership.snapshot()[1:]
             try:
                 self._local.run(save_members, self._data_dir, rows)

@@ -41,6 +41,7 @@ def site(tmp_path):
             members=1, copies=machine.disks.copies, exceptions=machine.exceptions, replicated=machine.replicated,
             refresh=bool,
         )
+        site.manager.reports = SimpleNamespace(copies_by_rank=lambda replicas: [replicas])
         yield site
 
 

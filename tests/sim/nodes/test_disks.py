@@ -152,10 +152,13 @@ def test_the_replicas_for_which_there_is_no_node_go_where_there_are_disks(folder
     assert blocks(*cluster.drives) == sorted(replicas * [*{*blocks(*cluster.drives)}])
 
 
-def test_a_node_takes_over_the_second_copies_of_a_peer_that_has_given_up_a_disk(folder):
-    a, b = cluster = start(folder, [2, 2], cluster__replicas="3")
+@pytest.mark.parametrize(("disks", "replicas", "parity", "losses"), [
+    ([2, 2], "3", "off", 2), ([2, 2, 2], "4", "off", 3), ([2, 2, 2], "3", "2+3", 3), ([4, 2], "2", "2+2", 2),
+])
+def test_a_node_takes_over_the_second_copies_of_a_forgotten_disk(folder, disks, replicas, parity, losses):
+    a, *_, b = cluster = start(folder, disks, cluster__replicas=replicas, cluster__parity=parity)
     cluster.settle()
-    cid = store(a, leaves(16)).cid
+    cids = [store(a, os.urandom(999), str(it)).cid for it in range(24)]
     cluster.settle()
     (bay, drive), before = next(iter(b.bays.items())), blocks(*a.drives)
     cluster.remove_drive(b, drive)
@@ -166,5 +169,20 @@ def test_a_node_takes_over_the_second_copies_of_a_peer_that_has_given_up_a_disk(
         b.reload()
         planning.wait()
         assert any("a is still checking" in it for it in a.ask("status").reasons)
-    await_healthy(a, b)
-    assert survival(cluster, cid).disks == 2
+    await_healthy(*cluster)
+    assert blocks(*cluster.drives) == sorted((losses + 1) * [it.multihash for it in cids])
+
+
+def test_a_restart_remembers_the_new_disk_of_a_dead_member(folder):
+    a, b = cluster = start(folder, [3, 1], cluster__replicas="4")
+    gevent.sleep(20)
+    cluster.add_drive(b)
+    b.reload()
+    gevent.sleep(40)
+    store_files(a, "files")
+    moves = Moves()
+    a.crash()
+    b.crash()
+    a.start()
+    gevent.sleep(40)
+    assert not moves.written
