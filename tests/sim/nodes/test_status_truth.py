@@ -166,13 +166,15 @@ def test_repair_estimates_fall_to_zero(folder):
 
 
 def test_status_states_no_survival_that_the_branches_lack(folder):
-    cluster = start(folder, [4, 0], cluster__parity="2+2")
+    _, b = cluster = start(folder, [4, 2], cluster__parity="2+2")
     cids = [store(cluster[0], leaves(2), f"file{number}").cid for number in range(12)]
     cluster.settle()
-    gevent.sleep(5)
+    cluster.remove_drive(b, next(iter(b.bays.values())))
+    gevent.sleep(50)
     assert min(survival(cluster, it).disks for it in cids) == 1
     for command in ("status", "df"):
-        assert "it survives the loss of any 1 disk" in (out := cluster[0].cli(command).out) and "any 2 disks" not in out
+        out = cluster[0].cli(command, code=None).out
+        assert "it survives the loss of any 1 disk" in out and "any 2 disks" not in out
 
 
 def test_status_counts_the_branches_that_were_repaired_after_a_member_died(folder):
