@@ -94,7 +94,7 @@ def _layout_note(services: Services, policy: Redundancy) -> ParityNote | None:
         if survival.disks < policy.parity:
             return ParityNote(
                 f"a node lacks the disks for its share of the blocks outside stripes, so content survives fewer lost "
-                f"disks than parity {policy} does", "replace or forget absent disks, and make room on full ones", False,
+                f"disks than parity {policy} does", "bring back absent disks, or make room on full ones", False,
             )
         return _spare_note(services.stripes.exchange.topology().for_new_blocks(), policy)
     if reason := too_few_disks(services, policy):
