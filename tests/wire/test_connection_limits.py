@@ -251,8 +251,8 @@ def test_client_retries_when_control_backlog_is_full(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(listen_module, "BACKLOG", 1)
-    turned_away, accepting = [], threading.Event()
-    monkeypatch.setattr(listen_module, "peer_pid", lambda sock: accepting.wait(60))
+    turned_away, stalled, accepting = [], threading.Event(), threading.Event()
+    monkeypatch.setattr(listen_module, "peer_pid", lambda sock: stalled.set() or accepting.wait(60))
 
     def attempt(*args: Any, **more: Any) -> Connection:
         try:
@@ -264,6 +264,9 @@ def test_client_retries_when_control_backlog_is_full(
 
     monkeypatch.setattr(pool_module, "connect", attempt)
     with running(tmp_path, {"HELLO": status, "STATUS": status}) as node, contextlib.ExitStack() as clients:
+        # The server accepts one connection before it stalls. Doing so later would free a place in the backlog.
+        clients.enter_context(contextlib.closing(node.local()))
+        assert stalled.wait(60)
         with contextlib.suppress(errors.TurnedAway):
             while True:
                 clients.enter_context(contextlib.closing(node.local()))
