@@ -70,6 +70,11 @@ class Redundancy(NamedTuple):
         return f"{self.data}+{self.parity}"
 
 
+def parity_replicas(setting: str) -> int:
+    """Return M+1 for the setting `K+M`, and 0 for `off`. Raises UsageError."""
+    return 0 if setting == "off" else Redundancy.parse(setting).replicas
+
+
 class Coding(NamedTuple):
     """How the content of a pin, object or part is erasure-coded. Content that only has replicas needs none."""
 

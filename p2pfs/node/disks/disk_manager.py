@@ -15,7 +15,7 @@ from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.problems import Problem
 from p2pfs.core.protocol.wire import MAX_BLOCK, MAX_SMALL
-from p2pfs.core.redundancy import MAX_PARITY, Redundancy
+from p2pfs.core.redundancy import MAX_PARITY, parity_replicas
 from p2pfs.core.repair.pace import Countdown
 from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.core.repair.removal import Hold, Proposal
@@ -52,8 +52,9 @@ BLOCKS_PER_JOB = 256
 MOVES_PER_ROUND = 1024
 """The old copies are removed after this many moves, or fewer if space is short."""
 
-_ExtraCopies = Counter[int]
-"""How many copies of a block this node keeps beyond the first, by its rank."""
+_ExtraCopies = Counter[tuple[int, tuple[str, ...]]]
+"""How many copies of a block this node keeps beyond the first, by its parity's M+1, or 0 without parity, and by rank.
+"""
 
 
 def use_disks(local: LocalStore, disks: DiskSet, config: Config) -> None:
@@ -154,18 +155,20 @@ class DiskManager(Worker):
         if isinstance(store, MultiDiskStore) and store.short_write_at > self._counted_write_at:
             return True
         has_losses = bool(self._losses) or (isinstance(store, MultiDiskStore) and store.has_losses)
+        in_use = {0, parity_replicas(self._config().cluster.parity), *self._stripes.loader.seen_replicas}
+        copies = Counter({key: count for key, count in copies.items() if key[0] in in_use})
         return bool(copies) and (has_losses or not (checked_disks <= disks and copies <= checked_copies))
 
     def _redundancy(self) -> tuple[set[tuple[str, int]], _ExtraCopies]:
-        settings = self._config().cluster
-        copies = self._extra_copies(settings.replicas)
-        if settings.parity != "off":
-            copies |= self._extra_copies(Redundancy.parse(settings.parity).replicas)
-        return {(it.id, it.rebuilds) for it in self.disks.readable()}, copies
+        return {(it.id, it.rebuilds) for it in self.disks.readable()}, self._extra_copies()
 
-    def _extra_copies(self, replicas: int) -> _ExtraCopies:
-        capped = (min(it, self.disks.active_count()) for it in self.reports.copies_by_rank(replicas))
-        return Counter({rank: it - 1 for rank, it in enumerate(capped) if it > 1})
+    def _extra_copies(self) -> _ExtraCopies:
+        disks, replicas = self.disks.active_count(), self._config().cluster.replicas
+        return +Counter({
+            (coded, rank): min(copies, disks) - 1
+            for coded in (0, *range(2, MAX_PARITY + 2))
+            for rank, copies in self.reports.copies_by_rank(coded or replicas).items()
+        })
 
     # --- checks --------------------------------------------------------------------------------------
 
@@ -197,9 +200,7 @@ class DiskManager(Worker):
             self._pending, self._are_empty_shards_pending = set(range(SHARDS)), True
 
     def _sampled_copies(self) -> object:
-        counts = self._config().cluster.replicas, *range(2, MAX_PARITY + 2)  # the maps of K+M have M+1 replicas
-        by_rank = [self._extra_copies(it) for it in counts]
-        return [self._needs.copies(shard) for shard in range(0, SHARDS, SHARDS // 16)], by_rank
+        return [self._needs.copies(shard) for shard in range(0, SHARDS, SHARDS // 16)], self._extra_copies()
 
     def _log_changes(self) -> None:
         previous, rows = self._states, self.disks.statuses()

@@ -9,6 +9,7 @@ from p2pfs.config import Config
 from p2pfs.core.disk_report import MAX_DISKS, DiskReport, ReportedDisks, printable_text
 from p2pfs.core.problems import Problem
 from p2pfs.core.protocol import wire
+from p2pfs.core.redundancy import parity_replicas
 from p2pfs.core.status.disk_health import DiskCopies, copy_problems, disk_problems, space_problems
 from p2pfs.core.status.disk_replicas import replicas_on_disks
 from p2pfs.core.status.foreign_disks import Owner, foreign_problems
@@ -75,16 +76,20 @@ class DiskReports:
         return rows
 
     def target_copies(self) -> int:
-        """Return the most disks on which this node should keep a block."""
-        return self.copies_by_rank(self._config().cluster.replicas)[0]
+        """Return the most disks on which this node should keep a block, by the cluster's settings."""
+        settings = self._config().cluster
+        return self.copies_by_rank(max(settings.replicas, parity_replicas(settings.parity)))[()]
 
-    def copies_by_rank(self, replicas: int) -> list[int]:
-        """Return the most copies of a block that this node may have to keep, for each rank that it can have."""
+    def copies_by_rank(self, replicas: int) -> dict[tuple[str, ...], int]:
+        """Return the most copies that this node may have to keep at each rank, by the peers that then precede it."""
         cluster, counts = self._cluster, self._cluster.disk_counts
         if cluster.quorum(replicas) == replicas:
-            return [1]
-        others = sorted(counts.keys() - {cluster.id}, key=counts.__getitem__)
-        return [cluster.own_copies([*others[:it], cluster.id, *others[it:]], replicas) for it in range(len(others) + 1)]
+            return {(): 1}
+        others = sorted(counts.keys() - {cluster.id}, key=lambda id: (counts[id], id))
+        return {
+            tuple(sorted(others[:it])): cluster.own_copies([*others[:it], cluster.id, *others[it:]], replicas)
+            for it in range(len(others) + 1)
+        }
 
     def quorum(self) -> int:
         """Return how many of this node's disks must take a block. It is more than 1 only on a single machine."""

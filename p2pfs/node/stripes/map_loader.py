@@ -43,6 +43,8 @@ class MapLoader:
         self.unreadable: dict[Multihash, bool] = {}
         """Map blocks that could not be loaded, and whether each is live."""
         self.has_seen_parity = here.has_parity
+        self.seen_replicas: set[int] = set()
+        """The numbers of replicas that content with parity has asked for since the start."""
         self.reads = ReadMaps(lambda: not self.is_loaded or bool(self._expected))
         # Each of these is emptied by the worker that acts on it.
         self.changed_replicas = DirtyBlocks()
@@ -151,6 +153,7 @@ class MapLoader:
     def _load(self, coded: CodedBlocks) -> None:
         self._occupied.update(map(shard_of, coded.replicas))
         self.has_seen_parity |= bool(coded.maps or coded.replicas)
+        self.seen_replicas.update(coded.replicas.values())
         for block, is_live in coded.maps.items():
             cid = CID(DAG_JSON, block)
             try:

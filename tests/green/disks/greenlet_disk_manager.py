@@ -33,15 +33,16 @@ def site(tmp_path):
             horizon=site.horizon, backlog=Backlog(), live_set=SimpleNamespace(version=0),
             remover=SimpleNamespace(remove=remove), disks_changed=lambda: None, pace=RepairPace(Config, bool),
         )
+        loader = SimpleNamespace(changed_replicas=DirtyBlocks(), has_seen_parity=False, seen_replicas=set())
         site.manager = DiskManager(
             SimpleNamespace(run=lambda call, *args: call(*args), store=machine.store), machine.disks, None, Config,
-            audit, SimpleNamespace(loader=SimpleNamespace(changed_replicas=DirtyBlocks(), has_seen_parity=False)),
+            audit, SimpleNamespace(loader=loader),
         )
         site.manager._needs = SimpleNamespace(
             members=1, copies=machine.disks.copies, exceptions=machine.exceptions, replicated=machine.replicated,
             refresh=bool,
         )
-        site.manager.reports = SimpleNamespace(copies_by_rank=lambda replicas: [replicas])
+        site.manager.reports = SimpleNamespace(copies_by_rank=lambda replicas: {(): replicas})
         yield site
 
 

@@ -173,6 +173,48 @@ def test_a_node_takes_over_the_second_copies_of_a_forgotten_disk(folder, disks, 
     assert blocks(*cluster.drives) == sorted((losses + 1) * [it.multihash for it in cids])
 
 
+def unplug_after_small_files(cluster, node, **options):
+    """Return the path of the disk that the node has lost."""
+    cluster.settle()
+    for number in range(30):
+        store(cluster[0], os.urandom(999), str(number), **options)
+    cluster.settle()
+    bay, drive = next(iter(node.bays.items()))
+    cluster.remove_drive(node, drive)
+    gevent.sleep(30)
+    return str(bay)
+
+
+def test_status_waits_for_the_copies_of_a_parity_that_only_a_store_has_asked_for(folder):
+    a, b = cluster = start(folder, [4, 2])
+    path = unplug_after_small_files(cluster, b, parity="2+2")
+    with Gate(a.services.disk_manager, "_balance") as planning:
+        b.ask("forget_disk", path)
+        b.reload()
+        planning.wait()
+        assert any("a is still checking" in it for it in a.ask("status").reasons)
+
+
+def test_a_node_notices_that_two_peers_have_swapped_their_numbers_of_disks(folder):
+    _, b, c = cluster = start(folder, [3, 2, 1], cluster__replicas="3", cluster__parity="2+3")
+    path = unplug_after_small_files(cluster, b)
+    cluster.add_drive(c)
+    b.ask("forget_disk", path)
+    b.reload()
+    c.reload()
+    gevent.sleep(90)
+    copies = blocks(*cluster.drives)
+    assert min(map(copies.count, copies)) == 4
+
+
+def test_drain_and_status_count_the_copies_that_parity_asks_for(folder):
+    a, b = cluster = start(folder, [4, 2], cluster__parity="2+2")
+    cluster.settle()
+    assert "should keep blocks on 2 disks" in b.cli("disk", "drain", str(next(iter(b.bays))), code=9).err
+    unplug_after_small_files(cluster, b)
+    assert any("too few of its disks work" in it for it in a.ask("status").reasons)
+
+
 def test_a_restart_remembers_the_new_disk_of_a_dead_member(folder):
     a, b = cluster = start(folder, [3, 1], cluster__replicas="4")
     gevent.sleep(20)

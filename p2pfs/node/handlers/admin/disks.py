@@ -86,7 +86,7 @@ def _require_enough_disks(services: Services, name: str) -> None:
         if 0 < remaining < target:
             raise errors.Refused(
                 f"this node should keep blocks on {target} disks, and only {remaining} would remain; add a disk "
-                "first, or lower [cluster] replicas on every node"
+                "first, or lower [cluster] replicas or parity on every node"
             )
         require_disks_for_stripes(services, remaining)
 
