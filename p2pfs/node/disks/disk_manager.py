@@ -160,7 +160,8 @@ class DiskManager(Worker):
         return bool(copies) and (has_losses or not (checked_disks <= disks and copies <= checked_copies))
 
     def _redundancy(self) -> tuple[set[tuple[str, int]], _ExtraCopies]:
-        return {(it.id, it.rebuilds) for it in self.disks.readable()}, self._extra_copies()
+        closed_gaps = self._audit.passes.closed_gaps  # like a rebuilt index, each may reveal lost copies
+        return {(it.id, it.rebuilds + closed_gaps) for it in self.disks.readable()}, self._extra_copies()
 
     def _extra_copies(self) -> _ExtraCopies:
         disks, replicas = self.disks.active_count(), self._config().cluster.replicas
@@ -191,7 +192,7 @@ class DiskManager(Worker):
             self._contents = contents
             self._audit.disks_changed()
         redundancy = self._redundancy()  # read first: a later change of the disks then shows in the topology
-        topology = self.disks.topology(), self._sampled_copies()
+        topology = self.disks.topology(), self._sampled_copies(), self._audit.passes.closed_gaps
         is_changed, pressures = topology != self._topology, self.disks.pressures()
         if not is_changed and not self._pending and not self._resumed:
             self._checked = redundancy

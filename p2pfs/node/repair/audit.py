@@ -18,6 +18,7 @@ from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import SHARDS
+from p2pfs.core.problems import Problem
 from p2pfs.core.protocol import wire
 from p2pfs.core.repair.affected_shards import format_shards
 from p2pfs.core.repair.audit_schedule import MAX_WALK_PAUSE_S, RECHECK_S, AuditWork, WalkHistory
@@ -150,6 +151,11 @@ class Audit(Worker):
     def progress(self) -> str:
         """Return the phase of the running pass."""
         return self.passes.phase and f"{self.passes.phase}: {self.passes.done} of {self.passes.total}"
+
+    def problems(self) -> list[Problem]:
+        """Report that the counts lack blocks. That outlasts the return of their branch, until the next walk."""
+        text = "some content was unreadable during the last audit, so its copies are not counted yet"
+        return [Problem("degraded", text)] if self.passes.gaps else []
 
     def stop(self) -> None:
         """Interrupt the current pass. The next start begins a new one, which finds the work already done."""

@@ -92,6 +92,8 @@ class LiveSet:
         self.table: LiveTable | None = None
         self.has_gaps = False
         """Whether it may lack blocks of a live pin, because a branch was unreadable."""
+        self.gaps: list[CID] = []
+        """The first of those branches in the last walk, unless they are malformed."""
         self._missing_branches: list[CID] = []
         self._index = LiveIndex(index_path or folder / "live.sqlite")
         self.baseline = self._index.baseline
@@ -278,7 +280,7 @@ class LiveSet:
             is_paced = not is_awaited and self.blocks is not None  # repair waits for the first
             marker = Marker(self._local, self._fetcher, view, table.add, is_paced)
             self.walks.mark_live(table, marker, self._next_low_replica_pins.update, count)
-            has_gaps = bool(marker.unreadable)
+            has_gaps, gaps = bool(marker.unreadable), marker.missing_branches.copy()
             for page in self._gc_roots.removed(since_ms, PAGE):
                 self._note_removals(page)
                 marker.mark(page)
@@ -294,13 +296,22 @@ class LiveSet:
         replaced, self._has_uncounted_pins = self.table, self.walks.is_resumed
         self.table, self.low_replica_pins = table, self._next_low_replica_pins
         self.walks.complete()
-        self.has_gaps, self._walked_blocks, self._missed = has_gaps, table.size, None
+        self.has_gaps, self.gaps, self._walked_blocks, self._missed = has_gaps, gaps, table.size, None
         if replaced is not None:
             self._local.run(replaced.close)
 
     def finds_missing_branch(self) -> bool:
         """Return whether another walk would get further than the last one."""
-        for cid in self._missing_branches:
+        return self._reads_any(self._missing_branches)
+
+    def can_close_gap(self) -> bool:
+        """Like `finds_missing_branch`, for live pins, and without waiting for other members."""
+        with contextlib.suppress(errors.P2pfsError):
+            return self._reads_any(it for it in self.gaps if self._local.run(self._local.store.has, it.multihash))
+        return False
+
+    def _reads_any(self, branches: Iterable[CID]) -> bool:
+        for cid in branches:
             with contextlib.suppress(errors.P2pfsError):
                 self._fetcher.branch(cid)
                 return True

@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection
 
 from p2pfs import metrics
 from p2pfs.config import Config
+from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.audit_schedule import DEBOUNCE_S, AuditWork
@@ -72,6 +73,10 @@ class Passes:
         self._replaced_bytes = 0
         self.unsearched: set[int] = set()
         """The shards whose results are from before the start."""
+        self.gaps: set[CID] = set()
+        """The branches below which the comparisons have counted nothing."""
+        self.closed_gaps = 0
+        """How many walks have got past such a branch. The disks were balanced without its blocks."""
         self.collected_ms = 0
         """A sweep has dealt with the content that was removed before this time."""
 
@@ -124,6 +129,8 @@ class Passes:
             self._schedule.walk_when_affordable(now)
         if self._cluster.is_draining and self._live_set.has_gaps:
             self._schedule.walk_when_affordable(now + GAPS_RETRY_S)
+        if work is not AuditWork.RECENT and self._live_set.can_close_gap():
+            self._schedule.schedule(AuditWork.WALK, now)  # the blocks below it are not repaired until then
         return report
 
     def _run_full(self, is_walk: bool, is_dry: bool, is_listing: bool, report: AuditReport) -> None:
@@ -139,6 +146,8 @@ class Passes:
         self._compare_changes(report, gc_result, self._progress_or_repair if is_walk else self.progress, is_listing)
         report.blocks, report.bytes = self._diff.live
         if is_walk:
+            self.closed_gaps += not self.gaps.issubset(self._live_set.gaps)
+            self.gaps = set(self._live_set.gaps)
             self._collect(gc_result, report, is_dry)
             self._live_set.walks.end()
             self.walked_at = time.monotonic()
@@ -160,6 +169,7 @@ class Passes:
         self.begin_phase("walk", self._gc_roots.count)
         since_ms = self.gc.begin_walk(self._config().storage.gc_grace)
         self._live_set.walk(since_ms, report, self._progress_or_repair, is_awaited)
+        self.gaps.update(self._live_set.gaps)
         if (walks := self._live_set.walks).is_resumed:
             self._schedule.pins_removed(time.monotonic() - max(0.0, time.time() - walks.progress.began_at))
         self._live_set.checks.verify_indexes()

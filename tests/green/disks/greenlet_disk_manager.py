@@ -32,6 +32,7 @@ def site(tmp_path):
         audit = SimpleNamespace(
             horizon=site.horizon, backlog=Backlog(), live_set=SimpleNamespace(version=0),
             remover=SimpleNamespace(remove=remove), disks_changed=lambda: None, pace=RepairPace(Config, bool),
+            passes=SimpleNamespace(closed_gaps=0),
         )
         loader = SimpleNamespace(changed_replicas=DirtyBlocks(), has_seen_parity=False, seen_replicas=set())
         site.manager = DiskManager(
