@@ -341,7 +341,12 @@ class Daemon:
         # afterwards, because the SIGUSR1 dump finds them through the garbage collector.
         gc.freeze()
         gc.enable()
-        self._node.start()
+        try:
+            self._node.start()
+        except OSError as error:
+            if error.errno not in (errno.EIO, errno.EROFS):
+                raise
+            raise errors.Unready(f"cannot start: {error}; check the disk and the kernel's log") from error
         try:
             for signum in (signal.SIGTERM, signal.SIGINT):
                 green.on_signal(signum, self._request_stop)

@@ -38,6 +38,7 @@ from p2pfs.core.raft.state_machine import (
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.meta.raft_transport import SEND_S, RaftTransport, member_of
 from p2pfs.store.age_clock import since_boot_s
+from p2pfs.store.datadir import disk_error
 from p2pfs.store.meta import ledger_recovery
 from p2pfs.store.meta.ledger_reader import LedgerReader, WriteResult
 from p2pfs.store.meta.raft_storage import RaftStorage, encode_command
@@ -277,6 +278,8 @@ class RaftNode:
         try:
             if not raft.is_halted:
                 return use()
+        except OSError as error:  # on XFS, even `stat` fails after a disk error
+            raise disk_error(f"cannot use {self.path}", error) from error
         except errors.Corrupt as damage:
             if not raft.is_halted:
                 self.reopen(str(damage))

@@ -25,6 +25,7 @@ from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.cluster_clock import ClusterClock
 from p2pfs.node.worker import Worker
+from p2pfs.store.datadir import disk_error
 from p2pfs.store.meta.catalog import Catalog
 from p2pfs.units import format_duration
 
@@ -142,6 +143,8 @@ class ReplicatedCatalog(Worker):
         before = self.catalog.quarantined
         try:
             return self._thread.run(self._run, job, args, kwargs)
+        except OSError as error:  # on XFS, even `stat` fails after a disk error
+            raise disk_error(f"cannot use {self.catalog.path}", error) from error
         finally:
             if self.catalog.quarantined != before and self.on_rebuilt:
                 self.on_rebuilt()

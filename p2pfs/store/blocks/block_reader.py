@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
-from posix import close  # gevent's os.close makes two more system calls
+from posix import close  # the patched os.close makes another system call
 
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, matches

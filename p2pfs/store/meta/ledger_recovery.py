@@ -51,7 +51,8 @@ def open_ledger(path: Path, member: str, damage: str = "") -> RaftStorage:
     reserve = LedgerReserve(path)
     while True:
         try:
-            return _open_or_rebuild(path, member, damage)
+            with disk_errors(f"cannot open {path}"):
+                return _open_or_rebuild(path, member, damage)
         except errors.NoSpace:
             if not reserve.release():
                 raise
