@@ -20,6 +20,7 @@ LOWEST = [
 ]
 CHAOS = f'{PYTHON} devtools.chaos --netns --seed="$SEED"'
 KILLS = f'{PYTHON} devtools.kills --seed="$SEED"'
+POWER = f'{PYTHON} devtools.power --seed="$SEED"'
 ACCIDENTS = f'{PYTHON} devtools.sim --accidents --first="$SEED"'
 DAMAGE = f"DAMAGE_CASES=all {PYTEST} --numprocesses=4 tests/cluster/trouble/damage"
 SLOW = f"{PYTEST} -m 'slow and not released'"
@@ -75,6 +76,7 @@ STEPS = (
     Step("kills", Needs(), [f"{KILLS} --rounds=200", f"{KILLS} --rounds=50 --parity=2+1"], sample=[
         f"{KILLS} --rounds=30", f"{KILLS} --rounds=15 --parity=2+1",
     ]),
+    Step("power", CI, [f"{POWER} --cuts=300", f"{POWER} --prove"], sample=[f"{POWER} --cuts=24"]),
     Step("accidents", Needs(), [f"{ACCIDENTS} --seeds=40"], sample=[f"{ACCIDENTS} --seeds=4"]),
     Step("manual", Needs(BOOTING, ["node", "npm"], root=True), [
         f"make deb && {PYTHON} devtools.manual_test {DEB}",

@@ -1,4 +1,4 @@
-"""A simulated hard disk: ext4 on a loop device over a FUSE file that charges for seeks and bytes. Needs root.
+"""A simulated hard disk: ext4 or XFS on a loop device over a FUSE file that charges for seeks and bytes. Needs root.
 
     with SlowDisk(folder / "disk") as disk:
         ...  # use disk.path
@@ -29,6 +29,10 @@ BYTES_PER_S = 200e6
 COMMAND_TIMEOUT_S = 120.0
 _SERVER = Path(__file__).with_name("slow_disk_server.py")
 _MNT_DETACH = 2
+_MKFS_OPTIONS = {"ext4": ("-b", "4096", "-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard"), "xfs": ("-K",)}
+_MOUNT_OPTIONS = {"ext4": "noinit_itable,no_prefetch_block_bitmaps", "xfs": "defaults"}
+"""Without these, ext4 keeps the disk busy for minutes after it is mounted."""
+FILE_SYSTEMS = tuple(_MKFS_OPTIONS)
 
 
 class Counts(NamedTuple):
@@ -41,6 +45,9 @@ class Counts(NamedTuple):
     """Cache flushes that followed a write. One commit of ext4's journal makes two."""
     busy_s: float
     """The time charged for seeks and bytes. It does not depend on the load of the machine."""
+    lost_writes: int
+    torn_writes: int
+    """Like `lost_writes`, by power cuts."""
 
     def since(self, earlier: Counts) -> Counts:
         """Return the difference from an earlier reading."""
@@ -52,7 +59,7 @@ class SlowDisk(Started):
 
     def __init__(
         self, path: Path, size: int = 64 * 2**30, seek_s: float = SEEK_S, bytes_per_s: float = BYTES_PER_S,
-        has_write_cache: bool = False,
+        has_write_cache: bool = False, file_system: str = "ext4",
     ) -> None:
         """With `has_write_cache`, `cut_power` loses the writes since the last flush, which costs a copy of each."""
         self.path = path
@@ -60,13 +67,15 @@ class SlowDisk(Started):
         self.bytes_per_s = bytes_per_s
         self._size = size
         self._has_write_cache = has_write_cache
+        self._file_system = file_system
         self._device = ""
         self._cleanup = contextlib.ExitStack()
 
     def start(self) -> SlowDisk:
         """Create and mount the file system. Raises NoDisk."""
-        if os.geteuid() != 0 or not os.path.exists("/dev/fuse") or not all(map(shutil.which, ("mkfs.ext4", "losetup"))):
-            raise NoDisk("a slow disk needs root, /dev/fuse, mkfs.ext4 and losetup")
+        mkfs = f"mkfs.{self._file_system}"
+        if os.geteuid() != 0 or not os.path.exists("/dev/fuse") or not all(map(shutil.which, (mkfs, "losetup"))):
+            raise NoDisk(f"a slow disk needs root, /dev/fuse, {mkfs} and losetup")
         self.path.mkdir(parents=True, exist_ok=True)
         libc = ctypes.CDLL(None, use_errno=True)
         with (
@@ -75,10 +84,7 @@ class SlowDisk(Started):
             open("/dev/fuse", "r+b", buffering=0) as fuse,
         ):
             os.ftruncate(image.fileno(), self._size)
-            _run(
-                "mkfs.ext4", "-q", "-b", "4096", "-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard",
-                f"/proc/{os.getpid()}/fd/{image.fileno()}",
-            )
+            _run(mkfs, "-q", *_MKFS_OPTIONS[self._file_system], f"/proc/{os.getpid()}/fd/{image.fileno()}")
             options = f"fd={fuse.fileno()},rootmode=100000,user_id=0,group_id=0"
             if libc.mount(b"slow-disk", file.name.encode(), b"fuse", ctypes.c_ulong(0), options.encode()):
                 raise NoDisk(f"cannot mount a FUSE file: {os.strerror(ctypes.get_errno())}")
@@ -106,8 +112,7 @@ class SlowDisk(Started):
         _run("losetup", "--detach", self._device)  # takes effect when the device is neither open nor mounted
 
     def _mount(self) -> None:
-        # Without these options, ext4 keeps the disk busy for minutes after it is mounted.
-        _run("mount", "-t", "ext4", "-o", "noinit_itable,no_prefetch_block_bitmaps", self._device, str(self.path))
+        _run("mount", "-t", self._file_system, "-o", _MOUNT_OPTIONS[self._file_system], self._device, str(self.path))
 
     def _stop_server(self) -> None:
         try:
@@ -136,13 +141,20 @@ class SlowDisk(Started):
         """Answer no request until `resume`. A process that waits for the disk cannot be killed meanwhile."""
         self._command("hang")
 
+    def hang_at_sync(self) -> None:
+        """Like `hang`, from just before the next flush, when the cache has the most to lose."""
+        self._command("hang-at-sync")
+
     def resume(self) -> None:
         """Answer requests again, including those that have waited."""
         self._command("resume")
 
-    def cut_power(self) -> None:
-        """Fail every request until `remount`, so that whatever the kernel has not written yet is lost."""
-        self._command("off")
+    def cut_power(self, seed: int = 0, kept: float = 0.0) -> None:
+        """Fail every request until `remount`, so that whatever the kernel has not written yet is lost.
+
+        So are the writes in the cache, except for the share `kept`. Half of those reach only some of their sectors.
+        """
+        self._command(f"off {seed} {kept}")
 
     def remount(self) -> None:
         """Mount the file system again, with empty caches and with power. No process may have a file open on it."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import json
 import os
+import random
 import select
 import stat
 import struct
@@ -23,6 +24,8 @@ INIT_FLAGS = 1 << 0 | 1 << 5 | 1 << 15 | 1 << 22
 """ASYNC_READ, BIG_WRITES, ASYNC_DIO and MAX_PAGES."""
 HEADER_BYTES = 40
 MAX_REQUEST_BYTES = 1024 * 1024
+SECTOR_BYTES = 4096
+"""A power cut leaves each sector either old or new."""
 MAX_CATCH_UP_S = 0.02
 """If this process is scheduled late, waiting requests make up for at most this much time."""
 
@@ -36,8 +39,9 @@ class Platter:
         self.bytes_per_s = bytes_per_s
         self.is_powered = True
         self.counts = {"seeks": 0, "read_bytes": 0, "written_bytes": 0, "syncs": 0, "busy_s": 0.0}
+        self.counts |= {"lost_writes": 0, "torn_writes": 0}
         self._position = 0
-        self._is_dirty = False
+        self.is_dirty = False
         self._overwritten: list[tuple[int, bytes]] | None = [] if has_write_cache else None
 
     def move(self, offset: int, size: int) -> float:
@@ -60,21 +64,31 @@ class Platter:
         if self._overwritten is not None:
             self._overwritten.append((offset, os.pread(self.image, len(data), offset)))
         self.counts["written_bytes"] += os.pwrite(self.image, data, offset)
-        self._is_dirty = True
+        self.is_dirty = True
 
     def sync(self) -> None:
         """Flush the write cache. This counts only if something was written since the last time."""
-        self.counts["syncs"] += self._is_dirty
-        self._is_dirty = False
+        self.counts["syncs"] += self.is_dirty
+        self.is_dirty = False
         if self._overwritten:
             self._overwritten.clear()
 
-    def cut_power(self) -> None:
-        """Lose the write cache, and fail all requests."""
-        self.is_powered = False
+    def cut_power(self, seed: int, kept: float) -> None:
+        """Fail all requests. Each cached write has begun with the probability `kept`, and half of those are torn."""
+        self.is_powered = self.is_dirty = False
+        chance, cached = random.Random(seed), []
         while self._overwritten:
-            offset, data = self._overwritten.pop()
-            os.pwrite(self.image, data, offset)
+            offset, old = self._overwritten.pop()
+            cached.append((offset, os.pread(self.image, len(old), offset)))
+            os.pwrite(self.image, old, offset)
+        for offset, data in reversed(cached):
+            share = chance.choice((0.5, 1.0)) if chance.random() < kept else 0.0
+            sectors = range(-(offset % SECTOR_BYTES), len(data), SECTOR_BYTES)
+            written = [it for it in sectors if chance.random() < share]
+            for start in written:
+                os.pwrite(self.image, data[max(0, start) : start + SECTOR_BYTES], offset + max(0, start))
+            if len(written) < len(sectors):
+                self.counts["torn_writes" if written else "lost_writes"] += 1
 
 
 class Server:
@@ -86,12 +100,17 @@ class Server:
         self._mount_point = mount_point
         self._buffer = memoryview(bytearray(MAX_REQUEST_BYTES + 4096))
         self._commands = [sys.stdin.fileno()]
-        self._is_hanging = False
+        self._is_hanging = self._hangs_at_sync = False
+        self._held: memoryview | None = None
+        """The request to flush at which it began to hang."""
         self._free_at = 0.0
 
     def run(self) -> None:
         """Serve until the kernel releases the file."""
         while True:
+            if self._held and not self._is_hanging:
+                request, self._held = self._held, None
+                self._serve(request)
             sources = self._commands if self._is_hanging else [*self._commands, self._fuse]
             ready = select.select(sources, [], [], 0)[0]
             if not ready:
@@ -113,14 +132,18 @@ class Server:
         match words:
             case []:
                 self._commands, self._is_hanging, platter.seek_s, platter.bytes_per_s = [], False, 0.0, 1e12
+                self._hangs_at_sync = False
                 subprocess.Popen(["umount", "--lazy", "--no-canonicalize", "--quiet", self._mount_point])
                 return
             case ["hang" | "resume" as word]:
-                self._is_hanging = word == "hang"
+                self._is_hanging, self._hangs_at_sync = word == "hang", False
+            case ["hang-at-sync"]:
+                self._hangs_at_sync = True
             case ["speed", seek_s, bytes_per_s]:
                 platter.seek_s, platter.bytes_per_s = float(seek_s), float(bytes_per_s)
-            case ["off"]:
-                platter.cut_power()
+            case ["off", seed, kept]:
+                platter.cut_power(int(seed), float(kept))
+                self._is_hanging = self._hangs_at_sync = False
             case ["on"]:
                 platter.is_powered = True
         print(json.dumps(platter.counts), flush=True)
@@ -128,6 +151,9 @@ class Server:
     def _serve(self, request: memoryview) -> None:
         _, operation, unique = struct.unpack_from("<IIQ", request)
         if operation in UNANSWERED:
+            return
+        if operation == FSYNC and self._hangs_at_sync and self._platter.is_dirty:
+            self._held, self._is_hanging = request, True
             return
         answer = self._answer(operation, request[HEADER_BYTES:])
         status, body = (-answer, b"") if isinstance(answer, int) else (0, answer)

@@ -19,7 +19,7 @@ class Safeguard(NamedTuple):
     edits: dict[str, str]
     """Each text occurs once, and is replaced."""
     theme: str
-    """The seeds that aim at it."""
+    """The seeds, or the layout of `devtools.power`, that aim at it."""
 
     def source_without(self) -> str:
         """Return the module's source without it. Raises LookupError if the code has changed."""

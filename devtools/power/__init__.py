@@ -1,0 +1,1 @@
+"""Power cuts under real nodes and file systems (docs/internals/TESTING.md)."""

@@ -1,0 +1,185 @@
+"""A series of power cuts on one layout and file system, with the checks after each."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import itertools
+import random
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from devtools.harness.cluster import wait_until
+from devtools.harness.s3 import S3Client, make_key
+from devtools.power.machines import GC_GRACE_S, TIMEOUT_S, Layout, Machine, Machines
+from devtools.power.writers import BUCKET, WRITERS, DataLoss, small_files, succeeded
+from p2pfs import Client
+
+MOVED = "p2pfs_disk_moved_bytes_total"
+
+
+def kinds_of_cuts(layout: Layout) -> list[tuple[str, str]]:
+    """Return the pairs of what loses power, and during which work."""
+    scopes = ["disk", "machine"] + ["cluster"] * (len(layout.disks) > 1)
+    work = ["writes", "gc", "start"] + ["repair"] * (layout.replicas > 1)
+    work += ["drain"] * (layout.parity == "off" and any(layout.disks))
+    return list(itertools.product(scopes, work))
+
+
+class Run:
+    """The seed fixes the choices, but not how far the nodes have come at each cut."""
+
+    def __init__(self, folder: Path, layout: Layout, file_system: str, seed: str) -> None:
+        self.machines = Machines(folder, layout, file_system)
+        self.figures = collections.Counter[str]()
+        self.stage = "the first start"
+        self._chance = random.Random(seed)
+        self._writers = [
+            kind(f"w{number}", self.machines.all[number % len(layout.disks)], sizes, self._chance.getrandbits(64))
+            for number, (kind, sizes) in enumerate(WRITERS)
+        ]
+        self._pool = ThreadPoolExecutor(2 * len(WRITERS))
+
+    def run(self, kinds: Sequence[tuple[str, str]], cuts: int) -> None:
+        """Make every kind of cut once before repeating any. Raises DataLoss, TimeoutError, RuntimeError, NoDisk."""
+        plan = [it for _ in range(0, cuts, len(kinds)) for it in self._chance.sample(kinds, len(kinds))][:cuts]
+        with self._pool, self.machines:
+            make_key(self.machines.all[0].node.control)
+            succeeded(S3Client([self.machines.all[0].s3_port])("PUT", BUCKET))
+            with self._writing():
+                self._await_writes(4)
+            for number, (scope, work) in enumerate(plan, 1):
+                self.stage = f"cut {number}, of a {scope} during {work}"
+                self._cut(scope, work)
+                self._check()
+                self.figures.update(["cuts", f"cuts of a {scope}", f"cuts during {work}"])
+            self.figures["writes acknowledged"] = sum(it.acknowledged for it in self._writers)
+            for counts in (disk.counts() for it in self.machines.all for disk in it.disks):
+                self.figures.update({"disk writes lost": counts.lost_writes, "disk writes torn": counts.torn_writes})
+        self.stage = "after the last cut"
+        for node in self.machines.cluster:
+            if "Traceback" in node.log():
+                raise RuntimeError(f"{node.log_path.name} has a traceback")
+
+    def _cut(self, scope: str, work: str) -> None:
+        machines, chance = self.machines, self._chance
+        machine = chance.choice([it for it in machines.all if it.listed or work != "drain"])
+        begin = {"gc": self._begin_gc, "repair": self._begin_repair, "drain": self._begin_drain}.get(work)
+        has_begun = begin(machine) if begin else None
+        with self._writing(is_slow=bool(begin)) as full_speed:
+            if has_begun:
+                wait_until(has_begun, TIMEOUT_S, f"the {work} begins")
+                full_speed.set()
+            else:
+                self._await_writes(chance.randint(1, 3))
+            if work == "start":
+                self._begin_start(machine)
+            if scope == "disk":
+                machines.cut_disk(machine, chance.choice(machine.disks), chance)
+            else:
+                machines.cut_machines(machines.all if scope == "cluster" else [machine], chance)
+        machines.start_stopped()
+
+    @contextlib.contextmanager
+    def _writing(self, is_slow: bool = False) -> Iterator[threading.Event]:
+        """Slow clients leave the CPU to background work, until the yielded event is set."""
+        stop, full_speed = threading.Event(), threading.Event()
+        if not is_slow:
+            full_speed.set()
+        jobs = [self._pool.submit(it.run, stop, full_speed) for it in self._writers]
+        try:
+            yield full_speed
+        finally:
+            stop.set()
+            for job in jobs:
+                job.result(2 * TIMEOUT_S)
+
+    def _await_writes(self, count: int) -> None:
+        goals = {it: it.acknowledged + count for it in self._writers}
+        wait_until(lambda: all(it.acknowledged >= goal for it, goal in goals.items()), TIMEOUT_S, "all clients write")
+
+    # --- the work that is interrupted; the result says whether it has changed a disk -------------------
+
+    def _begin_gc(self, machine: Machine) -> Callable[[], bool]:
+        """The garbage is a directory of its own, so that its removal can be seen while others write."""
+        def collect(client: Client) -> None:
+            while all(map(Path.exists, garbage)):
+                client.gc()
+                time.sleep(0.5)
+
+        others = _block_files(machine)
+        with machine.client() as client, small_files(self._chance.randbytes(300_000)) as source:
+            client.store(source, name="garbage")
+            garbage = _block_files(machine) - others
+            client.remove("garbage")
+        time.sleep(GC_GRACE_S)
+        self._pool.submit(_ask, machine, collect)
+        return lambda: not all(map(Path.exists, garbage))
+
+    def _begin_repair(self, machine: Machine) -> Callable[[], bool]:
+        """One disk loses half of its blocks."""
+        self._await_healthy()
+        folder = self._chance.choice(machine.listed or [machine.node.data_dir])
+        lost = sorted(folder.glob("blocks/*/*"))[::2]
+        for path in lost:
+            path.unlink(missing_ok=True)
+        self._pool.submit(_ask, machine, Client.audit)
+        return lambda: any(map(Path.exists, lost))
+
+    def _begin_drain(self, machine: Machine) -> Callable[[], bool]:
+        folder = self._chance.choice(machine.listed)
+        leaving, moved = list(folder.glob("blocks/*/*")), machine.node.metric(MOVED)
+        _ask(machine, lambda it: it.drain_disk(str(folder)))
+        return lambda: not all(map(Path.exists, leaving)) and machine.node.metric(MOVED) > moved
+
+    def _begin_start(self, machine: Machine) -> None:
+        """Recover from a power cut, or from a kill, after which the page cache has files that the disk lacks."""
+        if self._chance.random() < 0.5:
+            machine.kill()
+        else:
+            self.machines.cut_machines([machine], self._chance)
+        machine.node.start(wait=False)
+        time.sleep(self._chance.uniform(0, 1.5) * machine.node.ready_s)
+
+    # --- checks --------------------------------------------------------------------------------------
+
+    def _check(self) -> None:
+        machines = self.machines.all
+        for machine in machines:
+            with machine.client() as client:
+                for disk in client.disks(cluster=False):
+                    if disk.state in ("draining", "drained"):
+                        client.drain_disk(disk.id, cancel=True)
+        if len(machines) > 1:
+            self._await_healthy()
+            wait_until(lambda: len(set(map(_pins, machines))) == 1, TIMEOUT_S, "the catalogs are equal")
+        self.figures["names read"] += sum(it.verify(self._chance.choice(machines)) for it in self._writers)
+        self._await_healthy()
+        for machine in machines:
+            _ask(machine, lambda it: it.scrub(wait=True))
+            if damaged := [str(it) for disk in machine.disks for it in disk.path.glob("p2pfs/quarantine/*")]:
+                raise DataLoss(f"files were damaged: {damaged[:5]}")
+
+    def _await_healthy(self) -> None:
+        node = self.machines.all[0].node
+        try:
+            wait_until(lambda: node.status()["verdict"] == "healthy", TIMEOUT_S, "status is healthy")
+        except TimeoutError as error:
+            raise TimeoutError(f"{error}: {node.status()['reasons']}") from None
+
+
+def _ask(machine: Machine, call: Callable[[Client], object]) -> None:
+    with machine.client() as client:
+        call(client)
+
+
+def _block_files(machine: Machine) -> set[Path]:
+    return {it for disk in machine.disks for it in disk.path.glob("p2pfs/blocks/*/*")}
+
+
+def _pins(machine: Machine) -> frozenset[str]:
+    with machine.client() as client:
+        return frozenset(it.name for it in client.names())

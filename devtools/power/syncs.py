@@ -1,0 +1,23 @@
+"""Syncs that can be taken out, to show that the power cuts notice. As a program, it is a node without one of them."""
+
+from __future__ import annotations
+
+import importlib
+import os
+import runpy
+
+from devtools.sim.safeguards import Safeguard
+
+VARIABLE = "WITHOUT_SYNC"
+SYNCS = {
+    "block": Safeguard("a block's file", "store.blocks.blockfile", {"os.fdatasync(self._fd)": "pass"}, "plain"),
+    "group": Safeguard("a group commit", "store.blocks.group_commit", {"os.fsync(fd)": "pass"}, "disks"),
+    "log": Safeguard("the log of small blocks", "store.blocks.wal", {"os.fdatasync(self._fd)": "pass"}, "disks"),
+    "ledger": Safeguard("the ledger", "store.meta.ledger_writer", {"'FULL' if": "'NORMAL' if"}, "plain"),
+    "catalog": Safeguard("the catalog", "store.meta.catalog_schema", {"= FULL": "= NORMAL"}, "plain"),
+}
+
+if __name__ == "__main__":
+    importlib.import_module("p2pfs.patched")
+    SYNCS[os.environ[VARIABLE]].remove()
+    runpy.run_path(os.path.join(os.environ["PYTHONPATH"], "bin", "p2pfs-node"))
