@@ -225,6 +225,7 @@ def test_a_drain_does_not_wait_a_day_for_a_branch_that_is_back(folder):
     gevent.sleep(30)
     b.services.audit.backlog.schedule._walk_s = 3 * HOUR_S
     b.services.audit.retry_collection = lambda: None  # as after a timeout, which is no problem that gets resolved
+    b.services.audit.live_set.can_close_gap = lambda: False  # as if only the peer had the branch
     store(a, content, "again")
     until(lambda: "cannot be read" in b.ask("drain", wait=False).waits_for, "it waits")
     until(lambda: b.ask("drain", wait=False).is_drained, "it is drained")
