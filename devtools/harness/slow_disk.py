@@ -47,7 +47,7 @@ class Counts(NamedTuple):
     """The time charged for seeks and bytes. It does not depend on the load of the machine."""
     lost_writes: int
     torn_writes: int
-    """Like `lost_writes`, by power cuts."""
+    """The writes of which a power cut has kept only some sectors. Of `lost_writes` it has kept none."""
 
     def since(self, earlier: Counts) -> Counts:
         """Return the difference from an earlier reading."""
