@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import random
@@ -13,12 +14,27 @@ import sys
 from collections import Counter
 from pathlib import Path
 
+import pytest
+
 from devtools.harness.cluster import CLI, Cluster, Node, wait_until
 from p2pfs.daemon import TARGET_OPEN_FILES
 
 MIB = 1024 * 1024
 LARGE_BYTES = 100 * MIB
 """Large enough that a command can be interrupted midway."""
+FAILING_START = """
+import p2pfs.patched, os, sys
+from p2pfs import daemon
+from p2pfs.node.node import Node
+from p2pfs.setup import command
+
+def start(node):
+    raise OSError(code := int(sys.argv[1]), os.strerror(code))
+
+Node.start = start
+sys.exit(command.main(sys.argv[2:], daemon.USAGE, daemon.main))
+"""
+"""Runs `p2pfs-node`, whose start fails with the errno in the first argument."""
 
 
 def make_file(path: Path, size: int) -> Path:
@@ -167,6 +183,17 @@ def test_a_data_directory_that_cannot_be_written(tmp_path: Path) -> None:
     assert node.process is not None
     assert node.process.wait(60) in (2, 9)
     assert str(tmp_path / "file") in node.log()
+
+
+@pytest.mark.parametrize("code", [errno.EIO, errno.EROFS])
+def test_a_disk_error_during_a_start_points_to_the_disk(tmp_path: Path, code: int) -> None:
+    config = tmp_path / "node.ini"
+    config.write_text(f"[node]\ndata_dir = {tmp_path}/data\nlisten = 127.0.0.1:0\n")
+    command = [sys.executable, "-c", FAILING_START, str(code), "-c", str(config)]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert result.returncode == 7, result.stderr
+    assert f"{os.strerror(code)}; check the disk" in result.stderr
+    assert "Traceback" not in result.stderr
 
 
 def test_unresponsive_seeds_do_not_block_startup(tmp_path: Path) -> None:
