@@ -12,7 +12,7 @@ The folder of `p2pfs-cli s3 export` will do as a data directory, and so will eac
 all of them. docs/internals/STORE.md explains the formats.
 
 A missing or damaged block of erasure-coded content is rebuilt from any k blocks of its stripe. The stripe maps are
-found through the catalog and the ledger, or else by reading the start of every block file.
+found through the catalog and the ledger, or else by reading the start of every block.
 
 A bucket is read from the newest ledger.sqlite, ledger.jsonl or metadata/ledger.jsonl.* that has it; to choose, name
 such a file among the data directories. Checksums of rows are verified only with the package `xxhash` installed. An
@@ -50,6 +50,7 @@ SUFFIXES = {0x12: "", 0x13: ".sha2-512", 0x1E: ".blake3"}
 LEDGERS = ("ledger.sqlite", "ledger.jsonl", "metadata/ledger.jsonl.*")
 RECORDS = ("catalog.jsonl", "ledger.jsonl", "metadata/*.jsonl.*")
 MAP_START = b'{"code":"rs-cauchy-gf256",'
+PACK_RECORD = re.compile(rb"\xf7pk1(?=.{8}(.{4})([\x12\x1e]\x20.{32}|\x13\x40.{64}))", re.DOTALL)
 MASTER_KEYS = {}
 FOLDERS = []
 STRIPES = {}
@@ -102,6 +103,39 @@ def logged(folder):
     return found
 
 
+@functools.cache
+def packed():
+    """A temporary table of the records in all packs, also of removed ones: (multihash, path, offset, size, is_map)"""
+    db = sqlite3.connect("")
+    db.execute("CREATE TABLE records (multihash, path, offset, size, is_map)")
+    for path in (path for folder in FOLDERS for path in sorted(folder.glob("packs/*.pack"))):
+        data = salvaged(path)
+        db.executemany("INSERT INTO records VALUES (?, ?, ?, ?, ?)", (
+            (it[2], bytes(path), it.end(2), int.from_bytes(it[1], "big"), data.startswith(MAP_START, it.end(2)))
+            for it in PACK_RECORD.finditer(data)
+        ))
+    db.execute("CREATE INDEX by_hash ON records (multihash)")
+    return db
+
+
+def salvaged(path, start=0, size=2**32):
+    """A range of a file, with zeros for what cannot be read"""
+    data = bytearray()
+    try:
+        with open(path, "rb", buffering=0) as file:
+            end = min(start + size, file.seek(0, os.SEEK_END))
+            for at in range(start, end, 4096):
+                try:
+                    file.seek(at)
+                    data += file.read(min(4096, end - at))
+                except OSError as error:
+                    sys.stderr.write(f"unreadable part of {os.fsdecode(path)}: {error}\n")
+                data += bytes(min(at + 4096, end) - start - len(data))
+    except OSError as error:
+        sys.stderr.write(f"unreadable pack: {error}\n")
+    return bytes(data)
+
+
 def is_block(multihash, data):
     """Do the bytes have this hash?"""
     if multihash[0] == 0x1E:
@@ -128,6 +162,10 @@ def stored(multihash):
         if is_block(multihash, data):
             return data
         sys.stderr.write(f"bad copy: {path}\n")
+    for place in packed().execute("SELECT path, offset, size FROM records WHERE multihash = ?", (multihash,)):
+        if is_block(multihash, data := salvaged(*place)):
+            return data
+        sys.stderr.write(f"bad copy: {name} in {os.fsdecode(place[0])}\n")
     for folder in FOLDERS:
         if multihash in logged(folder) and is_block(multihash, logged(folder)[multihash]):
             return logged(folder)[multihash]
@@ -210,6 +248,9 @@ def map_search():
                         pending += read_map(stored(multihash))
                         yield True
     sys.stderr.write("searching all blocks for stripe maps\n")
+    for place in packed().execute("SELECT path, offset, size FROM records WHERE is_map"):
+        read_map(salvaged(*place))
+        yield True
     for folder in FOLDERS:
         for data in logged(folder).values():
             read_map(data)

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from devtools.bench.bench import Bench, cli
 from devtools.bench.table import BenchRow, Goal, Series
+from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.disk_census import DiskCensus, count_root
 from devtools.harness.parity import StripeWatch, repair_read_bytes
@@ -108,7 +109,7 @@ def _await_no_surplus(cluster: Cluster) -> None:
 
 
 def _block_bytes(nodes: list[Node]) -> int:
-    return sum(path.stat().st_size for node in nodes for path in node.data_dir.glob("blocks/???/*"))
+    return sum(it.size for node in nodes for it in block_copies(node.data_dir))
 
 
 def _store_file(chunker: str, bench: Bench, cluster: Cluster, _port: int) -> int:

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 from devtools.chaos.objects import BUCKETS
 from devtools.chaos.workload import Key
 from devtools.chaos.world import ChaosCluster
+from devtools.harness.block_copies import BlockCopy
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.disk_census import Disk, DiskCensus, MapCopies, catalog, count_root, count_stripes, maps_of
 from devtools.harness.parity import pin_maps
@@ -177,7 +178,7 @@ class ClusterChecker:
 
     # --- healing of damage ----------------------------------------------------------------------------
 
-    def wait_healed(self, node: Node, damaged: list[Path]) -> None:
+    def wait_healed(self, node: Node, damaged: list[BlockCopy]) -> None:
         """Wait until the damage to one node's disk is repaired, so that another disk may be damaged."""
         begin, scrubbed_at, left = time.monotonic(), 0.0, "its catalog"
         while time.monotonic() < begin + HEAL_S and not self._is_broken():
@@ -199,7 +200,7 @@ class ClusterChecker:
         if not self._is_broken():
             self._fail("damage heals by itself", f"{node.name}: {left} not within {HEAL_S:g} s")
 
-    def _unhealed(self, damaged: list[Path], roots: Iterable[CID], maps: Iterable[CID]) -> set[Multihash]:
+    def _unhealed(self, damaged: list[BlockCopy], roots: Iterable[CID], maps: Iterable[CID]) -> set[Multihash]:
         """Return the damaged blocks that are still corrupt on disk, or are live and would be lost with one node."""
         disks = self.disks()
         coded = count_stripes(disks, maps)

@@ -10,6 +10,7 @@ excludes transient faults while it runs.
 from __future__ import annotations
 
 import contextlib
+import os
 import random
 import shutil
 import signal
@@ -23,6 +24,7 @@ from devtools.chaos import restores
 from devtools.chaos.drives import DRIVES, erase, fill, has_drives
 from devtools.chaos.fork import Forks
 from devtools.chaos.world import RECOVER_S, ChaosCluster
+from devtools.harness.block_copies import BlockCopy, block_copies
 from devtools.harness.clocks import DAY_S
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.disk_census import Disk
@@ -117,7 +119,7 @@ class Faults:
         }
         self._transient_lock = threading.Lock()
         self.forks = Forks(world)
-        self.damaged: list[Path] = []
+        self.damaged: list[BlockCopy] = []
         """Block files damaged since the caller last cleared this list."""
 
     def supported(self, kinds: Sequence[str]) -> list[str]:
@@ -274,7 +276,7 @@ class Faults:
         id = wait_until(lambda: disk_id(node, path, "ok"), DETECT_S, f"{path} works")
         with drives.pulled(path) as drive:
             wait_until(lambda: disk_id(node, path, "missing"), DETECT_S, f"{path} is missing")
-            self.damaged += drive.glob("blocks/*/*")
+            self.damaged += block_copies(drive)
             erase(drive)
             self._hold(step)
             node.cli("disk", "forget", id)
@@ -286,11 +288,12 @@ class Faults:
     def _blocks(self, nodes: list[Node], step: FaultStep) -> None:
         rng = random.Random(step.roll)
         for node in nodes:
-            paths = sorted(self._scan_disk(node).blocks.values())
-            for path in rng.sample(paths, min(len(paths), rng.randint(1, MAX_DAMAGED))):
+            copies = sorted(self._scan_disk(node).blocks.values())
+            for copy in rng.sample(copies, min(len(copies), rng.randint(1, MAX_DAMAGED))):
                 with contextlib.suppress(FileNotFoundError):  # garbage-collected in the meantime
-                    damage(path, step.kind, rng)
-                    self.damaged.append(path)
+                    damage(copy, step.kind, rng)
+                    is_cut = step.kind == "truncate"
+                    self.damaged += [it for it in copies if it.path == copy.path] if is_cut else [copy]
 
     def _catalog(self, nodes: list[Node], step: FaultStep) -> None:
         for node in nodes:
@@ -312,6 +315,7 @@ class Faults:
             self.damaged += self._scan_disk(node).blocks.values()
             for folder in (node.data_dir, *self._world.drives_of(node)):
                 shutil.rmtree(folder / "blocks")
+                shutil.rmtree(folder / "packs", ignore_errors=True)
                 for path in (*folder.glob("catalog*"), *folder.glob("usage*")):
                     path.unlink()
             node.start()
@@ -377,21 +381,14 @@ def disk_id(node: Node, path: Path, state: str) -> str:
     return ""
 
 
-def damage(path: Path, kind: str, rng: random.Random) -> None:
-    """Corrupt or delete a block file without the node's knowledge. Raises FileNotFoundError."""
-    if kind == "vanish":
-        path.unlink()
+def damage(copy: BlockCopy, kind: str, rng: random.Random) -> None:
+    """Corrupt or delete a block without the node's knowledge. Raises FileNotFoundError."""
+    if len(copy.read()) < copy.size:  # its pack was cut meanwhile
         return
-    size = path.stat().st_size
-    # Modify the file in place, because the node may have it open.
-    path.chmod(0o600)
-    with path.open("r+b") as file:
-        if kind == "truncate":
-            file.truncate(rng.choice((0, size // 2)))
-        elif size:
-            at = rng.randrange(size)
-            file.seek(at)
-            byte = file.read(1)[0]
-            file.seek(at)
-            file.write(bytes([byte ^ 1 << rng.randrange(8)]))
-    path.chmod(0o400)
+    if kind == "vanish":
+        copy.unlink()
+    elif kind == "truncate":
+        copy.path.chmod(0o600)
+        os.truncate(copy.path, copy.offset + rng.choice((0, copy.size // 2)))
+    elif copy.size:
+        copy.flip_bit(rng.randrange(copy.size))

@@ -12,7 +12,7 @@ from devtools.harness.cluster import Node, wait_until
 from p2pfs.store.disks import metadata_copy
 
 LEDGER = ("ledger*",)
-CONTENT = ("blocks", "recent", "catalog*", "usage*")
+CONTENT = ("blocks", "packs", "catalog*", "usage*")
 """Data that may be on only `write_quorum` nodes, so two nodes must not lose it at once."""
 
 

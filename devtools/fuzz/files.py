@@ -18,16 +18,22 @@ from p2pfs.config.options import ALL_OPTIONS, Config
 from p2pfs.core.auth import invitation, share_links, tokens
 from p2pfs.core.auth.invitation import InvitationToken
 from p2pfs.core.gitignore import Patterns
+from p2pfs.core.ipld.multihash import SHA2_256, matches, multihash
 from p2pfs.core.json_records import decode
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.pattern_check import PatternCheck, UnmatchedPattern
 from p2pfs.core.swim import revocation
 from p2pfs.core.swim.member import Member
 from p2pfs.net import certificates
+from p2pfs.store.index.places import Place, record_bytes
 from p2pfs.store.meta import members_file, revoked_file
 from p2pfs.store.meta.catalog_dump import read_snapshot
+from p2pfs.store.packs import pack_format
+from p2pfs.store.packs.pack_format import Window
 
 _folder = tempfile.TemporaryDirectory(prefix="p2pfs-fuzz-")
+
+_LAST = multihash(SHA2_256, b"last")
 
 
 def _file(name: str, data: bytes) -> Path:
@@ -120,6 +126,24 @@ def check_revoked(ids: list[str]) -> None:
     """Check that ids loaded from disk can be sent to peers."""
     sent = ids[: revocation.MAX_IDS]
     assert revocation.from_wire(revocation.to_wire(sent)) == sent
+
+
+def parse_pack(data: bytes) -> Window:
+    """Parse a pack in which an intact record follows these bytes."""
+    return pack_format.parse(bytes(6), 0, data + pack_format.header(_LAST, Place(bytes(6), len(data), 4)) + b"last")
+
+
+def check_pack(window: Window) -> None:
+    """Check that the damage has cost no other block, and that each byte is accounted for once."""
+    assert window.records[-1].block == _LAST or window.removed
+    assert all(matches(it.block, it.data) for it in window.records)
+    places = [(it.block, it.place) for it in window.records] + window.removed
+    ranges = [(it.offset, record_bytes(block, it.size)) for block, it in places]
+    end = 0
+    for offset, size in sorted(ranges + [(offset, len(data)) for offset, data in window.gaps]):
+        assert offset == end
+        end += size
+    assert end == window.end
 
 
 def parse_invitation(text: bytes) -> InvitationToken:

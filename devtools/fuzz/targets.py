@@ -449,6 +449,7 @@ TARGETS: dict[str, Target] = {
         Target("recovery-kit", recovery_kit.parse, (errors.Corrupt,), words=(recovery_kit.FORMAT, "sha256", *_JSON)),
         Target("starts", lambda data: parse_starts(add_checksum(data)), (), words=("sequence", "stamp", *_JSON)),
         Target("settings", lambda data: parse_settings(add_checksum(data)), (), words=("settings", *_JSON)),
+        Target("pack", files.parse_pack, (), files.check_pack, ("\xf7pk1", "\x12 ", "\x13@", "\x1e "), 16384),
         Target("capacity", parse_samples, ()),
         Target("clock", parse_checkpoint, (), max_bytes=64),
         Target("master-keys", key_text.parse, (), encrypted.check_master_keys, ("p2pfs master keys 1 ", " ", "\n")),

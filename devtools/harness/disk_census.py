@@ -25,6 +25,7 @@ from typing import NamedTuple
 
 import blake3
 
+from devtools.harness.block_copies import BlockCopy, copies_of, packed
 from p2pfs import errors
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID
@@ -43,10 +44,10 @@ class Disk(NamedTuple):
     """What one node holds, in its data directory and on its other disks."""
 
     name: str
-    blocks: dict[Multihash, Path]
+    blocks: dict[Multihash, BlockCopy]
     """Valid replicas, whose content matches the hash in the file name. Copies on several disks count once."""
     bad: list[Path]
-    """Entries named like a block that are partial, corrupt or not regular files."""
+    """Entries named like a block that are partial, corrupt or not regular files, and PACK/NAME for a corrupt record."""
     foreign: list[Path]
     """Any other entries below `blocks`."""
     leftovers: list[Path]
@@ -172,6 +173,7 @@ class DiskCensus:
         )
         for folder in folders:
             self._scan(folder / "blocks", result, rehash)
+            _scan_packs(folder, result)
         return result
 
     def _scan(self, root: Path, result: Disk, rehash: bool) -> None:
@@ -181,12 +183,12 @@ class DiskCensus:
                 result.foreign.append(path)
                 continue
             try:
-                is_good = self._is_good(path, match[2], match[3], rehash)
+                is_good, size = self._is_good(path, match[2], match[3], rehash), path.lstat().st_size
             except FileNotFoundError:
                 continue  # garbage-collected or quarantined since it was listed
             if is_good:
                 block = _PREFIXES[match[3]] + bytes.fromhex(match[2])
-                result.blocks[block] = path
+                result.blocks[block] = BlockCopy(path.name, path, size)
                 result.folders.setdefault(block, []).append(root.parent)
             else:
                 result.bad.append(path)
@@ -198,13 +200,27 @@ class DiskCensus:
         mark = (before.st_ino, before.st_size, before.st_ctime_ns)
         if not rehash and self._good.get(path) == mark:
             return True
-        data = path.read_bytes()
-        real = blake3.blake3(data).hexdigest() if suffix else hashlib.sha256(data).hexdigest()
+        real = _digest(path.read_bytes(), suffix)
         self._good.pop(path, None)
         # A more recently changed file could change again without getting a new ctime.
         if real == digest and time.time_ns() - before.st_ctime_ns > MIN_AGE_NS:
             self._good[path] = mark
         return real == digest
+
+
+def _digest(data: bytes, suffix: str | None) -> str:
+    return blake3.blake3(data).hexdigest() if suffix else hashlib.sha256(data).hexdigest()
+
+
+def _scan_packs(folder: Path, result: Disk) -> None:
+    for copy, data in packed(folder):
+        match = _NAME.fullmatch(f"{copy.name[:3]}/{copy.name}")
+        if not match or _digest(data, match[3]) != match[2]:
+            result.bad.append(copy.path / copy.name)
+            continue
+        result.blocks[block := _PREFIXES[match[3]] + bytes.fromhex(match[2])] = copy
+        if folder not in result.folders.setdefault(block, []):
+            result.folders[block].append(folder)
 
 
 def count_root(disks: Sequence[Disk], root: CID) -> RootReplicas:
@@ -262,11 +278,14 @@ def count_stripes(disks: Sequence[Disk], maps: Iterable[CID]) -> MapCopies:
 
 
 def _load(disks: Sequence[Disk], cid: CID) -> bytes | None:
-    for disk in disks:
-        if path := disk.blocks.get(cid.multihash):
-            for folder in disk.folders[cid.multihash]:
-                with contextlib.suppress(FileNotFoundError):  # a running node may have moved this copy since
-                    return (folder / path.relative_to(path.parents[2])).read_bytes()
+    def copies(disk: Disk) -> Iterator[BlockCopy]:
+        yield disk.blocks[cid.multihash]
+        yield from copies_of(cid.multihash, *disk.folders[cid.multihash])  # a running node may have moved it since
+
+    for copy in (it for disk in disks if cid.multihash in disk.blocks for it in copies(disk)):
+        with contextlib.suppress(FileNotFoundError):
+            if len(data := copy.read()) == copy.size:
+                return data
     return None
 
 

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from devtools.harness.block_copies import block_copies, pack_sizes
 from devtools.harness.cluster import wait_until
 from devtools.harness.s3 import S3Client, make_key
 from devtools.power.machines import GC_GRACE_S, TIMEOUT_S, Layout, Machine, Machines
@@ -24,7 +25,7 @@ MOVED = "p2pfs_disk_moved_bytes_total"
 def kinds_of_cuts(layout: Layout) -> list[tuple[str, str]]:
     """Return the pairs of what loses power, and during which work."""
     scopes = ["disk", "machine"] + ["cluster"] * (len(layout.disks) > 1)
-    work = ["writes", "gc", "start"] + ["repair"] * (layout.replicas > 1)
+    work = ["writes", "gc", "compaction", "start"] + ["repair"] * (layout.replicas > 1)
     work += ["drain"] * (layout.parity == "off" and any(layout.disks))
     return list(itertools.product(scopes, work))
 
@@ -67,7 +68,10 @@ class Run:
     def _cut(self, scope: str, work: str) -> None:
         machines, chance = self.machines, self._chance
         machine = chance.choice([it for it in machines.all if it.listed or work != "drain"])
-        begin = {"gc": self._begin_gc, "repair": self._begin_repair, "drain": self._begin_drain}.get(work)
+        begin = {
+            "gc": self._begin_gc, "compaction": self._begin_compaction, "repair": self._begin_repair,
+            "drain": self._begin_drain,
+        }.get(work)
         has_begun = begin(machine) if begin else None
         with self._writing(is_slow=bool(begin)) as full_speed:
             if has_begun:
@@ -103,37 +107,52 @@ class Run:
 
     # --- the work that is interrupted; the result says whether it has changed a disk -------------------
 
-    def _begin_gc(self, machine: Machine) -> Callable[[], bool]:
+    def _begin_gc(self, machine: Machine, size: int = 300_000) -> Callable[[], bool]:
         """The garbage is a directory of its own, so that its removal can be seen while others write."""
         def collect(client: Client) -> None:
-            while all(map(Path.exists, garbage)):
+            while garbage <= _blocks(*folders):
                 client.gc()
                 time.sleep(0.5)
 
-        others = _block_files(machine)
-        with machine.client() as client, small_files(self._chance.randbytes(300_000)) as source:
+        others = _blocks(*(folders := machine.listed or [machine.node.data_dir]))
+        with machine.client() as client, small_files(self._chance.randbytes(size)) as source:
             client.store(source, name="garbage")
-            garbage = _block_files(machine) - others
+            garbage = _blocks(*folders) - others
             client.remove("garbage")
         time.sleep(GC_GRACE_S)
         self._pool.submit(_ask, machine, collect)
-        return lambda: not all(map(Path.exists, garbage))
+        return lambda: not garbage <= _blocks(*folders)
+
+    def _begin_compaction(self, machine: Machine) -> Callable[[], bool]:
+        """Enough garbage joins the records of the writers for some pack to be cut."""
+        def has_shrunk() -> bool:
+            before = dict(sizes)
+            sizes.clear()
+            sizes.update(it for folder in folders for it in pack_sizes(folder).items())
+            return any(sizes.get(pack, 0) < size for pack, size in before.items())
+
+        folders, sizes = machine.listed or [machine.node.data_dir], dict[Path, int]()
+        with self._writing():
+            self._await_writes(2)
+        self._begin_gc(machine, 3_000_000)
+        return has_shrunk
 
     def _begin_repair(self, machine: Machine) -> Callable[[], bool]:
         """One disk loses half of its blocks."""
         self._await_healthy()
         folder = self._chance.choice(machine.listed or [machine.node.data_dir])
-        lost = sorted(folder.glob("blocks/*/*"))[::2]
-        for path in lost:
-            path.unlink(missing_ok=True)
+        lost = sorted(block_copies(folder))[::2]
+        for copy in lost:
+            with contextlib.suppress(FileNotFoundError):
+                copy.unlink()
         self._pool.submit(_ask, machine, Client.audit)
-        return lambda: any(map(Path.exists, lost))
+        return lambda: not _blocks(folder).isdisjoint((folder, it.name) for it in lost)
 
     def _begin_drain(self, machine: Machine) -> Callable[[], bool]:
         folder = self._chance.choice(machine.listed)
-        leaving, moved = list(folder.glob("blocks/*/*")), machine.node.metric(MOVED)
+        leaving, moved = _blocks(folder), machine.node.metric(MOVED)
         _ask(machine, lambda it: it.drain_disk(str(folder)))
-        return lambda: not all(map(Path.exists, leaving)) and machine.node.metric(MOVED) > moved
+        return lambda: not leaving <= _blocks(folder) and machine.node.metric(MOVED) > moved
 
     def _begin_start(self, machine: Machine) -> None:
         """Recover from a power cut, or from a kill, after which the page cache has files that the disk lacks."""
@@ -160,7 +179,8 @@ class Run:
         self._await_healthy()
         for machine in machines:
             _ask(machine, lambda it: it.scrub(wait=True))
-            if damaged := [str(it) for disk in machine.disks for it in disk.path.glob("p2pfs/quarantine/*")]:
+            kept = [it for disk in machine.disks for it in disk.path.glob("p2pfs/quarantine/*")]
+            if damaged := [str(it) for it in kept if ".pack-" not in it.name]:  # the end of a torn write is no damage
                 raise DataLoss(f"files were damaged: {damaged[:5]}")
 
     def _await_healthy(self) -> None:
@@ -176,8 +196,8 @@ def _ask(machine: Machine, call: Callable[[Client], object]) -> None:
         call(client)
 
 
-def _block_files(machine: Machine) -> set[Path]:
-    return {it for disk in machine.disks for it in disk.path.glob("p2pfs/blocks/*/*")}
+def _blocks(*folders: Path) -> set[tuple[Path, str]]:
+    return {(it.folder, it.name) for it in block_copies(*folders)}
 
 
 def _pins(machine: Machine) -> frozenset[str]:

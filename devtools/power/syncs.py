@@ -12,7 +12,7 @@ VARIABLE = "WITHOUT_SYNC"
 SYNCS = {
     "block": Safeguard("a block's file", "store.blocks.blockfile", {"os.fdatasync(self._fd)": "pass"}, "plain"),
     "group": Safeguard("a group commit", "store.blocks.group_commit", {"os.fsync(fd)": "pass"}, "disks"),
-    "log": Safeguard("the log of small blocks", "store.blocks.wal", {"os.fdatasync(self._fd)": "pass"}, "disks"),
+    "pack": Safeguard("a pack", "store.packs.pack_folder", {f"done)\n{' ' * 16}os.fdatasync(fd)": "done)"}, "disks"),
     "ledger": Safeguard("the ledger", "store.meta.ledger_writer", {"'FULL' if": "'NORMAL' if"}, "plain"),
     "catalog": Safeguard("the catalog", "store.meta.catalog_schema", {"= FULL": "= NORMAL"}, "plain"),
 }

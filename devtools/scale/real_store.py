@@ -166,7 +166,8 @@ def _absence(store: Store) -> Iterator[Figure]:
     store.send("PUT", [f"missed{it}" for it in range(SAMPLE)], SMALL_BYTES)
     yield _each("its return, for each missed PUT", store.cost(node.start, AFTERMATH_S), SAMPLE)
     node.stop()
-    shutil.rmtree(node.data_dir / "blocks")
+    for name in ("blocks", "packs"):
+        shutil.rmtree(node.data_dir / name)
     yield from _refill(store, node, "an empty node", node.start)
 
 

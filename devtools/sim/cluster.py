@@ -7,6 +7,7 @@ import gc
 import itertools
 import logging
 import os
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TypeVar
@@ -62,6 +63,9 @@ def until(condition: Callable[[], T], what: str, seconds: float = 60.0) -> T:
 class Cluster:
     """Machines with one secret, each of which has all others as its seeds."""
 
+    has_packs = True
+    """Without this, new machines have the format of older versions."""
+
     def __init__(self, folder: Path, prefix: str = "", **options: str) -> None:
         """An option's name has two underscores in place of the dot."""
         self.machines: list[Machine] = []
@@ -101,6 +105,9 @@ class Cluster:
         machine.system.size_bytes = LARGE if disks else size_bytes
         for size in [size_bytes] * disks if isinstance(disks, int) else disks:
             self.add_drive(machine, size)
+        if not self.has_packs:
+            (machine.system.path / "format").write_text("1\n")
+            os.utime(machine.system.path / "format", ns=(time.time_ns(),) * 2)
         self._set_seeds()
         machine.start()
         return machine

@@ -1,18 +1,20 @@
-"""Disks: real directories, with a size, syncs that take time, and a record of the block files in them."""
+"""Disks: real directories, with a size, syncs that take time, and a record of the blocks in them."""
 
 from __future__ import annotations
 
 import errno
 import fcntl
 import os
+import re
 import shutil
 import stat
 import tempfile
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
+from devtools.harness.block_copies import BlockCopy, block_copies, records
 from devtools.sim import threads
 from devtools.sim.delays import DELAYS
 from devtools.sim.loop import LOOP
@@ -24,19 +26,25 @@ FOLDER = "p2pfs"
 PAGE_BYTES = 4096
 REAL_TIMES_NS = 1_767_225_600 * 10**9
 """The start of 2026. Virtual clocks stay before it, so a later file time comes from the kernel."""
+_HOLDS_BLOCKS = re.compile(r"(.*)/(blocks/.../[0-9a-f]{64,}(?:\.blake3|\.sha2-512)?|packs/[0-9a-f]{12}\.pack)")
 
 _stat, _rename, _unlink, _listdir = os.stat, os.rename, os.unlink, os.listdir
+_pwrite, _truncate = os.pwrite, os.truncate
 
 
 class Drive:
-    """A file system, of whose files only the blocks take space."""
+    """A file system, of whose files only those of blocks and packs take space."""
 
     def __init__(self, name: str, machine: str, path: Path, size_bytes: int) -> None:
         self.name, self.machine, self.size_bytes = name, machine, size_bytes
         self.path = path
         """Where its directory is now."""
         self.blocks: dict[Multihash, int] = {}
-        """The sizes of the block files."""
+        """The sizes of its blocks, in whole pages."""
+        self.file_bytes: dict[str, int] = {}
+        """What each block file and pack takes, by its path on the drive."""
+        self._copies: dict[Multihash, set[BlockCopy]] = {}
+        self._in_file: dict[str, set[BlockCopy]] = {}
         self.ballast_bytes = 0
         """What other programs use."""
         self.hangs_until = 0.0
@@ -46,7 +54,32 @@ class Drive:
     @property
     def free_bytes(self) -> int:
         """What `df` would show."""
-        return max(0, self.size_bytes - self.ballast_bytes - sum(self.blocks.values()))
+        return max(0, self.size_bytes - self.ballast_bytes - sum(self.file_bytes.values()))
+
+    def note_file(self, name: str, size: int, copies: Iterable[BlockCopy], is_appended: bool = False) -> None:
+        """Record what a block file or a pack holds now, and tell the observers."""
+        self.file_bytes[name] = _in_pages(size)
+        held, new = self._in_file.setdefault(name, set()), {it._replace(path=Path(name)) for it in copies}
+        for copy in sorted(new if is_appended else held ^ new):
+            if (block := layout.parse_name(copy.name)) is None:
+                continue
+            held ^= {copy}
+            (others := self._copies.setdefault(block, set())).symmetric_difference_update({copy})
+            if bool(others) != (block in self.blocks):
+                self.blocks[block] = _in_pages(copy.size)
+                if not others:
+                    del self.blocks[block]
+                for observer in DRIVES.observers:
+                    observer(self, block, bool(others))
+
+    def rescan(self) -> None:
+        """Find the blocks anew, after a change that the observers are not to hear of."""
+        self.blocks.clear()
+        self.file_bytes, self._copies, self._in_file = {}, {}, {}
+        observers, DRIVES.observers = DRIVES.observers, []
+        for it in block_copies(self.path):
+            self.note_file(str(it.path.relative_to(self.path)), _stat(it.path).st_size, [it], is_appended=True)
+        DRIVES.observers = observers
 
     def move(self, path: Path) -> None:
         """Unmount it, which leaves an empty directory, and mount it elsewhere."""
@@ -60,9 +93,9 @@ class Drive:
 
     def wipe(self) -> None:
         """Make a new file system on it."""
-        self.blocks.clear()
         shutil.rmtree(self.path)
         self.path.mkdir()
+        self.rescan()
 
     def back_up(self) -> Callable[..., None]:
         """Copy all files, as `cp -a` does. Return a function that puts the copy back, in new files or `in_place`."""
@@ -70,16 +103,20 @@ class Drive:
             if not in_place:
                 self.wipe()
             shutil.copytree(copy, self.path, dirs_exist_ok=True)
-            self.blocks |= blocks
+            self.rescan()
 
-        copy, blocks = tempfile.mkdtemp(dir=self.path.parent), dict(self.blocks)
+        copy = tempfile.mkdtemp(dir=self.path.parent)
         shutil.copytree(self.path, copy, dirs_exist_ok=True)
         return put_back
 
+    def copy_of(self, block: Multihash) -> BlockCopy:
+        """Return the file or the record of a block."""
+        copy = max(self._copies[block])
+        return copy._replace(path=self.path / copy.path)
+
     def read(self, block: Multihash) -> bytes:
-        """Return the content of a block's file."""
-        name = layout.block_name(block)
-        return (self.path / layout.BLOCKS / name[:3] / name).read_bytes()
+        """Return the content of a block."""
+        return self.copy_of(block).read()
 
     def release(self, now_ns: int) -> None:
         """Do what the kernel does with the files of a dead process: drop their locks, and leave all else."""
@@ -92,6 +129,10 @@ class Drive:
                 fcntl.flock(fd, fcntl.LOCK_UN)
                 if target.endswith((".sqlite", ".sqlite-wal", ".sqlite-shm")):
                     _detach(target, now_ns)
+
+
+def _in_pages(size: int) -> int:
+    return -(-size // PAGE_BYTES) * PAGE_BYTES
 
 
 def _detach(path: str, now_ns: int) -> None:
@@ -111,7 +152,7 @@ class Drives:
         self.inodes: dict[int, int] = {}
         """The number that each copy of a database pretends to have."""
         self.observers: list[Callable[[Drive, Multihash, bool], None]] = []
-        """They are called after a block file was added (True) or removed."""
+        """They are called after a block was added (True) or removed."""
         self.now_ns: Callable[[], int] = int
 
     def find(self, path: str) -> Drive | None:
@@ -119,11 +160,19 @@ class Drives:
         end = path.rfind(f"/{FOLDER}/") if not path.endswith(f"/{FOLDER}") else len(path) - len(FOLDER) - 1
         return self.by_path.get(path[: end + len(FOLDER) + 1])
 
-    def _find_block(self, path: Any) -> tuple[Drive, Multihash] | None:
-        root, found, rest = os.fspath(path).rpartition(f"/{layout.BLOCKS}/")
-        if found and (drive := self.by_path.get(root)) and (block := layout.parse_name(rest.rpartition("/")[2])):
-            return drive, block
-        return None
+    def _find_file(self, path: Any) -> tuple[Drive, str] | None:
+        match = _HOLDS_BLOCKS.fullmatch(os.fsdecode(path))
+        return (drive, match[2]) if match and (drive := self.by_path.get(match[1])) else None
+
+    def _note_change(self, path: Any) -> None:
+        if found := self._find_file(path):
+            (drive, name), path = found, Path(path)
+            if not path.exists():
+                drive.note_file(name, 0, [])
+            elif name.endswith(".pack"):
+                drive.note_file(name, len(data := path.read_bytes()), records(path, data))
+            else:
+                drive.note_file(name, size := _stat(path).st_size, [BlockCopy(path.name, path, size)])
 
     def stat(self, path: Any, **options: Any) -> os.stat_result:
         """`os.stat`."""
@@ -159,25 +208,37 @@ class Drives:
 
     def rename(self, source: Any, target: Any, **options: Any) -> None:
         """`os.rename`. A new block that does not fit fails here."""
-        added, size = self._find_block(target), 0
-        if added and (size := -(-_stat(source).st_size // PAGE_BYTES) * PAGE_BYTES) > added[0].free_bytes:
+        if (found := self._find_file(target)) and _in_pages(_stat(source).st_size) > found[0].free_bytes:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         _rename(source, target, **options)
-        if added:
-            added[0].blocks[added[1]] = size
-            for observer in self.observers:
-                observer(*added, True)
-        self._note_removal(source)
+        self._note_change(target)
+        self._note_change(source)
+
+    def pwrite(self, fd: int, data: bytes, offset: int) -> int:
+        """`os.pwrite`. New records that do not fit fail here."""
+        found = self._find_file(path := os.readlink(f"/proc/self/fd/{fd}"))
+        if not found or not path.endswith(".pack"):
+            return _pwrite(fd, data, offset)
+        (drive, name), size = found, os.fstat(fd).st_size
+        if _in_pages(offset + len(data)) - _in_pages(size) > drive.free_bytes:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        count = _pwrite(fd, data, offset)
+        os.utime(fd, ns=(self.now_ns(),) * 2)
+        if offset == size:
+            drive.note_file(name, offset + count, records(Path(path), data, offset), is_appended=True)
+        else:
+            self._note_change(path)
+        return count
+
+    def truncate(self, path: Any, size: int) -> None:
+        """`os.truncate`."""
+        _truncate(path, size)
+        self._note_change(path)
 
     def unlink(self, path: Any, **options: Any) -> None:
         """`os.unlink`."""
         _unlink(path, **options)
-        self._note_removal(path)
-
-    def _note_removal(self, path: Any) -> None:
-        if (removed := self._find_block(path)) and removed[0].blocks.pop(removed[1], None) is not None:
-            for observer in self.observers:
-                observer(*removed, False)
+        self._note_change(path)
 
 
 DRIVES = Drives()

@@ -222,6 +222,7 @@ def _replace_network() -> None:
 
 def _replace_disks() -> None:
     os.stat, os.listdir, os.rename, os.unlink = DRIVES.stat, DRIVES.listdir, DRIVES.rename, DRIVES.unlink
+    os.pwrite, os.truncate = DRIVES.pwrite, DRIVES.truncate
     os.statvfs = os.fstatvfs = DRIVES.statvfs
     os.fsync = os.fdatasync = DRIVES.sync
     replace_everywhere(datadir.sync_file_system_of, DRIVES.sync)

@@ -22,6 +22,8 @@ from p2pfs import errors
 from p2pfs.node.mark import walk
 from p2pfs.node.repair import checkpoint, live_set, stripe_audit
 from p2pfs.store.blocks import disk_store
+from p2pfs.store.disks import pack_walk
+from p2pfs.store.packs import appender, pack_format
 
 log = logging.getLogger("sim")
 
@@ -53,6 +55,11 @@ class Scenario:
         if random.Random(f"{seed} size").random() < 0.5:  # the nodes then behave as those of a large store
             live_set.MIN_INDEXED_BLOCKS, disk_store.MAX_LISTED_BLOCKS, walk.SAVE_S = 1, 0, 0
             checkpoint.BASELINE_S = stripe_audit.BASELINE_S = random.Random(seed).choice([1, 5, 30])
+        packs = random.Random(f"{seed} packs")
+        appender.PACK_BYTES = packs.choice([2000, 100_000, appender.PACK_BYTES])
+        pack_format.WINDOW_RECORDS = packs.choice([2, pack_format.WINDOW_RECORDS])
+        pack_walk.MIN_MOVES = packs.choice([1, pack_walk.MIN_MOVES])
+        cluster.has_packs, self._upgrade_s = packs.random() < 0.75, packs.uniform(0, 1.5 * self._theme.seconds)
         log.info("=== %s: %s; %s", self._theme.name, layout, " ".join(actions))
 
     def run(self) -> None:
@@ -91,12 +98,20 @@ class Scenario:
         series = [self._series(faults, *it) for it in theme.series]
         if self._mirror:
             series.append(self._series(Faults(self._mirror, self._layout, rng), *theme.series[0]))
+        if not self._cluster.has_packs and self._upgrade_s < theme.seconds:
+            series.append(self._upgrade)
         clients = [lambda: self._repeat(self._workload.step, theme.pause_s)] * CLIENTS
         await_clients = _start("client", [*clients, lambda: self._repeat(self._watch_status, 3.0)])
         _start("fault", series)()
         self._is_calm = True
         await_clients()
         DELAYS.slow_share, DELAYS.slow_worker = 0.0, ""
+
+    def _upgrade(self) -> None:
+        gevent.sleep(self._upgrade_s)
+        for machine in self._cluster.running[:1]:
+            with contextlib.suppress(errors.P2pfsError):
+                log.info("=== %s", machine.ask("upgrade_disks"))
 
     def _series(self, faults: Faults, count: int, weights: Mapping[str, int]) -> Callable[[], None]:
         def run() -> None:

@@ -71,6 +71,7 @@ Usage:
   p2pfs-cli [options] disk drain [--wait | --cancel] [--] DISK
   p2pfs-cli [options] disk forget [--dry-run] [--] DISK
   p2pfs-cli [options] disk recover [--] PATH...
+  p2pfs-cli [options] disk upgrade
   p2pfs-cli [options] recovery-kit [--passphrase] [--] FILE
   p2pfs-cli [options] grant --role=ROLE [--expires=TIME] --output=DIR [--] NAME
   p2pfs-cli [options] invite [--expires=TIME] [--once]
@@ -177,6 +178,8 @@ Verbs for the cluster (work that they start continues on the node if you do not 
             It first names the files that cannot be read without the disk; in a large store, use --dry-run
   disk recover  read the disks of a dead member, mounted at PATHs on this node's machine, and copy the
             blocks that the cluster lacks; nothing is written to them
+  disk upgrade  let all nodes keep small blocks in packs, as new installations do. Older versions can then
+            no longer open their data
   recovery-kit  write this node's configuration, secret and keys to FILE, for p2pfs-node restore; it
             replaces only an earlier kit that has nothing more
   grant     create a directory for --tls-dir that lets NAME use the cluster from a machine without

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.client.notebook import add_notebook_repr
 from p2pfs.client.parity_answers import ConvertStep, Copy, Parity, StripePlacement, Stripes, Survives
 from p2pfs.core.disk_report import DiskReport
+from p2pfs.core.extra_fields import ExtraFields
 from p2pfs.core.ipld.cid import CID
 
 
@@ -211,15 +211,20 @@ class Stat(ExtraFields, _Stat):
     """For an encrypted object, `AES256`, `aws:kms` or `SSE-C`. `cid` and `bytes` then describe the ciphertext."""
 
 
-class MemberRoom(NamedTuple):
-    """The storage capacity of one member in bytes. A field is None if the member did not report it."""
-
+class _MemberRoom(NamedTuple):
     name: str
     state: str
     used: int | None
     free: int | None
     held: int | None
     """The part of `used` taken by blocks that no pin references, mostly from removed files."""
+
+
+class MemberRoom(ExtraFields, _MemberRoom):
+    """The storage capacity of one member in bytes. A field is None if the member did not report it."""
+
+    free_inodes: int | None = None
+    """On the disk that has the smallest share of them left. Also None if they are unlimited."""
 
 
 class _Room(NamedTuple):
@@ -258,6 +263,10 @@ class Room(ExtraFields, _Room):
     """Up to which `fill_level` the other disks can take the blocks of a lost one. It is 0 without a spare disk, and
     None without redundancy.
     """
+    reclaimable: int | None = None
+    """What collected blocks still take in packs, besides `used`. Compaction frees it without an operator."""
+    inode_level: float | None = None
+    """The highest share of any disk's inodes that is in use, from 0 to 1."""
 
 
 class _Placement(NamedTuple):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from p2pfs.client.extra_fields import ExtraFields
+from p2pfs.core.extra_fields import ExtraFields
 from p2pfs.core.file_selection import SkippedEntry
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.tree_change import Change

@@ -54,10 +54,17 @@ def read_facts(line: bytes) -> Facts:
 def findings(nodes: Sequence[Facts]) -> list[Finding]:
     """Return all findings, problems first. `nodes` comes from `Client.facts`, with the connected node first."""
     results = [*_check_clocks(nodes), *_check_settings(nodes), *_check_connectivity(nodes), *_check_versions(nodes)]
-    results += _check_names(nodes)
+    results += [*_check_names(nodes), *_check_format(nodes)]
     for node in nodes:
         results += _check_node(node)
     return sorted(results, key=lambda one: not one.is_wrong)
+
+
+def _check_format(nodes: Sequence[Facts]) -> Iterator[Finding]:
+    older = [it.name for it in nodes if it.has_packs is False]
+    if older and all(it.has_packs is not None for it in nodes):  # not in the middle of a rolling upgrade
+        yield Finding("", f"each small block is a file on {', '.join(older)}, which costs time, space and inodes",
+                      "once you no longer need a way back to the earlier version, run `p2pfs-cli disk upgrade`", False)
 
 
 def _check_names(nodes: Sequence[Facts]) -> Iterator[Finding]:
@@ -155,6 +162,10 @@ def _check_disk(node: Facts) -> Iterator[Finding]:
     if node.free_files is not None and node.free_files < LOW_INODES:
         yield Finding(node.name, f"its disk has only {node.free_files} free inodes",
                       "see `df -i`; remove files there, or move the node to a file system with more")
+    for disk in node.disks or []:
+        if disk.free_inodes is not None and disk.free_inodes < max(LOW_INODES, LOW_FRACTION * (disk.inodes or 0)):
+            yield Finding(node.name, f"its disk {disk.path} has only {disk.free_inodes} free inodes",
+                          "see `df -i`; remove other programs' files there, or add a disk")
     if node.file_system in VOLATILE_FS:
         yield Finding(node.name, f"its data is on {node.file_system}, which may not survive a restart",
                       "unless this is a test, put [node] data_dir on a disk", False)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.client.notebook import add_notebook_repr
 from p2pfs.client.parity_answers import ConvertStep as ConvertStep  # programs import it from here
 from p2pfs.client.parity_answers import Parity, ParityNote, Stripes
 from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.disk_report import DiskReport
+from p2pfs.core.extra_fields import ExtraFields
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.mirror.reports import MirroredBy, MirrorState
 from p2pfs.core.raft.group_view import LedgerView
@@ -574,6 +574,19 @@ class Facts(ExtraFields, _Facts):
     """The warnings about the cluster's master keys. Only the connected node has them."""
     console_url: str | None = None
     """The URL of the node's HTTP gateway, or empty if it is not running."""
+    has_packs: bool | None = None
+    """False if the node could pack small blocks, but keeps the format of older versions until `upgrade_disks`."""
+    disks: list[DiskReport] | None = None
+    """Those of `[storage] disks`."""
+
+
+class DiskUpgrade(NamedTuple):
+    """The result of `Client.upgrade_disks`, by the members' names."""
+
+    upgraded: list[str]
+    """The members that have the current format now, also if they had it before."""
+    failed: dict[str, str]
+    """Why each of the others does not."""
 
 
 add_notebook_repr(globals())

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Iterator
 from typing import Annotated, NamedTuple
 
+from p2pfs import errors
+from p2pfs.core.extra_fields import ExtraFields
 from p2pfs.core.json_records import (
     REQUIRED,
     Count,
@@ -26,9 +30,19 @@ def printable_text(text: str) -> str:
 _Text = Annotated[str, printable_text, REQUIRED]
 
 
-class DiskReport(NamedTuple):
-    """One disk of a node, as of its last check."""
+class Inodes(NamedTuple):
+    """The inodes of a file system. Both are None if they are unknown or unlimited."""
 
+    total: Count | None = None
+    free: Count | None = None
+
+    @property
+    def level(self) -> float:
+        """The share that is in use, from 0 to 1."""
+        return max(0.0, 1 - (self.free or 0) / self.total) if self.total else 0.0
+
+
+class _DiskReport(NamedTuple):
     node: _Text
     """The node's name."""
     node_id: _Text
@@ -48,6 +62,16 @@ class DiskReport(NamedTuple):
     free_bytes: Count = 0
     quarantined: Count = 0
 
+
+class DiskReport(ExtraFields, _DiskReport):
+    """One disk of a node, as of its last check."""
+
+    inodes: Count | None = None
+    """How many files its file system can hold. None, like the next, if that is unknown or unlimited."""
+    free_inodes: Count | None = None
+    reclaimable_bytes: Count | None = None
+    """What removed blocks still take in its packs. It is neither used nor free, until compaction frees it."""
+
     @property
     def is_unreadable(self) -> bool:
         """Whether it may hold blocks that cannot be read now."""
@@ -66,3 +90,12 @@ class DiskReport(NamedTuple):
 
 ReportedDisks = Annotated[tuple[DiskReport, ...], at_most(MAX_DISKS)]
 """The disks that one node reports."""
+
+
+@contextlib.contextmanager
+def explaining_older_node() -> Iterator[None]:
+    """Wrap a request to upgrade disks, which a node without packs takes for invalid."""
+    try:
+        yield
+    except (errors.UnknownVerb, errors.UsageError):
+        raise errors.Refused("the node is of an older version, which has no packs; upgrade it first") from None

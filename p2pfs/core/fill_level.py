@@ -34,6 +34,8 @@ class Fill(NamedTuple):
         Blocks move to disks with less pressure. It is higher for a disk that is to receive one, so none moves back.
         """
         share, blocks = (0.15, 2) if is_receiving else (0.1, 1)
+        if self._has_spare(share, blocks):  # the usual case, for each block that is placed
+            return 0
         return next((it for it in range(MAX_PRESSURE) if self._has_spare(share / 2**it, blocks)), MAX_PRESSURE)
 
     @property

@@ -28,6 +28,7 @@ from p2pfs.node.disks.block_counter import BlockCounter
 from p2pfs.node.disks.disk_manager import DiskManager, use_disks
 from p2pfs.node.disks.disk_monitor import DiskMonitor, node_weight, warn_of_shared_devices
 from p2pfs.node.disks.metadata_copy_worker import MetadataCopyWorker
+from p2pfs.node.disks.pack_worker import PackWorker
 from p2pfs.node.gateway_process import GatewaySupervisor, spool_limits
 from p2pfs.node.handlers import verb_table
 from p2pfs.node.keys.access_keys import AccessKeys
@@ -323,7 +324,8 @@ class Node:
             services.audit, services.scrub, services.traffic,
             DiskMonitor(local, cluster.membership, lambda: self.config, self._fail, self._disks),
             MasterKeyWorker(services.master_keys, clock.confirmed_ms),
-            self._parity_check, services.disk_manager, services.stripes.close,
+            self._parity_check, PackWorker(local, self._disks, services.audit), services.disk_manager,
+            services.stripes.close,
             ReverseDialer(
                 lambda: cluster.reverse_clients, lambda it: cluster.peers.get(it).dial(), self._server.serve_dialled
             ),

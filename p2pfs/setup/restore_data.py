@@ -29,8 +29,8 @@ from p2pfs.store.meta.ledger_journal import LedgerJournal
 from p2pfs.store.meta.raft_storage import has_had_ledger
 
 _NODE_FILES = (
-    "*.sqlite*", "usage*", "scrub", "superseded", "invitations", layout.BLOCKS, layout.INDEX, layout.WAL, ACCEPT_LOSS,
-    STARTS_FILE, *JOURNALS, *reversed(SMALL_FILES),
+    "*.sqlite*", "usage*", "scrub", "superseded", "invitations", layout.BLOCKS, layout.PACKS, layout.INDEX, layout.WAL,
+    ACCEPT_LOSS, STARTS_FILE, *JOURNALS, *reversed(SMALL_FILES),
 )
 """Files that must not pass from one node to another. The identity is last, so that an interrupted move is repeated."""
 
@@ -65,7 +65,7 @@ class DataRestore:
         with contextlib.suppress(FileNotFoundError), (self._data_dir / CATALOG).open("rb") as file:
             if any(itertools.islice(file, 1, None)):
                 return True
-        has_blocks = any((self._data_dir / layout.BLOCKS).glob("*/*"))
+        has_blocks = any((self._data_dir / layout.BLOCKS).glob("*/*")) or any(self._data_dir.glob("packs/*.pack"))
         return has_blocks or any('"cid"' in (row.value or "") for row in _rows(self._data_dir))
 
     def set_aside_other_node(self) -> None:

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from p2pfs import errors
 
-FORMAT = 8
+FORMAT = 16
 """The latest layout version of a data directory: 1, plus each feature below that an older node would damage."""
 WITH_LEDGER = 1
 """A node that does not know the ledger would garbage-collect the contents of buckets."""
@@ -21,6 +21,9 @@ WITH_DISKS = 2
 """A node that does not know `[storage] disks` would take the blocks on them for lost."""
 WITH_PARITY = 4
 """A node that does not know erasure coding would garbage-collect parity blocks and stripe maps."""
+WITH_PACKS = 8
+"""A node that does not know packs would take the blocks in them for lost."""
+NEW_FORMAT = 1 + WITH_PACKS
 FORMAT_FILE = "format"
 LOCK_FILE = "lock"
 TEMP_SUFFIX = ".temp"
@@ -196,12 +199,13 @@ def prepare_data_dir(path: str | os.PathLike[str]) -> None:
         version = _read_format(path)
         if version is None:
             if os.path.lexists(os.path.join(path, "blocks")):
+                version = 1 + WITH_LEDGER + WITH_PACKS * os.path.lexists(os.path.join(path, "packs"))
                 raise errors.Refused(
                     f"{path} has blocks and no file {FORMAT_FILE!r}; is it a p2pfs data directory? "
-                    f"If so, write '{1 + WITH_LEDGER}' into {FORMAT_FILE!r} there"
+                    f"If so, write '{version}' into {FORMAT_FILE!r} there"
                 )
             _sync_ancestors(path)
-            _write_format(path, 1)
+            _write_format(path, NEW_FORMAT)
         elif version > FORMAT:
             raise errors.Refused(
                 f"{path} was written by a newer p2pfs (format {version}, this one reads up to {FORMAT}); "

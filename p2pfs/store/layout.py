@@ -2,10 +2,11 @@
 
     blocks/3fa/3fa9...              a block, named by its hex sha2-256 digest as `sha256sum` prints it
     blocks/3fa/3fa9....blake3       a block named by another hash: blake3 or sha2-512
+    packs/5c01e2b7a944.pack         many small blocks (`packs/`)
     temp/3/17                       a block being written; deleted at each start
     incoming/3fa9...                a block that waits for a shared sync (`blocks/group_commit.py`)
-    index/data_dir.sqlite           the index of the blocks on one disk (`blocks/block_index.py`)
-    recent/1                        the write-ahead log for small blocks (`blocks/wal.py`)
+    index/data_dir.sqlite           the index of the blocks on one disk (`index/block_index.py`)
+    recent/1                        the write-ahead log of an older version (`blocks/wal.py`)
     quarantine/3fa9....1750000000   a corrupt replica, with the Unix time of its discovery
 
 `temp` has one subdirectory for each first digit. File systems that place a file by its directory (XFS) then spread the
@@ -22,6 +23,7 @@ BLOCKS = "blocks"
 TEMP = "temp"
 INCOMING = "incoming"
 INDEX = "index"
+PACKS = "packs"
 QUARANTINE = "quarantine"
 WAL = "recent"
 TEMP_FOLDERS = tuple(f"{digit:x}" for digit in range(16))

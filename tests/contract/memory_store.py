@@ -50,6 +50,9 @@ class MemoryStore:
     def in_disk_order(self, shard):
         return list(self.iterate(shard))
 
+    def verify_packs(self, shard):
+        return iter(())
+
     def indexed(self, shard):
         return set(self.iterate(shard))
 

@@ -25,15 +25,18 @@ from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.store_interface import BlockStat, BlockStore
 from tests.contract.memory_store import MemoryStore
 from tests.unit.store.disks.machine import Machine
+from tests.unit.store.packs.packed_disk import PackedDisk
 
 OpenStore = Callable[..., BlockStore]
 BUFFER = memoryview(bytearray(MAX_BLOCK))
 
 
-@pytest.fixture(params=["memory", "disk", "dedicated disk", "three disks"])
+@pytest.fixture(params=["memory", "disk", "dedicated disk", "three disks", "packs"])
 def open_store(request: pytest.FixtureRequest, tmp_path: Path) -> OpenStore:
     if request.param == "memory":
         return MemoryStore
+    if request.param == "packs":
+        return lambda **options: PackedDisk(tmp_path, **options).store
     if request.param == "dedicated disk":
         return lambda **options: DiskStore(tmp_path, index_path=str(tmp_path / "index.sqlite"), **options)
     if request.param == "three disks":

@@ -210,14 +210,13 @@ os.write(1, b"returned")
 """
 
 
-def test_wal_is_synced_before_any_rename(tmp_path: Path) -> None:
-    before = trace_of(tmp_path, SOME_PUTS).partition("rename(")[0]
-    log = r"\d+<\S*/recent/1>"
-    assert re.search(rf"fsync\(\d+<\S*/recent>\) += 0.*write\({log}.*fdatasync\({log}\) += 0", before, re.DOTALL)
+def test_a_new_pack_and_its_name_are_synced(tmp_path: Path) -> None:
+    calls = trace_of(tmp_path, SOME_PUTS.replace("several =", "store.is_packing = True; several ="))
+    assert re.search(r"fsync\(\d+<\S*/packs>\) += 0.*fdatasync\(\d+<\S*\.pack>\) += 0", calls, re.DOTALL)
 
 
-def test_batch_without_wal_syncs_each_block_in_order(tmp_path: Path) -> None:
-    calls = trace_of(tmp_path, "from p2pfs.store.blocks import disk_store; disk_store.MIN_BLOCKS = 6" + SOME_PUTS)
+def test_a_batch_of_files_syncs_each_block_in_order(tmp_path: Path) -> None:
+    calls = trace_of(tmp_path, SOME_PUTS)
     for number in range(5):
         written = re.search(rf"write\(\d+<(\S*/temp/\w/\d+)>, \"traced {number}\", 8\) += 8", calls)
         assert written

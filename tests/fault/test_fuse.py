@@ -14,7 +14,7 @@ import pytest
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.store import layout
 from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.datadir import has_full_sync
+from tests.unit.store.blocks.old_log import write_log
 
 ROOT = Path(__file__).parents[2]
 DATA = [b"small %d" % number for number in range(4)]
@@ -67,13 +67,16 @@ def unsynced(calls: str) -> list[bytes]:
 def test_small_blocks_are_on_the_disk_when_they_are_acknowledged(disk: Path) -> None:
     calls = traced_calls(disk, "assert all(type(outcome) is int for outcome in store.put_many(blocks))")
     assert unsynced(calls) == []
-    assert not os.listdir(disk / "recent")
+
+
+def test_a_pack_and_its_name_are_synced(disk):
+    calls = traced_calls(disk, "store.is_packing = True; store.put_many(blocks)")
+    assert len(re.findall(r"f(?:data)?sync\(\d+<\S+\.pack>", calls)) == 2
 
 
 def test_replayed_wal_is_deleted_after_blocks_are_synced(disk: Path) -> None:
-    if not has_full_sync(str(disk)):
-        pytest.skip("no log is written on this file system")
     DiskStore(disk).put_many(BLOCKS)
+    write_log(disk, BLOCKS)
     lost, damaged, *_ = sorted(disk.glob("blocks/*/*"))
     lost.unlink()
     damaged.write_bytes(b"")

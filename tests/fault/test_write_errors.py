@@ -9,10 +9,8 @@ import pytest
 
 from devtools.chaos.drives import fill
 from devtools.harness import loop_disk
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.datadir import sync_file_system
+from tests.unit.store.packs.packed_disk import PackedDisk
 
 
 @pytest.fixture
@@ -30,27 +28,23 @@ def thin_disk(tmp_path):
         yield disk, tmp_path / "ballast"
 
 
-def test_the_log_outlives_a_write_error_that_another_sync_has_reported(thin_disk):
-    disk, ballast = thin_disk
-    blocks = {multihash(SHA2_256, data): memoryview(data) for data in (os.urandom(60_000) for _ in range(8))}
-    store = DiskStore(disk)
-    try:
-        assert None not in store.put_many(list(blocks.items()))
-        fill(ballast)
-        subprocess.run(["sync", *disk.glob("blocks/*/*")], capture_output=True, check=False)
-        ballast.unlink()
-        with pytest.raises(OSError, match=r"No space|Input/output"):
-            sync_file_system(str(disk))
-    finally:
-        store.close()
-    assert os.listdir(disk / "recent"), "the only good copy"
-
-    DiskStore(disk).close()
-    for path in disk.glob("blocks/*/*"):
+def test_records_that_only_the_page_cache_has_are_not_adopted(thin_disk, monkeypatch):
+    """The process ends between a write and its sync, and another program's sync takes the error."""
+    folder, ballast = thin_disk
+    disk = PackedDisk(folder, index_path=":memory:")
+    disk.put(1)
+    sync_file_system(str(folder))
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fdatasync", lambda fd: None)
+        unsynced = disk.put(8, 60_000)
+    fill(ballast)
+    assert subprocess.run(["sync", *disk.packs], capture_output=True, check=False).returncode
+    ballast.unlink()
+    disk.restart("kill")
+    assert None not in disk.store.put_many([(block, disk.blocks[block]) for block in unsynced])
+    for path in disk.packs:
         drop_from_cache(path)
-    with contextlib.closing(DiskStore(disk)) as store:
-        buffer = memoryview(bytearray(MAX_BLOCK))
-        assert all(buffer[: store.read(block, buffer)] == data for block, data in blocks.items())
+    assert not disk.unreadable()
 
 
 def drop_from_cache(path: Path) -> None:

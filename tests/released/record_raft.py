@@ -13,10 +13,10 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+from devtools.harness.checkout import checkout
 from devtools.harness.cluster import wait_until
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
-from tests.released.checkout import checkout
 from tests.released.mixed import WAIT_S, MixedCluster, s3
 
 HERE = Path(__file__).parent

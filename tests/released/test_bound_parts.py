@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.s3 import make_key
 from p2pfs import Client
@@ -20,7 +21,6 @@ from p2pfs.core.features import Feature, lacking
 from p2pfs.core.meta.ledger import RowKey
 from tests.cluster import buckets
 from tests.cluster.encryption.sse_requests import MARK, SSE_C, SSE_S3, begin, complete, marked
-from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import WAIT_S, MixedCluster, s3, use
 from tests.unit.gateway.buckets.sse_c_headers import MIB
 

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.s3 import make_key
 from p2pfs import errors
 from tests.cluster.trouble.lost_data_dir import add_disks, blocks, pins, store
-from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import WAIT_S, s3, use
 
 RELEASE = "e02f8ee"

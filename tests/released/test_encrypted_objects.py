@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import wait_until
 from devtools.harness.s3 import make_key
 from tests.cluster.encryption.sse_requests import ENCRYPTION, MARK, SSE_C, SSE_S3, begin, complete, crc32, marked, rule
-from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import WAIT_S, MixedCluster, s3, use
 from tests.unit.gateway.buckets.sse_c_headers import FULL, MIB
 

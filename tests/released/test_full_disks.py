@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import Cluster, Node
 from devtools.harness.parity import StripeWatch
 from devtools.harness.processes import run
@@ -16,7 +17,6 @@ from p2pfs import Client
 from p2pfs.core.ipld.cid import CID
 from tests.cluster.trouble.disk_folders import await_state, make_disks
 from tests.cluster.trouble.disks import content
-from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import use
 
 RELEASE = "23ca276d"

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.s3 import make_key
-from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import WAIT_S, MixedCluster, s3, use
 
 RELEASE = "0f0efe92"

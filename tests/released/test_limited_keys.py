@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
+from devtools.harness.checkout import checkout, is_in_history
 from p2pfs import Client, errors
 from tests.cluster.buckets import boto
-from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import MixedCluster, use
 
 LIMITS: dict[str, list[dict[str, Any]]] = {

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import wait_until
 from devtools.harness.raft import reasons
 from devtools.harness.s3 import make_key
-from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import WAIT_S, MixedCluster, use
 
 RELEASE = "0f0efe92"

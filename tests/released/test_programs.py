@@ -15,9 +15,9 @@ from typing import Any
 
 import pytest
 
+from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import ROOT, clean_environment
 from devtools.harness.s3 import make_key
-from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import WAIT_S, MixedCluster, s3
 
 RELEASE = "23ca276d"

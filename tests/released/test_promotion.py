@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.mirror import NAME, Site
-from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import use
 
 RELEASE = "10adf7f5"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.checkout import checkout, is_in_history
+from devtools.harness.checkout import checkout, is_in_history
 from tests.released.mixed import MixedCluster, s3, use
 
 RELEASE = "68ec8b00"

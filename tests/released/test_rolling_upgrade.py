@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.checkout import VERSION_0_8, checkout, is_in_history
 from devtools.harness.cluster import Node, wait_until
-from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import WAIT_S, MixedCluster, s3, use
 
 RELEASE = "e02f8ee"
@@ -157,3 +157,16 @@ def test_medium_objects_are_written_to_and_through_old_nodes(tree: Path, tmp_pat
             content = bytes([number]) * 300_000
             assert s3(node)("PUT", f"/bucket/{number}", content).status == 200
             assert all(s3(reader)("GET", f"/bucket/{number}").body == content for reader in cluster)
+
+
+def test_a_cluster_of_0_8_changes_to_packs_under_load(tmp_path: Path) -> None:
+    with MixedCluster(tmp_path, 3, checkout(VERSION_0_8, tmp_path / "tree")) as cluster:
+        cluster.bootstrap(cluster[0])
+        with writing(cluster) as acknowledged:
+            for number, node in enumerate(cluster, 1):
+                restart(cluster, node, None)
+                (result,) = node.json("disk", "upgrade", check=False)
+                assert ["older version" in it for it in result["failed"].values()] == [True] * (3 - number)
+            wait_until(lambda: not any(tmp_path.glob("*/blocks/*/*")), WAIT_S, "the blocks are packed")
+            replace_leader(cluster, cluster.leader())
+        check_all(cluster, acknowledged)

@@ -7,6 +7,7 @@ from urllib.parse import urlencode
 
 import pytest
 
+from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import free_port
 from devtools.harness.s3 import make_key, send
 from devtools.harness.sessions import Caller, policy, statement
@@ -14,7 +15,6 @@ from p2pfs.gateway.common.node_client import NodeClient
 from tests.cluster.access.login_requests import FORM
 from tests.cluster.access.user_ids import user_id
 from tests.identity_provider import providing
-from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import MixedCluster, s3, use
 
 RELEASE = "ebd2beaf"

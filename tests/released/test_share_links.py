@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.checkout import checkout, is_in_history
 from p2pfs import Client, errors
 from tests.cluster.http.http_client import http_request as get
-from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import MixedCluster, use
 
 RELEASE = "e02f8ee"

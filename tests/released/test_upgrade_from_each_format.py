@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.block_copies import block_copies
+from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.s3 import make_key
 from p2pfs import Client
-from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import WAIT_S, s3, use
 
 RELEASES = {
@@ -22,6 +23,7 @@ RELEASES = {
     "ed5b93e": "buckets disks parity",  # data directory 5 to 8, stripe maps
     "e1df8b9": "buckets disks parity encryption",  # master keys, encrypted objects
     "7a3719f": "buckets disks parity encryption",  # the last of 0.2: gaps, starts.jsonl, indexes, copies of metadata
+    "f0f7a4e": "buckets disks parity encryption",  # the last without packs: block index 1, the write-ahead log
 }
 """What is used with each release. A new format in docs/internals/STORE.md needs a row."""
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -83,7 +85,11 @@ def test_content_is_readable_throughout_the_upgrade(release: str, tmp_path: Path
             write(cluster[(number + 1) % 3])
             for reader in cluster:
                 read_all(reader)
+        cluster[0].cli("disk", "upgrade")
+        folders = [it.parent for it in tmp_path.glob("*/blocks")]
+        wait_until(lambda: all(it.header or it.size > 65536 for it in block_copies(*folders)), WAIT_S, "all is packed")
         for node in cluster:
+            read_all(node)
             node.cli("audit", "--wait")
         wait_until(lambda: all(it.status()["verdict"] == "healthy" for it in cluster), WAIT_S, "all are healthy")
         assert any(tmp_path.glob("*-disk-*/blocks/*/*")) == ("disks" in uses)

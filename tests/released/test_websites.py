@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import ClientError
 
+from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import wait_until
 from devtools.harness.s3 import make_key
 from tests.cluster.buckets import boto, serving
-from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import WAIT_S, MixedCluster, s3, use
 
 RELEASE = "0f0efe92"

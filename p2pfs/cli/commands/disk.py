@@ -1,4 +1,4 @@
-"""Implements `disk ls`, `disk drain`, `disk forget` and `disk recover`."""
+"""Implements `disk ls`, `disk drain`, `disk forget`, `disk recover` and `disk upgrade`."""
 
 from __future__ import annotations
 
@@ -28,6 +28,8 @@ def disk(call: Invocation) -> int:
         return _recover(call)
     if call.options["forget"]:
         return _forget(call)
+    if call.options["upgrade"]:
+        return _upgrade(call)
     call.output.table(("NODE", "ID", "PATH", "STATE", "SIZE", "USED", "FREE", "BLOCKS", "REASON"), (
         (jsonable(it), (
             it.node, it.id or "-", it.path or "-", it.state, size(it.size or None), *disk_space(it),
@@ -36,6 +38,15 @@ def disk(call: Invocation) -> int:
         for it in call.client.disks()
     ))
     return 0
+
+
+def _upgrade(call: Invocation) -> int:
+    """Exits with 1 if a member keeps the older format."""
+    result = call.client.upgrade_disks()
+    call.output.result(jsonable(result), f"upgraded {', '.join(result.upgraded)}; small blocks now move into packs")
+    for name, reason in result.failed.items():
+        call.output.finding(f"{name} is not upgraded: {reason}. Run this again later")
+    return int(bool(result.failed))
 
 
 def _forget(call: Invocation) -> int:

@@ -72,17 +72,21 @@ def df(call: Invocation) -> int:
     if call.output.is_json:
         call.output.result(jsonable(space), "")
         return 0
-    call.output.table(("NODE", "STATE", "USED", "FREE", "OF REMOVED FILES"), (
-        ({}, (member.name, member.state, size(member.used), size(member.free), size(member.held)))
-        for member in space.members
+    call.output.table(("NODE", "STATE", "USED", "FREE", "OF REMOVED FILES", "FREE INODES"), (
+        ({}, (it.name, it.state, size(it.used), size(it.free), size(it.held), _count(it.free_inodes)))
+        for it in space.members
     ))
     if space.disks:
         print()
-        call.output.table(("NODE", "DISK", "STATE", "USED", "FREE"), (
-            ({}, (disk.node, disk.path, disk.state, *disk_space(disk))) for disk in space.disks
+        call.output.table(("NODE", "DISK", "STATE", "USED", "FREE", "FREE INODES"), (
+            ({}, (it.node, it.path, it.state, *disk_space(it), _count(it.free_inodes))) for it in space.disks
         ))
     call.output.result({}, "\n".join(_room_summary(space)))
     return 0
+
+
+def _count(number: int | None) -> str:
+    return "-" if number is None else str(number)
 
 
 def _room_summary(space: Room) -> Iterator[str]:
@@ -101,6 +105,10 @@ def _room_summary(space: Room) -> Iterator[str]:
         if space.repair_level:
             repair = f"up to {100 * space.repair_level:.0f} %, the other disks can take the blocks of a lost one"
         yield f"{100 * space.fill_level:.0f} % full; {repair}"
+    if space.inode_level and space.inode_level > max(0.5, space.fill_level or 0):
+        yield f"a disk has used {100 * space.inode_level:.0f} % of its inodes, and may run out of them before space"
+    if space.reclaimable:
+        yield f"compaction can free {size(space.reclaimable)} more, and does so before a disk is full"
     if space.temporary:
         yield f"temporary copies hold {size(space.temporary)} until no running store can rely on them"
     if space.conversions and space.conversions.pending:

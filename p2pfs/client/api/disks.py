@@ -8,10 +8,10 @@ from collections.abc import Callable, Sequence
 from p2pfs import errors
 from p2pfs.client.api.shared_state import ClientBase
 from p2pfs.client.argument_checks import checks_arguments
-from p2pfs.client.reports import DiskChange, DiskRecovery, Impact
+from p2pfs.client.reports import DiskChange, DiskRecovery, DiskUpgrade, Impact
 from p2pfs.client.rpc.calls import Tick
 from p2pfs.client.rpc.connection_pool import is_socket_path
-from p2pfs.core.disk_report import DiskReport
+from p2pfs.core.disk_report import DiskReport, explaining_older_node
 from p2pfs.core.json_records import decode
 from p2pfs.crypt import is_link
 
@@ -49,6 +49,14 @@ class DisksApi(ClientBase):
         """Stop expecting a drained, failed or missing disk. Nothing on it is deleted. Raises NotFound, Refused."""
         request = {"do": "forget", "disk": _reject_link(disk)}
         return self._calls.run_task(self._deadline(), "DISK", request, DiskChange, None, DiskChange)
+
+    def upgrade_disks(self) -> DiskUpgrade:
+        """Let every member keep small blocks in packs. Older versions can then no longer open its data.
+
+        It can be repeated for members that were down or too old. Raises Refused if the connected node is too old.
+        """
+        with explaining_older_node():
+            return self._calls.run_task(self._deadline(), "DISK", {"do": "upgrade"}, Tick, None, DiskUpgrade)
 
     def recover_disks(
         self, paths: str | os.PathLike[str] | Sequence[str | os.PathLike[str]], *,

@@ -11,10 +11,10 @@ from p2pfs import errors
 from p2pfs.client import part_files
 from p2pfs.client.api.shared_state import ClientBase
 from p2pfs.client.argument_checks import checks_arguments
-from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.reports import KeyWarning
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.core.extra_fields import ExtraFields
 from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from p2pfs.client.extra_fields import ExtraFields
+from p2pfs.core.extra_fields import ExtraFields
 
 
 class RowResult(NamedTuple):

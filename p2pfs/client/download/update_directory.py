@@ -19,7 +19,7 @@ from p2pfs.client.download.hash_cache import ATTRS_UNKNOWN, HashCache, content_t
 from p2pfs.client.download.matching_ranges import BlockRange
 from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs
 from p2pfs.client.download.tree_updater import TreeUpdater
-from p2pfs.client.extra_fields import ExtraFields
+from p2pfs.core.extra_fields import ExtraFields
 from p2pfs.core.ipld import branch, dag
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.dagpb import PBLink

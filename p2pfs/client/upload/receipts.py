@@ -6,8 +6,8 @@ import os
 from typing import Any
 
 from p2pfs.client import answers
-from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.client.parity_answers import Survives
+from p2pfs.core.extra_fields import ExtraFields
 from p2pfs.core.file_selection import FileSelection, SkippedEntry
 from p2pfs.core.json_records import decode
 from p2pfs.core.pattern_check import UnmatchedPattern

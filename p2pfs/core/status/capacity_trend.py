@@ -15,6 +15,7 @@ WINDOW_S = 7 * DAY_S
 MIN_OBSERVED_S = 2 * DAY_S
 IMPORT_FACTOR = 5
 """A first import multiplies the used space by this within a week, and is this much faster than the growth after it."""
+ALL_INODES = 10**9
 MOVING = 0
 """The layout of a sample that was taken while blocks were repaired, moved or converted."""
 
@@ -29,6 +30,8 @@ class SpaceSample(NamedTuple):
     """What `used_bytes` can grow to before stores fail."""
     layout: Count
     """A hash of the members, their disks and the redundancy; 0 while blocks are being moved."""
+    used_inodes: Count = 0
+    """The highest share of any disk's inodes that is in use, in billionths; 0 if that is unknown."""
 
 
 class Forecast(NamedTuple):
@@ -39,6 +42,8 @@ class Forecast(NamedTuple):
     observed_s: int = 0
     bytes_per_day: int | None = None
     full_in_s: int | None = None
+    no_inodes_in_s: int | None = None
+    """When a disk runs out of inodes, if that comes first."""
 
 
 class ClusterUsage(NamedTuple):
@@ -95,8 +100,18 @@ def forecast(history: Sequence[SpaceSample], now: SpaceSample) -> Forecast:
         return Forecast("learning", observed_s)
     per_day = sum(new.used_bytes - old.used_bytes for old, new in steps) * DAY_S // observed_s
     if per_day <= 0:
-        return Forecast("steady", observed_s, per_day)
-    return Forecast("growing", observed_s, per_day, (now.usable_bytes - now.used_bytes) * DAY_S // per_day)
+        return Forecast("steady", observed_s, per_day, None, _no_inodes_in_s(steps, now, DAILY_SAMPLES * DAY_S))
+    full_in_s = (now.usable_bytes - now.used_bytes) * DAY_S // per_day
+    return Forecast("growing", observed_s, per_day, full_in_s, _no_inodes_in_s(steps, now, full_in_s))
+
+
+def _no_inodes_in_s(steps: list[tuple[SpaceSample, SpaceSample]], now: SpaceSample, within_s: int) -> int | None:
+    steps = [(old, new) for old, new in steps if old.used_inodes and new.used_inodes]
+    observed_s = sum(new.at - old.at for old, new in steps)
+    growth = sum(new.used_inodes - old.used_inodes for old, new in steps)
+    if observed_s < MIN_OBSERVED_S or growth <= 0:
+        return None
+    return left_s if (left_s := (ALL_INODES - now.used_inodes) * observed_s // growth) < within_s else None
 
 
 def _after_first_import(history: Sequence[SpaceSample], window: list[SpaceSample]) -> list[SpaceSample]:

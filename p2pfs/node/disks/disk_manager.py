@@ -33,6 +33,7 @@ from p2pfs.store.dirty_blocks import DirtyBlocks, Scope
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import Disk
 from p2pfs.store.disks.multi_store import MultiDiskStore
+from p2pfs.store.disks.pack_walk import PackWalk, is_worth_walking
 from p2pfs.store.disks.rebalance import Move, Rebalancer, ShardPlan
 
 log = logging.getLogger(__name__)
@@ -51,6 +52,8 @@ SHARDS_PER_JOB = 16
 BLOCKS_PER_JOB = 256
 MOVES_PER_ROUND = 1024
 """The old copies are removed after this many moves, or fewer if space is short."""
+WALK_SHARDS = 4 * SHARDS
+"""What a walk through the packs counts for in the estimate of the time left."""
 
 _ExtraCopies = Counter[tuple[int, tuple[str, ...]]]
 """How many copies of a block this node keeps beyond the first, by its parity's M+1, or 0 without parity, and by rank.
@@ -108,6 +111,8 @@ class DiskManager(Worker):
         self._resumed = DirtyBlocks()
         """The single blocks that may have changed since the checkpoint."""
         self._running: Scope = {}
+        self._walk: PackWalk | None = None
+        """The last walk of this pass over the shards, which needs up to two. The shards wait for it."""
         self._losses: list[int] = []
         """The shards with a vanished copy that are being planned."""
 
@@ -135,7 +140,10 @@ class DiskManager(Worker):
     @property
     def time_left_s(self) -> float | None:
         """How long those shards will take at the recent speed."""
-        return self._countdown.left_s(len(self._pending))
+        return self._countdown.left_s(self._work_left())
+
+    def _work_left(self) -> int:
+        return len(self._pending) + (round(WALK_SHARDS * self._walk.share_left) if self._walk else 0)
 
     @property
     def short_blocks(self) -> int:
@@ -178,7 +186,7 @@ class DiskManager(Worker):
         if self.disks.is_used:
             self.disks.check()
             self._log_changes()
-            self._countdown.note(time.monotonic(), len(self._pending))
+            self._countdown.note(time.monotonic(), self._work_left())
             self.notice_changes()
         return CHECK_INTERVAL_S
 
@@ -199,6 +207,7 @@ class DiskManager(Worker):
         if is_changed or (not self._pending and pressures != self._pressures):  # fuller disks restart no pass
             self._topology, self._pressures = topology, pressures
             self._pending, self._are_empty_shards_pending = set(range(SHARDS)), True
+            self._walk = None
 
     def _sampled_copies(self) -> object:
         return [self._needs.copies(shard) for shard in range(0, SHARDS, SHARDS // 16)], self._extra_copies()
@@ -263,18 +272,37 @@ class DiskManager(Worker):
         self._audit.backlog.stripe_blocks.include(store.duplicated.take())
         self._add_changes(store.misplaced)
         misplaced = self._running = (self._resumed or store.misplaced).take(SHARDS_PER_JOB, BLOCKS_PER_JOB)
-        shards = _take(pending, self._shards_per_job())
+        if is_walking := self._walk_on():
+            misplaced = {shard: it for shard, it in misplaced.items() if it or shard not in pending}
+        shards = [] if is_walking else _take(pending, self._shards_per_job())
         is_last = knows_pin and not store.misplaced
         pending.update(shards)
         self._losses += _take(store.lost_shards, self._shards_per_job())
         if misplaced or shards or self._losses:
-            self._balance(rebalancer, misplaced | dict.fromkeys(shards + self._losses))
-            pending.difference_update(shards)  # a change of the disks meanwhile has replaced the set
+            sampled = 0 if self._walk and not self._walk.only_copies else len(shards)
+            if self._balance(rebalancer, misplaced | dict.fromkeys(shards + self._losses), sampled):
+                pending.difference_update(shards)  # a change of the disks meanwhile has replaced the set
+            else:
+                pending.update(misplaced, self._losses)
         self._running, self._losses = {}, []
         if is_last:
             self._counted_write_at = written_at
         has_more = store.lost_shards or (store.misplaced and time.monotonic() < self._retry_at)
-        return 0.0 if shards or self._resumed or has_more else self._when_idle(rebalancer)
+        return 0.0 if shards or is_walking or self._resumed or has_more else self._when_idle(rebalancer)
+
+    def _walk_on(self) -> bool:
+        """Move the next blocks in the order of the packs. What it leaves undone, the pass over the shards finds."""
+        if not (walk := self._walk) or not walk.share_left:
+            return False
+        ready = self._ready_to_drain()
+        moves, contents = self._local.run(walk.step)
+        moves = self._allowed(moves, ready, set())
+        if walk.only_copies and not self.disks.is_short:
+            self.moved_bytes += self._local.run(walk.rebalancer.copy, moves, contents)
+        else:
+            self._move(walk.rebalancer, moves, set())
+        self._audit.pace.throttle(sum(map(len, contents.values())))
+        return True
 
     def _shards_per_job(self) -> int:
         """A small store needs many shards for a round of moves to share its syncs."""
@@ -328,27 +356,37 @@ class DiskManager(Worker):
                 return
             self._balance(rebalancer, self._open(shards[first : first + SHARDS_PER_JOB]))
 
-    def _balance(self, rebalancer: Rebalancer, scope: Scope) -> None:
+    def _balance(self, rebalancer: Rebalancer, scope: Scope, sampled_shards: int = 0) -> bool:
+        """Plan and move. If the `sampled_shards` of a pass call for a walk, begin that instead, and return False."""
         left = self._open(scope)  # with these, a plan for some blocks gives the counts of their whole shard
         scope = {shard: blocks and blocks.union(left.get(shard) or ()) for shard, blocks in sorted(scope.items())}
         partial = {shard for shard, blocks in left.items() if blocks is None and scope[shard]}
         waiting: set[int] = set()
         ready = self._ready_to_drain()
-        moves = self._plan(rebalancer, scope, partial)
-        if self._stripes.loader.has_seen_parity:
-            early = self._draining() - ready
-            waiting.update(shard_of(it.block) for it in moves if not early.isdisjoint(it.holders))
-            moves = [it for it in moves if early.isdisjoint(it.holders)]
-        if moves:
-            while moves:
-                # Each move sees the free space without the others, and together they would overfill a small disk.
-                fills = [it.fill for it in self.disks.disks if it.is_writable and not it.fill.is_full]
-                count = min(MOVES_PER_ROUND, 1 + min((it.free for it in fills), default=0) // (8 * MAX_BLOCK))
-                moves[-count:] = self._run_moves(rebalancer, moves[-count:], waiting)
+        if moves := self._allowed(self._plan(rebalancer, scope, partial), ready, waiting):
+            share = sampled_shards / max(1, len(self._pending))
+            if share and self._local.run(is_worth_walking, self.disks, moves, share):
+                self._walk = PackWalk(self.disks, rebalancer, only_copies=self._walk is None)
+                return False
+            self._move(rebalancer, moves, waiting)
             self._plan(rebalancer, scope, partial)
         for shard in scope.keys() - partial:
             self._waiting.pop(shard, None)
         self._waiting = dict.fromkeys(waiting & self._unsettled.keys(), time.monotonic()) | self._waiting
+        return True
+
+    def _allowed(self, moves: list[Move], ready: set[Disk], waiting: set[int]) -> list[Move]:
+        """Leave out the moves from draining disks that are not `ready`, and add their shards to `waiting`."""
+        early = self._draining() - ready if self._stripes.loader.has_seen_parity else set()
+        waiting.update(shard_of(it.block) for it in moves if not early.isdisjoint(it.holders))
+        return [it for it in moves if early.isdisjoint(it.holders)]
+
+    def _move(self, rebalancer: Rebalancer, moves: list[Move], waiting: set[int]) -> None:
+        while moves:
+            # Each move sees the free space without the others, and together they would overfill a small disk.
+            fills = [it.fill for it in self.disks.disks if it.is_writable and not it.fill.is_full]
+            count = min(MOVES_PER_ROUND, 1 + min((it.free for it in fills), default=0) // (8 * MAX_BLOCK))
+            moves[-count:] = self._run_moves(rebalancer, moves[-count:], waiting)
 
     def _draining(self) -> set[Disk]:
         return {it for it in self.disks.readable() if not it.is_writable and not it.fault}

@@ -41,11 +41,11 @@ class DiskReports:
             return []
         drained = {it.id for it in list(disks.registry.records.values()) if it.mode == DRAINED}
         return [
-            DiskReport(
+            self._with_store(DiskReport(
                 self._cluster.membership.me.name, self._cluster.id, it.id, printable_text(it.path),
                 DRAINED if it.id in drained else it.state,  # a drained disk may be removed, which is no fault
                 printable_text(it.reason), it.size, it.blocks, it.used_bytes, max(0, it.free_bytes), it.quarantined,
-            )
+            ))
             for it in disks.statuses()[:MAX_DISKS]
         ]
 
@@ -56,9 +56,14 @@ class DiskReports:
         me, usage = self._cluster.membership.me, self._local.usage()
         state = "failed" if me.fault else "ok" if me.has_space(wire.MAX_BLOCK) else "full"
         path = printable_text(str(self._config().node.data_dir))
-        return [
+        return [self._with_store(
             DiskReport(me.name, me.id, DATA_DIR_ID, path, state, me.fault, 0, usage.blocks, usage.bytes, me.free_bytes)
-        ]
+        )]
+
+    def _with_store(self, report: DiskReport) -> DiskReport:
+        if store := next((it.store for it in self._disks.readable() if it.id == report.id), None):
+            (report.inodes, report.free_inodes), report.reclaimable_bytes = store.inodes, store.index.packs.dead_bytes
+        return report
 
     def of_cluster(self) -> list[DiskReport]:
         """Return the disks of all members by node name. One that reports none gets a row in the state `unknown`."""

@@ -34,6 +34,8 @@ def recover_blocks(services: Services, session: Session, paths: list[str]) -> di
     with report_progress(session, lambda: counts, client.fail):
         disks = local.run(ForeignDisks, paths, str(services.config.node.data_dir / layout.TEMP / "recover"))
         try:
+            for _ in local.steps(disks.index_packs()):
+                client.check()
             incomplete = _catch_up(services)  # even so, what this node knows is worth recovering
             if not _Recovery(services, disks, counts, client).run():
                 incomplete = incomplete or "some branches could not be read"

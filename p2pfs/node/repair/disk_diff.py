@@ -297,7 +297,7 @@ class DiskDiff:
                 break
             shard, on_disk = pending.popleft(), None
             if job.is_listing or shard in expected:
-                size += len(on_disk := set(store.in_disk_order(shard)) if job.is_listing else store.indexed(shard))
+                size += len(on_disk := set(store.iterate(shard)) if job.is_listing else store.indexed(shard))
                 if expected.get(shard) == checksum(on_disk):
                     continue
                 self._baseline.doubt([shard])

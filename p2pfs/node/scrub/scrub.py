@@ -1,8 +1,8 @@
 """Scrub: rereads and verifies every block on this disk once per `scrub_period`, or immediately on a SCRUB request.
 
 One worker does both. It verifies the shard that `core.repair.scrub_schedule` says is due, with one native job
-per block, and interrupts that when a full run is requested. `store.read` quarantines a corrupt replica, and
-`LocalStore.on_corrupt` triggers its repair.
+per file or part of a pack, and interrupts that when a full run is requested. The store quarantines a corrupt replica,
+and `LocalStore.on_corrupt` triggers its repair.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import collections
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -213,31 +213,44 @@ class Scrub(Worker):
         return collections.deque(filter(occupied.__contains__, shards))
 
     def _verify(self, shard: int, rate: int, run: ScrubRun | None) -> None:
-        """Read a shard's blocks. It counts as verified if the only errors were blocks that got quarantined."""
-        started, failure = since_boot_s(), None
+        """Read a shard's files and packs. It counts as verified if the only errors were quarantined blocks."""
+        started, failures = since_boot_s(), list[errors.P2pfsError]()
         self._rate_limit.set_rate(rate)
         self._schedule.begin(shard, started)
-        try:
-            blocks = self._local.run(self._local.store.in_disk_order, shard)
-        except errors.P2pfsError as error:
-            blocks, failure = [], error
         with self._buffers.buffer() as view:
-            for block in blocks:
+            for lengths in (self._read_files(shard, view, run, failures), self._read_packs(shard, run)):
                 try:
-                    length = self._read(block, view, run)
+                    for length in lengths:
+                        self._wake.wait(self._rate_limit.reserve(since_boot_s(), scrub_schedule.cost(1, length)))
+                        if self._run is not run:
+                            return
                 except errors.P2pfsError as error:
-                    length, failure = 0, error
-                self._wake.wait(self._rate_limit.reserve(since_boot_s(), scrub_schedule.cost(1, length)))
-                if self._run is not run:
-                    return
-        if failure is None:
+                    failures.append(error)
+        if not failures:
             self._schedule.verified(shard, started)
             self._is_unsaved = True
             return
         metrics.GREENLET_FAILURES.inc()
-        log.warning("scrub: shard %s could not be verified: %s", SHARD_FOLDERS[shard], failure)
+        log.warning("scrub: shard %s could not be verified: %s", SHARD_FOLDERS[shard], failures[-1])
         if run is not None:
-            run.record_failure(failure)
+            run.record_failure(failures[-1])
+
+    def _read_files(
+        self, shard: int, view: memoryview, run: ScrubRun | None, failures: list[errors.P2pfsError]
+    ) -> Iterator[int]:
+        for block in self._local.run(self._local.store.in_disk_order, shard):
+            try:
+                yield self._read(block, view, run)
+            except errors.P2pfsError as error:
+                failures.append(error)
+                yield 0
+
+    def _read_packs(self, shard: int, run: ScrubRun | None) -> Iterator[int]:
+        for step in self._local.verify_packs(shard):
+            self._count(len(step.intact), sum(map(len, step.intact.values())), run)
+            for block, error in step.corrupt.items():
+                self._count_corrupt(block, error, run)
+            yield step.read_bytes
 
     def _read(self, block: Multihash, view: memoryview, run: ScrubRun | None) -> int:
         """Verify a block and return its length, or 0 if it is corrupt or gone.
@@ -250,23 +263,29 @@ class Scrub(Worker):
         except errors.NotFound:  # removed meanwhile
             return 0
         except errors.Corrupt as error:
-            log.warning("scrub: %s", error)
-            self._bad_blocks += 1
-            if run is not None:
-                run.bad_blocks += 1
-                if len(run.corrupt) < MAX_TRACKED_CORRUPT and not error.is_in_place:
-                    run.corrupt.append(block)
+            self._count_corrupt(block, error, run)
             if error.is_in_place:
                 raise
             return 0
-        metrics.BLOCKS_SCRUBBED.inc()
-        metrics.BYTES_SCRUBBED.inc(length)
-        self._blocks += 1
-        self._bytes += length
-        if run is not None:
-            run.blocks += 1
-            run.bytes += length
+        self._count(1, length, run)
         return length
+
+    def _count(self, blocks: int, size: int, run: ScrubRun | None) -> None:
+        metrics.BLOCKS_SCRUBBED.inc(blocks)
+        metrics.BYTES_SCRUBBED.inc(size)
+        self._blocks += blocks
+        self._bytes += size
+        if run is not None:
+            run.blocks += blocks
+            run.bytes += size
+
+    def _count_corrupt(self, block: Multihash, error: errors.Corrupt, run: ScrubRun | None) -> None:
+        log.warning("scrub: %s", error)
+        self._bad_blocks += 1
+        if run is not None:
+            run.bad_blocks += 1
+            if len(run.corrupt) < MAX_TRACKED_CORRUPT and not error.is_in_place:
+                run.corrupt.append(block)
 
     def _await_healing(self, corrupt: list[Multihash]) -> int:
         """Wait up to HEAL_S for these blocks to be replaced, and return how many were."""

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Annotated, Any, NamedTuple
 
 from p2pfs import green
-from p2pfs.core.disk_report import ReportedDisks
+from p2pfs.core.disk_report import Inodes, ReportedDisks
 from p2pfs.core.json_records import between, encode
 from p2pfs.core.protocol import wire
 from p2pfs.core.redundancy import Redundancy
@@ -39,6 +39,9 @@ class NodeCapacity(NamedTuple):
     """Whether `held` lacks recent removals."""
     temporary: _Bytes = 0
     """The part of `used` that is surplus copies of the blocks of stripes."""
+    reclaimable: _Bytes = 0
+    inodes: Inodes = Inodes()
+    """Those of the disk that has the smallest share of them left."""
 
 
 _parse_capacity = partial(wire.decode_body, NodeCapacity)
@@ -57,6 +60,7 @@ def cluster_capacity(services: Services, should_recount: bool = True) -> dict[st
         members.append({
             "name": member.name, "state": member.shown_state, "used": report.used if report else member.used_bytes,
             "free": report.free if report else member.free_bytes, "held": report.held if report else None,
+            "free_inodes": report.inodes.free if report else None,
         })
     takers = [
         (member, row) for row, member in zip(members, cluster.members(), strict=True)
@@ -76,6 +80,8 @@ def cluster_capacity(services: Services, should_recount: bool = True) -> dict[st
         "used": sum(row["used"] or 0 for row in members), "free": sum(row["free"] for _, row in takers),
         "copies": replicas, "temporary": sum(it.temporary for it in reported.values()),
         "fill_level": round(fill_level(nodes), 4), "repair_level": level and round(level, 4),
+        "reclaimable": sum(it.reclaimable for it in reported.values()),
+        "inode_level": round(max((it.inodes.level for it in reported.values()), default=0.0), 9),
         "conversions": encode(services.conversions.backlog),
         "fits": fits, "held": held, "until": _reclaim_time(services) if held else None,
         "is_counting": any(it.is_counting for it in reported.values()),
@@ -88,10 +94,12 @@ def cluster_capacity(services: Services, should_recount: bool = True) -> dict[st
 def node_capacity(services: Services) -> NodeCapacity:
     """Return the disk usage of this node."""
     local, audit = services.local, services.audit
+    free, disks = local.run(local.store.free_bytes), services.disk_reports.of_node()
     return NodeCapacity(
-        services.cluster.id, local.usage().bytes, local.run(local.store.free_bytes), audit.report.waiting.bytes,
+        services.cluster.id, local.usage().bytes, free, audit.report.waiting.bytes,
         tuple(services.disk_reports.own()), audit.stripes.counts, not audit.covers_removals,
-        audit.stripes.temporary_bytes,
+        audit.stripes.temporary_bytes, sum(it.reclaimable_bytes or 0 for it in disks),
+        max((Inodes(it.inodes, it.free_inodes) for it in disks), key=lambda it: it.level),
     )
 
 

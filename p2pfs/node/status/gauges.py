@@ -100,6 +100,11 @@ def _refresh_disk_gauges(services: Services) -> None:
             metrics.DISK_SIZE.labels(disk.id, disk.path).set(disk.size)
             metrics.DISK_USED.labels(disk.id, disk.path).set(disk.used_bytes)
             metrics.DISK_FREE.labels(disk.id, disk.path).set(disk.free_bytes)
+    for gauge, field in ((metrics.DISK_FREE_INODES, "free_inodes"), (metrics.DISK_RECLAIMABLE, "reclaimable_bytes")):
+        gauge.clear()
+        for disk in services.disk_reports.of_node():
+            if (value := getattr(disk, field)) is not None:
+                gauge.labels(disk.id, disk.path).set(value)
     manager = services.disk_manager
     metrics.DISK_SHORT_BLOCKS.set(manager.short_blocks)
     metrics.DISK_PENDING_SHARDS.set(manager.pending_shards)

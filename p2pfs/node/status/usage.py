@@ -90,7 +90,8 @@ def _measure(services: Services, now_s: int) -> _Space:
         cluster.is_undiscovered or any(it.fault for it in cluster.members()) or any(it.is_unreadable for it in disks)
         or any(it["held"] is None for it in room["members"])  # it did not respond
     )
-    sample = SpaceSample(now_s, used, usable, 1 + xxhash.xxh32_intdigest(ascii(layout).encode()))
+    inodes = round(room["inode_level"] * capacity_trend.ALL_INODES)
+    sample = SpaceSample(now_s, used, usable, 1 + xxhash.xxh32_intdigest(ascii(layout).encode()), inodes)
     return _Space(sample, policy, room["fits"], room["held"], is_complete)
 
 

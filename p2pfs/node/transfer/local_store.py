@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+import itertools
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import ParamSpec, TypeVar
 
 from p2pfs import errors, green, metrics
@@ -13,6 +14,7 @@ from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.io_jobs import IngestedLeaf, ingest_file_leaf, ingest_leaf, read_each, read_small
 from p2pfs.store.blocks.store_interface import BlockStore, PutResult, Usage
 from p2pfs.store.disks.multi_store import MultiDiskStore
+from p2pfs.store.packs.pack_check import Checked
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -64,6 +66,18 @@ class LocalStore:
     def verify(self, block: Multihash, into: memoryview) -> int:
         """Like `read`, for every copy on this node."""
         return self._read(self.store.verify, block, into)
+
+    def steps(self, items: Iterator[T]) -> Iterator[T]:
+        """Advance an iterator that blocks, in a job for each item."""
+        while step := self._disk.run(lambda: list(itertools.islice(items, 1))):
+            yield from step
+
+    def verify_packs(self, shard: int) -> Iterator[Checked]:
+        """See `BlockStore.verify_packs`."""
+        for step in self.steps(self.store.verify_packs(shard)):
+            for block in step.corrupt:
+                self._report_corrupt(block)
+            yield step
 
     def _read(self, read: Callable[[Multihash, memoryview], int], block: Multihash, into: memoryview) -> int:
         try:

@@ -1,4 +1,4 @@
-"""Recovers the blocks that a crash left in `incoming` (see `group_commit`) and in the write-ahead log."""
+"""Recovers the blocks that a crash left in `incoming` (see `group_commit`) and in an old write-ahead log."""
 
 from __future__ import annotations
 
@@ -11,11 +11,10 @@ import stat
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.protocol.wire import MAX_SMALL
 from p2pfs.store import layout
-from p2pfs.store.blocks import blockfile, group_commit
+from p2pfs.store.blocks import blockfile, group_commit, wal
 from p2pfs.store.blocks.blockfile import NewFile
 from p2pfs.store.blocks.listing import DAMAGE_ERRNOS, Listing
 from p2pfs.store.blocks.shard_folders import ShardFolders
-from p2pfs.store.blocks.wal import WriteAheadLog
 from p2pfs.store.datadir import sync_file
 
 log = logging.getLogger(__name__)
@@ -24,24 +23,25 @@ log = logging.getLogger(__name__)
 class Recovery:
     """The crash recovery of one disk. It runs before the disk is used. Methods raise OSError."""
 
-    def __init__(self, folder: str, listing: Listing, shards: ShardFolders, wal: WriteAheadLog) -> None:
+    def __init__(self, folder: str, listing: Listing, shards: ShardFolders) -> None:
         self._incoming = os.path.join(folder, layout.INCOMING)
         self._temp = os.path.join(folder, layout.TEMP, layout.TEMP_FOLDERS[0])
         self._listing = listing
         self._shards = shards
-        self._wal = wal
+        self._logs = wal.logs(folder)
         self._extracted: list[str] = []
 
     def run(self, is_unclean: bool) -> bool:
         """Put the blocks into place, durably. Return False if the last shutdown was clean, and left nothing to do."""
-        if not (self._move_incoming() or self._wal.needs_replay or is_unclean):
+        if not (self._move_incoming() or self._logs or is_unclean):
             return False
         # After an unclean shutdown, a block may have been renamed without its directory being synced. `has` will report
         # it from now on, so it must be made durable.
         with self._shards.syncing_all():
-            failures = sum(not self._replay(block, data) for block, data in self._wal.replay())
+            failures = sum(not self._replay(block, data) for block, data in wal.replay(self._logs))
         if not failures:
-            self._wal.clear()
+            for path in self._logs:
+                os.unlink(path)
         return True
 
     def run_read_only(self, scratch: str | None) -> None:
@@ -54,7 +54,7 @@ class Recovery:
         if scratch is None:
             return
         prefix = os.urandom(8).hex()  # other disks may have the same blocks
-        for block, data in self._wal.replay():
+        for block, data in wal.replay(self._logs):
             with contextlib.suppress(OSError):
                 if _has_content(self._listing.path(block), data):
                     self._listing.reindex(block)

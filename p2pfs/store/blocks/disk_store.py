@@ -1,9 +1,8 @@
-"""Implements the block store with one file per block (see `store/layout.py` for the paths).
+"""Implements the block store on one disk: small blocks in packs, others in a file each (see `store/layout.py`).
 
-A block is durable after four steps: write, fsync of the file, rename, fsync of the directory. Small blocks go through
-these steps together (`put_many`), and batches of them are made durable by a write-ahead log (`wal`). A crash leaves at
-most files in `temp`, which the next start removes, and the log, which `crash_recovery` replays. A disk that holds only
-blocks uses `group_commit` instead of the four steps. The files are the true state; `block_index` caches their names.
+A file is durable after four steps: write, fsync of the file, rename, fsync of the directory. A disk that holds only
+blocks uses `group_commit` instead. Until `is_packing` is set, small blocks get files too, which older versions read.
+Files and packs are the true state, and the index is a cache. Of a block that has both, the record counts.
 
 Changes to one block are serialized (`block_locks`) and do not delay other blocks.
 """
@@ -20,15 +19,16 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 
 from p2pfs import errors
+from p2pfs.core.disk_report import Inodes
 from p2pfs.core.ipld.multihash import Multihash, all_match_sha256, shard_of
-from p2pfs.core.protocol.wire import MAX_SMALL
 from p2pfs.store import layout
+from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.blocks import blockfile, group_commit, shard_folders
-from p2pfs.store.blocks.block_index import BlockIndex
 from p2pfs.store.blocks.block_locks import BlockLocks
 from p2pfs.store.blocks.block_reader import BlockReader, not_found
 from p2pfs.store.blocks.blockfile import NOT_FOUND_ERRORS, NewFile
 from p2pfs.store.blocks.crash_recovery import Recovery
+from p2pfs.store.blocks.file_packer import FilePacker
 from p2pfs.store.blocks.group_commit import GroupCommit
 from p2pfs.store.blocks.leases import FileLeases, IndexLeases, Leases
 from p2pfs.store.blocks.listing import Listing
@@ -37,9 +37,14 @@ from p2pfs.store.blocks.quarantine import Quarantine
 from p2pfs.store.blocks.recount import Recount
 from p2pfs.store.blocks.reflink import Clone, Reflinks
 from p2pfs.store.blocks.space_accounting import Space, generation
-from p2pfs.store.blocks.store_interface import BlockStat, PutResult, Usage, invalid_put
-from p2pfs.store.blocks.wal import MIN_BLOCKS, WriteAheadLog
+from p2pfs.store.blocks.store_interface import BlockStat, PutResult, Usage, check_buffer, invalid_put
 from p2pfs.store.datadir import LIMIT_ADVICE, disk_error, disk_errors, make_folder
+from p2pfs.store.index.pack_index import PackIndex
+from p2pfs.store.index.places import MAX_PACKED_BYTES
+from p2pfs.store.packs.appender import NewRecord
+from p2pfs.store.packs.pack_check import Checked
+from p2pfs.store.packs.pack_store import PackStore
+from p2pfs.store.packs.records import Host
 
 MAX_LISTED_BLOCKS = 4096
 """Up to this many blocks, a recount lists the disk. Beyond that it trusts a complete index, which the scrub verifies.
@@ -72,26 +77,33 @@ class DiskStore:
         self._locks = BlockLocks()
         self._is_direct = is_direct
         self._is_read_only = is_read_only
+        self.is_packing = False
+        """Whether small blocks go to packs. Set it only once older versions refuse this directory."""
         with disk_errors(f"cannot open the block store {self._data_dir}"):
-            is_new = not os.path.exists(self._blocks)
+            is_new = not any(os.path.exists(os.path.join(self._data_dir, it)) for it in (layout.BLOCKS, layout.PACKS))
             if not is_read_only:
                 shard_folders.prepare(self._data_dir)
             self._mount_check = MountCheck(self._data_dir)
             self._shards = shard_folders.ShardFolders(self._blocks)
             if index_path is None:
-                with contextlib.suppress(OSError):  # the store works without an index
+                with contextlib.suppress(OSError):  # the index is then kept in memory
                     make_folder(os.path.dirname(own_index))
-            self.index = BlockIndex(index_path or own_index, generation(self._data_dir), is_new)
+            self.index = PackIndex(index_path or own_index, generation(self._data_dir), is_new)
             self._leases: Leases = FileLeases() if index_path is None else IndexLeases(self.index)
             self._space = Space(self._data_dir, max_size, reserve_free, is_new)
             self._quarantine = Quarantine(self._data_dir, self._space, self._locks, self.index)
-            self._listing = Listing(self._blocks, self.index, self._locks)
+            self.packs = PackStore(self._data_dir, self.index, Host(
+                is_read_only, lambda: self.is_mounted, self._locks.lock_blocks, self._on_record_gone,
+                self._quarantine.save, self._quarantine.move,
+            ))
+            self._listing = Listing(self._blocks, self.index, self._locks, self.packs)
             self._path = self._listing.path
             self._reader = BlockReader(self._listing, self._quarantine, is_direct)
             self._recount = Recount(self._space, self._locks, self._listing.sizes, self._listing.shards)
             self._reflinks = Reflinks()
-            self._wal = WriteAheadLog(os.path.join(self._data_dir, layout.WAL), self._blocks)
-            self._recovery = Recovery(self._data_dir, self._listing, self._shards, self._wal)
+            self.packer = FilePacker(self.packs, self.index, self._listing, self._reader, self._leases, self._locks)
+            self._recovery = Recovery(self._data_dir, self._listing, self._shards)
+            self.packs.await_index()
             if is_read_only:
                 self.group_commit: GroupCommit | None = None
                 self._recovery.run_read_only(scratch)
@@ -105,9 +117,12 @@ class DiskStore:
 
     def has(self, block: Multihash, renew: bool = False) -> bool:
         """See `BlockStore.has`."""
+        if self.packs.stat(block, renew=renew):
+            return True
         info = self._probe(block, functools.partial(self._leases.renew, block) if renew else os.stat)
         self._listing.note(block, info is not None)
-        return info is not None
+        # Here and below: the file may have been packed since the first look.
+        return bool(self.packs.stat(block, is_final=info is None and not renew, renew=renew) or info)
 
     def search(self, block: Multihash) -> bool:
         """See `BlockStore.search`."""
@@ -115,10 +130,12 @@ class DiskStore:
 
     def stat_block(self, block: Multihash) -> BlockStat | None:
         """See `BlockStore.stat_block`. Only a regular file counts as a block."""
+        if packed := self.packs.stat(block):
+            return BlockStat(*packed)
         info = self._probe(block, os.stat)
         if info is None or not stat.S_ISREG(info.st_mode):
             self._listing.note(block, False)
-            return None
+            return BlockStat(*packed) if (packed := self.packs.stat(block, is_final=True)) else None
         return BlockStat(info.st_size, blockfile.token(self._leases.renewed_ns(block, info)))
 
     def _probe(self, block: Multihash, probe: Callable[[str], os.stat_result]) -> os.stat_result | None:
@@ -139,18 +156,30 @@ class DiskStore:
 
     def size(self, block: Multihash) -> int:
         """See `BlockStore.size`."""
-        info = self._listing.stat(block)
-        if info is None:
-            raise not_found(block)
-        return info.st_size
+        if not self.index.place(block) and (info := self._listing.stat(block)):
+            return info.st_size
+        if packed := self.packs.stat(block, is_final=True):
+            return packed[0]
+        raise not_found(block)
 
     def read(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.read`."""
-        return self._reader.read(block, into)
+        return self._read(self._reader.read, block, into)
 
     def read_unchecked(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.read_unchecked`."""
-        return self._reader.read_unchecked(block, into)
+        return self._read(self._reader.read_unchecked, block, into)
+
+    def _read(self, read_file: Callable[[Multihash, memoryview], int], block: Multihash, into: memoryview) -> int:
+        check_buffer(into)
+        if (data := self.packs.read(block)) is None:
+            try:
+                return read_file(block, into)
+            except errors.NotFound:
+                if (data := self.packs.read(block, is_final=True)) is None:
+                    raise
+        into[: len(data)] = data
+        return len(data)
 
     def verify(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.verify`."""
@@ -162,15 +191,20 @@ class DiskStore:
 
     def in_disk_order(self, shard: int) -> list[Multihash]:
         """See `BlockStore.in_disk_order`."""
-        return self._listing.blocks(shard)
+        return self._listing.files(shard)
+
+    def verify_packs(self, shard: int) -> Iterator[Checked]:
+        """See `BlockStore.verify_packs`."""
+        return self.packs.verify(self.packs.ids(shard))
 
     def indexed(self, shard: int) -> set[Multihash]:
         """See `BlockStore.indexed`."""
         blocks = self.index.blocks(shard) if self.index.is_complete else None
-        return set(self._listing.blocks(shard)) if blocks is None else blocks
+        return self._listing.blocks(shard) if blocks is None else blocks
 
     def occupied_shards(self, is_listing: bool = False) -> set[int]:
         """See `BlockStore.occupied_shards`."""
+        self.packs.await_index()
         shards = self.index.shards()
         return self._listing.shards() if is_listing or not self.index.is_complete else shards
 
@@ -203,7 +237,7 @@ class DiskStore:
         self, blocks: Sequence[tuple[Multihash, memoryview]], is_verified: bool = False, clone: Clone | None = None,
         mtime_ns: int | None = None,
     ) -> list[PutResult]:
-        """See `BlockStore.put_many`. `clone` is only valid with a single block. New files get `mtime_ns`, if given."""
+        """See `BlockStore.put_many`. `clone` is only valid with a single block. New blocks get the lease `mtime_ns`."""
         if self._space.needs_recount:
             self._recount.run_if_needed()
         # Writing to an unmounted data directory could fill the disk that holds the mount point.
@@ -218,7 +252,7 @@ class DiskStore:
             # can discard it while the other depends on it.
             batch = {blocks[index][0]: index for index in reversed(pending)}
             with self._locks.lock_blocks(batch):
-                contents = {block: blocks[index][1] for block, index in batch.items()}
+                contents = dict(blocks[index] for index in sorted(batch.values()))
                 written = self._write_absent(contents, clone, mtime_ns)
             for block, index in batch.items():
                 outcomes[index] = written[block]
@@ -231,18 +265,23 @@ class DiskStore:
         """Write those blocks that are not stored yet. The caller must hold the locks of all of them."""
         outcomes: dict[Multihash, PutResult] = dict.fromkeys(blocks)
         absent: dict[Multihash, memoryview] = {}
+        if self.is_packing:
+            self.index.prefetch(blocks)
         for block, data in blocks.items():
             try:
                 if not self._renew_if_present(block, len(data)):
                     absent[block] = data
             except OSError as error:
                 outcomes[block] = self._write_error(self._path(block), error)
-            except errors.NoSpace as error:
+            except errors.P2pfsError as error:
                 outcomes[block] = error
         for block, refusal in self._reserve(absent).items():
             del absent[block]
             outcomes[block] = refusal
         try:
+            if small := {block: data for block, data in absent.items() if self._is_for_pack(len(data))}:
+                outcomes |= dict.fromkeys(small, self._write_records(small, mtime_ns or stamp_ns()))
+                absent = {block: data for block, data in absent.items() if block not in small}
             for block, file in self._write_files(absent, clone, mtime_ns).items():
                 del absent[block]
                 outcomes[block] = self._finish_write(block, file)
@@ -251,34 +290,38 @@ class DiskStore:
             for data in absent.values():
                 self._space.release(len(data))
 
+    def _is_for_pack(self, size: int) -> bool:
+        return self.is_packing and size <= MAX_PACKED_BYTES
+
+    def _write_records(self, blocks: dict[Multihash, memoryview], token: int) -> int | errors.NoSpace:
+        try:
+            self.packs.append([NewRecord(block, data, token) for block, data in blocks.items()])
+        except OSError as error:
+            for data in blocks.values():
+                self._space.release(len(data))
+            return self._write_error(f"to {os.path.join(self._data_dir, layout.PACKS)}", error)
+        for block, data in blocks.items():
+            self._space.commit(shard_of(block), len(data))
+        return token
+
     def _write_files(
         self, blocks: dict[Multihash, memoryview], clone: Clone | None, mtime_ns: int | None
     ) -> dict[Multihash, NewFile]:
-        with self._log_ahead(blocks) as is_durable:
-            commit = self.group_commit if blocks and not is_durable and clone is None else None
-            files = {
-                block: NewFile(
-                    self._path(block), self._temp_path(block, commit), data, clone, self._is_direct, mtime_ns
-                )
-                for block, data in blocks.items()
-            }
-            if commit is None:
-                blockfile.write_files(list(files.values()), self._shards, is_durable)
-            else:
-                blockfile.write_in_group(list(files.values()), self._shards, commit)
+        commit = self.group_commit if clone is None else None
+        files = {
+            block: NewFile(self._path(block), self._temp_path(block, commit), data, clone, self._is_direct, mtime_ns)
+            for block, data in blocks.items()
+        }
+        if commit is None:
+            blockfile.write_files(list(files.values()), self._shards)
+        else:
+            blockfile.write_in_group(list(files.values()), self._shards, commit)
         return files
 
     def _temp_path(self, block: Multihash, commit: GroupCommit | None) -> str:
         if commit is not None:
             return f"{commit.folder}/{layout.block_name(block)}"
         return f"{self._temp}/{shard_of(block) >> 8:x}/{next(self._temp_ids)}"
-
-    def _log_ahead(self, blocks: dict[Multihash, memoryview]) -> contextlib.AbstractContextManager[bool]:
-        """Log a batch of small blocks ahead. The context yields False if each block needs its own sync instead."""
-        should_log = len(blocks) >= MIN_BLOCKS and max(map(len, blocks.values())) <= MAX_SMALL
-        if should_log and self._shards.has_full_sync:  # only syncfs can make their files durable later
-            return self._wal.logged(blocks.items())
-        return contextlib.nullcontext(False)
 
     def _reserve(self, blocks: dict[Multihash, memoryview]) -> dict[Multihash, errors.NoSpace]:
         """Reserve space for as many blocks as fit, and return the errors of the others."""
@@ -313,6 +356,10 @@ class DiskStore:
 
     def _renew_if_present(self, block: Multihash, size: int) -> bool:
         """Renew the block and return True if it exists. A file of the wrong type or size is quarantined."""
+        if self.packs.stat(block, renew=True, verify=True):
+            return True
+        if self._is_for_pack(size) and self.index.is_complete and block not in self.index:
+            return False  # to look for a file would cost a seek
         try:
             info = self._leases.renew(block, path := self._path(block))
         except NOT_FOUND_ERRORS:
@@ -335,6 +382,8 @@ class DiskStore:
         path = self._path(block)
         try:
             with self._locks.lock_block(block) as shard:
+                if (is_removed := self.packs.remove(block, token)) is not None:
+                    return is_removed
                 info = os.stat(path)
                 if token is not None and self._leases.renewed_ns(block, info) != token:
                     return False
@@ -350,6 +399,12 @@ class DiskStore:
             return False
         except OSError as error:
             raise disk_error(f"cannot remove {path}", error) from error
+
+    def _on_record_gone(self, block: Multihash, size: int, is_lost: bool) -> None:
+        self._space.remove(shard_of(block), size)
+        if is_lost and self.index.has_had_files(shard_of(block)):
+            with contextlib.suppress(OSError):  # if it still has a file, that has missed the record's renewals
+                self._leases.renew(block, self._path(block))
 
     # --- usage ---------------------------------------------------------------------------------------
 
@@ -370,6 +425,11 @@ class DiskStore:
             raise disk_error(f"cannot stat the disk of {self._data_dir}", error) from error
 
     @property
+    def inodes(self) -> Inodes:
+        """See `Space.inodes`."""
+        return self._space.inodes
+
+    @property
     def is_mounted(self) -> bool:
         """Whether the directory that the store opened is still at its path."""
         return self._mount_check.is_mounted
@@ -384,12 +444,14 @@ class DiskStore:
 
     def recount(self) -> Usage:
         """See `BlockStore.recount`."""
+        drops = self.packs.await_index()
+        self.packs.survey(True, (since_ns := self.index.unlisted_since_ns) and since_ns - INDEX_LAG_NS)
+        self.packs.resolve_doubts()
         if self._count_from_index():
             self._list_modified()
         else:
-            self.index.create_if_dropped()
             self._recount.run()
-            self.index.set_complete(True)
+            self.index.set_complete(True, drops)
         self.index.unlisted_since_ns = None
         return self._space.usage()
 
@@ -399,7 +461,7 @@ class DiskStore:
             for shard in self._listing.modified_shards(since_ns - INDEX_LAG_NS):
                 self._recount.check_running()
                 with contextlib.suppress(errors.NoSpace, errors.Refused):  # the scrub reports a damaged directory
-                    self._listing.blocks(shard)
+                    self._listing.files(shard)
 
     @property
     def is_small(self) -> bool:
@@ -419,14 +481,14 @@ class DiskStore:
         return {shards.pop() for _ in range(len(shards))}
 
     def check_index(self) -> bool:
-        """See `BlockStore.check_index`. This also retires an old write-ahead log."""
+        """See `BlockStore.check_index`."""
         self.index.flush()
-        self._wal.retire_if_old()
         if time.monotonic() - self._sampled_at > SAMPLE_INTERVAL_S and self._mount_check.is_mounted:
             self._sampled_at = time.monotonic()
+            self.packs.survey()
             if self._listing.has_lost_many():
                 self.index.set_complete(False)
-        if self._listing.has_corrected:
+        if self.index.has_corrected:
             self._correct_usage()
         return self.index.is_complete
 
@@ -434,12 +496,13 @@ class DiskStore:
         """Take the usage from the index, at a moment when no change has reached only one of the two."""
         usage, totals = self._space.usage(), self.index.totals()
         if totals is not None and usage.is_exact and self._locks.is_idle and usage == self._space.usage():
-            self._listing.has_corrected = False
+            self.index.has_corrected = False
             self._space.adopt(*totals)
 
     def stop_recount(self) -> None:
         """See `BlockStore.stop_recount`."""
         self._recount.stop()
+        self.packs.stop()
 
     def quarantined(self) -> int:
         """See `BlockStore.quarantined`."""
@@ -448,8 +511,8 @@ class DiskStore:
     def close(self) -> None:
         """See `BlockStore.close`. Saves the usage counters for the next start."""
         try:
-            if self._mount_check.is_mounted and not self._is_read_only:  # else its recovery is still to do
-                self._wal.close()
+            # Otherwise the next start is to recover as after a crash, which costs less than a new index.
+            if self._mount_check.is_mounted and not self._is_read_only and self.index.flush():
                 self._space.save()
                 self.index.close(generation(self._data_dir))
         finally:
@@ -458,5 +521,4 @@ class DiskStore:
     def abandon(self) -> None:
         """Release the open files of a disk that has failed or is gone. It is opened again as after a crash."""
         self.index.close(None)
-        self._wal.abandon()
         self._recovery.remove_extracted()

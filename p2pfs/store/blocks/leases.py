@@ -8,7 +8,7 @@ from typing import Protocol
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.blocks import blockfile
-from p2pfs.store.blocks.block_index import BlockIndex
+from p2pfs.store.index.block_index import BlockIndex
 
 
 class Leases(Protocol):

@@ -10,17 +10,17 @@ import time
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.store import layout
-from p2pfs.store.blocks.block_index import BlockIndex
 from p2pfs.store.blocks.block_locks import BlockLocks
 from p2pfs.store.blocks.blockfile import NOT_FOUND_ERRORS
 from p2pfs.store.blocks.space_accounting import Space
-from p2pfs.store.datadir import disk_error, make_folder
+from p2pfs.store.datadir import disk_error, make_folder, sync_folder, write_all
+from p2pfs.store.index.pack_index import PackIndex
 
 
 class Quarantine:
     """The quarantine directory. Blocks that are moved here are subtracted from the store's usage."""
 
-    def __init__(self, data_dir: str, space: Space, locks: BlockLocks, index: BlockIndex) -> None:
+    def __init__(self, data_dir: str, space: Space, locks: BlockLocks, index: PackIndex) -> None:
         self._folder = os.path.join(data_dir, layout.QUARANTINE)
         self._space = space
         self._locks = locks
@@ -33,7 +33,7 @@ class Quarantine:
         """
         info = os.lstat(path)
         target = move(path, self._folder)
-        if stat.S_ISREG(info.st_mode):
+        if stat.S_ISREG(info.st_mode) and not self._index.place(block):
             self._space.remove(shard_of(block), info.st_size)
         self._index.remove(block, is_lost=True)
         return target
@@ -58,10 +58,29 @@ class Quarantine:
         corrupt.is_in_place = is_in_place
         return corrupt
 
+    def move(self, path: str) -> str:
+        """Quarantine a file that is not counted, and return its new path. Raises OSError."""
+        return move(path, self._folder)
+
+    def save(self, name: str, data: bytes) -> str:
+        """Durably keep damaged bytes of a pack, and return their path. Raises OSError."""
+        make_folder(self._folder)
+        fd = os.open(path := _unused_path(self._folder, name), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o440)
+        try:
+            write_all(fd, data)
+            os.fsync(fd)
+            sync_folder(self._folder)
+        except OSError:
+            os.unlink(path)
+            raise
+        finally:
+            os.close(fd)
+        return path
+
     def count(self) -> int:
         """Return the number of quarantined replicas. Raises NoSpace, Busy, Refused."""
         try:
-            return len(os.listdir(self._folder))
+            return sum(".pack-" not in it for it in os.listdir(self._folder))  # those may be the end of a torn write
         except FileNotFoundError:  # the directory was removed
             return 0
         except OSError as error:
@@ -73,12 +92,7 @@ def move(path: str, folder: str) -> str:
 
     Only one thread at a time may move a given name. Existing files are never replaced.
     """
-    base = os.path.join(folder, f"{os.path.basename(path)}.{int(time.time())}")
-    target = base
-    for number in itertools.count(1):
-        if not os.path.lexists(target):
-            break
-        target = f"{base}-{number}"
+    target = _unused_path(folder, os.path.basename(path))
     try:
         os.rename(path, target)
     except FileNotFoundError:
@@ -87,3 +101,9 @@ def move(path: str, folder: str) -> str:
         make_folder(folder)  # the directory was removed
         os.rename(path, target)
     return target
+
+
+def _unused_path(folder: str, name: str) -> str:
+    base = os.path.join(folder, f"{name}.{int(time.time())}")
+    paths = itertools.chain([base], (f"{base}-{number}" for number in itertools.count(1)))
+    return next(it for it in paths if not os.path.lexists(it))

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import NoReturn
 
 from p2pfs import errors
+from p2pfs.core.disk_report import Inodes
 from p2pfs.store.blocks.store_interface import Usage
 from p2pfs.store.datadir import sync_folder, write_atomically
 
@@ -34,6 +35,8 @@ class Space:
         self._reserved_bytes = 0
         self._reserved_disk_bytes = 0
         self._reserved_files = 0
+        self.inodes = Inodes()
+        """As of the last call to `free_bytes`."""
         self._counted_shards: int | None = None
         self._counted_blocks = self._counted_bytes = 0
         self._blocks, self._bytes, self._is_exact = _load(os.path.join(data_dir, USAGE_FILE), is_new)
@@ -56,6 +59,7 @@ class Space:
     def free_bytes(self) -> int:
         """Return how many bytes can still be reserved. Raises OSError."""
         free = os.statvfs(self._data_dir)
+        self.inodes = Inodes(free.f_files, free.f_favail) if free.f_files else Inodes()
         if free.f_files and not free.f_favail:
             return 0
         with self._lock:

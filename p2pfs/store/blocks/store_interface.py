@@ -17,6 +17,7 @@ from p2pfs.core.ipld.multihash import Multihash, digest_of, matches
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.store import layout
 from p2pfs.store.blocks.reflink import Clone
+from p2pfs.store.packs.pack_check import Checked
 
 
 class Usage(NamedTuple):
@@ -49,7 +50,7 @@ class BlockStore(Protocol):
     """
 
     def has(self, block: Multihash, renew: bool = False) -> bool:
-        """Return whether the block is durably stored, without reading its content.
+        """Return whether the block is durably stored, without verifying its content.
 
         With `renew`, a True result also resets the block's age, so that neither garbage collection nor `discard`
         removes it while an upload depends on it. A block that stays on the disk is never reported as absent: if its
@@ -134,7 +135,10 @@ class BlockStore(Protocol):
         """
 
     def in_disk_order(self, shard: int) -> list[Multihash]:
-        """Like `iterate`, but in the order in which the blocks are cheapest to read."""
+        """Like `iterate`, but without the packed blocks, and in the order in which the files are cheapest to read."""
+
+    def verify_packs(self, shard: int) -> Iterator[Checked]:
+        """Verify, a step at a time, the packs whose turn comes with this shard. Each pack has one such shard."""
 
     def indexed(self, shard: int) -> set[Multihash]:
         """Return the blocks of a shard according to the index, which may be wrong.
@@ -143,7 +147,7 @@ class BlockStore(Protocol):
         """
 
     def occupied_shards(self, is_listing: bool = False) -> set[int]:
-        """Return the shards in which `indexed` may find blocks, or with `is_listing`, `iterate`."""
+        """Return the shards in which `indexed` may find blocks, or with `is_listing`, `iterate` or `verify_packs`."""
 
     def take_changed_shards(self, only_losses: bool = False) -> set[int]:
         """Return the shards whose index entries changed since the last such call, without blocking.

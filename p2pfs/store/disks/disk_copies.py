@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from operator import methodcaller
 from typing import NamedTuple
 
@@ -27,20 +27,28 @@ class Copy(NamedTuple):
 def copy_blocks(store: MultiDiskStore, copies: Collection[Copy]) -> dict[Multihash, dict[Disk, int]]:
     """Return for each block the targets that have a verified copy now, with the bytes that were written to each.
 
-    A disk writes its blocks in one job. Each read is a job of its own, or a busy hard disk would seem to hang.
+    A disk writes its blocks in one job.
     """
+    contents: dict[Multihash, bytes] = {}
+    for disk in sorted(dict.fromkeys(disk for it in copies for disk in it.holders), key=lambda it: not it.is_readable):
+        lacking = [it.block for it in copies if it.targets and disk in it.holders and it.block not in contents]
+        contents |= store.read_all_intact(disk, lacking)
+    return write_copies(store, copies, contents)
+
+
+def write_copies(
+    store: MultiDiskStore, copies: Collection[Copy], contents: Mapping[Multihash, bytes | memoryview]
+) -> dict[Multihash, dict[Disk, int]]:
+    """Like `copy_blocks`, from verified contents. The disks write in parallel."""
     batches: dict[Disk, list[tuple[Multihash, memoryview]]] = collections.defaultdict(list)
-    for block, holders, targets in copies:
-        sources = sorted(holders, key=lambda it: not it.is_readable) if targets else []
-        if (data := next((it for disk in sources if (it := store.read_intact(disk, block)) is not None), None)) is None:
-            continue
-        for disk in targets:
-            batches[disk].append((block, memoryview(data)))
+    for block, _, targets in copies:
+        for disk in targets if block in contents else ():
+            batches[disk].append((block, memoryview(contents[block])))
     written: dict[Multihash, dict[Disk, int]] = {it.block: {} for it in copies}
+    jobs = {disk: disk.submit(methodcaller("put_many", batch, is_verified=True)) for disk, batch in batches.items()}
     for disk, batch in batches.items():
         with contextlib.suppress(DiskStalled, errors.P2pfsError):
-            outcomes = disk.submit(methodcaller("put_many", batch, is_verified=True)).result()
-            for (block, content), outcome in zip(batch, outcomes, strict=True):
+            for (block, content), outcome in zip(batch, jobs[disk].result(), strict=True):
                 if isinstance(outcome, int):
                     written[block][disk] = len(content)
                 elif outcome is None and store.read_intact(disk, block) is not None:  # a file that its index lacked

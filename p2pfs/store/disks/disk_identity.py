@@ -16,7 +16,9 @@ from p2pfs.store.disks.registry import FORGOTTEN, DiskList, Registry
 
 log = logging.getLogger(__name__)
 
-_STORE_FOLDERS = (layout.BLOCKS, layout.TEMP, layout.INCOMING, layout.INDEX, layout.QUARANTINE, layout.WAL)
+_STORE_FOLDERS = (
+    layout.BLOCKS, layout.PACKS, layout.TEMP, layout.INCOMING, layout.INDEX, layout.QUARANTINE, layout.WAL,
+)
 
 
 class ForeignDisk(errors.Refused):
@@ -95,7 +97,7 @@ def accept_marker(marker: DiskList, known: Registry) -> str:
 
 def check_adoptable(path: str, known: Registry) -> None:
     """Raise Refused unless a directory without a marker may become a new disk."""
-    has_blocks = os.path.lexists(os.path.join(path, layout.BLOCKS))
+    has_blocks = any(os.path.lexists(os.path.join(path, it)) for it in (layout.BLOCKS, layout.PACKS))
     if is_data_dir(path):
         raise errors.Refused("it is the data directory of a node")
     if any(it.path == path and it.mode != FORGOTTEN for it in known.records.values()):

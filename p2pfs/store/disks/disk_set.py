@@ -15,7 +15,7 @@ from p2pfs.core.fill_level import Fill
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.store import layout
 from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.datadir import WITH_DISKS, has_feature
+from p2pfs.store.datadir import WITH_DISKS, WITH_PACKS, has_feature, upgrade_format
 from p2pfs.store.disks.disk_queue import DiskStalled, Job
 from p2pfs.store.disks.mounted_disk import DATA_DIR_ID, READ_ONLY, DataDirDisk, Disk, DiskContext
 from p2pfs.store.disks.registry import ACTIVE, DRAINED, DRAINING, FORGOTTEN, DiskRecord, Registry
@@ -56,6 +56,7 @@ class DiskSet:
         """`store` is the open store in `data_dir`. Raises Refused if a newer version wrote the list of disks."""
         data_dir = os.path.abspath(data_dir)
         self.registry = Registry(data_dir, node_id)
+        store.is_packing = has_feature(data_dir, WITH_PACKS)
         self.copies: Callable[[int], Copies] = lambda shard: Copies()
         """Returns the copies for a shard. Any thread may call it."""
         self._context = DiskContext(data_dir, self.registry, is_direct, self._claim, self._limits_of)
@@ -254,6 +255,12 @@ class DiskSet:
         return [(disk.id, disk.rebuilds) for disk in self.readable()]
 
     # --- operator actions ----------------------------------------------------------------------------
+
+    def allow_packs(self) -> None:
+        """Change to the format with packs. Each disk follows once its marker says so. Raises NoSpace, Busy, Refused."""
+        upgrade_format(self.data_dir.path, WITH_PACKS)
+        assert self.data_dir.store is not None
+        self.registry.has_packs = self.data_dir.store.is_packing = True
 
     def drain(self, name: str, cancel: bool = False) -> DiskRecord:
         """Move all blocks off a disk, or use it again, even after `forget`. Raises NotFound, Refused, NoSpace."""

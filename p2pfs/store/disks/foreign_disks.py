@@ -6,7 +6,7 @@ import contextlib
 import functools
 import os
 import shutil
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TypeVar
 
 from p2pfs import errors
@@ -16,6 +16,9 @@ from p2pfs.store import layout
 from p2pfs.store.blocks import wal
 from p2pfs.store.datadir import disk_errors
 from p2pfs.store.disks.disk_queue import DiskQueue, DiskStalled
+from p2pfs.store.index.pack_index import PackIndex
+from p2pfs.store.packs.pack_store import PackStore
+from p2pfs.store.packs.records import Host
 
 T = TypeVar("T")
 
@@ -27,13 +30,15 @@ class ForeignDisks:
     """Some directories with blocks. Methods block, and raise DeadlinePassed if a disk hangs."""
 
     def __init__(self, paths: Sequence[str], scratch: str) -> None:
-        """The blocks in their write-ahead logs are extracted into `scratch`, a directory for this object alone.
+        """The blocks in their write-ahead logs and the indexes of their packs go to `scratch`, a directory for
+        this object alone.
 
         Raises NotFound, Refused, NoSpace.
         """
         self._paths = paths
         self._queue = DiskQueue("foreign disks", TIMEOUT_S)
         self.scratch = scratch
+        self._packs: list[tuple[PackStore, PackIndex]] = []
         self.close()  # a crash may have left it
         with disk_errors(f"cannot write to {scratch}"):
             os.mkdir(scratch, 0o700)
@@ -42,12 +47,26 @@ class ForeignDisks:
                 self._run(functools.partial(_check_readable, path))
                 for log in self._run(functools.partial(_logs, path)):
                     self._extract(self._run(functools.partial(_read, log, wal.MAX_BYTES + MAX_BLOCK)) or b"")
+                self._packs.append(self._open_packs(path))
         except BaseException:
             self.close()
             raise
 
+    def _open_packs(self, path: str) -> tuple[PackStore, PackIndex]:
+        index = PackIndex(os.path.join(self.scratch, f"{len(self._packs)}.sqlite"), None, is_empty=True)
+        return PackStore(path, index, Host()), index
+
+    def index_packs(self) -> Iterator[object]:
+        """Read all packs once, which must precede `read`. Yields after each step."""
+        for packs, _ in self._packs:
+            steps = packs.rebuild_index()
+            while step := self._run(functools.partial(next, steps, None)):
+                yield step
+
     def close(self) -> None:
-        """Delete the extracted blocks."""
+        """Delete the extracted blocks and the indexes."""
+        for _, index in self._packs:
+            index.close(None)
         shutil.rmtree(self.scratch, ignore_errors=True)
 
     def read(self, block: Multihash) -> bytes:
@@ -55,6 +74,12 @@ class ForeignDisks:
         name = layout.block_name(block)
         places = [(path, *it) for path in self._paths for it in ((layout.BLOCKS, name[:3]), (layout.INCOMING,))]
         is_damaged = False
+        for packs, _ in self._packs:
+            try:
+                if (packed := self._run(functools.partial(packs.read, block))) is not None:
+                    return bytes(packed)
+            except errors.Corrupt:
+                is_damaged = True
         for place in (*places, (self.scratch,)):
             data = self._run(functools.partial(_read, os.path.join(*place, name), MAX_BLOCK))
             if data is not None and matches(block, memoryview(data)):
@@ -88,7 +113,7 @@ def _check_readable(path: str) -> None:
 
 def _logs(path: str) -> list[str]:
     with contextlib.suppress(OSError):
-        return [it.path for it in os.scandir(os.path.join(path, layout.WAL)) if it.name.isdigit()]
+        return wal.logs(path)
     return []
 
 

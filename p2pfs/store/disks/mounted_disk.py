@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import itertools
 import os
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import NamedTuple, TypeVar
 
 from p2pfs import errors
@@ -141,7 +142,21 @@ class Disk:
 
         return self.queue.submit(run, is_long)
 
-    def may_have(self, shard: int) -> bool:
+    def steps(self, begin: Callable[[DiskStore], Iterator[T]]) -> Iterator[T]:
+        """Advance an iterator over the store, in a job for each item. Raises Busy if the disk stalls or closes."""
+        def advance(store: DiskStore) -> list[T]:
+            if store is not opened:
+                raise DiskStalled
+            return list(itertools.islice(items, 1))
+
+        try:
+            opened, items = self.submit(lambda store: (store, begin(store))).result()
+            while step := self.submit(advance, is_long=True).result():
+                yield from step
+        except DiskStalled:
+            raise errors.Busy(f"the disk {self.path} does not respond") from None
+
+    def may_have(self, shard: int, only_files: bool = False) -> bool:
         """Return False if the disk has no directory and no index entry for a shard, so that listing it is pointless.
 
         A pass over all shards then lists `blocks` about once a second, instead of queueing a job for every shard.
@@ -156,7 +171,9 @@ class Disk:
             self._shard_folders = time.monotonic(), names
         if layout.SHARD_FOLDERS[shard] in names or (store := self.store) is None:
             return True
-        return store.index.blocks(shard) != set()
+        if only_files:
+            return store.index.has_had_files(shard)
+        return not store.index.is_complete or store.index.blocks(shard) != set()
 
     # --- periodic checks -----------------------------------------------------------------------------
 
@@ -221,7 +238,9 @@ class Disk:
         self.fault = fault
         if not fault:
             with contextlib.suppress(errors.P2pfsError):  # a full disk keeps its previous marker
+                has_packs = self._context.registry.has_packs
                 self._update_marker()
+                store.is_packing |= has_packs
         is_counted = store.check_index() and store.usage().is_exact
         if not is_counted and time.monotonic() >= self._recount_at:
             self.start_recount()
@@ -273,6 +292,7 @@ class Disk:
                 index_path=os.path.join(folder, f"{id}.sqlite"), is_read_only=self._is_open_read_only,
                 scratch=os.path.join(context.data_dir, layout.TEMP, layout.TEMP_FOLDERS[0]),
             )
+            self.store.is_packing = bool((marker := self._step(self._directory.read_marker)) and marker.has_packs)
             self._directory.check_mounted()
         except BaseException:
             self._release(is_clean=False)

@@ -28,6 +28,7 @@ from p2pfs.store.dirty_blocks import DirtyBlocks
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import Disk
+from p2pfs.store.packs.pack_check import Checked
 
 log = logging.getLogger(__name__)
 
@@ -219,13 +220,26 @@ class MultiDiskStore:
 
     def iterate(self, shard: int) -> Iterator[Multihash]:
         """See `BlockStore.iterate`."""
-        return iter(sorted(self.in_disk_order(shard), key=layout.block_name))
+        return iter(sorted(self._list(shard, DiskStore.iterate), key=layout.block_name))
 
     def in_disk_order(self, shard: int) -> list[Multihash]:
         """See `BlockStore.in_disk_order`."""
+        return self._list(shard, DiskStore.in_disk_order, only_files=True)
+
+    def verify_packs(self, shard: int) -> Iterator[Checked]:
+        """See `BlockStore.verify_packs`. Only the first disk that has a block reports it as intact. Raises Busy."""
+        for number, disk in enumerate(disks := self._disks.readable()):
+            if (store := disk.store) and store.packs.ids(shard):
+                for step in disk.steps(lambda it: it.verify_packs(shard)):
+                    seen = set[Multihash]().union(*(self.held_by(it, step.intact) for it in disks[:number]))
+                    yield step._replace(intact={it: data for it, data in step.intact.items() if it not in seen})
+
+    def _list(
+        self, shard: int, call: Callable[[DiskStore, int], Iterable[Multihash]], only_files: bool = False
+    ) -> list[Multihash]:
         jobs = [
-            (disk, disk.submit(lambda it: it.in_disk_order(shard), is_long=True))
-            for disk in self._disks.readable() if disk.may_have(shard)
+            (disk, disk.submit(lambda it: call(it, shard), is_long=True))
+            for disk in self._disks.readable() if disk.may_have(shard, only_files)
         ]
         blocks: list[Multihash] = []
         for disk, job in jobs:
@@ -401,6 +415,27 @@ class MultiDiskStore:
     def stat_on(self, disk_id: str, block: Multihash) -> BlockStat | None:
         """Like `stat_block`. The result is also None if the disk does not answer."""
         return next(iter(self._on_each(self._with_id(disk_id), lambda store: store.stat_block(block)).values()), None)
+
+    def stat_all_on(self, disk: Disk, blocks: Collection[Multihash]) -> dict[Multihash, BlockStat]:
+        """Like `stat_on`, for a few blocks. Those that are absent are left out."""
+        packed = self._for_packed(disk, blocks, DiskStore.stat_block) if disk.is_readable else {}
+        return {block: info for block in blocks if (info := packed.get(block) or self.stat_on(disk.id, block))}
+
+    def read_all_intact(self, disk: Disk, blocks: Collection[Multihash]) -> dict[Multihash, bytes]:
+        """Like `read_intact`, for a few blocks. Those that are absent or corrupt are left out."""
+        packed = self._for_packed(disk, blocks, lambda store, block: store.packs.read_intact(block))
+        contents = {block: packed.get(block) or self.read_intact(disk, block) for block in blocks}
+        return {block: bytes(data) for block, data in contents.items() if data is not None}
+
+    def _for_packed(
+        self, disk: Disk, blocks: Collection[Multihash], call: Callable[[DiskStore, Multihash], T]
+    ) -> dict[Multihash, T]:
+        """Packed blocks share a job. Files do not, or a busy hard disk would seem to hang."""
+        if (store := disk.store) is None or not store.index.packs.states:
+            return {}
+        store.index.prefetch(blocks)
+        disks = [disk] if (packed := list(filter(store.index.place, blocks))) else []
+        return self._on_each(disks, lambda it: {block: call(it, block) for block in packed}).get(disk, {})
 
     def confirm_on(self, disk_id: str, block: Multihash, is_verified: bool) -> bool:
         """Renew a copy, and return whether it is intact. It is read unless the caller has just verified it."""

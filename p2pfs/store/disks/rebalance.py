@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import functools
 import logging
 from collections.abc import Callable, Collection, Container, Iterator, Mapping
 from typing import NamedTuple, Protocol
@@ -11,8 +12,8 @@ from typing import NamedTuple, Protocol
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.repair.removal import Proposal
 from p2pfs.store.blocks.store_interface import BlockStat
-from p2pfs.store.dirty_blocks import Scope
-from p2pfs.store.disks.disk_copies import Copy, copy_blocks, surplus_of
+from p2pfs.store.dirty_blocks import DirtyBlocks, Scope
+from p2pfs.store.disks.disk_copies import Copy, copy_blocks, surplus_of, write_copies
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import Disk
@@ -29,6 +30,7 @@ BATCH_BYTES = 256 * 1024
 Among = int | Collection[Multihash]
 """A shard, or some blocks of any shards."""
 Held = Callable[[Disk], set[Multihash]]
+Filter = Callable[[Collection[Multihash], Container[Multihash]], Collection[Multihash]]
 
 
 class Needs(Protocol):
@@ -116,6 +118,7 @@ class Rebalancer:
         self._disks = disks
         self._store = store
         self._needs = needs
+        self._first_disks: dict[int, list[Disk]] = {}
 
     def _capped(self, copies: int) -> int:
         return max(1, min(copies, self._disks.active_count()))
@@ -126,20 +129,44 @@ class Rebalancer:
 
     def plan(self, shard: int) -> ShardPlan:
         """Compare the blocks of a shard with where they belong. Only those that a pin needs get more copies."""
-        return self._plan(shard, lambda disk: self._store.indexed_on(disk, shard), self._needs.exceptions(shard))
+        held_by = functools.partial(self._store.indexed_on, shard=shard)
+        return self._plan(shard, held_by, self._needs.exceptions(shard), self._needs.replicated)
 
     def plans(self, scope: Scope) -> dict[int, ShardPlan]:
         """Like `plan`, for several shards or parts of them."""
         def plan_some(shard: int, blocks: set[Multihash]) -> ShardPlan:
             own = {it: exceptions[it] for it in blocks if it in exceptions}
-            return self._plan(shard, lambda disk: blocks & held.get(disk, set()), own)
+            return self._plan(shard, lambda disk: blocks & held.get(disk, set()), own, replicated)
 
+        def replicated(blocks: Collection[Multihash], _: Container[Multihash]) -> Collection[Multihash]:
+            return [it for it in blocks if it in all_replicated()]
+
+        all_replicated = functools.cache(lambda: set(self._needs.replicated(single, exceptions)))
         single = set[Multihash]().union(*filter(None, scope.values()))
         exceptions = self._needs.exceptions(single)
         held = {disk: self._store.held_by(disk, single) for disk in self._disks.disks if single}
         return {shard: self.plan(shard) if it is None else plan_some(shard, it) for shard, it in scope.items()}
 
-    def _plan(self, shard: int, held_by: Held, exceptions: Mapping[Multihash, int]) -> ShardPlan:
+    def moves_of(self, blocks: Collection[Multihash]) -> list[Move]:
+        """Return the moves of some blocks, in the order in which `move` takes them from the end."""
+        (dirty := DirtyBlocks()).update(blocks)
+        moves = {move.block: move for plan in self.plans(dirty.take()).values() for move in plan.moves}
+        return [moves[it] for it in blocks if it in moves][::-1]
+
+    def lacking(self, blocks: Collection[Multihash]) -> list[Multihash]:
+        """Return those of the blocks that one of their shard's first disks lacks. This is much quicker than a plan."""
+        held = {disk: self._store.held_by(disk, blocks) for disk in self._disks.disks}
+        for shard in set(map(shard_of, blocks)) - self._first_disks.keys():
+            self._first_disks[shard] = self._disks.ranked(shard)[: self._disks.copies(shard).target]
+        return [it for it in blocks if any(it not in held.get(disk, ()) for disk in self._first_disks[shard_of(it)])]
+
+    def copy(self, moves: list[Move], contents: Mapping[Multihash, memoryview]) -> int:
+        """Make only the new copies of these moves, from verified contents. Returns the bytes written."""
+        targets = {it: self._candidates(it, it.holders)[: it.copies] for it in reversed(moves)}
+        copies = [Copy(it.block, (), [disk for disk in to if disk not in it.holders]) for it, to in targets.items()]
+        return sum(sum(it.values()) for it in write_copies(self._store, copies, contents).values())
+
+    def _plan(self, shard: int, held_by: Held, exceptions: Mapping[Multihash, int], replicated: Filter) -> ShardPlan:
         ranked = self._disks.ranked(shard)
         readable = set(self._disks.readable())
         moves: list[Move] = []
@@ -155,7 +182,7 @@ class Rebalancer:
             is_regular = {*ranked[:wanted]} == removable and len(available) >= wanted
             if is_regular and not self._improves(move, removable):
                 continue
-            replicas = self._needs.replicated(blocks, exceptions)
+            replicas = replicated(blocks, exceptions)
             if replicas:
                 moves += [move._replace(block=it) for it in replicas] if self._improves(move, removable) else []
                 short += len(replicas) * (len(available) < wanted)
@@ -221,16 +248,27 @@ class Rebalancer:
         )
 
     def _take(self, pending: list[Move], max_blocks: int, cutoff_ns: int) -> list[_Moving]:
-        batch, size = list[_Moving](), 0
-        while len(batch) < max_blocks and size < BATCH_BYTES:
+        stats: dict[Disk, dict[Multihash, BlockStat]] = collections.defaultdict(dict)
+        packed: dict[Disk, list[Multihash]] = collections.defaultdict(list)
+        moves, size = list[Move](), 0
+        while len(moves) < max_blocks and size < BATCH_BYTES:
             try:
-                move = pending.pop()
+                moves.append(move := pending.pop())
             except IndexError:
                 break
-            holders = {disk: info for disk in move.holders if (info := self._store.stat_on(disk.id, move.block))}
-            batch.append(_Moving(move, holders, self._candidates(move, holders), cutoff_ns))
-            size += max((it.size for it in holders.values()), default=0)
-        return batch
+            sizes = [0]
+            for disk in move.holders:
+                if (store := disk.store) and (place := store.index.place(move.block)):
+                    packed[disk].append(move.block)
+                    sizes.append(place.size)
+                elif info := self._store.stat_on(disk.id, move.block):
+                    stats[disk][move.block] = info
+                    sizes.append(info.size)
+            size += max(sizes)
+        for disk, blocks in packed.items():
+            stats[disk] |= self._store.stat_all_on(disk, blocks)
+        holders = {it: {disk: info for disk in it.holders if (info := stats[disk].get(it.block))} for it in moves}
+        return [_Moving(move, it, self._candidates(move, it), cutoff_ns) for move, it in holders.items()]
 
     def mark_drained(self) -> None:
         """Mark the draining disks that a listing shows to be empty. Raises NoSpace, Busy, Refused."""
@@ -240,6 +278,7 @@ class Rebalancer:
                 self._disks.registry.update(disk.id, mode=DRAINING)
             if store is not None and disk.mode == DRAINING and disk.is_readable and store.index.totals() == (0, 0):
                 with contextlib.suppress(DiskStalled):
-                    if not disk.submit(lambda it: it.recount(), is_long=True).result().blocks and disk.mode == DRAINING:
+                    blocks = disk.submit(lambda it: it.recount(), is_long=True).result().blocks
+                    if not blocks and not store.index.packs.doubted and disk.mode == DRAINING:
                         self._disks.registry.update(disk.id, mode=DRAINED)
                         log.info("the disk %s is drained, and can be removed", disk.path)

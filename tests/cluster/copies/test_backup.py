@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import ROOT, Node, wait_until
 from devtools.harness.s3 import ACCESS, SECRET
 from p2pfs import Client, errors
@@ -96,7 +97,7 @@ def test_a_new_cluster_gets_everything_back(source: BackupSource, tmp_path: Path
         assert boto(a).head_object(Bucket="plain", Key="ü/small")["StorageClass"] == "STANDARD_IA"
         assert not rows(a, "upload", "plain")
         for node in (a, b):
-            held = {path.name for path in node.data_dir.glob("blocks/???/*")}
+            held = {it.name for it in block_copies(node.data_dir)}
             assert held == {path.name for path in source.backup.glob("blocks/*/*")}
         assert a.cli("s3", "import", str(source.backup)).stdout == "13 unchanged\n"
 

@@ -12,6 +12,7 @@ import zlib
 
 import pytest
 
+from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import free_port, wait_until
 from devtools.harness.mirror import NAME, VERSIONING, Site
 from devtools.harness.s3_source import Throttling, answer, chunked, faulty_proxy, follow_s3, with_headers
@@ -106,7 +107,7 @@ def test_sizes_and_encryption(source: Site, mirror: Site) -> None:
     assert "s3://vault (theirs)" in str(mirror.client.mirrors()[0].omitted)
     for bucket in ("docs", "vault"):
         assert mirror.versions(bucket) == source.versions(bucket)
-    blocks = [it.read_bytes() for it in mirror.node.data_dir.glob("blocks/???/*")]
+    blocks = [it.read() for it in block_copies(mirror.node.data_dir)]
     assert blocks and not any(b"secret!" in it for it in blocks)
     assert mirror.s3("HEAD", "/vault/earlier").headers["x-amz-server-side-encryption"] == "aws:kms"
 

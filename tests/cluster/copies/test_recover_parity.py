@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import pytest
 
+from devtools.harness.block_copies import copies_of
 from devtools.harness.cluster import ROOT, Cluster, wait_until
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.redundancy import Redundancy
@@ -58,11 +59,10 @@ def files_of(block: bytes, folders: list[Path]) -> list[Path]:
 
 
 def only_blocks(stored: Stored, folder: Path) -> list[Stripe]:
-    """Copy the block files and nothing else, and return their stripes."""
-    for path in (path for disk in stored.disks for path in disk.glob("blocks/*/*")):
-        (directory := folder / "blocks" / path.parent.name).mkdir(parents=True, exist_ok=True)
-        shutil.copyfile(path, directory / path.name)
-    return list(stripe_map.decode(stored.map, files_of(stored.map.multihash, [folder])[0].read_bytes()).stripes)
+    """Copy the block files and packs, and nothing else, and return their stripes."""
+    for path in (path for disk in stored.disks for name in ("blocks", "packs") for path in disk.glob(name)):
+        shutil.copytree(path, folder / path.name, copy_function=shutil.copyfile, dirs_exist_ok=True)
+    return list(stripe_map.decode(stored.map, copies_of(stored.map.multihash, folder)[0].read()).stripes)
 
 
 def recover(cid: str, *folders: Path) -> subprocess.CompletedProcess[bytes]:
@@ -88,7 +88,7 @@ def test_the_map_is_found_without_a_catalog_and_damaged_blocks_are_rebuilt(store
     assert sorted(it.needed for it in stripes) == [3, 4]
     for stripe in stripes:
         files_of(stripe.leaves[0], [tmp_path])[0].unlink()
-        files_of(stripe.leaves[-1], [tmp_path])[0].write_bytes(b"damaged")
+        copies_of(stripe.leaves[-1], tmp_path)[0].overwrite(b"damaged")
     done = recover(stored.cid, tmp_path)
     assert done.stdout == CONTENT and SEARCH in done.stderr, done.stderr
 
@@ -103,9 +103,10 @@ def test_too_few_blocks_are_an_error(stored: Stored, tmp_path: Path) -> None:
 
 def test_a_wrong_map_gives_no_wrong_bytes(stored: Stored, tmp_path: Path) -> None:
     files_of(only_blocks(stored, tmp_path)[0].leaves[0], [tmp_path])[0].unlink()
-    (path,) = files_of(stored.map.multihash, [tmp_path])
-    right = path.read_bytes()
-    path.unlink()
+    for copy in copies_of(stored.map.multihash, tmp_path):
+        right, path = copy.read(), tmp_path / "blocks" / copy.name[:3] / copy.name
+        copy.overwrite(bytes(copy.size))
+    path.parent.mkdir(exist_ok=True)
     content = json.loads(right)
     wrong = [content | {"stripes": [it | {"k": k} for it in content["stripes"]]} for k in (5, 0, 300, "x", None)]
     for data in (right[:-9], *(json.dumps(it, separators=(",", ":")).encode() for it in wrong)):

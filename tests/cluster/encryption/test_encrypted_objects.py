@@ -17,6 +17,7 @@ from urllib.parse import quote
 import pytest
 from botocore.exceptions import ClientError
 
+from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import Node
 from p2pfs import Client, errors
 from p2pfs.client import part_files
@@ -90,7 +91,7 @@ def test_what_the_client_stores_is_encrypted_for_s3_clients(node: Node, client: 
     for key, data in (written | {f"d/{key}": data for key, data in OBJECTS.items()}).items():
         response = s3.get_object(Bucket="vault", Key=key)
         assert response["ServerSideEncryption"] == "AES256" and response["Body"].read() == data
-    blocks = [path for path in node.data_dir.glob("blocks/???/*") if path.is_file()]
+    blocks = [it.path for it in block_copies(node.data_dir)]
     assert len(blocks) > 8 and not [path for path in blocks if MARK in path.read_bytes()]
 
 

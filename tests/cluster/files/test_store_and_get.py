@@ -14,6 +14,7 @@ import pytest
 
 from devtools.demo import is_same_tree
 from devtools.harness import forkserver
+from devtools.harness.block_copies import copies_of
 from devtools.harness.cluster import CLI, Cluster, Node, wait_until
 from p2pfs import CID, Client
 from p2pfs.core.ipld.import_profile import CHUNKERS
@@ -213,8 +214,7 @@ def test_explain_matches_the_disks(cluster: Cluster, big_file: Path) -> None:
     assert summary["lost"] == summary["below_wanted"] == 0
     assert len(rows) == receipt["blocks"]
     for row in rows:
-        name = CID.parse(row["cid"]).multihash[2:].hex()
-        holders = {node.name for node in cluster if (node.data_dir / "blocks" / name[:3] / name).exists()}
+        holders = {node.name for node in cluster if copies_of(CID.parse(row["cid"]).multihash, node.data_dir)}
         assert set(row["holders"]) == holders
         assert set(row["owners"]) <= holders
 

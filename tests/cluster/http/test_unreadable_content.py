@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import Cluster, free_port
 from devtools.harness.processes import MIB
 from devtools.harness.s3 import S3Client, make_key, send
@@ -31,9 +32,9 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace]:
         s3("PUT", "/bkt/end-lost", (start := random.randbytes(MIB)) + random.randbytes(MIB))
         link = urlsplit(node.json("share", "s3://bkt/large")[0]["url"]).path
         node.stop()
-        for path in node.data_dir.glob("blocks/*/*"):
-            if path.stat().st_size >= 1000 and path.read_bytes() != start:
-                path.unlink()
+        for copy in block_copies(node.data_dir):
+            if copy.size >= 1000 and copy.read() != start:
+                copy.unlink()
         yield SimpleNamespace(node=node.start(), s3=s3, http_port=http_port, link=link)
 
 

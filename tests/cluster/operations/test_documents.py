@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import CLI, ROOT, Cluster, free_port, wait_until
 from p2pfs.core.protocol.declarations import SETTINGS
 from tests.cluster.operations.documented_commands import clean_environment, code_blocks, shell
@@ -267,19 +268,18 @@ def test_data_directory_is_readable_without_p2pfs(tmp_path: Path) -> None:
     for folder in data_dirs:
         assert shell("\n".join(check[:2]), tmp_path, DATA_DIR=str(folder)) == ""
     digest = shell(code_blocks(section("STORE.md", "Blocks"), "sh")[1], tmp_path, CID=roots["big"]).strip()
-    path = data_dirs[0] / "blocks" / digest[:3] / digest
-    assert path.exists()
+    (branch,) = (it for it in block_copies(data_dirs[0]) if it.name == digest)
     to_cid = code_blocks(section("STORE.md", "Recovery"), "sh")[1]
     assert shell(to_cid, tmp_path, DIGEST=digest).strip() == roots["big"]
     pinned = shell(code_blocks(section("STORE.md", "Catalog"), "sh")[0], tmp_path, DATA_DIR=str(data_dirs[1]))
     assert all(root in pinned for root in roots.values())
 
-    path.chmod(0o600)
-    path.write_bytes(b"x" * path.stat().st_size)
-    with pytest.raises(AssertionError, match=digest):
+    (leaf := max(block_copies(data_dirs[0]), key=lambda it: it.size)).flip_bit()
+    with pytest.raises(AssertionError, match=leaf.name):
         shell("\n".join(check[:2]), tmp_path, DATA_DIR=str(data_dirs[0]))
+    leaf.flip_bit(), branch.flip_bit()
     assert recover("big", data_dirs[0], data_dirs[1]).stdout == big.read_bytes()  # uses the branch's other replica
-    assert f"bad copy: {path}" in recover("big", data_dirs[0]).stderr.decode()
+    assert f"bad copy: {digest} in {branch.path}" in recover("big", data_dirs[0]).stderr.decode()
 
 
 def test_every_file_of_a_data_directory_is_explained(tmp_path: Path) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.block_copies import block_copies
 from devtools.harness.s3 import S3Client
 from p2pfs.core.meta.ledger import value_of
 from p2pfs.gateway.common.node_client import NodeClient
@@ -44,8 +45,7 @@ def test_a_lost_local_leaf_that_is_also_in_a_stripe(tmp_path: Path) -> None:
         assert s3("PUT", "/bucket").status == s3("PUT", "/bucket/all", b"".join(leaves)).status == 200
         for number, leaf in enumerate(leaves):
             assert s3("PUT", f"/bucket/{number}", leaf).status == 200
-        files = (cluster[0].data_dir / "blocks").rglob("*")
-        lost = [it for it in files if it.is_file() and it.read_bytes() in leaves]
+        lost = [it for it in block_copies(cluster[0].data_dir) if it.read() in leaves]
         assert lost
         for file in lost:
             file.unlink()

@@ -11,10 +11,11 @@ from typing import Any
 
 import pytest
 
+from devtools.harness.block_copies import block_copies
+from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client
 from p2pfs.core.json_records import encode
-from tests.released.checkout import checkout, is_in_history
 
 WAIT_S = 180
 OPTIONS = {"storage__disk_timeout": "60s"}
@@ -78,7 +79,7 @@ def test_one_machine_drains_loses_and_replaces_a_disk(tmp_path: Path) -> None:
         assert node.cli("disk", "drain", "nothing", check=False).returncode == 3
 
         assert "drained" in node.cli("disk", "drain", "--wait", f"{c}/").stdout
-        assert not list(c.glob("blocks/*/*"))
+        assert not block_copies(c)
         assert "only 1 would remain" in node.cli("disk", "drain", str(b), check=False).stderr
         unmount(c)
         id = node.json("disk", "ls")[1]["id"]
@@ -93,7 +94,7 @@ def test_one_machine_drains_loses_and_replaces_a_disk(tmp_path: Path) -> None:
             node.signal(signal.SIGHUP)
             wait_until(lambda: {it.state for it in client.disks()} == {"ok"}, WAIT_S, "the new disks are used")
             wait_for(node, "healthy")
-            wait_until(lambda: sum(len([*it.glob("blocks/*/*")]) for it in disks) == 50, WAIT_S, "the moves end")
+            wait_until(lambda: len(block_copies(*disks)) == 50, WAIT_S, "the moves end")
             assert id not in client.metrics()
 
 
@@ -135,7 +136,7 @@ def test_other_members_name_a_missing_disk(tmp_path: Path) -> None:
         before = weights(plain)
         assert 0.01 <= before[1] <= 0.02
 
-        fullest = max(disks, key=lambda it: len(list(it.glob("blocks/*/*"))))
+        fullest = max(disks, key=lambda it: len(block_copies(it)))
         unmount(fullest)
         advice = f"bring back the disk {fullest} of {node.name}"
         wait_for(plain, "lost", advice)

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 import pytest
 
+from devtools.harness.block_copies import BlockCopy, block_copies
 from devtools.harness.cluster import Cluster, Node, wait_until
 
 CALLS = "fsync,fdatasync,rename,renameat,renameat2,openat,write,pwrite64,sendto,sendmsg"
@@ -112,12 +113,12 @@ def durable_at(calls: list[Syscall], block: str) -> float:
     return dir_syncs[0].end
 
 
-def logged_at(calls: list[Syscall], block: str) -> float:
-    """Return when the block was renamed into place, checking that a write-ahead log was synced first."""
-    rename = find_one(calls, "rename renameat renameat2", f"/{block}\"", " = 0 ")
-    synced = [call for call in calls if call.name == "fdatasync" and "/recent/" in call.text and " = 0 " in call.text]
-    assert any(call.end < rename.begin for call in synced)
-    return rename.end
+def packed_at(calls: list[Syscall], record: BlockCopy) -> float:
+    """Return when the first sync ended that began after the record was written."""
+    calls = [call for call in calls if f"/{record.path.name}>" in call.text]
+    ranges = {it: re.search(r", (\d+), (\d+)(\)| <unfinished)", it.text) for it in calls if it.name == "pwrite64"}
+    (written,) = (call for call, it in ranges.items() if 0 <= record.offset - int(it[2]) < int(it[1]))
+    return next(it.end for it in calls if it.name == "fdatasync" and " = 0 " in it.text and it.begin > written.end)
 
 
 def test_block_and_pin_are_synced_on_both_nodes_before_the_receipt(tmp_path: Path) -> None:
@@ -150,9 +151,5 @@ def test_every_small_file_is_synced_on_both_nodes_before_the_receipt(tmp_path: P
             cid = cluster[0].json("store", str(tree))[0]["cid"]
         local, remote = (trace.calls() for trace in traces)
         receipt = find_one(local, "sendto sendmsg", "OK ", f'\\"cid\\":\\"{cid}\\"')
-        for calls in (local, remote):
-            for path in tree.iterdir():
-                block = hashlib.sha256(path.read_bytes()).hexdigest()
-                temp = find_one(calls, "rename renameat renameat2", f"/{block}\"", " = 0 ").text.split('"')[1]
-                is_alone = any(call.name == "fdatasync" and f"<{temp}>" in call.text for call in calls)
-                assert (durable_at if is_alone else logged_at)(calls, block) < receipt.begin
+        for node, calls in zip(cluster, (local, remote), strict=True):
+            assert [packed_at(calls, it) < receipt.begin for it in block_copies(node.data_dir)] == [True] * 41

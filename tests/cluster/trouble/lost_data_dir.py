@@ -7,6 +7,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
+from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import NODE, Node, clean_environment, free_port, run
 from p2pfs import Client
 
@@ -47,4 +48,4 @@ def lose_data_dir(node: Node) -> None:
 
 
 def blocks(disks: list[Path]) -> set[str]:
-    return {path.name for disk in disks for path in disk.glob("blocks/*/*")}
+    return {it.name for it in block_copies(*disks)}

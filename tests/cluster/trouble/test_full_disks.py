@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.block_copies import packed
 from devtools.harness.cluster import Cluster, Node, wait_until
 from devtools.harness.raft import s3, with_s3
 from devtools.harness.s3 import make_key
@@ -56,6 +57,7 @@ def check_blocks(node: Node) -> None:
     for path in (node.data_dir / "blocks").glob("*/*"):
         with contextlib.suppress(FileNotFoundError):  # repair may drop a surplus replica meanwhile
             assert hashlib.sha256(path.read_bytes()).hexdigest() == path.name
+    assert all(hashlib.sha256(data).hexdigest() == copy.name for copy, data in packed(node.data_dir))
     wait_until(lambda: not any((node.data_dir / "temp").glob("*/*")), WAIT_S, "no temporary file is left")
 
 

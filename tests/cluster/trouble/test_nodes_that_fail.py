@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import CLI, Cluster, Node, wait_until
 from p2pfs.daemon import TARGET_OPEN_FILES
 
@@ -109,7 +110,7 @@ def test_an_interrupted_store_is_invisible_and_continues(tmp_path: Path) -> None
         a = cluster[0]
 
         def replicated_blocks() -> int:
-            copies = Counter(block.name for node in cluster for block in node.data_dir.glob("blocks/???/*"))
+            copies = Counter(block.name for node in cluster for block in block_copies(node.data_dir))
             return sum(count >= 2 for count in copies.values())
 
         process = subprocess.Popen([sys.executable, str(CLI), f"--node={a.control}", "store", str(path)])

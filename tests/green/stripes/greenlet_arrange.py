@@ -50,6 +50,6 @@ def test_surplus_copies_are_proposed_although_another_stripe_of_a_leaf_has_a_sub
         live_set = SimpleNamespace(coded_replicas=lambda _: {})
         tidy = StripeTidy(exchange, live_set, remover, SimpleNamespace(cutoff_ns=2**63), lambda _: None)
         view = LocalView(first, True, place(topology, first), [0], False)
-        assert len(machine.files(leaf)) == 2
+        assert len(machine.copies(leaf)) == 2
         assert tidy.arrange(topology, view, view.members, [], True) == ([], True)
         assert [(it.block, len(it.kept)) for it in proposed] == [(leaf, 1)]

@@ -1,4 +1,4 @@
-"""What tests do to block files behind a node's back."""
+"""What tests do to blocks behind a node's back."""
 
 import os
 import random
@@ -7,6 +7,8 @@ import time
 from devtools.sim.cluster import DAY_S
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.store import layout
+from p2pfs.store.index.block_index import Entry
+from p2pfs.store.index.places import Packed
 
 
 def path_of(drive, block):
@@ -14,37 +16,44 @@ def path_of(drive, block):
     return drive.path / layout.BLOCKS / name[:3] / name
 
 
-def make_old(*drives):
+def make_old(*machines):
     """Date all blocks back by twice the grace period, so that their age does not protect them."""
-    for drive in drives:
-        for block in drive.blocks:
-            os.utime(path_of(drive, block), (time.time() - 2 * DAY_S,) * 2)
+    old_ns = time.time_ns() - int(2 * DAY_S * 1e9)
+    for machine in machines:
+        index = machine.services.local.store.index
+        for block in machine.system.blocks:
+            if place := index.place(block):
+                index._all_renewed = 0
+                index._queue(block, Entry(place.size, 0, Packed(place, old_ns)), changes_shard=False)
+            else:
+                os.utime(path_of(machine.system, block), ns=(old_ns, old_ns))
+
+
+def plant_block(drive, block, data):
+    """Add a block's file by hand."""
+    (new := drive.path / "planted").write_bytes(data)
+    path_of(drive, block).parent.mkdir(exist_ok=True)
+    os.rename(new, path_of(drive, block))
 
 
 def plant_garbage(drive, count):
     """Add old blocks without a pin, as failed stores leave. Returns their sizes."""
     planted = {}
     for data in (random.randbytes(1000 + number) for number in range(count)):
-        path = path_of(drive, block := multihash(SHA2_256, data))
-        (new := drive.path / "planted").write_bytes(data)
-        os.utime(new, (time.time() - 2 * DAY_S,) * 2)
-        path.parent.mkdir(exist_ok=True)
-        os.rename(new, path)
+        plant_block(drive, block := multihash(SHA2_256, data), data)
+        os.utime(path_of(drive, block), (time.time() - 2 * DAY_S,) * 2)
         planted[block] = len(data)
     return planted
 
 
 def delete(drives, is_lost=lambda block, size: True):
-    """Delete some block files, and at least one."""
-    lost = [path_of(drive, block) for drive in drives for block, size in drive.blocks.items() if is_lost(block, size)]
+    """Delete some blocks, and at least one."""
+    lost = [drive.copy_of(block) for drive in drives for block, size in drive.blocks.items() if is_lost(block, size)]
     assert lost
-    for path in lost:
-        path.unlink()
+    for copy in lost:
+        copy.unlink()
 
 
 def flip_bit(drive, block):
-    (path := path_of(drive, block)).chmod(0o600)
-    data, info = bytearray(path.read_bytes()), path.stat()
-    data[random.randrange(len(data))] ^= 1
-    path.write_bytes(data)
-    os.utime(path, ns=(info.st_atime_ns, info.st_mtime_ns))
+    copy = drive.copy_of(block)
+    copy.flip_bit(random.randrange(copy.size))

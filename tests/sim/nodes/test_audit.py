@@ -14,7 +14,7 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.repair.audit_schedule import RETRY_S
 from p2pfs.node.status.gauges import refresh_gauges
-from tests.sim.nodes.blocks import delete, flip_bit, path_of, plant_garbage
+from tests.sim.nodes.blocks import delete, flip_bit, plant_block, plant_garbage
 from tests.sim.nodes.catalogs import catalog_of, plant, record
 from tests.sim.nodes.clusters import LEAF_BYTES, block_of, leaves, read, start, store, verdict
 
@@ -27,7 +27,8 @@ def test_pins_that_the_walk_has_missed_hold_gc_up_until_the_next_walk(folder, re
         else:
             root = store(a, leaves(2)).cid.multihash
             a.services.fetcher._branches.clear()
-            hidden.append(path_of(a.system, root).rename(folder / "root") and root)
+            hidden.append((root, a.system.read(root)))
+            a.system.copy_of(root).unlink()
 
     (a,), hidden = (cluster := start(folder, [0])), []
     cluster.settle()
@@ -36,8 +37,8 @@ def test_pins_that_the_walk_has_missed_hold_gc_up_until_the_next_walk(folder, re
     began = time.monotonic()
     assert reason in a.ask("gc").held_up and garbage in a.system.blocks and not a.services.audit.is_current
     assert hidden or not a.services.audit._schedule.covers_pins_up_to(began), "or the horizon would advance"
-    for root in hidden:
-        (folder / "root").rename(path_of(a.system, root))
+    for root, data in hidden:
+        plant_block(a.system, root, data)
     until(lambda: a.services.audit.is_current and garbage not in a.system.blocks, "it has walked", RETRY_S + 5)
 
 

@@ -1,6 +1,5 @@
 """The disks of another node are never given up: `status` names their owner, and how to get their data back."""
 
-import struct
 from pathlib import Path
 
 import pytest
@@ -8,7 +7,7 @@ import pytest
 from devtools.sim.cluster import until
 from p2pfs import errors
 from p2pfs.config import load
-from tests.sim.nodes.blocks import path_of
+from tests.sim.nodes.blocks import path_of, plant_block
 from tests.sim.nodes.clusters import (
     ONE_COPY,
     advised,
@@ -25,6 +24,7 @@ from tests.sim.nodes.clusters import (
     store,
     verdict,
 )
+from tests.unit.store.blocks.old_log import write_log
 
 
 def reinstall(machine):
@@ -78,21 +78,21 @@ def test_living_node_recovers_the_blocks_of_a_dead_member(folder, parity):
         return {path: (path.stat().st_size, path.stat().st_mtime_ns) for bay in dead.bays for path in bay.rglob("*")}
 
     def overwrite(block, data):
-        for path in (path_of(it, block) for it in disks if block in it.blocks):
-            path.chmod(0o600)
-            path.write_bytes(data)
+        for copy in (it.copy_of(block) for it in disks if block in it.blocks):
+            copy.overwrite(data.ljust(copy.size))
 
     living, dead = cluster = start(folder, [3, 3], **ONE_COPY)
     own, disks = [*living.bays.values()], [*dead.bays.values()]
     store(living, content := leaves(20), parity=parity)
     stop(living, dead)
     for drive, block in [(it, block) for it in own for block in it.blocks]:  # the dead member alone has everything
-        path_of(disks[0], block).parent.mkdir(exist_ok=True)
-        path_of(drive, block).rename(path_of(disks[0], block))
+        if block not in disks[0].blocks:
+            plant_block(disks[0], block, drive.read(block))
+        drive.copy_of(block).unlink()
     data = {block: it.read(block) for it in disks for block in it.blocks}
     logged, incoming, damaged, *_ = sorted(data, key=lambda it: (len(data[it]), it))
     overwrite(logged, b""), overwrite(incoming, b""), overwrite(damaged, data[damaged][::-1])
-    (disks[1].path / "recent" / "1").write_bytes(struct.pack(">BI", 34, len(data[logged])) + logged + data[logged])
+    write_log(disks[1].path, [(logged, data[logged])])
     (disks[2].path / "incoming").mkdir(exist_ok=True)
     (disks[2].path / "incoming" / path_of(disks[2], incoming).name).write_bytes(data[incoming])
 

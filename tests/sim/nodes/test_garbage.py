@@ -43,7 +43,7 @@ def test_a_removed_pin_can_be_restored_during_the_grace_period_and_not_later(fol
     other, cid = store(c, kept := leaves(3), "other").cid, store(a, content := leaves(3)).cid
     cluster.settle()
     before = layout(cluster)
-    make_old(*cluster.drives)
+    make_old(*cluster.machines)
     a.ask("remove", "file")
     pass_time(23 * HOUR_S)
     for report in (it.ask("gc") for it in cluster):
@@ -79,7 +79,7 @@ def test_a_lost_branch_pauses_gc_everywhere(folder):
     for machine in cluster:  # this also drops its cached copy of the branch
         machine.stop()
     delete(cluster.drives, lambda block, _: block == cid.multihash)
-    make_old(*cluster.drives)
+    make_old(*cluster.machines)
     planted, before = plant_garbage(a.system, 2), layout(cluster)
     for machine in cluster:
         machine.start()
@@ -118,7 +118,7 @@ def test_a_full_catalog_pauses_gc_everywhere(folder):
     until(lambda: c.system.blocks.keys() >= blocks, "the third copy is there")
     assert names(c) == {"first"}
     planted = plant_garbage(a.system, 1)
-    make_old(c.system)
+    make_old(c)
     assert "full with 1 records; see [storage] max_pins on this node" in held_up(c)
     assert "c (its catalog is full; see [storage] max_pins there)" in held_up(a)
     await_problem(c, "max_pins")
@@ -142,7 +142,7 @@ def test_a_lost_catalog_pauses_gc_on_a_lone_node(folder):
 
     lose_catalog()
     planted, before = plant_garbage(a.system, 2), layout(cluster)
-    make_old(a.system)
+    make_old(a)
     a.start()
     assert not names(a) and "catalog" in held_up(a)
     a.crash()

@@ -53,7 +53,7 @@ def test_an_interrupted_mark_collects_only_garbage(folder, accident, stop_at):
     remove(a, "garbage")
     gevent.sleep(1)
     a.crash()
-    make_old(*cluster.drives)
+    make_old(*cluster.machines)
     ACCIDENTS[accident](a.system.path)
     is_restarted = True
     a.start()

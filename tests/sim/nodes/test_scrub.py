@@ -36,10 +36,10 @@ def quarantined(machine):
 def filled(folder):
     """Return two nodes, their files, and the content of some blocks of the second, by path."""
     a, b = cluster = start(folder, [0, 0])
-    contents = [leaves(4), *(random.randbytes(300 + it) for it in range(6))]
+    contents = [leaves(4), *(random.randbytes(70_000 + it) for it in range(6))]
     files = {store(a, it, str(number)).cid: it for number, it in enumerate(contents)}
     cluster.settle()
-    victims = random.sample(list(b.system.blocks), len(DAMAGES))
+    victims = random.sample([it for it in b.system.blocks if path_of(b.system, it).exists()], len(DAMAGES))
     return a, b, files, {path_of(b.system, it): b.system.read(it) for it in victims}
 
 
@@ -116,10 +116,10 @@ def test_each_flipped_byte_of_a_leaf_and_a_branch_is_found_and_healed(folder):
     (folder / "source" / "file").write_bytes(content := random.randbytes(100))
     a.ask("store", folder / "source")
     cluster.settle()
-    for path, data in {path_of(b.system, it): b.system.read(it) for it in b.system.blocks}.items():
+    for block, data in {it: b.system.read(it) for it in b.system.blocks}.items():
         for position in range(len(data)):
-            rewrite(path, flip(data, position, random.randrange(1, 256)))
+            b.system.copy_of(block).overwrite(flip(data, position, random.randrange(1, 256)))
             before, report = len(quarantined(b)), b.ask("scrub", wait=True)
             assert (report.bad_blocks, report.healed_blocks, len(quarantined(b))) == (1, 1, before + 1)
-            assert path.read_bytes() == data
+            assert b.system.read(block) == data
     assert len(quarantined(b)) > 150 and read(b, "source/file") == content

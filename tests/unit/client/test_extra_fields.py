@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from p2pfs.client import answers, reports
-from p2pfs.client.extra_fields import ExtraFields
+from p2pfs.core.extra_fields import ExtraFields
 from p2pfs.core.json_records import decode, encode
 
 

@@ -17,15 +17,16 @@ function fullIn(seconds) {
   return `Full in about ${many(Math.round(days / length), unit)}`;
 }
 
-function Forecast({ fits, state, observed_s: observed, full_in_s: left }) {
+function Forecast({ fits, state, observed_s: observed, full_in_s: left, no_inodes_in_s: inodesLeft }) {
   const perDay = (fits * DAY_S) / Math.max(1, left); // without redundancy, like the room beside it
   const [title, reason] = {
     growing: [fullIn(left ?? 0), `at ${size(perDay)} a day, the mean of ${duration(observed)}`],
+    inodes: [fullIn(inodesLeft ?? 0), "a disk runs out of inodes before space"],
     steady: ["Not growing", `over the last ${duration(observed)}`],
     learning: ["No forecast yet", "it needs two days of history"],
     incomplete: ["No forecast", "while a node or a disk is away"],
     full: ["Full", "add a disk or a node, or remove something"],
-  }[state];
+  }[Number.isFinite(inodesLeft) ? "inodes" : state];
   const isSoon = state === "full" || (state === "growing" && left < 30 * DAY_S);
   return html`<p id="forecast" class=${isSoon ? "soon" : ""}><b>${title}</b> <span class="help">${reason}</span></p>`;
 }

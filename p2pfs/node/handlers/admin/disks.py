@@ -1,4 +1,4 @@
-"""Handles DISKS, which lists disks, DISK, which drains or forgets one, and RECOVER, which reads another node's."""
+"""Handles DISKS, which lists disks, DISK, which changes them, and RECOVER, which reads another node's."""
 
 from __future__ import annotations
 
@@ -6,12 +6,13 @@ import os
 from typing import Annotated, Any, Literal, NamedTuple
 
 from p2pfs import errors, green
-from p2pfs.core.disk_report import DiskReport, printable_text
+from p2pfs.core.disk_report import DiskReport, explaining_older_node, printable_text
 from p2pfs.core.json_records import NOT_EMPTY, at_most, satisfies
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.requests import is_cluster_scope
+from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.recovery.foreign_disks import recover_blocks
 from p2pfs.node.services import Services
 from p2pfs.node.status.drain import require_disks_for_stripes
@@ -20,6 +21,7 @@ from p2pfs.store.disks.mounted_disk import DATA_DIR_ID
 from p2pfs.store.disks.registry import DRAINED, DRAINING, DiskRecord
 
 POLL_S = 0.2
+UPGRADE_S = 8.0
 STUCK_STATES = ("missing", "failed", "read-only")
 """States in which a drain cannot end."""
 MAX_PATHS = 256
@@ -28,8 +30,8 @@ _Path = Annotated[str, satisfies(lambda it: os.path.isabs(it) and "\0" not in it
 
 
 class _Change(NamedTuple):
-    do: Literal["drain", "cancel", "forget"]
-    disk: str
+    do: Literal["drain", "cancel", "forget", "upgrade", "upgrade-node"]
+    disk: str | None = None
     wait: bool = False
 
 
@@ -48,10 +50,15 @@ def list_disks(services: Services, session: Session, line: Line) -> None:
 
 
 def change_disk(services: Services, session: Session, line: Line) -> None:
-    """DISK: drain a disk of this node, cancel that, or forget the disk. With `wait`, respond when the drain ends."""
+    """DISK: drain a disk of this node, cancel that, forget the disk, or upgrade all. `wait` is for a drain's end."""
     action, name, should_wait = wire.decode_options(_Change, session.body())
     if should_wait and action != "drain":
         raise errors.UsageError("`wait` applies only to a drain")
+    if (name is None) != action.startswith("upgrade"):
+        raise errors.UsageError("`disk` is required, except for an upgrade, which applies to all disks")
+    if name is None:
+        session.reply(wire.dump_json(_upgrade(services, with_peers=action == "upgrade")))
+        return
     disks = services.disk_manager.disks
     try:
         if action == "forget":
@@ -72,6 +79,25 @@ def change_disk(services: Services, session: Session, line: Line) -> None:
                 client.check()
                 response = _progress(services, record)
     session.reply(wire.dump_json(response))
+
+
+def _upgrade(services: Services, with_peers: bool) -> dict[str, Any]:
+    """The format is each node's own affair, so a member that fails holds up no other."""
+    def ask(peer: PeerClient) -> None:
+        body = wire.dump_json({"do": "upgrade-node"})
+        with explaining_older_node():
+            peer.call("bulk", lambda it: it.request("DISK", body=body, first_byte_s=UPGRADE_S), UPGRADE_S)
+
+    cluster = services.cluster
+    services.local.run(services.disk_manager.disks.allow_packs)
+    services.raft_node.format_upgraded()
+    others = [it for it in cluster.members() if with_peers and it.id != cluster.id]
+    responses = cluster.ask_peers(ask, UPGRADE_S, [it.id for it in others if it.is_reachable])
+    failed = [it for it in others if it.id not in responses.results]
+    return {
+        "upgraded": sorted([services.caller.name, *map(cluster.name_of, responses.results)]),
+        "failed": {it.name: printable_text(str(responses.failures.get(it.id, "it is down"))) for it in failed},
+    }
 
 
 def _is_named(disk: DiskReport, name: str) -> bool:

@@ -72,7 +72,7 @@ class Content:
         s3 = s3_client(node)
         tree = self._folder / f"tree-{round}"
         tree.mkdir()
-        for number in range(4):  # small files of a directory go through recent/
+        for number in range(4):
             self.pins[f"stored-tree-{round}/{number}"] = data = self._rng.randbytes(SMALL)
             (tree / str(number)).write_bytes(data)
         with Client(str(node.control)) as client:

@@ -9,6 +9,7 @@ from collections import Counter
 from pathlib import Path
 from typing import NamedTuple
 
+from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.raft import await_voters
 from p2pfs import Client
@@ -142,7 +143,9 @@ class Template:
             _write(node.data_dir / "superseded" / "0123456789abcdef.sqlite", older.data)
 
     def age_blocks(self) -> None:
-        """Make all blocks older than gc_grace."""
+        """Make all blocks older than gc_grace. Packed ones count as new after a crash, so that has to be short."""
+        for node in self.cluster:
+            node.options["storage.gc_grace"] = "1s"
         for path in self._blocks():
             os.utime(path, (time.time() - _OLD_S,) * 2)
 
@@ -151,13 +154,14 @@ class Template:
 
     def count_replicas(self) -> Counter[str]:
         """Count the intact replicas of each live block, up to the configured replica count."""
-        counts = Counter(it.name for it in self._blocks() if hashlib.sha256(it.read_bytes()).hexdigest() == it.name)
+        intact = (it for it in block_copies(*self._folders) if hashlib.sha256(it.read()).hexdigest() == it.name)
+        counts = Counter(name for name, _ in {(it.name, it.folder) for it in intact})
         garbage = {*self.content.garbage, _GARBAGE_NAME}
         return Counter({name: min(count, self.replicas) for name, count in counts.items() if name not in garbage})
 
     def has_garbage(self, node: Node) -> bool:
         """Whether the node still has the garbage block."""
-        return any(_garbage_path(folder).exists() for folder in (node.data_dir, *self.disks))
+        return any(it.name == _GARBAGE_NAME for it in block_copies(node.data_dir, *self.disks))
 
 
 def is_copied(node: Node, disk: Path) -> bool:

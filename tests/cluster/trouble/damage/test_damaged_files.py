@@ -54,6 +54,7 @@ FILE_GROUPS = {
     "ledger-wal": FileGroup(("ledger.sqlite-wal",), stops=("killed",)),
     "journals": FileGroup(("catalog.jsonl", "ledger.jsonl"), stops=STOPS),
     "blocks": FileGroup(("blocks/*",), ("one-of-three",)),
+    "packed-blocks": FileGroup(("packs/*",), ("one-of-three",), stops=STOPS),
     "first-copies": FileGroup(("members.jsonl", "revoked", "own-secret", "master-keys")),
     "master-keys": FileGroup(("master-keys", "master-keys.copy"), ("one-of-three",)),
     "expendable": FileGroup((
@@ -70,7 +71,7 @@ FILE_GROUPS = {
         "DISK/disk.copy", "DISK/usage", "DISK/usage.old", "DISK/incoming/*", "DISK/recent/*", "DISK/temp/*",
         "DISK/quarantine/*",
     ), stops=STOPS, places=("all-disks",)),
-    "disk-blocks": FileGroup(("DISK/blocks/*",), places=("one-disk",)),
+    "disk-blocks": FileGroup(("DISK/blocks/*", "DISK/packs/*"), places=("one-disk",)),
     "metadata-copy": FileGroup(("DISK/metadata/*",), places=("all-disks",)),
     "superseded": FileGroup(("superseded/*",), ()),
     "identity": FileGroup(("identity.pem",), ()),

@@ -25,6 +25,12 @@ def test_even_growth_is_extrapolated() -> None:
     assert forecast(hourly(10, lambda hour: 10 * hour)) == Forecast("growing", 7 * DAY_S, 240, 90 * DAY_S)
 
 
+@pytest.mark.parametrize(("hourly_inodes", "days_left"), [(0, None), (1000, None), (10**9 // 480, 10)])
+def test_inodes_count_if_they_run_out_first(hourly_inodes, days_left):
+    samples = [it._replace(used_inodes=hour * hourly_inodes) for hour, it in enumerate(hourly(10, lambda it: 10 * it))]
+    assert ((left_s := forecast(samples).no_inodes_in_s) and left_s // DAY_S) == days_left
+
+
 @pytest.mark.parametrize(("days", "used", "state"), [
     (1, lambda hour: 100 * hour, "learning"),
     (9, lambda hour: 500, "steady"),

@@ -12,8 +12,9 @@ import time
 import pytest
 
 from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, multihash, shard_of
-from p2pfs.store.blocks import block_index, blockfile, disk_store, listing
+from p2pfs.store.blocks import blockfile, disk_store, listing
 from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.store.index import block_index
 from p2pfs.store.layout import block_name
 
 BLOCKS = {multihash(BLAKE3 if n % 2 else SHA2_256, b"%d" % n): memoryview(b"%d" % n) for n in range(40)}

@@ -2,12 +2,14 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.unit.store.disks.machine import Machine
+from tests.unit.store.disks.machine import Machine, without_packs
 
 
 @pytest.fixture
-def start(tmp_path) -> Iterator[Callable[..., Machine]]:
-    """Starts a machine in the test's directory. A second call restarts it."""
+def start(tmp_path, request) -> Iterator[Callable[..., Machine]]:
+    """Starts a machine in the test's directory. A second call restarts it. With "files", it has no packs."""
+    if getattr(request, "param", "") == "files":
+        without_packs(tmp_path / "data")
     machines: list[Machine] = []
 
     def start(*args, **kwargs) -> Machine:

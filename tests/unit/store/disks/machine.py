@@ -5,6 +5,7 @@ import random
 from pathlib import Path
 from types import SimpleNamespace
 
+from devtools.harness.block_copies import BlockCopy, copies_of
 from p2pfs.core.fill_level import Fill
 from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.core.protocol.wire import MAX_BLOCK
@@ -24,11 +25,16 @@ from p2pfs.store.disks.disk_set import Copies, DiskSet
 from p2pfs.store.disks.mounted_disk import Disk
 from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.rebalance import Rebalancer
-from p2pfs.store.layout import block_name
 
 _BUFFER = memoryview(bytearray(MAX_BLOCK))
 _NUMBERS = itertools.count()
 NOW_NS = 2**63
+
+
+def without_packs(data_dir: Path) -> None:
+    """Make a data directory as older versions do."""
+    data_dir.mkdir(exist_ok=True)
+    (data_dir / "format").write_text("1\n")
 
 
 class Machine:
@@ -100,9 +106,8 @@ class Machine:
         )
         return list(remover.remove(proposals, is_urgent=False).holds.values())
 
-    def files(self, block: bytes) -> list[Path]:
-        name = block_name(block)
-        return [file for it in [self.data_dir, *self.paths] if (file := it / "blocks" / name[:3] / name).exists()]
+    def copies(self, block: bytes) -> list[BlockCopy]:
+        return copies_of(block, self.data_dir, *self.paths)
 
     def disk(self, path: Path) -> Disk:
         return next(disk for disk in self.disks.disks if disk.path == str(path))

@@ -6,9 +6,11 @@ import os
 import pytest
 
 from p2pfs.core.ipld.multihash import shard_of
-from p2pfs.store.blocks.wal import WriteAheadLog
 from p2pfs.store.disks import mounted_disk as disk_module
-from p2pfs.store.layout import INCOMING, WAL
+from p2pfs.store.layout import INCOMING
+from tests.unit.store.blocks.old_log import write_log
+
+pytestmark = pytest.mark.parametrize("start", ["files"], indirect=True)
 
 
 def contents(folder):
@@ -18,17 +20,15 @@ def contents(folder):
 def crash(machine, blocks):
     """Leave one block only in `incoming`, and two only in the log: one with a torn file, one without a file."""
     machine.store.close()
-    (disk,), (waiting, torn, absent) = machine.paths, (machine.files(block)[0] for block in blocks)
+    (disk,), (waiting, torn, absent) = machine.paths, (machine.copies(block)[0].path for block in blocks)
     for usage in disk.glob("usage*"):
         usage.unlink()
     (disk / INCOMING).mkdir(exist_ok=True)
     (disk / INCOMING / ("0" * 64)).write_bytes(b"torn")
     waiting.rename(disk / INCOMING / waiting.name)
-    wal = WriteAheadLog(str(disk / WAL), str(disk / "blocks"))
-    with wal.logged([(block, memoryview(data)) for block, data in blocks.items()][1:]):
-        torn.write_bytes(b"")
-        absent.unlink()
-    wal.abandon()
+    write_log(disk, list(blocks.items())[1:])
+    torn.write_bytes(b"")
+    absent.unlink()
 
 
 @pytest.mark.parametrize("restarts", [False, True])
@@ -48,7 +48,7 @@ def test_a_read_only_disk_serves_its_last_writes_and_is_recovered_later(start, m
     machine = start(1) if restarts else machine
     machine.check()
     assert machine.states() == ["ok"]
-    assert {block: machine.files(block)[0].read_bytes() for block in blocks} == blocks
+    assert {block: machine.copies(block)[0].path.read_bytes() for block in blocks} == blocks
     assert not contents(machine.data_dir / "temp") and not contents(machine.paths[0] / INCOMING)
 
 
@@ -56,7 +56,7 @@ def test_a_read_only_disk_serves_its_last_writes_and_is_recovered_later(start, m
 def test_an_unreadable_inode_does_not_keep_the_index_incomplete(start, monkeypatch, is_folder):
     machine = start(1)
     bad, *good = machine.put(3)
-    (file,), store = machine.files(bad), machine.disk(machine.paths[0]).store
+    file, store = machine.copies(bad)[0].path, machine.disk(machine.paths[0]).store
     damaged = str(file.parent if is_folder else file)
 
     def failing(call):

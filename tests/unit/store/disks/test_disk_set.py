@@ -253,7 +253,7 @@ def test_a_block_on_a_stalled_disk_stays_surplus(start, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(DiskQueue, "stalled_s", 5.0)
         assert machine.remove([Proposal(block)]), "it does not count as gone"
-    assert machine.files(block)
+    assert machine.copies(block)
 
 
 def test_a_disk_takes_its_copy_as_soon_as_it_has_returned(start):
@@ -264,4 +264,16 @@ def test_a_disk_takes_its_copy_as_soon_as_it_has_returned(start):
     aside.rename(path)
     machine.disks.disks[1].check().wait(60)
     (block,) = machine.put(1)
-    assert len(machine.files(block)) == 2
+    assert len(machine.copies(block)) == 2
+
+
+def test_a_disk_whose_packs_cannot_be_read_is_not_drained(start, monkeypatch):
+    def fail(*args):
+        raise OSError(errno.EIO, "Input/output error")
+
+    blocks = (machine := start(2)).put(20)
+    disk = machine.disk(machine.paths[0])
+    machine.disks.drain(disk.path)
+    monkeypatch.setattr(os, "pread", fail)
+    machine.rebalance(blocks)
+    assert disk.mode == "draining" and not disk.store.usage().blocks

@@ -1,6 +1,5 @@
 """Moves between disks, interleaved with reads, renewals and removals."""
 
-import os
 
 import pytest
 
@@ -9,13 +8,15 @@ from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.store.disks.disk_set import Copies
 from p2pfs.store.disks.rebalance import Rebalancer
 
+pytestmark = pytest.mark.parametrize("start", ["files", "packs"], indirect=True)
+
 
 @pytest.fixture
 def draining(start):
     """A machine with two disks, its only block, and the draining disk that has the block."""
     machine = start(2)
     (block,) = machine.put(1)
-    disk = machine.disk(machine.files(block)[0].parents[2])
+    disk = machine.disk(machine.copies(block)[0].folder)
     machine.disks.drain(disk.path)
     return machine, block, disk
 
@@ -49,7 +50,7 @@ def test_a_renewal_during_a_move_is_not_lost(draining, monkeypatch):
     machine.rebalance([block])
     assert not machine.store.discard(block, token)
     machine.rebalance([block])
-    assert len(machine.files(block)) == 1
+    assert len(machine.copies(block)) == 1
     assert not machine.store.discard(block, token)
 
 
@@ -65,13 +66,12 @@ def test_a_corrupt_copy_does_not_replace_a_good_one(draining):
     machine, block, disk = draining
     data = machine.read(block)
     machine.store.put(block, memoryview(data))
-    (copy,) = [path for path in machine.files(block) if str(path.parents[2]) != disk.path]
-    copy.unlink()
-    copy.write_bytes(data[::-1])
+    (copy,) = [path for path in machine.copies(block) if str(path.folder) != disk.path]
+    copy.overwrite(data[::-1])
     for _ in range(2):  # the first try finds the corrupt copy, and the second replaces it
         machine.rebalance([block])
-        assert [path.read_bytes() for path in machine.files(block)] == [data]
-    assert str(machine.files(block)[0].parents[2]) != disk.path
+        assert [path.read() for path in machine.copies(block)] == [data]
+    assert str(machine.copies(block)[0].folder) != disk.path
 
 
 def test_an_index_entry_without_a_file_does_not_replace_a_good_copy(draining):
@@ -79,7 +79,7 @@ def test_an_index_entry_without_a_file_does_not_replace_a_good_copy(draining):
     for other in machine.disks.disks[1:]:
         other.store.index.add(block, 7)
     machine.rebalance([block])
-    assert [str(path.parents[2]) != disk.path for path in machine.files(block)] == [True]
+    assert [str(path.folder) != disk.path for path in machine.copies(block)] == [True]
 
 
 def test_a_move_that_cannot_complete_does_not_renew_the_block(start, monkeypatch):
@@ -109,27 +109,27 @@ def test_blocks_stay_on_a_draining_disk_while_the_others_are_full(draining):
 def test_a_lookup_that_misses_one_copy_schedules_its_repair(start):
     machine = start(2, copies=2)
     (block,) = machine.put(1)
-    machine.files(block)[0].unlink()
+    machine.copies(block)[0].unlink()
     assert machine.store.has(block)
     assert machine.store.misplaced.take() == {shard_of(block): {block}}
     machine.rebalance([block])
-    assert len(machine.files(block)) == 2
+    assert len(machine.copies(block)) == 2
 
 
 def test_a_listing_finds_blocks_that_the_index_lacks_and_those_in_new_directories(start):
     machine = start(1)
     (block,) = machine.put(1)
     machine.disk(machine.paths[0]).store.index.remove(block)
-    assert machine.store.in_disk_order(shard_of(block)) == [block]
+    assert list(machine.store.iterate(shard_of(block))) == [block]
     (new,) = machine.put(1, first=1)
-    assert machine.store.in_disk_order(shard_of(new)) == [new]
+    assert list(machine.store.iterate(shard_of(new))) == [new]
 
 
 def test_a_block_that_no_pin_needs_gets_no_further_copy_and_loses_none(start):
     machine = start(3, copies=2)
     machine.is_pinned = False
     (short,), (surplus,) = machine.put(1), machine.put(1, first=1)
-    machine.files(short)[0].unlink()
+    machine.copies(short)[0].unlink()
     machine.store.has(short)
     machine.store.put(surplus, memoryview(machine.read(surplus)), copies=3)
     assert machine.rebalance([short, surplus]) == 0
@@ -137,20 +137,20 @@ def test_a_block_that_no_pin_needs_gets_no_further_copy_and_loses_none(start):
     assert (plan.short_blocks, plan.has_unpinned) == (0, True)
     machine.is_pinned = True
     machine.rebalance([short, surplus])
-    assert len(machine.files(short)) == len(machine.files(surplus)) == 2
+    assert len(machine.copies(short)) == len(machine.copies(surplus)) == 2
 
 
 def test_a_block_that_no_pin_needs_still_leaves_a_draining_disk(draining):
     machine, block, disk = draining
     machine.is_pinned = False
     machine.rebalance([block])
-    assert [str(path.parents[2]) != disk.path for path in machine.files(block)] == [True]
+    assert [str(path.folder) != disk.path for path in machine.copies(block)] == [True]
 
 
 def test_replicas_make_room_on_a_nearly_full_disk_and_do_not_come_back_at_once(start, monkeypatch):
     machine = start(2)
     (block,) = machine.put(1)
-    small = machine.disk(machine.files(block)[0].parents[2])
+    small = machine.disk(machine.copies(block)[0].folder)
     for free, moves in ((12, 0), (11, 1), (13, 0), (30, 1)):
         machine.set_fill(monkeypatch, {small: (100 - free, free)})
         assert machine.rebalance([block]) == moves, free
@@ -159,18 +159,18 @@ def test_replicas_make_room_on_a_nearly_full_disk_and_do_not_come_back_at_once(s
 def test_a_copy_that_was_renewed_after_the_cutoff_keeps_its_disk(start, monkeypatch):
     machine = start(2)
     (block,) = machine.put(1)
-    (file,), cutoff_ns = machine.files(block), machine.store.stat_block(block).token
-    machine.set_fill(monkeypatch, {machine.disk(file.parents[2]): (89, 11)})
+    (file,), cutoff_ns = machine.copies(block), machine.store.stat_block(block).token
+    machine.set_fill(monkeypatch, {machine.disk(file.folder): (89, 11)})
     machine.store.has(block, renew=True)
-    assert machine.rebalance([block], cutoff_ns=cutoff_ns) == 1 and machine.files(block) == [file]
+    assert machine.rebalance([block], cutoff_ns=cutoff_ns) == 1 and machine.copies(block) == [file]
     machine.rebalance([block], cutoff_ns=machine.store.stat_block(block).token)
-    assert [it != file for it in machine.files(block)] == [True]
+    assert [it != file for it in machine.copies(block)] == [True]
 
 
 def test_a_renewed_copy_still_leaves_a_draining_disk(draining):
     machine, block, disk = draining
     machine.rebalance([block], cutoff_ns=0)
-    assert [str(path.parents[2]) != disk.path for path in machine.files(block)] == [True]
+    assert [str(path.folder) != disk.path for path in machine.copies(block)] == [True]
 
 
 def test_a_renewed_copy_still_gets_the_copies_that_it_lacks(start):
@@ -178,18 +178,16 @@ def test_a_renewed_copy_still_gets_the_copies_that_it_lacks(start):
     (block,) = machine.put(1)
     machine.disks.copies = lambda shard: Copies(2, 2)
     machine.rebalance([block], cutoff_ns=0)
-    assert len(machine.files(block)) == 2
+    assert len(machine.copies(block)) == 2
 
 
 def test_a_renewed_copy_on_the_wrong_disk_displaces_no_other(start):
     machine = start(3, copies=2)
     ((block, data),) = machine.put(1).items()
-    right = machine.files(block)
+    right, cutoff_ns = machine.copies(block), machine.store.stat_block(block).token
     machine.disks.ranked(shard_of(block))[2].store.put(block, memoryview(data))
-    (wrong,) = set(machine.files(block)).difference(right)
-    for path in right:
-        os.utime(path, ns=(1, 1))
-    machine.rebalance([block], cutoff_ns=1)
-    assert set(machine.files(block)) == {*right, wrong}
+    (wrong,) = set(machine.copies(block)).difference(right)
+    machine.rebalance([block], cutoff_ns=cutoff_ns)
+    assert set(machine.copies(block)) == {*right, wrong}
     machine.rebalance([block])
-    assert machine.files(block) == right
+    assert machine.copies(block) == right

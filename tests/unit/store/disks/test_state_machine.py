@@ -33,7 +33,7 @@ class Model:
         self.machine.rebalance(self.blocks)
         assert self.machine.rebalance(self.blocks) == 0, "one pass is enough"
         for block in self.blocks:
-            assert len(self.machine.files(block)) == 2
+            assert len(self.machine.copies(block)) == 2
 
     def put(self):
         self.blocks |= self.machine.put(3, first=3 * next(self.numbers))

@@ -5,6 +5,7 @@ import random
 
 import pytest
 
+from devtools.harness.block_copies import block_copies
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.core.repair.removal import Hold
@@ -103,7 +104,7 @@ def test_a_new_disk_takes_at_most_one_block_of_a_stripe_and_nothing_else_moves(s
     new.mkdir()
     machine.reload()
     written = sum(arrange(machine, it)[0] for it in groups)
-    assert written == sum(it.stat().st_size for it in new.glob("blocks/*/*")) > 0
+    assert written == sum(it.size for it in block_copies(new)) > 0
     assert all(disks.is_arranged(list(it), []) for it in groups)
 
 

@@ -171,9 +171,9 @@ def test_another_programs_file_is_left_alone(tmp_path: Path) -> None:
 
 def test_a_version_without_buckets_refuses_a_data_directory_with_them(tmp_path: Path) -> None:
     kept = open_storage(tmp_path / "ledger.sqlite")
-    assert (tmp_path / "format").read_text().startswith("1\n")
+    assert (tmp_path / "format").read_text().startswith("9\n")
     apply(kept, 1, (row_key(1), value(1)))
-    assert (tmp_path / "format").read_text().startswith("2\n")
+    assert (tmp_path / "format").read_text().startswith("10\n")
     kept.close()
 
 

@@ -1,31 +1,36 @@
 """A persistent index of the blocks on one disk, so that background work need not list the disk.
 
 The index is a cache in SQLite. It may lag behind the disk or be wrong, so a caller that relies on a block must check
-its file. No method raises: after any error the index is dropped, and is incomplete until a listing has rebuilt it.
+its file or record. No method raises: after any error the index is dropped, and is incomplete until it is rebuilt.
 
-It can also hold leases (`leases.py`). Whenever some may have been lost, all blocks count as renewed at that moment.
+It can also hold leases (`blocks/leases.py`). Whenever some may have been lost, all blocks count as renewed then.
 """
 
 from __future__ import annotations
 
 import contextlib
 import itertools
+import logging
 import os
 import sqlite3
 import time
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Iterable, Iterator
+from typing import Any, Literal, NamedTuple
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.store import index_stamps, layout
 from p2pfs.store.age_clock import stamp_ns
+from p2pfs.store.index import places
+from p2pfs.store.index.places import MAX_PACKED_BYTES, Packed, PackTable
 from p2pfs.store.index_stamps import Stamp
 from p2pfs.store.sqlite_batch import execute_rows, select_keys
 from p2pfs.store.sqlite_cache import SqliteCache
 from p2pfs.store.sqlite_transaction import transaction
 
-VERSION = 1
+log = logging.getLogger(__name__)
+
+VERSION = 2
 MAX_PENDING = 1000
 """Changes are written in batches of this size, and by `flush`."""
 MAX_RECENT = 4096
@@ -42,12 +47,31 @@ _SCHEMA = """
     CREATE TRIGGER resized AFTER UPDATE OF size ON blocks WHEN new.size != old.size BEGIN UPDATE state SET
         bytes = bytes + new.size - old.size, blocks_plus_bytes = blocks_plus_bytes + new.size - old.size; END;
 """
-_ADDED_TABLES = f"{index_stamps.SCHEMA} CREATE TABLE IF NOT EXISTS flushed (at);"
+_TO_VERSION_2 = f"""
+    {index_stamps.SCHEMA} CREATE TABLE IF NOT EXISTS flushed (at); {places.SCHEMA}
+    ALTER TABLE blocks ADD place BLOB; ALTER TABLE state ADD first_unpacked DEFAULT 0;
+    ALTER TABLE state ADD file_shards DEFAULT '-1'; PRAGMA user_version = 2;
+"""
 _UPSERT = (
-    "INSERT INTO blocks {}"
-    " ON CONFLICT (key) DO UPDATE SET size = excluded.size, renewed = max(renewed, excluded.renewed)"
+    "INSERT INTO blocks {} ON CONFLICT (key) DO UPDATE"
+    " SET size = excluded.size, renewed = max(renewed, excluded.renewed), place = excluded.place"
 )
+_SELECT = "SELECT group_concat(hex(key) || ':' || hex(place)) FROM "
+"""The rows come in one step, because each step gives up the interpreter's lock."""
 _PRAGMAS = "PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL; PRAGMA cache_size = -1024"
+
+
+class Entry(NamedTuple):
+    """A row that is yet to be written."""
+
+    size: int
+    renewed_ns: int
+    """The lease of a file."""
+    packed: Packed | None = None
+
+
+_Found = Packed | Literal[False] | None
+"""None for a block in a file, and False for one that is not listed."""
 
 
 class BlockIndex(SqliteCache):
@@ -60,10 +84,20 @@ class BlockIndex(SqliteCache):
         with another generation describes another state of the disk, and is dropped.
         """
         super().__init__(path)
-        self._pending: dict[Multihash, tuple[int, int] | None] = {}
-        """Unwritten changes: size and time of renewal, or None for a removal."""
-        self._recent: dict[Multihash, bool] = {}
-        """Whether it lists these blocks. Repair asks about each many times, and on a busy node queries wait in line."""
+        self._pending: dict[Multihash, Entry | None] = {}
+        """Unwritten changes; None for a removal."""
+        self._max_pending = MAX_PENDING
+        self._recent: dict[Multihash, _Found] = {}
+        """Repair asks about each block many times, and on a busy node queries wait in line."""
+        self.packs = PackTable()
+        self.unpacked_shards: set[int] = set()
+        """The shards that may have small blocks in files."""
+        self._file_shards = 0
+        """A bit for each shard that has had files."""
+        self.drops = 0
+        """How often all entries were lost."""
+        self.has_corrected = False
+        """Set whenever an entry is corrected, since the usage counters are then wrong too."""
         self._occupied = set(range(SHARDS))
         """All shards but those that a query has found empty. In a small store, most queries would be for those."""
         self._has_scanned = False
@@ -91,29 +125,39 @@ class BlockIndex(SqliteCache):
             "SELECT is_complete, all_renewed, generation FROM state"
         ).fetchone()
         expected = _RUNNING if generation is None else generation
-        if db.execute("PRAGMA user_version").fetchone()[0] != VERSION or saved != expected:
+        if (version := db.execute("PRAGMA user_version").fetchone()[0]) not in (1, VERSION) or saved != expected:
             self._drop()
             return
+        if version == 1:
+            db.executescript(f"BEGIN; {_TO_VERSION_2} COMMIT")
+        self.packs.load(db)
+        ((first_unpacked, file_shards),) = self._query("SELECT first_unpacked, file_shards FROM state")
+        self.unpacked_shards, self._file_shards = set(range(SHARDS)[first_unpacked:]), int(file_shards, 16)
         self.is_complete = bool(is_complete)
         if generation is not None:
             self._all_renewed = min(self._all_renewed, int(all_renewed))
-        db.execute("UPDATE state SET generation = ?", (_RUNNING,))
-        db.executescript(_ADDED_TABLES)
+        with _unless_full():
+            db.execute("UPDATE state SET generation = ?", (_RUNNING,))
         self.unlisted_since_ns = sum(int(it) for (it,) in self._query("SELECT at FROM flushed"))
 
     def create_if_dropped(self) -> None:
-        """Start an empty, incomplete index if there is none."""
-        with self._guarded():
-            if self._db is None and not self._is_closed:
-                self._remove()
-                self._connect(_PRAGMAS).executescript(
-                    f"BEGIN; {_SCHEMA} {_ADDED_TABLES} PRAGMA user_version = {VERSION}; COMMIT;"
-                    "PRAGMA synchronous = NORMAL;"
-                )
-                self._occupied, self._has_scanned = set(), True
+        """Start an empty, incomplete index if there is none: in memory if need be, since packs depend on it."""
+        for path in (self._path, ":memory:"):
+            with self._guarded():
+                if self._db is None and not self._is_closed:
+                    self._remove()
+                    self._connect(_PRAGMAS, path).executescript(
+                        f"BEGIN; {_SCHEMA} {_TO_VERSION_2} COMMIT; PRAGMA synchronous = NORMAL"
+                    )
+                    self._occupied, self._has_scanned = set(), True
+                    self._note_progress()
+                    if path != self._path:
+                        log.warning("%s cannot be written, and is kept in memory until the next start", self._path)
 
     def _drop(self) -> None:
+        self.drops += 1
         self.is_complete = False
+        self.packs = PackTable()
         self._pending.clear()
         self._recent.clear()
         self._all_renewed = max(self._all_renewed, stamp_ns())
@@ -122,62 +166,89 @@ class BlockIndex(SqliteCache):
     def _query(self, sql: str, *args: object) -> list[Any]:
         return [] if self._db is None else self._db.execute(sql, args).fetchall()
 
+    def _select(self, source: str, *args: object) -> dict[Multihash, Packed | None]:
+        return _entries(self._query(_SELECT + source, *args))
+
     # --- changes -------------------------------------------------------------------------------------
 
     def add(self, block: Multihash, size: int, renewed_ns: int = 0) -> None:
-        """Record that the block is on the disk, and optionally when its lease was renewed."""
+        """Record that the block has a file, and optionally when its lease was renewed. A packed block stays so."""
         with self._lock:
+            self._file_shards |= 1 << shard_of(block)
+            if size <= MAX_PACKED_BYTES:
+                self.unpacked_shards.add(shard_of(block))
+            if self._packed(block):
+                return
             if self._db is None:
                 self._all_renewed = max(self._all_renewed, renewed_ns)
             else:
-                self._queue(block, (size, max(renewed_ns, (self._pending.get(block) or (0, 0))[1])))
+                self._queue(block, Entry(size, max(renewed_ns, (self._pending.get(block) or (0, 0))[1])))
 
     def remove(self, block: Multihash, is_lost: bool = False) -> None:
-        """Record that the block is not on the disk. It `is_lost` if it has vanished, or was corrupt."""
+        """Record that the block has no file. It `is_lost` if it has vanished, or was corrupt."""
         with self._lock:
             if is_lost:
                 self._damaged_shards.add(shard_of(block))
-            if self._db is not None:
+            if not self._packed(block) and self._db is not None:
                 self._queue(block, None)
 
-    def _queue(self, block: Multihash, entry: tuple[int, int] | None) -> None:
+    def note_loss(self, block: Multihash) -> None:
+        """Have repair look at the shard of a block that has vanished."""
+        with self._lock:
+            self._damaged_shards.add(shard_of(block))
+            self.lost_shards.add(shard_of(block))
+            self.has_corrected = True
+
+    def _queue(self, block: Multihash, entry: Entry | None, changes_shard: bool = True) -> None:
         self._pending[block] = entry
-        self._recent.pop(block, None)
-        self.changed_shards.add(shard := shard_of(block))
-        self._occupied.add(shard)
-        if len(self._pending) >= MAX_PENDING:
+        self._remember({block: entry.packed if entry else False})
+        if changes_shard:
+            self.changed_shards.add(shard := shard_of(block))
+            self._occupied.add(shard)
+        if len(self._pending) >= self._max_pending:
             self.flush()
 
-    def flush(self) -> None:
-        """Write the pending changes, so that they survive the process."""
+    def flush(self) -> bool:
+        """Write the pending changes, so that they survive the process. Returns False if there is no space for them."""
         with self._guarded():
-            if self._db is not None and self._pending:
-                try:
+            if self._db is not None and (self._pending or self.packs.unsaved):
+                with _unless_full():
                     self._write_pending(self._db)
-                except sqlite3.OperationalError as error:
-                    # A full `data_dir` is no reason to list the disk again, as long as the changes fit into memory.
-                    if error.sqlite_errorcode != sqlite3.SQLITE_FULL or len(self._pending) >= MAX_PENDING:
-                        raise
+                self._max_pending = max(MAX_PENDING, 2 * len(self._pending))
+        return not self._pending
 
     def _write_pending(self, db: sqlite3.Connection) -> None:
-        changes = sorted((_key(block), entry) for block, entry in self._pending.items())
+        removed = [block for block, entry in self._pending.items() if not entry]
         with transaction(db):
-            execute_rows(db, _UPSERT, ((key, *entry) for key, entry in changes if entry))
-            execute_rows(db, "DELETE FROM blocks WHERE key IN ({})", ((key,) for key, entry in changes if not entry))
-            index_stamps.note_removals(db, (shard_of(block) for block, entry in self._pending.items() if not entry))
-            self._note_time()
+            execute_rows(db, _UPSERT, sorted(
+                (key_of(block), it.size, it.renewed_ns, places.encode(block, it.packed))
+                for block, it in self._pending.items() if it
+            ))
+            execute_rows(db, "DELETE FROM blocks WHERE key IN ({})", zip(sorted(map(key_of, removed))))
+            index_stamps.note_removals(db, map(shard_of, removed))
+            self.packs.save(db)
+            self._note_progress()
         self._pending.clear()
+        self.packs.unsaved.clear()
 
-    def _note_time(self) -> None:
+    def _note_progress(self) -> None:
+        self._query(
+            "UPDATE state SET generation = ?, first_unpacked = ?, file_shards = ?",
+            _RUNNING, min(self.unpacked_shards.copy(), default=SHARDS), f"{self._file_shards:x}",
+        )
         if self.unlisted_since_ns is None:
             self._query("REPLACE INTO flushed (rowid, at) VALUES (1, ?)", time.time_ns())
 
-    def set_complete(self, is_complete: bool) -> None:
-        """Record whether the index covers the whole disk."""
+    def set_complete(self, is_complete: bool, drops: int | None = None) -> None:
+        """Record whether the index covers the whole disk. It does not if it was dropped since it had these `drops`."""
         with self._guarded():
             self.flush()
-            self._query("UPDATE state SET is_complete = ?", is_complete)
-            self.is_complete = is_complete and self._db is not None
+            self.is_complete = is_complete and self._db is not None and drops in (None, self.drops)
+            if not self.is_complete:
+                self._query("UPDATE state SET is_complete = 0")
+            elif not self._pending:
+                with _unless_full():
+                    self._query("UPDATE state SET is_complete = 1")
 
     def stamp(self) -> Stamp | None:
         """Return a stamp for the present state, or None if the index is incomplete or cannot be written.
@@ -207,8 +278,8 @@ class BlockIndex(SqliteCache):
             self._is_closed = True
             self.flush()
             if generation is not None and not self._pending:
+                self._note_progress()
                 self._query("UPDATE state SET generation = ?, all_renewed = ?", generation, self._all_renewed)
-                self._note_time()
             self.is_complete = False
             self._recent.clear()
             self._disconnect()
@@ -216,34 +287,52 @@ class BlockIndex(SqliteCache):
     # --- queries -------------------------------------------------------------------------------------
 
     def __contains__(self, block: Multihash) -> bool:
+        return self._find(block) is not False
+
+    def _packed(self, block: Multihash) -> Packed | None:
+        return (self._find(block) or None) if self.packs.states else None
+
+    def _find(self, block: Multihash) -> _Found:
         if shard_of(block) not in self._occupied:
             return False
-        if (is_listed := self._recent.get(block)) is not None:
-            return is_listed
+        try:
+            return self._recent[block]
+        except KeyError:
+            pass
         with self._guarded():
+            found: _Found = False
             if block in self._pending:
-                return self._pending[block] is not None
-            is_listed = bool(self._query("SELECT 1 FROM blocks WHERE key = ?", _key(block)))
-            self._remember({block: is_listed})
-            return is_listed
+                found = entry.packed if (entry := self._pending[block]) else False
+            elif rows := self._query("SELECT place FROM blocks WHERE key = ?", key_of(block)):
+                found = places.decode(block, rows[0][0] or b"")
+            self._remember({block: found})
+            return found
         return False
 
     def prefetch(self, blocks: Iterable[Multihash]) -> None:
-        """Look up together the blocks that `in` will be asked about."""
-        with self._lock:
-            listed = self.among(wanted := list(itertools.islice(blocks, MAX_RECENT)))
-            self._remember({it: it in listed for it in wanted})
+        """Look up together the blocks that will be asked about."""
+        with self._guarded():
+            answers: dict[Multihash, _Found] = {}
+            unknown = []
+            for block in itertools.islice(blocks, MAX_RECENT):
+                entry = self._pending.get(block)
+                answers[block] = entry.packed if entry else self._recent.get(block, False)
+                if block not in self._pending and block not in self._recent and shard_of(block) in self._occupied:
+                    unknown.append((key_of(block),))
+            if self._db is not None and len(answers) > 1:  # `_find` is quicker for one
+                answers.update(_entries(execute_rows(self._db, _SELECT + "blocks WHERE key IN ({})", unknown)))
+                self._remember(answers)
 
-    def _remember(self, answers: dict[Multihash, bool]) -> None:
-        if len(self._recent) + len(answers) > MAX_RECENT:
-            self._recent.clear()
+    def _remember(self, answers: dict[Multihash, _Found]) -> None:
         self._recent.update(answers)
+        if len(self._recent) > MAX_RECENT:
+            self._recent = answers
 
     def among(self, blocks: Iterable[Multihash]) -> set[Multihash]:
         """Return those of the blocks that it lists."""
         with self._guarded():
             wanted = {it for it in blocks if shard_of(it) in self._occupied}
-            keys = {_key(it): it for it in wanted if it not in self._pending}
+            keys = {key_of(it): it for it in wanted if it not in self._pending}
             saved = self._select_keys("blocks WHERE key IN ({})", zip(keys))
             return {*map(keys.__getitem__, saved), *filter(self._pending.get, wanted)}
         return set()
@@ -254,7 +343,7 @@ class BlockIndex(SqliteCache):
     def renewed_ns(self, block: Multihash, mtime_ns: int) -> int:
         """Return the latest time at which the block, whose file has this mtime, may have been stored or renewed."""
         with self._guarded():
-            saved = [int(it) for (it,) in self._query("SELECT renewed FROM blocks WHERE key = ?", _key(block))]
+            saved = [int(it) for (it,) in self._query("SELECT renewed FROM blocks WHERE key = ?", key_of(block))]
             if saved and not 0 <= saved[0] <= max(mtime_ns, stamp_ns()) + _MAX_LEAD_NS:
                 raise ValueError("a lease has an impossible time")
             return max(mtime_ns, self._all_renewed, (self._pending.get(block) or (0, 0))[1], *saved)
@@ -267,7 +356,7 @@ class BlockIndex(SqliteCache):
         with self._guarded():
             if self._db is not None:
                 source = "({}) CROSS JOIN blocks ON key >= column1 AND key < column2"
-                keys = self._select_keys(source, [(_start(shard), _start(shard + 1))])
+                keys = self._select_keys(source, [(first_key(shard), first_key(shard + 1))])
                 kinds = {(it[-2:], len(it)): it for it in keys}.values()  # checking each key would be slow
                 if keys and any(shard_of(_block(it)) != shard for it in (min(keys), max(keys), *kinds)):
                     raise ValueError("a key is out of order")
@@ -286,7 +375,7 @@ class BlockIndex(SqliteCache):
         while not self._has_scanned:
             with self._lock:
                 self.flush()
-                block = self.first_from(_start(first))
+                block = self.first_from(first_key(first))
                 found = SHARDS if block is None or shard_of(block) < first else shard_of(block)
                 self._occupied -= set(range(first, found)).difference(map(shard_of, self._pending))
                 self._has_scanned |= found == SHARDS
@@ -297,8 +386,8 @@ class BlockIndex(SqliteCache):
     def first_from(self, digest: bytes) -> Multihash | None:
         """Return the first flushed entry whose digest is not below `digest`."""
         with self._guarded():
-            for (key,) in self._query("SELECT key FROM blocks WHERE key >= ? ORDER BY key LIMIT 1", digest):
-                return _block(key)
+            for block in self._select("(SELECT key, place FROM blocks WHERE key >= ? ORDER BY key LIMIT 1)", digest):
+                return _block(key_of(block))
         return None
 
     def totals(self) -> tuple[int, int] | None:
@@ -313,7 +402,17 @@ class BlockIndex(SqliteCache):
         return None
 
 
-def _key(block: Multihash) -> bytes:
+@contextlib.contextmanager
+def _unless_full() -> Iterator[None]:
+    """A full `data_dir` is no reason to read the whole disk again."""
+    try:
+        yield
+    except sqlite3.OperationalError as error:
+        if error.sqlite_errorcode not in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_WRITE):
+            raise
+
+
+def key_of(block: Multihash) -> bytes:
     """Put the digest first, so that a shard is a range of keys."""
     return block[2:] + block[:2]
 
@@ -326,5 +425,16 @@ def _block(key: bytes) -> Multihash:
     return block
 
 
-def _start(shard: int) -> bytes:
+def _entries(results: list[Any]) -> dict[Multihash, Packed | None]:
+    """Decode and verify the results of _SELECT."""
+    entries = {}
+    for row in (row for (text,) in results if text for row in text.split(",")):
+        key, place = map(bytes.fromhex, row.split(":"))
+        block = key[-2:] + key[:-2]
+        entries[block] = places.decode(block, place)
+    return entries
+
+
+def first_key(shard: int) -> bytes:
+    """Return the lower bound of a shard's keys."""
     return (shard << 4).to_bytes(2, "big") if shard < SHARDS else b"\xff" * 100

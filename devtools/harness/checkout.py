@@ -7,6 +7,8 @@ from pathlib import Path
 
 from devtools.harness.cluster import ROOT
 
+VERSION_0_8 = "10adf7f"
+
 
 def is_in_history(commit: str) -> bool:
     """Return whether git has the commit. False in a shallow clone, in a source archive, and without git."""

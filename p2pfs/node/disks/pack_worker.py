@@ -1,0 +1,84 @@
+"""Keeps the packs of each disk in shape, within the repair rate: compacts them, and packs small block files."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Iterator
+
+from p2pfs import errors
+from p2pfs.core.fill_level import Fill
+from p2pfs.core.placement import SHARDS
+from p2pfs.node.repair.audit import Audit
+from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.node.worker import Worker
+from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.store.disks.disk_set import DiskSet
+from p2pfs.store.disks.mounted_disk import Disk
+
+log = logging.getLogger(__name__)
+
+INTERVAL_S = 5.0
+RETRY_S = 60.0
+
+
+class PackWorker(Worker):
+    """Each disk with work to do gets a greenlet, so that a slow one holds up no other."""
+
+    def __init__(self, local: LocalStore, disks: DiskSet, audit: Audit) -> None:
+        super().__init__("packs")
+        self._local, self._disks, self._audit = local, disks, audit
+        self._busy: set[Disk] = set()
+        self._retry_at: dict[Disk, float] = {}
+        self._add_loop("look", self._look, delay_s=INTERVAL_S)
+
+    def progress(self) -> str:
+        """Return how much is left to pack."""
+        left = max((_unpacked(store) for disk in self._disks.disks if (store := disk.store)), default=0)
+        return f"{left} of {SHARDS} shards to pack" if left else ""
+
+    def _look(self) -> float:
+        self._retry_at = {disk: at for disk, at in self._retry_at.items() if at > time.monotonic()}
+        for disk in self._disks.readable():
+            if (store := disk.store) is None or disk in self._busy or disk in self._retry_at:
+                continue
+            if (_unpacked(store) and disk.is_writable) or store.packs.has_work():
+                self._busy.add(disk)
+                self._group.spawn("disk", self._work, disk, store)
+        return INTERVAL_S
+
+    def _work(self, disk: Disk, store: DiskStore) -> None:
+        try:
+            dead_bytes = store.index.packs.dead_bytes
+            self._run(disk, store, _maintain)
+            if store.index.packs.dead_bytes < dead_bytes:
+                self._audit.passes.space_freed()
+            until = time.monotonic() + RETRY_S  # then compaction has its turn again
+            while _unpacked(store) and disk.is_writable and disk.store is store and time.monotonic() < until:
+                self._run(disk, store, lambda it: it.packer.steps())
+        except errors.P2pfsError as error:
+            log.info("the packs of %s have to wait: %s", disk.path, error)
+            self._retry_at[disk] = time.monotonic() + RETRY_S
+        finally:
+            self._busy.discard(disk)
+
+    def _run(self, disk: Disk, store: DiskStore, begin: Callable[[DiskStore], Iterator[int]]) -> None:
+        steps = disk.steps(begin) if self._disks.is_used else _while_mounted(store, begin(store))
+        for moved_bytes in self._local.steps(steps):
+            self._audit.pace.throttle(moved_bytes)
+
+
+def _unpacked(store: DiskStore) -> int:
+    return len(store.index.unpacked_shards) if store.is_packing else 0
+
+
+def _maintain(store: DiskStore) -> Iterator[int]:
+    yield from store.packs.maintain(Fill(store.usage().bytes, store.free_bytes()).pressure() > 0)
+
+
+def _while_mounted(store: DiskStore, steps: Iterator[int]) -> Iterator[int]:
+    while store.is_mounted:
+        if (step := next(steps, None)) is None:
+            return
+        yield step
+    raise errors.NoSpace("it is not mounted any more")

@@ -1,0 +1,1 @@
+"""The index of the blocks on one disk."""

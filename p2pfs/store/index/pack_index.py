@@ -1,0 +1,123 @@
+"""The part of the block index that says where the packed blocks are."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.placement import SHARDS
+from p2pfs.store.age_clock import stamp_ns
+from p2pfs.store.index import places
+from p2pfs.store.index.block_index import MAX_RECENT, BlockIndex, Entry, first_key, key_of
+from p2pfs.store.index.places import MAX_PACKED_BYTES, Packed, PackId, PackState, Place
+
+SHARDS_PER_QUERY = 16
+_NEIGHBOURS = """(
+    SELECT * FROM (SELECT key, place FROM blocks WHERE key >= ?1 ORDER BY key LIMIT 1) UNION ALL
+    SELECT * FROM (SELECT key, place FROM blocks WHERE key < ?1 ORDER BY key DESC LIMIT 1))"""
+_RANGE = "blocks WHERE key >= ? AND key < ? AND "
+
+
+class PackIndex(BlockIndex):
+    """A `BlockIndex` with the entries of packed blocks. An empty result means nothing if `drops` has changed."""
+
+    def __init__(self, path: str, generation: int | None, is_empty: bool) -> None:
+        super().__init__(path, generation, is_empty)
+        self._verified_absent: set[Multihash] = set()
+
+    def ensure_exists(self) -> int:
+        """Call `create_if_dropped`, and return `drops` of that moment."""
+        with self._lock:
+            self.create_if_dropped()
+            return self.drops
+
+    def place(self, block: Multihash) -> Place | None:
+        """Return where the block is packed."""
+        entry = self._packed(block)
+        return entry.place if entry else None
+
+    def verify_absent(self, block: Multihash) -> None:
+        """Drop the index if a damaged key hides the block. A search that such a key misleads ends next to it."""
+        if block not in self._verified_absent:
+            with self._guarded():
+                self._select(_NEIGHBOURS, key_of(block))
+                if len(self._verified_absent) >= MAX_RECENT:
+                    self._verified_absent.clear()
+                self._verified_absent.add(block)
+
+    def lease_ns(self, block: Multihash) -> int | None:
+        """Return the latest time at which a packed block may have been stored or renewed."""
+        entry = self._packed(block)
+        return max(entry.renewed_ns, self._all_renewed) if entry else None
+
+    def renew(self, block: Multihash) -> bool:
+        """Reset the age of a block, and return whether it is packed."""
+        with self._lock:
+            place, lease_ns = self.place(block), self.lease_ns(block)
+            return lease_ns is not None and self.repoint(block, place, place, max(stamp_ns(), lease_ns + 2))
+
+    def repoint(self, block: Multihash, old: Place | None, new: Place | None, renewed_ns: int = 0) -> bool:
+        """Change where a block is packed, and return False if that is not `old`. Its lease is never shortened."""
+        with self._lock:
+            entry = self._packed(block)
+            if self._db is None or (entry.place if entry else None) != old:
+                return False
+            for place, sign in ((old, -1), (new, 1)):
+                if place and old != new:
+                    self.packs.count(block, place, sign)
+            renewed_ns = max(renewed_ns, entry.renewed_ns if entry else 0)
+            self._queue(block, Entry(new.size, 0, Packed(new, renewed_ns)) if new else None, not (old and new))
+            return True
+
+    def doubt(self, pack: PackId) -> None:
+        """Record that the entries may differ from the pack. Each call gives it another size, for `resize`."""
+        with self._lock:
+            self.resize(pack, size := self.packs[pack].size, min(size, 0) - 1)
+
+    def resize(self, pack: PackId, old: int, new: int | None) -> bool:
+        """Change the `PackState.size` of a pack, and return False if that is not `old`. None forgets the pack."""
+        with self._lock:
+            if self._db is None or (state := self.packs[pack]).size != old:
+                return False
+            self.packs.set(pack, None if new is None else state._replace(size=new))
+            return True
+
+    def recount(self, pack: PackId, old: PackState, live_bytes: int) -> None:
+        """Correct the live bytes of a pack, unless its state has changed."""
+        with self._lock:
+            if self.packs.states.get(pack) == old:
+                self.packs.set(pack, old._replace(live_bytes=live_bytes))
+
+    def places_in(self, packs: Collection[PackId]) -> Iterator[dict[Multihash, Place]]:
+        """Yield, in portions, the blocks that are said to be in these packs. This reads the whole index."""
+        condition, ids = f"instr(?, substr(place, 1, {places.ID_BYTES}))", b"".join(packs)
+        for first in range(0, SHARDS, SHARDS_PER_QUERY):
+            entries = self._in_shards(range(first, first + SHARDS_PER_QUERY), condition, ids)
+            if found := {block: it.place for block, it in entries.items() if it and it.place.pack in packs}:
+                yield found
+
+    def packed(self, shard: int) -> dict[Multihash, int]:
+        """Return the sizes of a shard's packed blocks."""
+        entries = self._in_shards(range(shard, shard + 1), "length(place) > ?", 4)
+        return {block: it.place.size for block, it in entries.items() if it}
+
+    def has_had_files(self, shard: int) -> bool:
+        """Return False if no block of the shard has had a file, without going through its entries."""
+        return bool(self._file_shards >> shard & 1)
+
+    def files(self, shard: int, max_bytes: int = MAX_PACKED_BYTES) -> set[Multihash]:
+        """Return the blocks of a shard, up to a size, that are not packed."""
+        if not self.has_had_files(shard):
+            return set()
+        entries = self._in_shards(range(shard, shard + 1), "size <= ? AND ifnull(length(place), 0) <= 4", max_bytes)
+        sizes = {block: it.size for block in entries if (it := self._pending.get(block))}
+        return {block for block, it in entries.items() if not it and sizes.get(block, 0) <= max_bytes}
+
+    def _in_shards(self, shards: range, condition: str, argument: object) -> dict[Multihash, Packed | None]:
+        """Return the saved entries that meet the condition, and all pending ones."""
+        with self._guarded():
+            if not self._occupied.isdisjoint(shards):
+                saved = self._select(_RANGE + condition, first_key(shards.start), first_key(shards.stop), argument)
+                pending = {block: it.packed for block, it in self._pending.items() if it and shard_of(block) in shards}
+                return {block: it for block, it in saved.items() if block not in self._pending} | pending
+        return {}

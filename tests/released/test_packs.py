@@ -1,0 +1,43 @@
+"""Version 0.8.0 opens an upgraded node's data until `disk upgrade`, and refuses it afterwards."""
+
+import contextlib
+import shutil
+
+import pytest
+
+from devtools.harness.checkout import VERSION_0_8, checkout, is_in_history
+from devtools.harness.cluster import Cluster, wait_until
+from tests.released.mixed import WAIT_S, use
+
+
+@pytest.mark.skipif(not is_in_history(VERSION_0_8), reason="git lacks that release")
+def test_the_way_back_ends_with_the_command(tmp_path):
+    def run(tree, name):
+        use(node, tree)
+        node.start()
+        node.cli("store", f"--name={name}", "-", input=name)
+        names.append(name)
+        assert [node.cli("cat", it).stdout for it in names] == names
+
+    old, names = checkout(VERSION_0_8, tmp_path / "tree"), []
+    (disk := tmp_path / "disk").mkdir()
+    with contextlib.closing(Cluster(tmp_path, 1, storage__disks=str(disk))) as (node,):
+        for tree, name in ((old, "first"), (None, "second"), (old, "third")):
+            run(tree, name)
+            if tree:
+                assert "older version" in node.cli("disk", "upgrade", check=False).stderr
+            assert node.stop() == 0
+        shutil.copytree(node.data_dir, tmp_path / "backup")
+        run(None, "fourth")
+        node.cli("disk", "upgrade")
+        wait_until(lambda: not any(disk.glob("blocks/*/*")), WAIT_S, "the blocks are packed")
+        node.kill()
+        run(None, "fifth")
+        assert node.stop() == 0
+
+        use(node, old)
+        assert node.start(wait=False).process.wait(WAIT_S) and "written by a newer p2pfs (format 11" in node.log()
+        shutil.rmtree(node.data_dir)
+        (tmp_path / "backup").rename(node.data_dir)
+        node.start(wait=False)
+        wait_until(lambda: "written by a newer p2pfs (disk format 2)" in node.log(), WAIT_S, "the disk is refused")

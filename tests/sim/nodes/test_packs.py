@@ -1,0 +1,115 @@
+"""Packs on whole nodes: the upgrade, compaction, lost packs and indexes, and the order of a repair."""
+
+import itertools
+import os
+import shutil
+
+import gevent
+import pytest
+
+from devtools.sim.cluster import Cluster, until
+from devtools.sim.drives import DRIVES
+from p2pfs.store.disks import pack_walk
+from p2pfs.store.packs import pack_format
+from tests.sim.nodes.clusters import read, start, stop
+
+
+def store_files(machine, folder, name, count=30):
+    (source := folder / name).mkdir()
+    files = {f"{name}/{number}": os.urandom(2000) for number in range(count)}
+    for path, data in files.items():
+        (folder / path).write_bytes(data)
+    machine.ask("store", source)
+    return files
+
+
+def are_readable(machine, files):
+    return all(read(machine, name) == data for name, data in files.items())
+
+
+def found(drives, pattern):
+    return [path for it in drives for path in it.path.glob(pattern)]
+
+
+def test_an_upgraded_cluster_packs_only_after_the_command(folder):
+    Cluster.has_packs = False
+    a, _, c = cluster = start(folder, [0, 2, 0])
+    files = store_files(a, folder, "old")
+    cluster.settle()
+    gevent.sleep(30)
+    assert not found(cluster.drives, "packs") and "`p2pfs-cli disk upgrade`" in a.cli("doctor", code=None).out
+    stop(c)
+    result = a.cli("--json", "disk", "upgrade", code=1).json
+    assert (len(result["upgraded"]), [*result["failed"]]) == (2, [c.name])
+    c.start()
+    cluster.settle()
+    assert not found([c.system], "packs") and c.name in a.cli("disk", "upgrade").out
+    files |= store_files(a, folder, "new")
+    until(lambda: not found(cluster.drives, "blocks/*/*"), "all blocks are packed")
+    assert all(are_readable(it, files) for it in cluster) and "disk upgrade" not in a.cli("doctor", code=None).out
+    assert ['"version": 2' in it.read_text() for it in found(cluster.drives, "disk.*")] == [True] * 4
+
+
+@pytest.mark.parametrize("disks", [0, 2])
+def test_df_shows_what_compaction_then_frees(folder, disks):
+    def pack_bytes():
+        return sum(it.stat().st_size for it in found(cluster.drives, "packs/*.pack"))
+
+    (a,) = cluster = start(folder, [disks], storage__gc_grace="1m")
+    store_files(a, folder, "removed")
+    removed_bytes, files = pack_bytes(), store_files(a, folder, "kept")
+    a.ask("remove", "removed")
+    until(lambda: a.ask("gc") and a.ask("room").reclaimable, "the garbage is collected", 300)
+    assert a.ask("room").reclaimable == removed_bytes and "compaction can free" in a.cli("df").out
+    until(lambda: not a.ask("room").reclaimable, "the packs are compacted")
+    assert pack_bytes() == removed_bytes and are_readable(a, files)
+
+
+@pytest.mark.parametrize("disks", [[0, 0], [2]], ids=str)
+def test_a_deleted_pack_is_replaced_without_a_command(folder, disks):
+    cluster = start(folder, disks)
+    store_files(cluster[0], folder, "files")
+    cluster.settle()
+    drive = cluster.drives[-1]
+    for pack in found([drive], "packs/*.pack"):
+        pack.unlink()
+    assert not drive.blocks
+    until(lambda: len(drive.blocks) == 31, "its blocks are back", 120)
+
+
+@pytest.mark.parametrize("disks", [0, 1])
+def test_the_only_copies_are_readable_at_once_without_the_index(folder, disks):
+    (a,) = start(folder, [disks])
+    files = store_files(a, folder, "files")
+    a.crash()
+    shutil.rmtree(a.system.path / "index")
+    a.start()
+    assert are_readable(a, files)
+
+
+def test_a_drain_goes_through_the_packs_in_order(folder):
+    pack_walk.MIN_MOVES, pack_format.WINDOW_RECORDS = 1, 10
+    (a,) = cluster = start(folder, [3])
+    files = store_files(a, folder, "files", 120)
+    cluster.settle()
+    bay, drive = next(iter(a.bays.items()))
+    in_order, copied = sorted(drive.blocks, key=lambda it: drive.copy_of(it).offset), []
+    DRIVES.observers.append(lambda _, block, is_added: is_added and copied.append(in_order.index(block) // 10))
+    a.cli("disk", "drain", "--wait", bay)
+    assert len(copied) == len(in_order) and all(x <= y for x, y in itertools.pairwise(copied))
+    until(lambda: not found([drive], "packs/*.pack"), "its packs are gone")
+    assert are_readable(a, files)
+
+
+def test_few_inodes_show_in_df_doctor_and_the_metrics(folder):
+    def statvfs(path):
+        real = DRIVES.statvfs(path)
+        return os.statvfs_result((*real[:5], 100_000, 77, 77, *real[8:])) if path == str(bay) else real
+
+    (a,) = start(folder, [2])
+    bay, os.statvfs = next(iter(a.bays)), statvfs
+    gevent.sleep(3)
+    assert [it.free_inodes for it in a.ask("room").disks] == [77, None]
+    assert "100 % of its inodes" in a.cli("df").out
+    assert f"{bay} has only 77 free inodes" in a.cli("doctor", code=1).out
+    assert f'path="{bay}"}} 77' in a.ask("metrics")
