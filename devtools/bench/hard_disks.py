@@ -15,10 +15,13 @@ from typing import NamedTuple
 from devtools.bench.bench import Bench, cli
 from devtools.bench.machine import random_file
 from devtools.bench.table import BenchRow, Goal
-from devtools.harness.cluster import Cluster, Node, wait_until
+from devtools.harness.block_copies import block_copies
+from devtools.harness.checkout import VERSION_0_8, checkout
+from devtools.harness.cluster import ROOT, Cluster, Node, wait_until
 from devtools.harness.processes import MIB, Cost
 from devtools.harness.slow_disk import BYTES_PER_S, SEEK_S, Counts, SlowDisk
 from p2pfs import Client
+from p2pfs.store.datadir import sync_file_system
 
 SLOWDOWN = 4
 """Two cores cannot both simulate and feed four disks at full speed, so `hdds_slow` and `hang` use slower ones."""
@@ -47,7 +50,7 @@ class Run(NamedTuple):
 
 @contextlib.contextmanager
 def _cluster(
-    folder: Path, nodes: int, disks_each: int, slowdown: int, **options: str
+    folder: Path, nodes: int, disks_each: int, slowdown: int, tree: Path = ROOT, /, **options: str
 ) -> Iterator[tuple[Cluster, list[SlowDisk]]]:
     """Yield nodes with simulated disks. A single node keeps one replica, and several nodes keep two."""
     with contextlib.ExitStack() as stack:
@@ -59,6 +62,7 @@ def _cluster(
         cluster = Cluster(folder, nodes, **{"cluster__replicas": replicas, "cluster__write_quorum": replicas} | options)
         for number, node in enumerate(cluster):
             node.options["storage.disks"] = ",".join(str(disk.path) for disk in disks[number::nodes])
+            node.program, node.config = tree / "bin/p2pfs-node", tree / "conf/node.ini"
         stack.enter_context(cluster)
         for disk in disks:
             stack.callback(disk.resume)
@@ -192,3 +196,53 @@ def _request_timer(node: Node) -> Callable[[int], float]:
         return time.monotonic() - begin
 
     return store_block
+
+
+def hdd_small(bench: Bench) -> None:
+    """Scrub four hard disks with objects of 4 KiB at 3+1, and fill a new one, beside version 0.8.0."""
+    with bench.run_dir() as folder:
+        olds = [_small_objects(bench, bench.scaled(4000), checkout(VERSION_0_8, folder / "old"))] * bench.runs
+    news = [_small_objects(bench, bench.scaled(40_000), ROOT) for _ in range(bench.runs)]
+    for index, what in enumerate(("scrub", "new disk")):
+        bench.add(BenchRow(f"4 KiB objects, {what}", "blocks/s", [it[index] for it in news]))
+        ratios = [new[index] / old[index] for new, old in zip(news, olds, strict=True)]
+        bench.add(BenchRow("  against 0.8.0", "times", ratios, Goal(">=", 20), note=f"{olds[0][index]:.0f} blocks/s"))
+
+
+def _small_objects(bench: Bench, count: int, tree: Path) -> tuple[float, float]:
+    """Return the blocks a second of a scrub and of a repair. Before each, the kernel forgets the blocks' content."""
+    def slow_down() -> None:
+        for disk in disks:
+            disk.set_speed(0, 1e12)
+            sync_file_system(str(disk.path))
+            for path in {it.path for it in block_copies(disk.path)}:
+                with path.open("rb") as file:
+                    os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            disk.set_speed(SEEK_S, BYTES_PER_S)
+
+    options = {"cluster__parity": "3+1", "cluster__replicas": "2"}
+    with bench.run_dir() as folder, _cluster(folder, 1, 4, 1, tree, **options) as (cluster, disks):
+        node, new = cluster[0], disks[0]
+        for disk in disks:
+            disk.set_speed(0, 1e12)
+        (source := folder / "source").mkdir()
+        for number in range(count):
+            (source / str(number)).write_bytes(os.urandom(4096))
+        node.cli("store", str(source), timeout=3600)
+        node.cli("audit", "--wait", timeout=3600)
+        slow_down()
+        (scrub,) = node.json("scrub", "--wait", timeout=3600)
+        (lost,) = (it for it in node.json("disk", "ls") if it["path"] == str(new.path))
+        node.stop()
+        for it in new.path.iterdir():
+            shutil.rmtree(it) if it.is_dir() else it.unlink()
+        (new.path / "new").mkdir()
+        slow_down()
+        node.options["storage.disks"] = ",".join(map(str, [new.path / "new", *(it.path for it in disks[1:])]))
+        node.start()
+        wait_until(lambda: _used_bytes(node, new.path), 3600, "the repair begins")
+        begin, first = time.monotonic(), _used_bytes(node, new.path)
+        while (last := _used_bytes(node, new.path)) < 0.9 * lost["used_bytes"]:
+            assert time.monotonic() < begin + 3600, node.status()["reasons"]
+            time.sleep(0.25)
+        return scrub["blocks"] / scrub["seconds"], (last - first) / 4096 / (time.monotonic() - begin)

@@ -22,7 +22,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from devtools.bench.machine import empty_big_files
-from devtools.competitors import namespace, programs
+from devtools.competitors import footprint, namespace, programs
 from devtools.competitors.base import Competitor
 from devtools.competitors.garage import Garage
 from devtools.competitors.jobs import JOBS, Round
@@ -43,7 +43,8 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     """Parse the command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--install", action="store_true", help="install missing programs into .peers")
-    parser.add_argument("--jobs", type=lambda text: text.split(","), default=[*JOBS], help=f"of {','.join(JOBS)}")
+    jobs = [*JOBS, footprint.JOB]
+    parser.add_argument("--jobs", type=lambda text: text.split(","), default=jobs, help=f"of {','.join(jobs)}")
     parser.add_argument("--runs", type=int, default=5, help="rounds (5)")
     parser.add_argument("--size", type=int, default=256, help="MiB of the large object; less for slow systems (256)")
     parser.add_argument("--seconds", type=int, default=2, help="duration of each job with small objects (2)")
@@ -52,7 +53,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--json", type=Path, help="write all samples and the ratios to this file")
     parser.add_argument("systems", nargs="*", default=[*SYSTEMS], metavar="SYSTEM", help=f"of {', '.join(SYSTEMS)}")
     args = parser.parse_args(arguments)
-    if unknown := ({*args.jobs} - JOBS.keys()) | ({*args.systems} - SYSTEMS.keys()):
+    if unknown := ({*args.jobs} - {*jobs}) | ({*args.systems} - SYSTEMS.keys()):
         parser.error(f"unknown: {', '.join(sorted(unknown))}")
     if min(args.runs, args.size, args.seconds) < 1:
         parser.error("--runs, --size and --seconds must be at least 1")
@@ -66,7 +67,7 @@ def run_system(result: Result, jobs: Collection[str], this_round: Round, folder:
         result.failures.append(f"{what}: {str(error).partition(chr(10))[0]}")
 
     run_dir, begin = Path(tempfile.mkdtemp(dir=folder)), time.monotonic()
-    needed, done = {*jobs, *(JOBS[name].needs for name in jobs)}, {""}
+    needed, done = {*jobs, *(JOBS[name].needs for name in jobs if name in JOBS)}, {""}
     try:
         with result.system(run_dir) as system:
             for name, job in JOBS.items():
@@ -80,6 +81,11 @@ def run_system(result: Result, jobs: Collection[str], this_round: Round, folder:
                 done.add(name)
                 if name in jobs:
                     result.samples.setdefault(name, []).append(sample)
+            if footprint.JOB in jobs and not result.footprints:  # these are counts, so one round is enough
+                try:
+                    result.footprints.update(footprint.footprints(system))
+                except FAILURES as error:
+                    fail(footprint.JOB, error)
     except FAILURES as error:
         fail("start", error)
     finally:
@@ -101,7 +107,7 @@ def main(arguments: list[str]) -> int:
     args = parse(arguments)
     PreviousTls.commit, P2pfs.processes = args.previous, args.processes
     systems = [SYSTEMS[name] for name in args.systems]
-    clients = {JOBS[name].client for name in args.jobs}
+    clients = {JOBS[name].client for name in args.jobs if name in JOBS}
     try:
         if args.install:
             programs.install(clients | {system.program for system in systems})

@@ -41,6 +41,8 @@ class Competitor(Started):
     does: ClassVar[Features]
     note: ClassVar[str] = ""
     program: ClassVar[str] = ""
+    content_files: ClassVar[str] = "/data/"
+    """A regular expression for the paths that hold the content of objects. The others count as metadata."""
     has_tls: ClassVar[bool] = False
     """Whether clients connect by HTTPS."""
     size_divisor: ClassVar[int] = 1

@@ -17,6 +17,7 @@ class Minio(Competitor):
     name = "MinIO"
     does = Features("2+1", "its default", "no")
     program = "minio"
+    content_files = f"/drive{BUCKET}/"
 
     @classmethod
     def version(cls) -> str:

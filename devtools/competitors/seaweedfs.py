@@ -21,6 +21,7 @@ class SeaweedFS(Competitor):
     does = Features("2 replicas", "no", "no")
     note = "one master, filer and S3 gateway, which takes the writes and the reads; memory is of its largest process"
     program = "weed"
+    content_files = r"\.dat$"
     size_divisor = 4
 
     @classmethod

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from devtools.competitors.base import Competitor
+from devtools.competitors.footprint import SIZES_KIB, Footprint
 from devtools.competitors.jobs import AFTERWARDS_S, JOBS, Sample
 from devtools.competitors.minio import MinioTls
 from devtools.competitors.p2pfs_cluster import P2pfs, P2pfsTls, PreviousTls
@@ -31,6 +32,8 @@ class Result:
     size_bytes: int
     samples: dict[str, list[Sample]] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
+    footprints: dict[int, Footprint] = field(default_factory=dict)
+    """By the size in KiB."""
 
     def values(self, job: str, figure: str) -> list[float]:
         """Return one field of a job's samples, where it is set."""
@@ -50,6 +53,7 @@ class Result:
         return {
             "name": self.system.name, "version": self.version, **self.system.does._asdict(),
             "https": self.system.has_tls, "size_bytes": self.size_bytes, "failures": self.failures,
+            "footprints": {kib: it._asdict() for kib, it in self.footprints.items()},
             "jobs": {job: [sample._asdict() for sample in samples] for job, samples in self.samples.items()},
         }
 
@@ -123,6 +127,12 @@ def _figures(results: Sequence[Result]) -> Iterator[list[str]]:
         yield ["stored bytes for each byte", *(_number(it.median(name, "stored")) for it in results)]
         yield ["peak memory of a node, MiB", *(_number(it.median(name, "peak_mib")) for it in results)]
     yield ["**peak memory** of a node in any job, MiB", *(_number(it.peak_mib()) for it in results)]
+    for kib in SIZES_KIB:
+        costs = [it.footprints.get(kib) for it in results]
+        yield [f"**{kib:,} KiB**: space ÷ size", *(_number(it and it.space / 1024 / kib) for it in costs)]
+        yield ["metadata, bytes", *(_number(it and it.metadata) for it in costs)]
+        yield ["files", *(_number(it and it.files) for it in costs)]
+        yield ["written ÷ size", *(_number(it and it.written / 1024 / kib) for it in costs)]
 
 
 def _number(value: float | None) -> str:
