@@ -83,7 +83,6 @@ def in_child(run: Callable[[], object]) -> int:
 
 @pytest.mark.parametrize("step", ["write", "fdatasync", "close", "rename", "fsync"])
 @pytest.mark.parametrize("call", [1, 3, 5])
-@pytest.mark.usefixtures("without_log")
 def test_a_crash_in_a_batch_leaves_whole_blocks_only(tmp_path: Path, step: str, call: int) -> None:
     store = DiskStore(tmp_path)
     payloads = [memoryview(b"one of five blocks: %d" % number * 50) for number in range(5)]

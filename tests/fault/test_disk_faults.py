@@ -238,7 +238,6 @@ def test_a_put_that_fails_leaves_nothing(
 
 
 @pytest.mark.parametrize("step", ["write", "fdatasync", "fstat", "rename", "fsync"])
-@pytest.mark.usefixtures("without_log")
 def test_in_a_batch_only_what_failed_is_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str) -> None:
     store = DiskStore(tmp_path)
     blocks = [(multihash(SHA2_256, data), data) for data in (memoryview(b"batched %d" % number) for number in range(6))]

@@ -40,6 +40,8 @@ def test_records_that_only_the_page_cache_has_are_not_adopted(thin_disk, monkeyp
     fill(ballast)
     assert subprocess.run(["sync", *disk.packs], capture_output=True, check=False).returncode
     ballast.unlink()
+    with pytest.raises(OSError, match=r"No space|Input/output"):
+        sync_file_system(str(folder))
     disk.restart("kill")
     assert None not in disk.store.put_many([(block, disk.blocks[block]) for block in unsynced])
     for path in disk.packs:

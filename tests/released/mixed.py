@@ -23,6 +23,12 @@ def use(node: Node, tree: Path | None) -> None:
     node.program, node.config = (tree / "bin/p2pfs-node", tree / "conf/node.ini") if tree else (NODE, CONFIG)
 
 
+def keep_way_back(node: Node) -> None:
+    """Give a new node the format of an upgraded one, which older versions can open."""
+    node.data_dir.mkdir()
+    (node.data_dir / "format").write_text("1\n")
+
+
 def s3(*nodes: Node) -> S3Client:
     """Return an S3 client for these nodes."""
     return S3Client([int(node.options["s3.listen"].rpartition(":")[2]) for node in nodes])

@@ -21,7 +21,7 @@ from p2pfs.core.features import Feature, lacking
 from p2pfs.core.meta.ledger import RowKey
 from tests.cluster import buckets
 from tests.cluster.encryption.sse_requests import MARK, SSE_C, SSE_S3, begin, complete, marked
-from tests.released.mixed import WAIT_S, MixedCluster, s3, use
+from tests.released.mixed import WAIT_S, MixedCluster, keep_way_back, s3, use
 from tests.unit.gateway.buckets.sse_c_headers import MIB
 
 RELEASE = "5897b279"
@@ -82,6 +82,7 @@ def test_objects_that_lost_their_mac_in_a_downgrade_are_named_and_recovered(tmp_
     (node,) = cluster
     node.options |= {"cluster.replicas": "1", "cluster.write_quorum": "1"}
     use(node, None)
+    keep_way_back(node)
     client, uploads = s3(node), {}
     keys = {"original": {}, "copy": {}, "completed": {}, "completed-c": SSE_C, "old": {}}
 

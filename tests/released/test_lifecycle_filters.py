@@ -9,7 +9,7 @@ import pytest
 from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.s3 import make_key
-from tests.released.mixed import WAIT_S, MixedCluster, s3, use
+from tests.released.mixed import WAIT_S, MixedCluster, keep_way_back, s3, use
 
 RELEASE = "0f0efe92"
 RULE = (
@@ -41,6 +41,7 @@ def test_older_leader_deletes_nothing_by_a_filtered_rule(tmp_path: Path) -> None
         return s3(first)("PUT", "/bucket", RULES, {"lifecycle": ""}).status
 
     use(first, None)
+    keep_way_back(first)
     with cluster:
         make_key(first.control)
         assert s3(first)("PUT", "/bucket").status == s3(first)("PUT", "/bucket/kept", b"x").status == 200

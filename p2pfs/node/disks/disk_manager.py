@@ -302,7 +302,16 @@ class DiskManager(Worker):
         else:
             self._move(walk.rebalancer, moves, set())
         self._audit.pace.throttle(sum(map(len, contents.values())))
+        if walk.only_copies and not walk.share_left:
+            self._await_horizon()
         return True
+
+    def _await_horizon(self) -> None:
+        """If it is behind, a drain makes one more copy of each block that it cannot remove yet."""
+        horizon, begin = self._audit.horizon, time.monotonic()
+        while horizon.cutoff_at < begin and time.monotonic() < begin + RETRY_S:
+            horizon.request()
+            green.sleep(CHECK_INTERVAL_S / 2)
 
     def _shards_per_job(self) -> int:
         """A small store needs many shards for a round of moves to share its syncs."""

@@ -48,14 +48,9 @@ def stored(tmp_path_factory: pytest.TempPathFactory) -> Stored:
     with Cluster(folder, 1, **options) as nodes:
         (receipt,) = nodes[0].json("store", "--parity=4+2", "--chunker=fixed-256KiB", str(folder / "file"))
         cids = CID.parse(receipt["cid"]), CID.parse(receipt["coding"].split(",")[1])
-        wait_until(lambda: all(len(files_of(it.multihash, disks)) >= 3 for it in cids), 120, "copies of root and map")
+        wait_until(lambda: all(len(copies_of(it.multihash, *disks)) >= 3 for it in cids), 120, "copies of root and map")
         assert nodes[0].stop() == 0
     return Stored(receipt["cid"], cids[1], nodes[0].data_dir, disks)
-
-
-def files_of(block: bytes, folders: list[Path]) -> list[Path]:
-    name = block[2:].hex()
-    return [path for folder in folders if (path := folder / "blocks" / name[:3] / name).exists()]
 
 
 def only_blocks(stored: Stored, folder: Path) -> list[Stripe]:
@@ -87,7 +82,7 @@ def test_the_map_is_found_without_a_catalog_and_damaged_blocks_are_rebuilt(store
     stripes = only_blocks(stored, tmp_path)
     assert sorted(it.needed for it in stripes) == [3, 4]
     for stripe in stripes:
-        files_of(stripe.leaves[0], [tmp_path])[0].unlink()
+        copies_of(stripe.leaves[0], tmp_path)[0].unlink()
         copies_of(stripe.leaves[-1], tmp_path)[0].overwrite(b"damaged")
     done = recover(stored.cid, tmp_path)
     assert done.stdout == CONTENT and SEARCH in done.stderr, done.stderr
@@ -95,14 +90,14 @@ def test_the_map_is_found_without_a_catalog_and_damaged_blocks_are_rebuilt(store
 
 def test_too_few_blocks_are_an_error(stored: Stored, tmp_path: Path) -> None:
     for block in only_blocks(stored, tmp_path)[0].blocks[2:5]:
-        files_of(block, [tmp_path])[0].unlink()
+        copies_of(block, tmp_path)[0].unlink()
     done = recover(stored.cid, tmp_path)
     assert done.returncode == 1 and b"too few other blocks of its stripe" in done.stderr
     assert CONTENT.startswith(done.stdout) and done.stdout != CONTENT
 
 
 def test_a_wrong_map_gives_no_wrong_bytes(stored: Stored, tmp_path: Path) -> None:
-    files_of(only_blocks(stored, tmp_path)[0].leaves[0], [tmp_path])[0].unlink()
+    copies_of(only_blocks(stored, tmp_path)[0].leaves[0], tmp_path)[0].unlink()
     for copy in copies_of(stored.map.multihash, tmp_path):
         right, path = copy.read(), tmp_path / "blocks" / copy.name[:3] / copy.name
         copy.overwrite(bytes(copy.size))

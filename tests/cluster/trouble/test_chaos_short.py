@@ -11,6 +11,7 @@ import pytest
 from devtools.chaos.__main__ import Chaos, parse
 from devtools.chaos.faults import ALL, DAMAGE, damage, tracks
 from devtools.chaos.fork import OBJECTS
+from devtools.harness.block_copies import BlockCopy
 from p2pfs.core.raft.voter_selection import target_voter_count
 
 SEED = 4
@@ -53,7 +54,7 @@ def test_damage_changes_a_read_only_block_in_place(tmp_path: Path, kind: str, is
     path.write_bytes(bytes(1000))
     path.chmod(0o400)
     inode = path.stat().st_ino
-    damage(path, kind, random.Random(1))
+    damage(BlockCopy(path.name, path, 1000), kind, random.Random(1))
     assert path.stat().st_ino == inode
     assert path.read_bytes() != bytes(1000)
     assert (path.stat().st_size == 1000) is is_as_long

@@ -7,6 +7,7 @@ import time
 from devtools.sim.cluster import DAY_S
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.store import layout
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.index.block_index import Entry
 from p2pfs.store.index.places import Packed
 
@@ -20,13 +21,16 @@ def make_old(*machines):
     """Date all blocks back by twice the grace period, so that their age does not protect them."""
     old_ns = time.time_ns() - int(2 * DAY_S * 1e9)
     for machine in machines:
-        index = machine.services.local.store.index
+        store = machine.services.local.store if machine.is_running else DiskStore(machine.system.path)
+        index = store.index
         for block in machine.system.blocks:
             if place := index.place(block):
                 index._all_renewed = 0
                 index._queue(block, Entry(place.size, 0, Packed(place, old_ns)), changes_shard=False)
             else:
                 os.utime(path_of(machine.system, block), ns=(old_ns, old_ns))
+        if not machine.is_running:
+            store.close()
 
 
 def plant_block(drive, block, data):

@@ -29,7 +29,8 @@ def test_starts_audits_and_scrubs_visit_only_the_shards_that_have_blocks(folder,
     assert cluster[0].ask("scrub", wait=True).blocks >= 4
     pass_time(40 * DAY_S)
     cluster.settle()
-    assert len(set().union(*visited.values())) == 4
+    of_packs = {int(it.name[:3], 16) for it in cluster[0].system.path.glob("packs/*.pack")}
+    assert len(set().union(*visited.values()) - of_packs) == 4
 
 
 def test_idle_audits_ask_nothing_and_the_loss_of_a_peer_is_counted(folder):

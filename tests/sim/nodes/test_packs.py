@@ -88,7 +88,7 @@ def test_the_only_copies_are_readable_at_once_without_the_index(folder, disks):
 
 
 def test_a_drain_goes_through_the_packs_in_order(folder):
-    pack_walk.MIN_MOVES, pack_format.WINDOW_RECORDS = 1, 10
+    pack_walk.MIN_MOVES, pack_walk.WINDOWS_PER_STEP, pack_format.WINDOW_RECORDS = 1, 1, 10
     (a,) = cluster = start(folder, [3])
     files = store_files(a, folder, "files", 120)
     cluster.settle()

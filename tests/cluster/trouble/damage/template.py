@@ -13,6 +13,7 @@ from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.raft import await_voters
 from p2pfs import Client
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.status.capacity_trend import SpaceSample
 from p2pfs.store.capacity_file import save_samples
 from p2pfs.store.datadir import WITH_LEDGER, has_feature
@@ -20,6 +21,7 @@ from p2pfs.store.disks.metadata_copy import JOURNALS, LEDGER, read_manifests
 from p2pfs.store.meta.catalog_dump import write_snapshot
 from tests.cluster.trouble.damage.content import Content
 from tests.cluster.trouble.disks import is_settled
+from tests.unit.store.blocks.old_log import write_log
 
 STOPS = ("stopped", "killed")
 WAIT_S = 90.0
@@ -185,6 +187,7 @@ def _write(path: Path, data: bytes) -> None:
 
 
 def _plant_leftovers(folder: Path) -> None:
-    """Create files that only rare events leave behind, and that no node reads."""
+    """Create files that only rare events or older versions leave behind."""
+    write_log(folder, [(multihash(SHA2_256, GARBAGE), GARBAGE)])
     _write(folder / "temp" / "3" / "17", os.urandom(100))
     _write(folder / "quarantine" / f"{'3fa9' * 16}.1750000000", os.urandom(100))
