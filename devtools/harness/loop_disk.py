@@ -15,7 +15,7 @@ class NoDisk(Exception):
 
 
 @contextlib.contextmanager
-def disk(folder: Path, kind: str, size: int) -> Iterator[Path]:
+def disk(folder: Path, kind: str, size: int, *options: str) -> Iterator[Path]:
     """Mount a new file system (xfs, btrfs) and yield its mount point. Needs root. Raises NoDisk."""
     if os.geteuid() != 0 or not shutil.which(f"mkfs.{kind}"):
         raise NoDisk(f"{kind} takes root, and mkfs.{kind}")
@@ -23,7 +23,7 @@ def disk(folder: Path, kind: str, size: int) -> Iterator[Path]:
     image.touch()
     os.truncate(image, size)
     mounted.mkdir()
-    for command in (["mkfs." + kind, "-q", image], ["mount", "-o", "loop", image, mounted]):
+    for command in (["mkfs." + kind, "-q", *options, image], ["mount", "-o", "loop", image, mounted]):
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode:
             raise NoDisk(f"{command[0]}: {done.stderr.strip()}")

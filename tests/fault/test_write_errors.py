@@ -22,7 +22,8 @@ def thin_disk(tmp_path):
     with contextlib.ExitStack() as stack:
         stack.callback(subprocess.run, ["umount", "--lazy", tmp_path], check=True)
         try:
-            disk = stack.enter_context(loop_disk.disk(tmp_path, "ext4", 64 << 20))
+            # With the 1 KiB blocks of so small a disk, ext4 refuses the whole page of a failed one until a remount.
+            disk = stack.enter_context(loop_disk.disk(tmp_path, "ext4", 64 << 20, "-b4096"))
         except loop_disk.NoDisk as error:
             pytest.skip(str(error))
         yield disk, tmp_path / "ballast"
@@ -46,6 +47,18 @@ def test_records_that_only_the_page_cache_has_are_not_adopted(thin_disk, monkeyp
     assert None not in disk.store.put_many([(block, disk.blocks[block]) for block in unsynced])
     for path in disk.packs:
         drop_from_cache(path)
+    assert not disk.unreadable()
+
+
+def test_a_failed_append_costs_no_earlier_record(thin_disk):
+    folder, ballast = thin_disk
+    disk = PackedDisk(folder, index_path=":memory:")
+    disk.put(3)
+    sync_file_system(str(folder))
+    fill(ballast)
+    assert all(isinstance(it, Exception) for it in disk.store.put_many(list(disk.new(8, 60_000).items())))
+    ballast.unlink()
+    drop_from_cache(disk.packs[0])
     assert not disk.unreadable()
 
 
