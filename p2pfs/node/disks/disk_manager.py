@@ -6,7 +6,7 @@ import logging
 import math
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
 from p2pfs import errors, green
@@ -33,7 +33,7 @@ from p2pfs.store.dirty_blocks import DirtyBlocks, Scope
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import Disk
 from p2pfs.store.disks.multi_store import MultiDiskStore
-from p2pfs.store.disks.pack_walk import PackWalk, is_worth_walking
+from p2pfs.store.disks.pack_walk import PackWalk, is_worth_walking, lack_copies
 from p2pfs.store.disks.rebalance import Move, Rebalancer, ShardPlan
 
 log = logging.getLogger(__name__)
@@ -279,16 +279,23 @@ class DiskManager(Worker):
         pending.update(shards)
         self._losses += _take(store.lost_shards, self._shards_per_job())
         if misplaced or shards or self._losses:
-            sampled = 0 if self._walk and not self._walk.only_copies else len(shards)
-            if self._balance(rebalancer, misplaced | dict.fromkeys(shards + self._losses), sampled):
+            if self._balance(rebalancer, misplaced | dict.fromkeys(shards + self._losses), set(shards)):
                 pending.difference_update(shards)  # a change of the disks meanwhile has replaced the set
             else:
                 pending.update(misplaced, self._losses)
         self._running, self._losses = {}, []
-        if is_last:
+        if is_last and not (self._walk and pending):  # a walk leaves some of `misplaced` to the pass
             self._counted_write_at = written_at
         has_more = store.lost_shards or (store.misplaced and time.monotonic() < self._retry_at)
         return 0.0 if shards or is_walking or self._resumed or has_more else self._when_idle(rebalancer)
+
+    def _begin_walk(self, rebalancer: Rebalancer, sample: list[Move], shards: int) -> bool:
+        if not sample or (self._walk and (not self._walk.only_copies or lack_copies(sample))):
+            return False
+        if not self._local.run(is_worth_walking, self.disks, sample, shards / max(1, len(self._pending))):
+            return False
+        self._walk = PackWalk(self.disks, rebalancer, sample, only_copies=self._walk is None)
+        return True
 
     def _walk_on(self) -> bool:
         """Move the next blocks in the order of the packs. What it leaves undone, the pass over the shards finds."""
@@ -365,17 +372,15 @@ class DiskManager(Worker):
                 return
             self._balance(rebalancer, self._open(shards[first : first + SHARDS_PER_JOB]))
 
-    def _balance(self, rebalancer: Rebalancer, scope: Scope, sampled_shards: int = 0) -> bool:
-        """Plan and move. If the `sampled_shards` of a pass call for a walk, begin that instead, and return False."""
+    def _balance(self, rebalancer: Rebalancer, scope: Scope, sampled: Collection[int] = ()) -> bool:
+        """Plan and move. If the `sampled` shards of a pass call for a walk, begin that instead, and return False."""
         left = self._open(scope)  # with these, a plan for some blocks gives the counts of their whole shard
         scope = {shard: blocks and blocks.union(left.get(shard) or ()) for shard, blocks in sorted(scope.items())}
         partial = {shard for shard, blocks in left.items() if blocks is None and scope[shard]}
         waiting: set[int] = set()
         ready = self._ready_to_drain()
         if moves := self._allowed(self._plan(rebalancer, scope, partial), ready, waiting):
-            share = sampled_shards / max(1, len(self._pending))
-            if share and self._local.run(is_worth_walking, self.disks, moves, share):
-                self._walk = PackWalk(self.disks, rebalancer, only_copies=self._walk is None)
+            if self._begin_walk(rebalancer, [it for it in moves if shard_of(it.block) in sampled], len(sampled)):
                 return False
             self._move(rebalancer, moves, waiting)
             self._plan(rebalancer, scope, partial)

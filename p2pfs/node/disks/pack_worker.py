@@ -7,7 +7,6 @@ import time
 from collections.abc import Callable, Iterator
 
 from p2pfs import errors
-from p2pfs.core.fill_level import Fill
 from p2pfs.core.placement import SHARDS
 from p2pfs.node.repair.audit import Audit
 from p2pfs.node.transfer.local_store import LocalStore
@@ -15,6 +14,7 @@ from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import Disk
+from p2pfs.store.packs.pack_store import ROUND_S
 
 log = logging.getLogger(__name__)
 
@@ -50,10 +50,10 @@ class PackWorker(Worker):
     def _work(self, disk: Disk, store: DiskStore) -> None:
         try:
             dead_bytes = store.index.packs.dead_bytes
-            self._run(disk, store, _maintain)
+            self._run(disk, store, DiskStore.maintain_packs)
             if store.index.packs.dead_bytes < dead_bytes:
                 self._audit.passes.space_freed()
-            until = time.monotonic() + RETRY_S  # then compaction has its turn again
+            until = time.monotonic() + ROUND_S  # then compaction has its turn again
             while _unpacked(store) and disk.is_writable and disk.store is store and time.monotonic() < until:
                 self._run(disk, store, lambda it: it.packer.steps())
         except errors.P2pfsError as error:
@@ -70,10 +70,6 @@ class PackWorker(Worker):
 
 def _unpacked(store: DiskStore) -> int:
     return len(store.index.unpacked_shards) if store.is_packing else 0
-
-
-def _maintain(store: DiskStore) -> Iterator[int]:
-    yield from store.packs.maintain(Fill(store.usage().bytes, store.free_bytes()).pressure() > 0)
 
 
 def _while_mounted(store: DiskStore, steps: Iterator[int]) -> Iterator[int]:

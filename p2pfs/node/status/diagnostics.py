@@ -110,7 +110,7 @@ def _collect_facts(services: Services) -> dict[str, Any]:
         "available_bytes": _proc_bytes("/proc/meminfo", "MemAvailable"),
         "stored_bytes": services.local.usage().bytes, "disk_fault": me.fault,
         "console_url": gateway_url(services, services.http_gateway),
-        "has_packs": services.disk_manager.disks.registry.has_packs,
+        "has_packs": not services.disk_manager.disks.without_packs(),
         "disks": [it._asdict() for it in services.disk_reports.own()],
     }
     if services.disk_manager.disks.is_used:

@@ -424,6 +424,12 @@ class DiskStore:
         except OSError as error:
             raise disk_error(f"cannot stat the disk of {self._data_dir}", error) from error
 
+    def maintain_packs(self) -> Iterator[int]:
+        """See `PackStore.maintain`."""
+        with disk_errors(f"cannot stat the disk of {self._data_dir}"):
+            is_nearly_full = self._space.is_disk_nearly_full()
+        yield from self.packs.maintain(is_nearly_full)
+
     @property
     def inodes(self) -> Inodes:
         """See `Space.inodes`."""

@@ -16,6 +16,7 @@ from typing import NoReturn
 
 from p2pfs import errors
 from p2pfs.core.disk_report import Inodes
+from p2pfs.core.fill_level import Fill
 from p2pfs.store.blocks.store_interface import Usage
 from p2pfs.store.datadir import sync_folder, write_atomically
 
@@ -67,6 +68,11 @@ class Space:
             if self._max_size is not None:
                 available = min(available, self._max_size - self._bytes - self._reserved_bytes)
         return max(0, available)
+
+    def is_disk_nearly_full(self) -> bool:
+        """Return whether blocks begin to avoid the file system, whatever `max_size` is. Raises OSError."""
+        free = os.statvfs(self._data_dir)
+        return Fill(self._bytes, max(0, free.f_bavail * free.f_frsize - self._reserve_free)).pressure() > 0
 
     def reserve(self, *sizes: int) -> None:
         """Reserve space for all of these blocks or none, each until its `commit` or `release`. Raises NoSpace."""

@@ -261,6 +261,12 @@ class DiskSet:
         upgrade_format(self.data_dir.path, WITH_PACKS)
         assert self.data_dir.store is not None
         self.registry.has_packs = self.data_dir.store.is_packing = True
+        for _ in range(2 * self.is_used):  # the first check may have begun earlier
+            _wait({disk: disk.check() for disk in self.readable()}, self.data_dir.queue.timeout_s)
+
+    def without_packs(self) -> list[str]:
+        """Return the paths of the disks that take blocks, and give each small one a file."""
+        return [disk.path for disk in self.disks if disk.is_writable and (store := disk.store) and not store.is_packing]
 
     def drain(self, name: str, cancel: bool = False) -> DiskRecord:
         """Move all blocks off a disk, or use it again, even after `forget`. Raises NotFound, Refused, NoSpace."""

@@ -131,6 +131,8 @@ class Compaction:
                 self._folder.cut(self._pack, new_size)
                 index.resize(self._pack, self._size, new_size or None)
                 self._size = new_size
+        if not new_size:
+            self._folder.fill_reserve()  # before a writer takes the inode
 
     def _check_unchanged(self) -> None:
         is_same = self._size == self._index.packs[self._pack].size == self._folder.size(self._pack)

@@ -24,6 +24,8 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 MAX_REBUILDS = 3
 MANY_PACKS = 16
+ROUND_S = 20.0
+"""After so much compaction, the packs in doubt have their turn again."""
 RETRY_S = 60.0
 """The pause after the compaction of a pack has failed."""
 
@@ -173,14 +175,17 @@ class PackStore:
         self._looked_at, states, before = self._outlook(), dict(self._index.packs.states), self._seen
         if self._records.host.is_read_only:
             return
-        self._retry_at = {pack: at for pack, at in self._retry_at.items() if at > time.monotonic()}
-        self._seen = {it: states[it] for it in worth_compacting(states, is_nearly_full) if it not in self._retry_at}
+        begin, self._retry_at = time.monotonic(), {pack: at for pack, at in self._retry_at.items() if pack in states}
+        packs = sorted(worth_compacting(states, is_nearly_full), key=lambda it: self._retry_at.get(it, 0))
+        self._seen = {it: states[it] for it in packs if self._retry_at.get(it, 0) <= begin}
         while self._check.hopeless:
             yield from self._try(Compaction.set_aside, self._check.hopeless.pop())
         for pack in self._seen:
+            if time.monotonic() > begin + ROUND_S or sum(at > begin for at in self._retry_at.values()) >= MANY_PACKS:
+                break
             # While a collection or a drain is still at work in a pack, its other records may be next.
             is_calm = pack in before and before[pack].dead_bytes == self._index.packs[pack].dead_bytes
-            if (is_calm or is_nearly_full) and len(self._retry_at) < MANY_PACKS:
+            if is_calm or is_nearly_full:
                 yield from self._try(Compaction.steps, pack)
         if states:
             self._folder.fill_reserve()

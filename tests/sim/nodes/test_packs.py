@@ -113,3 +113,32 @@ def test_few_inodes_show_in_df_doctor_and_the_metrics(folder):
     assert "100 % of its inodes" in a.cli("df").out
     assert f"{bay} has only 77 free inodes" in a.cli("doctor", code=1).out
     assert f'path="{bay}"}} 77' in a.ask("metrics")
+
+
+def test_the_upgrade_names_a_disk_whose_marker_cannot_be_written(folder):
+    Cluster.has_packs = False
+    (a,) = start(folder, [2])
+    (obstacle := (bay := next(iter(a.bays))) / "disk.copy.temp").mkdir()
+    done = a.cli("disk", "upgrade", code=None)
+    assert done.code and str(bay) in done.err and "disk upgrade" in a.cli("doctor", code=None).out
+    store_files(a, folder, "files")
+    assert not (bay / "packs").exists()
+    obstacle.rmdir()
+    a.cli("disk", "upgrade")
+
+
+def test_a_repair_does_not_wait_for_the_removals_of_a_drain(folder):
+    def on_change(_, block, is_added):
+        if not is_added:
+            fewest.append(min(sum(it in drive.blocks for drive in left) for it in blocks))
+
+    pack_walk.MIN_MOVES = 1
+    (a,) = cluster = start(folder, [4])
+    store_files(a, folder, "files", 120)
+    cluster.settle()
+    (lost, *left), fewest = a.bays.values(), []
+    blocks = {it for drive in left for it in drive.blocks}
+    DRIVES.observers.append(on_change)
+    a.pull(lost)
+    a.cli("disk", "drain", "--wait", a.bay_of(left[0]))
+    assert min(fewest) == 2

@@ -21,7 +21,7 @@ from p2pfs.store.disks.mounted_disk import DATA_DIR_ID
 from p2pfs.store.disks.registry import DRAINED, DRAINING, DiskRecord
 
 POLL_S = 0.2
-UPGRADE_S = 8.0
+UPGRADE_S = 15.0
 STUCK_STATES = ("missing", "failed", "read-only")
 """States in which a drain cannot end."""
 MAX_PATHS = 256
@@ -93,6 +93,11 @@ def _upgrade(services: Services, with_peers: bool) -> dict[str, Any]:
     services.raft_node.format_upgraded()
     others = [it for it in cluster.members() if with_peers and it.id != cluster.id]
     responses = cluster.ask_peers(ask, UPGRADE_S, [it.id for it in others if it.is_reachable])
+    if paths := services.disk_manager.disks.without_packs():
+        raise errors.NoSpace(
+            f"the new marker is not written yet on {', '.join(paths)} of {services.caller.name}; it needs some free "
+            "space and inodes there (`df`, `df -i`)"
+        )
     failed = [it for it in others if it.id not in responses.results]
     return {
         "upgraded": sorted([services.caller.name, *map(cluster.name_of, responses.results)]),

@@ -33,6 +33,14 @@ def test_with_room_it_waits_for_a_fifth_and_for_the_removals_to_end(disk):
     assert sizes == [100, 100, 100, 100, 50]
 
 
+def test_max_size_is_no_reason_to_compact_early(disk):
+    disk.store.set_limits(100_000, 0)
+    disk.delete(disk.put(100)[:5])
+    assert not sum(disk.store.maintain_packs())
+    disk.store.set_limits(None, 2**60)
+    assert sum(disk.store.maintain_packs()) and disk.pack_bytes == 95 * 1050
+
+
 def test_the_small_packs_of_many_starts_are_merged(disk):
     for _ in range(compaction.MAX_SMALL_PACKS + 1):
         disk.put(1)
