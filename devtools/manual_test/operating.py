@@ -45,7 +45,7 @@ def inspect(page: Pages, a: Machine, b: Machine, c: Machine, _: Machine) -> None
     for machine in (a, b, c):
         machine.configure("cluster", "replicas", "3")
         machine.root(page("systemctl reload p2pfs-node"))
-    for prefix in ("raise NAME", "raise", "audit --wait", "scrub --wait", "gc --dry-run", "gc"):
+    for prefix in ("raise NAME", "raise", "audit --wait", "scrub --wait", "gc --dry-run", "gc", "disk upgrade"):
         a.root(page(f"p2pfs-cli {prefix}", NAME="movie.mkv"))
     settle(a, b, c)
     for prefix in ("p2pfs-cli status", "p2pfs-cli peers", "p2pfs-cli doctor", "df -i",
@@ -81,7 +81,7 @@ def read_a_disk(page: Pages, a: Machine, *_: Machine) -> None:
     a.root(f"DIGEST={digest}; " + page("python3 -c 'import base64, sys\nprint").strip() + f" | grep {cid}")
     a.root(known + "set +e; said=$({ " + page('cd "$DATA_DIR') + "} 2>&1 | grep -v ': OK$'); echo $said; "
            "[[ $said = 'sha512sum: '*'lines found' ]]")  # only the warning that the page mentions
-    for prefix in ('python3 - "$DATA', "sqlite3 ", "grep '\"name", "grep -rl"):
+    for prefix in ('python3 - "$DATA', "sqlite3 ", "grep '\"name", "grep -rboa"):
         a.root(known + page(prefix, NAME="main.c"))
     a.root("cmp file ~alice/movie.mkv; systemctl start p2pfs-node")
 
