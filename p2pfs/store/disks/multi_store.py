@@ -328,6 +328,8 @@ class MultiDiskStore:
 
         `copies` replaces the number of copies that the blocks' shards get.
         """
+        for store in filter(None, (disk.store for disk in self._disks.disks)) if len(blocks) > 1 else ():
+            store.index.prefetch(block for block, _ in blocks)
         plans = [invalid_put(block, data, is_verified) or self._plan(block, data, copies) for block, data in blocks]
         writes = [it for it in plans if isinstance(it, _Write)]
         stamp = stamp_ns()

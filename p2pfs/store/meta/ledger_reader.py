@@ -82,17 +82,23 @@ class LedgerReader:
 
     def row(self, row_key: RowKey) -> Row | None:
         """Return the row with this key, or None."""
-        for record in self._select(_BEFORE, *row_key):
-            if record[:4] == row_key:
-                return _row(record)
-        self._select(_AFTER, *row_key, 1)
-        return None
+        row = self._at_or_after(row_key)
+        return row if row and row.row_key == row_key else None
+
+    def _at_or_after(self, row_key: RowKey) -> Row | None:
+        exact = [it for it in self._select(_BEFORE, *row_key) if it[:4] == row_key]
+        return next(map(_row, exact or self._select(_AFTER, *row_key, 1)), None)
 
     def rows_at(self, row_keys: Iterable[RowKey]) -> dict[RowKey, Row]:
         """Return the existing rows with these keys, using batched queries."""
         row_keys = set(row_keys)
         rows = self._select_rows(row_keys)
-        rows.update((row_key, row) for row_key in row_keys - rows.keys() if (row := self.row(row_key)))
+        absent = sorted(row_keys - rows.keys(), reverse=True)
+        while absent and (row := self._at_or_after(absent.pop())):
+            if row.row_key in row_keys:
+                rows[row.row_key] = row
+            while absent and absent[-1] <= row.row_key:  # they have the same neighbours
+                absent.pop()
         return rows
 
     def _select_rows(self, row_keys: Iterable[RowKey]) -> dict[RowKey, Row]:
