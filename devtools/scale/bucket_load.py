@@ -28,7 +28,7 @@ class BucketLoad:
         self.s3 = S3Client([port])
         self._port = port
 
-    def send(self, method: str, keys: Sequence[object], size: int = 0) -> None:
+    def send(self, method: str, keys: Sequence[object], size: int = 0, clients: int = 0) -> None:
         """Send a request for each key, on several connections."""
         def run(share: Sequence[object]) -> None:
             with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self._port, timeout=120)) as connection:
@@ -37,7 +37,7 @@ class BucketLoad:
                     body = (response := connection.getresponse()).read()
                     assert response.status < 300, body
 
-        clients = CLIENTS if size <= SMALL_BYTES else 4
+        clients = clients or (CLIENTS if size <= SMALL_BYTES else 4)
         with ThreadPoolExecutor(clients) as threads:
             list(threads.map(run, [keys[it::clients] for it in range(clients)]))
 

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import collections
+import contextlib
+import functools
 import itertools
 import os
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from unittest import mock
 
 from devtools.bench.s3 import key_of
 from p2pfs.core.buckets.rows import OBJECT, Object
@@ -16,7 +20,12 @@ from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.ipld.multihash import SHA2_256, digest_of, multihash
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.meta.pins import Pin
+from p2pfs.core.placement import SHARDS
 from p2pfs.core.raft.log import LogEntry
+from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.store.disks.disk_set import DiskSet
+from p2pfs.store.index import block_index
+from p2pfs.store.index.block_index import MAX_RECENT
 from p2pfs.store.layout import SHARD_FOLDERS
 from p2pfs.store.meta.catalog import Catalog
 from p2pfs.store.meta.raft_storage import RaftStorage, encode_command
@@ -86,6 +95,31 @@ def fill_objects(data_dir: Path, bucket: str, objects: int, key: Callable[[int],
     roots = small_files(data_dir, min(ROOTS, objects))
     values = [Object("", 0, 1, 1, str(root), LEAF_BYTES, 1, etag="0" * 32).value() for root in roots]
     _add_rows(data_dir, (Row(RowKey(OBJECT, bucket, key(it)), 0, values[it % ROOTS]) for it in range(objects)))
+
+
+def fill_packs(data_dir: Path, node_id: str, paths: list[str], objects: Iterator[tuple[RowKey, bytes]]) -> None:
+    """Add small objects to a stopped machine with 3+1, through its own block stores and ledger."""
+    def rows() -> Iterator[Row]:
+        while batch := list(itertools.islice(objects, MAX_RECENT)):
+            shares = collections.defaultdict(list)
+            for key, data in batch:
+                cid = CID(RAW, multihash(SHA2_256, data))
+                for store in stores[cid.shard]:
+                    shares[store].append((cid.multihash, memoryview(data)))
+                yield Row(key, 0, value(len(data)).replace("CID", str(cid)))
+            for store, blocks in shares.items():
+                assert all(isinstance(it, int) for it in store.put_many(blocks, is_verified=True))
+
+    value = functools.cache(lambda size: Object("", 0, 1, 1, "CID", size, 1, 2, "3+1", etag="0" * 32).value())
+    with (
+        mock.patch.object(block_index, "MAX_PENDING", 250_000),  # each flush rewrites most pages of the index
+        contextlib.closing(DiskSet(str(data_dir), DiskStore(data_dir), node_id)) as disks,
+    ):
+        disks.configure(paths, timeout_s=600)
+        stores = [[it.store for it in disks.ranked(shard)[:2] if it.store] for shard in range(SHARDS)]
+        _add_rows(data_dir, rows())
+    for path in data_dir.glob("index/live.sqlite*"):
+        path.unlink()
 
 
 def fill_versions(data_dir: Path, bucket: str, key: str, count: int) -> None:

@@ -91,12 +91,17 @@ def running(folder: Path, nodes: int, **options: str) -> Iterator[Store]:
         shutil.rmtree(folder)
 
 
-def one_machine(folder: Path, objects: int) -> Iterator[ScaleRow]:
-    """Measure four disks with 3+1."""
+def four_disks(folder: Path) -> contextlib.AbstractContextManager[Store]:
+    """Like `running`, for one machine with 3+1."""
     disks = [folder / f"disk{number}" for number in range(4)]
     for disk in disks:
         disk.mkdir(parents=True)
-    with running(folder, 1, cluster__parity="3+1", storage__disks=",".join(map(str, disks))) as store:
+    return running(folder, 1, cluster__parity="3+1", storage__disks=",".join(map(str, disks)))
+
+
+def one_machine(folder: Path, objects: int) -> Iterator[ScaleRow]:
+    """Measure four disks with 3+1."""
+    with four_disks(folder) as store:
         store.fill(objects, 3 * MIB)
         yield from measure(store, "four disks", objects, 3 * MIB)
 
