@@ -324,7 +324,8 @@ class Node:
             services.audit, services.scrub, services.traffic,
             DiskMonitor(local, cluster.membership, lambda: self.config, self._fail, self._disks),
             MasterKeyWorker(services.master_keys, clock.confirmed_ms),
-            self._parity_check, PackWorker(local, self._disks, services.audit), services.disk_manager,
+            self._parity_check, PackWorker(local, self._disks, services.audit, services.caller.name),
+            services.disk_manager,
             services.stripes.close,
             ReverseDialer(
                 lambda: cluster.reverse_clients, lambda it: cluster.peers.get(it).dial(), self._server.serve_dialled

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 
 from p2pfs import errors
 from p2pfs.core.placement import SHARDS
+from p2pfs.core.problems import Problem
 from p2pfs.node.repair.audit import Audit
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.worker import Worker
@@ -20,16 +21,19 @@ log = logging.getLogger(__name__)
 
 INTERVAL_S = 5.0
 RETRY_S = 60.0
+REPORT_AFTER_S = 300.0
 
 
 class PackWorker(Worker):
     """Each disk with work to do gets a greenlet, so that a slow one holds up no other."""
 
-    def __init__(self, local: LocalStore, disks: DiskSet, audit: Audit) -> None:
+    def __init__(self, local: LocalStore, disks: DiskSet, audit: Audit, node: str) -> None:
         super().__init__("packs")
-        self._local, self._disks, self._audit = local, disks, audit
+        self._local, self._disks, self._audit, self._node = local, disks, audit, node
         self._busy: set[Disk] = set()
         self._retry_at: dict[Disk, float] = {}
+        self._errors: dict[Disk, str] = {}
+        self._failing_since: dict[Disk, float] = {}
         self._add_loop("look", self._look, delay_s=INTERVAL_S)
 
     def progress(self) -> str:
@@ -37,7 +41,17 @@ class PackWorker(Worker):
         left = max((_unpacked(store) for disk in self._disks.disks if (store := disk.store)), default=0)
         return f"{left} of {SHARDS} shards to pack" if left else ""
 
+    def problems(self) -> list[Problem]:
+        """Return a remark for each disk whose work keeps failing. The audit reports the blocks that this costs."""
+        lasting = (disk for disk, since in self._failing_since.items() if time.monotonic() > since + REPORT_AFTER_S)
+        return [Problem("healthy", f"{self._node}: {it}") for it in map(self._obstacle, lasting) if it]
+
+    def _obstacle(self, disk: Disk) -> str:
+        return (self._errors.get(disk) or store.packs.obstacle()) if (store := disk.store) else ""
+
     def _look(self) -> float:
+        failing = filter(self._obstacle, self._disks.readable())
+        self._failing_since = {it: self._failing_since.get(it, time.monotonic()) for it in failing}
         self._retry_at = {disk: at for disk, at in self._retry_at.items() if at > time.monotonic()}
         for disk in self._disks.readable():
             if (store := disk.store) is None or disk in self._busy or disk in self._retry_at:
@@ -45,6 +59,8 @@ class PackWorker(Worker):
             if (_unpacked(store) and disk.is_writable) or store.packs.has_work():
                 self._busy.add(disk)
                 self._group.spawn("disk", self._work, disk, store)
+            else:
+                self._errors.pop(disk, None)
         return INTERVAL_S
 
     def _work(self, disk: Disk, store: DiskStore) -> None:
@@ -57,8 +73,11 @@ class PackWorker(Worker):
             while _unpacked(store) and disk.is_writable and disk.store is store and time.monotonic() < until:
                 self._run(disk, store, lambda it: it.packer.steps())
         except errors.P2pfsError as error:
-            log.info("the packs of %s have to wait: %s", disk.path, error)
+            self._errors[disk] = f"the packs of {disk.path} have to wait: {error}"
+            log.info("%s", self._errors[disk])
             self._retry_at[disk] = time.monotonic() + RETRY_S
+        else:
+            self._errors.pop(disk, None)
         finally:
             self._busy.discard(disk)
 

@@ -54,6 +54,11 @@ class PackCheck:
         self.hopeless: set[PackId] = set()
         """The packs with a bad sector that has outlasted all those pauses."""
 
+    @property
+    def unreadable(self) -> set[PackId]:
+        """The packs whose last read has failed."""
+        return set(self._retries.copy())
+
     def due(self) -> list[PackId]:
         """Return the packs in doubt that are worth reading now. Does no I/O."""
         now = time.monotonic()

@@ -165,6 +165,15 @@ class PackStore:
         table = self._index.packs
         return table.dead_bytes, len(table.states), table.dead_bytes and time.monotonic() // RETRY_S
 
+    def obstacle(self) -> str:
+        """Return what has failed at the last attempt, or an empty string. Does no I/O."""
+        table = self._index.packs
+        if unreadable := self._check.unreadable & table.doubted.copy():
+            return f"{self._folder.path(min(unreadable))} cannot be read; check the disk and the kernel's log"
+        if stuck := self._retry_at.copy().keys() & table.states.copy().keys():
+            return f"{self._folder.path(min(stuck))} cannot be compacted; free some space there, or check the disk"
+        return ""
+
     def has_work(self) -> bool:
         """Return whether `maintain` may have something to do. Does no I/O."""
         return bool(self._seen or self._check.due()) or self._looked_at != self._outlook()
@@ -175,8 +184,8 @@ class PackStore:
         self._looked_at, states, before = self._outlook(), dict(self._index.packs.states), self._seen
         if self._records.host.is_read_only:
             return
-        begin, self._retry_at = time.monotonic(), {pack: at for pack, at in self._retry_at.items() if pack in states}
         packs = sorted(worth_compacting(states, is_nearly_full), key=lambda it: self._retry_at.get(it, 0))
+        begin, self._retry_at = time.monotonic(), {pack: at for pack, at in self._retry_at.items() if pack in packs}
         self._seen = {it: states[it] for it in packs if self._retry_at.get(it, 0) <= begin}
         while self._check.hopeless:
             yield from self._try(Compaction.set_aside, self._check.hopeless.pop())

@@ -1,8 +1,10 @@
 """Packs on whole nodes: the upgrade, compaction, lost packs and indexes, and the order of a repair."""
 
+import errno
 import itertools
 import os
 import shutil
+from unittest import mock
 
 import gevent
 import pytest
@@ -11,7 +13,8 @@ from devtools.sim.cluster import Cluster, until
 from devtools.sim.drives import DRIVES
 from p2pfs.store.disks import pack_walk
 from p2pfs.store.packs import pack_format
-from tests.sim.nodes.clusters import read, start, stop
+from p2pfs.store.packs.compaction import Compaction
+from tests.sim.nodes.clusters import ONE_COPY, collect, read, reasons, start, stop
 
 
 def store_files(machine, folder, name, count=30):
@@ -142,3 +145,17 @@ def test_a_repair_does_not_wait_for_the_removals_of_a_drain(folder):
     a.pull(lost)
     a.cli("disk", "drain", "--wait", a.bay_of(left[0]))
     assert min(fewest) == 2
+
+
+def test_status_names_a_compaction_that_keeps_failing(folder):
+    def refuse(_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    (machine,) = start(folder, [0], **ONE_COPY)
+    store_files(machine, folder, "kept")
+    store_files(machine, folder, "removed")
+    machine.ask("remove", "removed")
+    with mock.patch.object(Compaction, "steps", refuse):
+        collect(machine)
+        until(lambda: "cannot be compacted" in reasons(machine), "it is reported", 400)
+    until(lambda: "compacted" not in reasons(machine), "it is over", 200)
