@@ -54,7 +54,7 @@ PACK_RECORD = re.compile(rb"\xf7pk1(?=.{8}(.{4})([\x12\x1e]\x20.{32}|\x13\x40.{6
 MASTER_KEYS = {}
 FOLDERS = []
 STRIPES = {}
-"""By leaf, the set of its stripes found so far: (k, leaves, their sizes, parity blocks)"""
+"""By leaf, the set of its stripes found so far: (k, leaves or pieces, their sizes, parity blocks)"""
 
 
 class Lost(Exception):
@@ -218,6 +218,13 @@ def decode(stripe):
     return {leaves[j]: rows[i][len(missing) :][: sizes[j]] for i, j in enumerate(missing)}
 
 
+def leaf_of(stripe, multihash):
+    """The bytes, not checked, of a missing leaf of the stripe, or of the leaf whose pieces it has"""
+    if multihash in stripe[1]:
+        return decode(stripe)[multihash]
+    return b"".join((stored(piece) or decode(stripe)[piece])[6 + len(multihash) :] for piece in stripe[1])
+
+
 def read_map(data):
     """Add the stripes of a map block to STRIPES, and return the blocks of the maps that it links"""
     def linked(link):
@@ -227,7 +234,7 @@ def read_map(data):
         content = json.loads(data) if data and data.startswith(MAP_START) else {"maps": [], "stripes": []}
         for it in content["stripes"]:
             leaves, sizes = zip(*((linked(link), size) for link, size in it["leaves"]), strict=True)
-            for leaf in leaves:
+            for leaf in [linked(it["cut"])] if "cut" in it else leaves:
                 STRIPES.setdefault(leaf, set()).add((it["k"], leaves, sizes, tuple(map(linked, it["parity"]))))
         return [linked(link) for link in content["maps"]]
     except (ValueError, LookupError, TypeError, RecursionError):  # damaged, or content that only begins like a map
@@ -269,7 +276,7 @@ def rebuilt(multihash):
         for stripe in STRIPES.get(multihash, set()) - tried:
             tried.add(stripe)
             with contextlib.suppress(ValueError, LookupError, TypeError, OverflowError):  # a damaged map
-                if is_block(multihash, data := decode(stripe)[multihash]):
+                if is_block(multihash, data := leaf_of(stripe, multihash)):
                     return data
         if not next(map_search(), False):
             return None

@@ -19,6 +19,7 @@ MEMBERS = st.builds(
     drains=st.booleans(),
     full_disks=st.sampled_from([(), ("3f9a01c2", "data_dir")]),
     absent_disks=st.integers(0, 2),
+    cuts=st.integers(0, 2),
     used_bytes=st.integers(0, 2**50),
     free_bytes=st.integers(0, 2**50),
     fault=st.sampled_from(["", "read-only file system"]),

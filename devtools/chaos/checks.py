@@ -262,8 +262,8 @@ class ClusterChecker:
             root = count_root(disks, cid)
             live |= {*root.branches, *root.leaves}
             fewest = min(fewest, root.fewest)
-            if root.lost:
-                self._fail("nothing acknowledged is lost", f"{name} {cid}: {[mh.hex() for mh in root.lost]}")
+            if lost := set(root.lost) - coded.cut:
+                self._fail("nothing acknowledged is lost", f"{name} {cid}: {[mh.hex() for mh in lost]}")
             elif below := root.below(min(3, size, parity.replicas if parity else 3), size, protected):
                 copies = f"leaves {sorted(root.leaves.values())}, branches {sorted(root.branches.values())}"
                 self._fail("status tells the truth",

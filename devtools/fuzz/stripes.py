@@ -24,6 +24,7 @@ def check_map(content: MapBlock) -> None:
     for stripe in content.stripes:
         assert stripe.policy.is_valid_code and 0 < stripe.needed <= stripe.policy.data and stripe.shard >= 0
         assert len(set(stripe.blocks)) == len(stripe.sizes) and max(stripe.sizes) <= wire.MAX_BLOCK
+        assert stripe.cut not in stripe.blocks and all(0 < it <= wire.MAX_BLOCK for it in stripe.contents.values())
     assert stripe_map.decode(*stripe_map.encode(content)) == content
 
 

@@ -88,6 +88,15 @@ class StripeCopies(NamedTuple):
     leaf_sizes: tuple[int, ...]
     places: dict[Multihash, list[tuple[str, Path]]]
     """The node and the directory of each copy of each block."""
+    cut: Multihash = b""
+    """The leaf, if `leaves` are its pieces."""
+    whole_copies: int = 0
+    """The copies of that leaf."""
+
+    @property
+    def content_bytes(self) -> int:
+        """The size of its leaves."""
+        return sum(it - (6 + len(self.cut) if self.cut else 0) for it in self.leaf_sizes)
 
     @property
     def stored_bytes(self) -> int:
@@ -101,8 +110,8 @@ class StripeCopies(NamedTuple):
 
     @property
     def is_exact(self) -> bool:
-        """Whether each block has exactly one copy."""
-        return all(len(it) == 1 for it in self.places.values())
+        """Whether each block has exactly one copy, and a cut leaf none."""
+        return not self.whole_copies and all(len(it) == 1 for it in self.places.values())
 
     @property
     def disks_survived(self) -> int:
@@ -135,10 +144,16 @@ class MapCopies(NamedTuple):
         """Everything that the maps keep from being collected."""
         return {*self.map_blocks, *(block for it in self.stripes for block in it.places)}
 
+    @property
+    def cut(self) -> set[Multihash]:
+        """The cut leaves that can be read."""
+        return {it.cut for it in self.stripes if it.cut and it.disks_survived >= 0}
+
     def protected(self, nodes: int) -> set[Multihash]:
-        """Return the blocks that exist, and are in a stripe that survives the loss of this many nodes."""
+        """Return the cut leaves and existing blocks whose stripe survives the loss of this many nodes."""
         safe = [it for it in self.stripes if it.nodes_survived >= nodes]
-        return {block for it in safe for block, places in it.places.items() if places}
+        existing = {block for it in safe for block, places in it.places.items() if places}
+        return existing | {it.cut for it in safe if it.cut}
 
 
 class CatalogRecord(NamedTuple):
@@ -273,7 +288,9 @@ def count_stripes(disks: Sequence[Disk], maps: Iterable[CID]) -> MapCopies:
                 block: [(disk.name, folder) for disk in disks for folder in disk.folders.get(block, ())]
                 for block in leaves + parity
             }
-            stripes[leaves + parity] = StripeCopies(leaves, parity, tuple(size for _, size in row["leaves"]), places)
+            cut = CID.parse(row["cut"]["/"]).multihash if "cut" in row else b""
+            sizes, whole_copies = tuple(size for _, size in row["leaves"]), sum(cut in it.blocks for it in disks)
+            stripes[leaves + parity] = StripeCopies(leaves, parity, sizes, places, cut, whole_copies)
     return MapCopies(map_blocks, list(stripes.values()))
 
 
@@ -366,7 +383,7 @@ def main() -> int:
     rebuildable = {leaf for it in coded.stripes if it.disks_survived >= 0 for leaf in it.leaves}
     for text in args.root:
         root = count_root(disks, CID.parse(text))
-        lost = set(root.lost) - rebuildable
+        lost = set(root.lost) - rebuildable - coded.cut
         is_lost |= bool(lost)
         print(f"{root.cid}: {root.blocks} blocks, {root.bytes} bytes, fewest copies {root.fewest}, "
               f"lost {len(lost)}")

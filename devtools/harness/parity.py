@@ -69,7 +69,7 @@ class StripeWatch:
         coded, figures = self.count(), status["stripes"]
         stripes = coded.stripes
         counted: dict[str, Any] = {
-            "stripes": len(stripes), "content_bytes": sum(sum(it.leaf_sizes) for it in stripes),
+            "stripes": len(stripes), "content_bytes": sum(it.content_bytes for it in stripes),
             "stored_bytes": sum(it.stored_bytes for it in stripes),
             "disks": min((it.disks_survived for it in stripes), default=None),
             "nodes": min((it.nodes_survived for it in stripes), default=None),

@@ -36,6 +36,8 @@ class Stripe(NamedTuple):
     map_block: Multihash
     leaves: tuple[Multihash, ...]
     parity: tuple[Multihash, ...]
+    cut: tuple[Multihash, ...]
+    """The leaf, if `leaves` are its pieces."""
 
 
 class Census:
@@ -54,7 +56,7 @@ class Census:
         if drive.blocks[block] <= 65536 and block not in self._small:
             self._small[block] = data = drive.read(block)
             for stripe in self._stripes_in(block) if data.startswith(_MAP_START) else ():
-                for leaf in stripe.leaves:
+                for leaf in stripe.cut or stripe.leaves:
                     self._stripes.setdefault(leaf, []).append(stripe)
 
     def read(self, block: Multihash) -> bytes:
@@ -63,7 +65,8 @@ class Census:
 
     def _stripes_in(self, map_block: Multihash) -> Iterator[Stripe]:
         for row in json.loads(self._small[map_block])["stripes"]:
-            yield Stripe(map_block, _hashes(link for link, _ in row["leaves"]), _hashes(row["parity"]))
+            leaves, cut = (link for link, _ in row["leaves"]), [row["cut"]] if "cut" in row else []
+            yield Stripe(map_block, _hashes(leaves), _hashes(row["parity"]), _hashes(cut))
 
     def blocks_of(self, root: CID) -> list[Multihash]:
         """Return the blocks of a DAG. Raises KeyError if a branch was never written."""

@@ -68,7 +68,7 @@ class StripeBlock(NamedTuple):
 
     cid: CID
     kind: str
-    """`leaf` or `parity`. A leaf may belong to another file."""
+    """`leaf`, `parity`, or a `piece` of a cut leaf. A leaf may belong to another file."""
     bytes: int
     owner: str | None
     """The node that should hold it."""

@@ -191,7 +191,7 @@ class Converted(NamedTuple):
 
     policy: str
     changed: int
-    """The pins and versions of objects that had another policy."""
+    """The pins and versions of objects that had another policy, or took more space than theirs needs."""
     pending: int
     pending_bytes: int
     waits_for: str

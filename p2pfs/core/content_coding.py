@@ -30,4 +30,4 @@ def shared_coding(root: CID, coding: Coding | None, policy: Redundancy) -> Codin
         return None
     if coding is not None and coding.policy == policy:
         return coding
-    return Coding(policy, is_pending=not root.is_leaf)  # a single leaf is never part of a new stripe
+    return Coding(policy, is_pending=not root.is_leaf)  # a single leaf shares the replicas that it has

@@ -251,6 +251,7 @@ class Node:
         replicator = Replicator(local, cluster, self._data_dir / TEMP)
         ledger.proposer.on_undecided = lambda: replicator.keep_relying(lease_s(self.config.storage.gc_grace))
         stripes = StripeStore(local, self._disks, cluster, fetcher, self._data_dir)
+        cluster.membership.report_cuts(allows=self._disks.registry.has_packs)
         stripes.here.on_upgrade = ledger.raft_node.format_upgraded
         stripes.loader.reads.find_pins = lambda root: replicated_catalog.run(catalog.find_cid, root)
         audit = Audit(stripes, replicator, anti_entropy, gc_roots, lambda: self.config)
@@ -272,7 +273,10 @@ class Node:
             send_threads=green.NativePool("send", SEND_THREADS),
             tls_threads=self._tls_threads,
             cluster=cluster,
-            gossip=Gossip(cluster, config.cluster.seeds, self._on_members_changed, self._fail, self._on_revoke),
+            gossip=Gossip(
+                cluster, config.cluster.seeds, self._on_members_changed, self._fail, self._on_revoke,
+                lambda: stripes.here.has_cuts,
+            ),
             clock=clock,
             replicated_catalog=replicated_catalog,
             anti_entropy=anti_entropy,

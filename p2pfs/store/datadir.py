@@ -13,7 +13,7 @@ from pathlib import Path
 
 from p2pfs import errors
 
-FORMAT = 16
+FORMAT = 32
 """The latest layout version of a data directory: 1, plus each feature below that an older node would damage."""
 WITH_LEDGER = 1
 """A node that does not know the ledger would garbage-collect the contents of buckets."""
@@ -23,6 +23,8 @@ WITH_PARITY = 4
 """A node that does not know erasure coding would garbage-collect parity blocks and stripe maps."""
 WITH_PACKS = 8
 """A node that does not know packs would take the blocks in them for lost."""
+WITH_CUTS = 16
+"""A node that does not know cut leaves could not read them."""
 NEW_FORMAT = 1 + WITH_PACKS
 FORMAT_FILE = "format"
 LOCK_FILE = "lock"

@@ -24,6 +24,7 @@ RELEASES = {
     "e1df8b9": "buckets disks parity encryption",  # master keys, encrypted objects
     "7a3719f": "buckets disks parity encryption",  # the last of 0.2: gaps, starts.jsonl, indexes, copies of metadata
     "f0f7a4e": "buckets disks parity encryption",  # the last without packs: block index 1, the write-ahead log
+    "5b7d594": "buckets disks parity encryption",  # data directory 9 to 16, packs, and no cut leaves
 }
 """What is used with each release. A new format in docs/internals/STORE.md needs a row."""
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -57,7 +58,7 @@ def test_content_is_readable_throughout_the_upgrade(release: str, tmp_path: Path
     headers = {"x-amz-server-side-encryption": "AES256"} if "encryption" in uses else {}
 
     def write(node: Node) -> None:
-        name, data = f"file-{len(stored)}", random.Random(len(stored)).randbytes(2_200_000)
+        name, data = f"file-{len(stored)}", random.Random(len(stored)).randbytes(2_800_000)
         with Client(str(node.control)) as client:
             client.store(io.BytesIO(data), name=name)
         if "buckets" in uses:  # an election may be under way
@@ -86,6 +87,8 @@ def test_content_is_readable_throughout_the_upgrade(release: str, tmp_path: Path
             for reader in cluster:
                 read_all(reader)
         cluster[0].cli("disk", "upgrade")
+        if "parity" in uses:
+            assert cluster[0].json("convert", "--parity=2+1", "--wait", timeout=WAIT_S)[-1]["changed"]
         folders = [it.parent for it in tmp_path.glob("*/blocks")]
         wait_until(lambda: all(it.header or it.size > 65536 for it in block_copies(*folders)), WAIT_S, "all is packed")
         for node in cluster:

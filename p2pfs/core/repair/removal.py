@@ -106,6 +106,7 @@ def why_keep(proposal: Proposal, token: int, view: View, found: Found) -> Hold |
     if proposal.disk:
         holds = {_keeps_copies(proposal, live, view, found)}
         holds.update(check(proposal, it, view, found) for it in stripes for check in (_keeps_apart, _others_are_apart))
+        holds.update(_members_have(it.cut, it, view, found) for it in stripes if it.cut == live.block)
     else:
         holds = {_owners_have(live, view, found)}
         holds.update(_members_have(live.block, it, view, found) for it in stripes)
@@ -145,7 +146,8 @@ def _members_have(block: Multihash, stripe: Stripe, view: View, found: Found) ->
         for copies, member in zip(found.locations[stripe], assessment.members, strict=True)
     ]
     required = best_survival(topology, stripe)
-    if not topology.lacks_disk:  # otherwise nobody knows what the stripe survives with the blocks on that disk
+    # `assessment` knows neither the blocks on an absent disk, nor the whole copies of a cut leaf.
+    if not topology.lacks_disk and block != stripe.cut:
         # `survival` may be too low: the search ends once each block is found on its member. So the plan is a floor.
         required = weakest([required, Survival(*map(max, assessment.survival, assessment.planned))])
     has_failed_member = any(it.is_staying and not it.capacity for it in view.members.values())

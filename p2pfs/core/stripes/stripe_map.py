@@ -5,6 +5,7 @@ See docs/internals/STORE.md.
 
 from __future__ import annotations
 
+import contextlib
 import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
@@ -15,12 +16,15 @@ from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CID, DAG_JSON, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, Buffer, multihash
 from p2pfs.core.redundancy import Redundancy, is_map_cid
+from p2pfs.core.stripes.pieces import header_bytes
 from p2pfs.core.stripes.stripe import Stripe
 
 CODE = "rs-cauchy-gf256"
 MAX_STRIPES = 256
 MAX_MAPS = 1024
 """The most stripes, and the most links to other map blocks, in one block."""
+MAX_WITH_CUTS = 32
+"""A new block with cut leaves has no more entries. So it is a small one, which a search can afford to read."""
 MAX_LEAF_BYTES = 2 * 1024 * 1024
 
 
@@ -35,8 +39,9 @@ def encode(content: MapBlock) -> Block:
     """Encode a map block."""
     stripes = [
         {
+            **({"cut": _link(CID(RAW, it.cut))} if it.cut else {}),
             "k": it.policy.data,
-            "leaves": [[_link(CID(RAW, leaf)), size] for leaf, size in zip(it.leaves, it.leaf_sizes, strict=True)],
+            "leaves": [[_link(CID(RAW, block)), size] for block, size in zip(it.data, it.data_sizes, strict=True)],
             "parity": [_link(CID(RAW, block)) for block in it.blocks[it.needed :]],
         }
         for it in content.stripes
@@ -63,16 +68,28 @@ def decode(cid: CID, data: Buffer) -> MapBlock:
 
 def _stripe(cid: CID, value: Any) -> Stripe:
     match value:
-        case {"k": int(k), "leaves": list(leaves), "parity": list(parity), **unknown} if (
-            not unknown and 0 < len(leaves) <= k and all(type(it) is list and len(it) == 2 for it in leaves)
+        case {"k": int(k), "leaves": list(leaves), "parity": list(parity), **rest} if (
+            rest.keys() <= {"cut"} and 0 < len(leaves) <= k and all(type(it) is list and len(it) == 2 for it in leaves)
         ):
-            links, sizes = [*(link for link, _ in leaves), *parity], tuple(size for _, size in leaves)
+            links, sizes = [*(link for link, _ in leaves), *parity, *rest.values()], tuple(size for _, size in leaves)
             blocks = tuple(it.multihash for it in links if isinstance(it, CID) and it.is_leaf and not it.is_identity)
             policy = Redundancy(k, len(parity))
             has_sizes = all(type(it) is int and 0 < it <= MAX_LEAF_BYTES for it in sizes)
             if policy.is_valid_code and has_sizes and len(set(blocks)) == len(links):
-                return Stripe(policy, blocks, sizes)
+                if not rest:
+                    return Stripe(policy, blocks, sizes)
+                stripe = Stripe(policy, blocks[:-1], sizes, blocks[-1])
+                if min(sizes) > header_bytes(stripe.cut) and stripe.leaf_sizes[0] <= MAX_LEAF_BYTES:
+                    return stripe
     raise errors.Malformed(f"the stripe map {cid} has an invalid stripe")
+
+
+def cuts_in(cid: CID, data: Buffer) -> list[Stripe]:
+    """Return the stripes of cut leaves in a block of any kind."""
+    if is_map_cid(cid) and b'{"cut":' in bytes(data):
+        with contextlib.suppress(errors.Malformed):
+            return [it for it in decode(cid, data).stripes if it.cut]
+    return []
 
 
 def walk(
@@ -106,9 +123,15 @@ class MapBuilder:
     def add(self, stripe: Stripe) -> list[Block]:
         """Add a stripe."""
         self.stripes.append(stripe)
-        if len(self.stripes) < MAX_STRIPES:
+        if len(self.stripes) >= MAX_STRIPES:
+            return self._flush(cut=True) + self._flush(cut=False)
+        is_due = stripe.cut and sum(bool(it.cut) for it in self.stripes) >= MAX_WITH_CUTS
+        return self._flush(cut=True) if is_due else []
+
+    def _flush(self, cut: bool) -> list[Block]:
+        if not (stripes := [it for it in self.stripes if bool(it.cut) == cut]):
             return []
-        block, self.stripes = encode(MapBlock(self.stripes)), []
+        block, self.stripes = encode(MapBlock(stripes)), [it for it in self.stripes if bool(it.cut) != cut]
         return [block, *self.link(block.cid)]
 
     def link(self, root: CID) -> list[Block]:
@@ -124,5 +147,7 @@ class MapBuilder:
         """Return the root, which is None if nothing was added."""
         if not self.stripes and len(self.maps) <= 1:
             return next(iter(self.maps), None), []
-        block = encode(MapBlock(sorted(self.stripes), self.maps))
-        return block.cid, [block]
+        self.stripes.sort()
+        blocks = self._flush(cut=True) if len(self.stripes) + len(self.maps) > MAX_WITH_CUTS else []
+        block = encode(MapBlock(self.stripes, self.maps))
+        return block.cid, [*blocks, block]

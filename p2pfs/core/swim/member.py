@@ -39,6 +39,8 @@ MAX_DEAD_S = 10 * 365 * 24 * 3600
 """Larger values of `dead_s` are clamped to this."""
 MAX_CAPACITY = 10_000.0
 """The limit of `[node] capacity`. A member that claimed more could own every shard."""
+READS_CUTS, ALLOWS_CUTS = 1, 2
+"""A member allows cut leaves once it has given up the way back to 0.8, which could not read them."""
 ID = re.compile(r"[0-9A-Za-z._-]{1,128}")
 ADDRESS = re.compile(
     r"(?:\[[0-9A-Fa-f:.]{2,45}(?:%[0-9A-Za-z._-]{1,16})?\]|[0-9A-Za-z._-]{1,253}):([0-9]{1,5})"
@@ -95,6 +97,8 @@ class Member(NamedTuple):
     """The ids of those of them that have no space for a block. They are propagated like disk usage."""
     absent_disks: _Number = 0
     """How many more should accept blocks, and are missing, failed or read-only. It is propagated like disk usage."""
+    cuts: _Number = 0
+    """READS_CUTS or ALLOWS_CUTS; 0 if it does not know cut leaves. It is propagated like disk usage."""
 
     @property
     def precedence(self) -> tuple[Any, ...]:

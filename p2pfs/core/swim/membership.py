@@ -27,7 +27,7 @@ from typing import Any
 from p2pfs import errors
 from p2pfs.core.placement import Candidate
 from p2pfs.core.swim.broadcasts import Broadcasts
-from p2pfs.core.swim.member import MAX_INCARNATION, MAX_TEXT, STATES, Member
+from p2pfs.core.swim.member import ALLOWS_CUTS, MAX_INCARNATION, MAX_TEXT, READS_CUTS, STATES, Member
 from p2pfs.core.swim.probe_order import ProbeOrder, RandomSource
 from p2pfs.core.swim.revocation import Revocations
 from p2pfs.core.swim.suspicion import LocalHealth
@@ -391,6 +391,10 @@ class Membership:
     def report_disks(self, working: int, full: tuple[str, ...], absent: int) -> None:
         """Update what these messages say about `[storage] disks`."""
         self.me = self.me._replace(disks=working, full_disks=full, absent_disks=absent)
+
+    def report_cuts(self, allows: bool) -> None:
+        """Update what they say about cut leaves."""
+        self.me = self.me._replace(cuts=ALLOWS_CUTS if allows else READS_CUTS)
 
     def drain(self, is_draining: bool = True) -> None:
         """Start or stop giving up this node's shards."""

@@ -269,7 +269,7 @@ class MemberTable:
         if entry and row.precedence == entry.row.precedence:
             entry.row = entry.row._replace(
                 used_bytes=row.used_bytes, free_bytes=row.free_bytes, fault=row.fault, fault_s=row.fault_s,
-                disks=row.disks, full_disks=row.full_disks, absent_disks=row.absent_disks,
+                disks=row.disks, full_disks=row.full_disks, absent_disks=row.absent_disks, cuts=row.cuts,
             )
 
     def expire(self, now: float) -> list[MemberChange]:

@@ -32,7 +32,7 @@ def summarize(node: NodeClient, ref: str) -> PlacementSummary:
         if row.stripe is not None and row.stripe.number > stripes:
             stripes = row.stripe.number
             for block in row.stripe.blocks:
-                holders.update({it.node for it in block.copies} if block.kind == "parity" else ())
+                holders.update({it.node for it in block.copies} if block.kind != "leaf" else ())
     end = rows.end
     safety = survives_text(end.survives) if end.survives else None
     return PlacementSummary(end, dict(sorted(holders.items())), end.coding and coding_text(end.coding), safety)

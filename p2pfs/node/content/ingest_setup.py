@@ -46,8 +46,12 @@ def new_ingest(services: Services, options: dict[str, Any], policy: Redundancy |
     arguments = ingest_arguments(services, options, policy)
     if policy.is_coded and "parity" in options and options.get("pinned", True):
         require_capacity(services, policy)
-    if not policy.is_coded or arguments["dry_run"]:
+    if not policy.is_coded:
         return Ingest(**arguments)
+    if arguments["dry_run"]:
+        dry = Ingest(**arguments)
+        dry.has_stripe = lambda cid: bool(services.stripes.reader.rebuildable([cid.multihash]))
+        return dry
     may_code = may_code_now(services)
     services.stripes.here.record_parity()
     return CodedIngest(services.stripes, policy, services.config.cluster.write_quorum, may_code, **arguments)

@@ -10,7 +10,7 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.pins import Pin
-from p2pfs.core.stripes.survival import survival_of
+from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.ingest import Ingest
 
@@ -98,20 +98,19 @@ def find_blocks(services: Services, cids: Sequence[CID], mode: str = "renew") ->
     absent = [cid for cid, holders in zip(cids, holder_sets, strict=True) if not holders]
     if not absent or services.fetcher.stripes is None:
         return holder_sets, absent
-    reader, exchange = services.stripes.reader, services.stripes.exchange
-    services.stripes.loader.await_index()
-    stripes = {stripe for cid in absent for stripe in reader.stripes_of(cid.multihash)}
-    topology = exchange.topology()
-    located = exchange.locate(topology, stripes, mode)
-    readable = [it for it in stripes if survival_of(topology, it.policy, located.of(it)).disks >= 0]
-    rebuildable = {leaf for stripe in readable for leaf in stripe.leaves}
+    reader, blocks = services.stripes.reader, [it.multihash for it in absent]
+    rebuildable = reader.rebuildable(blocks, mode)
+    if unknown := [it for it in blocks if it not in rebuildable]:
+        services.stripes.loader.await_index()
+        rebuildable |= reader.rebuildable(unknown, mode)
     return holder_sets, [cid for cid in absent if cid.multihash not in rebuildable]
 
 
 def _include(services: Services, ingest: Ingest, batch: Iterable[tuple[dag.WalkedBlock, set[str]]]) -> None:
     replicated = []
     for node, holders in batch:
-        if ingest.is_striped(node.cid, node.size):
+        # The size of a root that is a leaf is not known without reading it.
+        if ingest.is_striped(node.cid, node.size or MAX_BLOCK * (not node.cid.is_identity)):
             ingest.add_stored_leaf(node.cid)
         else:
             replicated.append((node.cid, holders))

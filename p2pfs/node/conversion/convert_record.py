@@ -14,6 +14,7 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.decisions import assess
+from p2pfs.core.stripes.pieces import MIN_LEAF_BYTES
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.content.ingest_setup import ingest_arguments, open_ingest
 from p2pfs.node.content.redundancy_policy import may_code_now, require_capacity
@@ -21,7 +22,6 @@ from p2pfs.node.content.replicate_and_pin import BATCH_SIZE, ensure_replicated, 
 from p2pfs.node.conversion.budget import ConversionBudget, Demand
 from p2pfs.node.services import Services
 from p2pfs.node.stripes.converting_ingest import ConvertingIngest
-from p2pfs.node.transfer.buffers import SMALL
 
 
 def convert_content(
@@ -99,7 +99,7 @@ def _striped_leaves(services: Services, root: CID, old_map: CID | None) -> set[M
     try:
         return {leaf for stripes in _stripes(services, old_map) for it in stripes for leaf in it.leaves}
     except (errors.NotFound, errors.Corrupt):
-        return {it.cid.multihash for it in services.reader.walk(root) if it.cid.is_leaf and it.size > SMALL}
+        return {it.cid.multihash for it in services.reader.walk(root) if it.cid.is_leaf and it.size > MIN_LEAF_BYTES}
 
 
 def _stripes(services: Services, root: CID | None) -> Iterator[list[Stripe]]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
@@ -9,10 +10,16 @@ from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME, split_name
 from p2pfs.core.buckets.rows import OBJECT, VERSION
 from p2pfs.core.conversion import Backlog, Protection
+from p2pfs.core.ipld import dag
+from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.meta.ledger import MIN_VERSION, RowKey, prefix_end
-from p2pfs.core.meta.pins import Key
+from p2pfs.core.meta.pins import Key, Pin
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.status.capacity import usable_bytes
+from p2pfs.core.stripes import stripe_map
+from p2pfs.core.stripes.allowance import is_wasteful
+from p2pfs.core.stripes.pieces import MIN_CONTENT_BYTES, MIN_LEAF_BYTES
+from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.meta.ledger_bulk import retry, row_pages
 from p2pfs.node.meta.pending_records import PAGE, Record
@@ -54,10 +61,14 @@ def require_space(services: Services, selection: Selection, policy: Redundancy) 
     free = copies * services.local.run(usable_bytes, nodes, layout)
     # Versions share leaves, so their sizes may exceed this.
     striped = sum(it.stripes.content_bytes for it in reports if it.stripes)
-    if (copies - 1) * striped <= free:
+    if copies * striped <= free:
         return
-    records = (it for it in selected(services, selection) if it.protection.map and it.protection.policy != policy)
-    if (needed := (copies - 1) * min(sum(it.pin.size for it in records), striped)) > free:
+    size = cut = 0
+    for record in selected(services, selection):
+        if record.protection.map and record.protection.policy != policy:
+            size += record.pin.size
+            cut += sum(it.leaf_sizes[0] for it in _stripes(services, record.pin) if it.cut)  # these have no copy yet
+    if (needed := (copies - 1) * min(size, striped) + min(cut, striped)) > free:
         raise errors.NoSpace(
             f"{copies} replicas need up to {format_size(needed)} more, and {format_size(free)} are free for them; add "
             "space, or convert less at a time"
@@ -106,7 +117,7 @@ def selected(services: Services, selection: Selection) -> Iterator[Record]:
 
 
 def mark(services: Services, records: Iterable[Record], policy: Redundancy) -> int:
-    """Mark the records that have another policy, and return their number."""
+    """Mark the records that have another policy or would gain by cut leaves, and return their number."""
     conversions, pending, count = services.conversions, list(records), 0
 
     def read() -> list[tuple[Record, Protection]]:
@@ -126,10 +137,41 @@ def mark(services: Services, records: Iterable[Record], policy: Redundancy) -> i
 def _marked(services: Services, record: Record, policy: Redundancy) -> Protection:
     if record.row is not None and not policy.is_coded:
         policy = Redundancy.of_replicas(max(policy.replicas, services.config.cluster.replicas))
-    old, is_small = record.protection, record.pin.cid.is_leaf or record.pin.size <= SMALL
+    old, pin = record.protection, record.pin
+    is_small = pin.size <= SMALL or not services.stripes.needs_map(policy, pin.size, pin.cid.is_leaf)
     if policy.is_coded and policy != old.policy and is_small and not old.map:
         return Protection(policy.replicas, Coding(policy))  # it has no stripes under any policy
+    if policy == old.policy and not is_small and not old.is_pending and _gains_by_cutting(services, pin):
+        return Protection(old.replicas, Coding(policy, old.map, is_pending=True))
     return old.towards(policy)
+
+
+def _gains_by_cutting(services: Services, pin: Pin) -> bool:
+    """Return whether content with parity takes more space than a store would give it now."""
+    if not services.stripes.may_cut or pin.size < MIN_CONTENT_BYTES:
+        return False
+    with contextlib.suppress(errors.NotFound, errors.Corrupt, errors.Malformed):  # the audit reports it
+        sizes, least = {}, MIN_LEAF_BYTES
+        for it in dag.walk(services.fetcher.branch, pin.cid, pin.size):
+            if it.cid.is_leaf and it.size > least:
+                sizes[it.cid.multihash] = it.size
+                least = SMALL if it.size <= SMALL else least  # a store codes only one small leaf
+        return sum(sizes.values()) >= MIN_CONTENT_BYTES and is_wasteful(_stripes_with_replicas(services, pin, sizes))
+    return False
+
+
+def _stripes_with_replicas(services: Services, pin: Pin, leaves: dict[Multihash, int]) -> Iterator[Stripe]:
+    """Yield a record's stripes, and for each of the leaves outside them a stripe that takes as much as its replicas."""
+    for stripe in _stripes(services, pin):
+        for leaf in stripe.leaves:
+            leaves.pop(leaf, None)
+        yield stripe
+    yield from (Stripe(Protection.of(pin).policy, (leaf,), (size,)) for leaf, size in leaves.items())
+
+
+def _stripes(services: Services, pin: Pin) -> Iterator[Stripe]:
+    for _, content in stripe_map.walk(services.fetcher.branch, filter(None, [Protection.of(pin).map]), lambda *_: None):
+        yield from content.stripes
 
 
 def still_pending(services: Services, selection: Selection) -> Backlog:

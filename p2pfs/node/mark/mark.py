@@ -59,7 +59,7 @@ class _Need(NamedTuple):
 
     def stripe(self, stripe: Stripe) -> list[LiveBlock]:
         parity = stripe.policy.parity if self.replicas else 0
-        blocks = zip(stripe.blocks, stripe.sizes, strict=True)
+        blocks = stripe.contents.items()
         return [new_live_block((it, 0, size, False, 0, parity, False, True)) for it, size in blocks]
 
 
@@ -87,6 +87,8 @@ class Marker:
         self._add = add
         self._is_paced, self._rested_at = is_paced, time.monotonic()
         self._visited: dict[tuple[Multihash, bool, bool, bool], int] = {}
+        self.on_stripes: Callable[[Sequence[Stripe]], None] = lambda stripes: None
+        """Called in a native thread, for each block of a map."""
         self.unreadable: list[CID] = []
         """Roots with an unreadable branch or stripe map, whose blocks are only partly known."""
         self.missing_branches: list[CID] = []
@@ -166,6 +168,7 @@ class Marker:
     def _mark_children(self, cid: CID, block: bytes | memoryview, need: _Need) -> Sequence[CID]:
         if need.is_map:
             stripes, branches = stripe_map.decode(cid, block)
+            self.on_stripes(stripes)
             live_blocks = [live for stripe in stripes for live in need.stripe(stripe)]
         else:
             children = dag.children(cid, block)

@@ -18,7 +18,7 @@ from p2pfs.core.swim import revocation
 from p2pfs.core.swim.member import MAX_BROADCASTS, MAX_ROWS, Member, gossip_from_wire, gossip_to_wire
 from p2pfs.core.swim.membership import TICK_S, MemberChange
 from p2pfs.net.client_connection import Connection
-from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.cluster_view import QUERY_TIMEOUT_S, Cluster
 from p2pfs.node.members.duplicate_id import DuplicateIdCheck
 from p2pfs.node.members.membership_logging import MemberChangeLog
 from p2pfs.node.members.peer_client import CONNECT_S, HANDSHAKE_S, PeerClient
@@ -34,14 +34,14 @@ MAX_CONFIRMATIONS = 8
 """Maximum number of unconfirmed members that are probed concurrently."""
 MERGE_BATCH = 64
 """Number of rows merged before yielding to other greenlets; about a millisecond of work."""
-SKEW_LOG_INTERVAL_S = 60.0
+LOG_INTERVAL_S = 60.0
 
 
 class Gossip(Worker):
     """The greenlets that keep the membership table up to date.
 
     `on_change` receives every state change once, and `on_revoke` is called when IDs are revoked. Both may wait for disk
-    I/O.
+    I/O. Once the cluster `has_cuts`, nodes that could not read them are kept out.
     """
 
     def __init__(
@@ -51,16 +51,18 @@ class Gossip(Worker):
         on_change: Callable[[list[MemberChange]], None],
         on_duplicate: Callable[[errors.IdentityRefused], None],
         on_revoke: Callable[[], None],
+        has_cuts: Callable[[], bool] = bool,
     ) -> None:
         super().__init__("gossip")
         self.cluster = cluster
         self._on_change = on_change
         self._on_revoke = on_revoke
+        self._has_cuts = has_cuts
         self._duplicate_check = DuplicateIdCheck(cluster, self._group, on_duplicate)
         self._seed_discovery = SeedDiscovery(cluster, seeds, self.encode_table, self.receive_table)
         self._confirmations = green.Group("confirmations")
         self._merge_lock = green.Semaphore(1)
-        self._skew_logged_at = -math.inf
+        self._skew_logged_at = self._refusal_logged_at = -math.inf
         self._change_log = MemberChangeLog()
         self._due = math.inf
         """When the next tick is due."""
@@ -88,12 +90,14 @@ class Gossip(Worker):
     def receive(self, body: bytes, sender_id: str, max_rows: int = MAX_BROADCASTS) -> Member:
         """Merge the rows of a PING or MEMBERS request or response, and return the sender's own row.
 
-        `sender_id` is the ID that TLS authenticated. Raises ProtocolError, IdentityRefused.
+        `sender_id` is the ID that TLS authenticated. Raises ProtocolError, IdentityRefused, Refused.
         """
         message = wire.parse_json(body, dict)
         sender, rows = gossip_from_wire(message, max_rows)
         if sender.id != sender_id:
             raise errors.IdentityRefused(f"{sender_id} claims to be {sender.id}")
+        if not sender.cuts and self._has_cuts():
+            raise self._too_old(sender)
         self._receive_revoked(revocation.from_wire(message))
         self._merge([sender], sender_id)
         for start in range(0, len(rows), MERGE_BATCH):
@@ -103,6 +107,13 @@ class Gossip(Worker):
         if (is_unreached := message.get("unreached")) is not None:
             self.cluster.record_reachability(sender.id, is_unreached is True, message.get("borrows") is True)
         return sender
+
+    def _too_old(self, sender: Member) -> errors.Refused:
+        error = errors.Refused(f"{sender.name} is too old to read this cluster's stripes; upgrade p2pfs there")
+        if time.monotonic() - self._refusal_logged_at > LOG_INTERVAL_S:  # that node only says that no seed answers
+            self._refusal_logged_at = time.monotonic()
+            log.warning("%s", error)
+        return error
 
     def receive_table(self, body: bytes, sender_id: str) -> Member:
         """Like `receive`, for a full table. Only one table is merged at a time, regardless of its sender."""
@@ -121,7 +132,7 @@ class Gossip(Worker):
         """Drop rows whose incarnation, which begins at a start time, is so far ahead that it would win for a day."""
         latest = int(time.time() * 1000) + hlc.MAX_AHEAD_MS
         valid = [row for row in rows if row.incarnation <= latest]
-        if len(valid) < len(rows) and time.monotonic() - self._skew_logged_at > SKEW_LOG_INTERVAL_S:
+        if len(valid) < len(rows) and time.monotonic() - self._skew_logged_at > LOG_INTERVAL_S:
             self._skew_logged_at = time.monotonic()
             log.warning("membership rows from %s refused: over a day in the future; check its clock", sender_id)
         return valid
@@ -144,6 +155,10 @@ class Gossip(Worker):
         membership = self.cluster.membership
         revoked = revocation.to_wire(membership.revoked.all())
         return wire.dump_json(gossip_to_wire(membership.me, membership.snapshot()[1:]) | revoked)
+
+    def announce(self) -> None:
+        """Send this node's row to all live members now."""
+        self.cluster.ask_peers(lambda peer: self.ping(peer, QUERY_TIMEOUT_S), QUERY_TIMEOUT_S)
 
     def forget(self, id: str) -> None:
         """Forget a dead member. The others learn of it through the next probes. Raises NotFound, Refused."""

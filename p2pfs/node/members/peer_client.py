@@ -16,9 +16,12 @@ from p2pfs import errors, green, metrics
 from p2pfs.batcher import Batcher
 from p2pfs.core import peer_window
 from p2pfs.core.features import Feature
-from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.cid import CID, DAG_JSON
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.peer_window import PeerWindow
 from p2pfs.core.protocol import block_batch, stripe_messages
+from p2pfs.core.stripes import stripe_map
+from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.swim.membership import Member
 from p2pfs.net.client_connection import Connection
 from p2pfs.node.members.connection_pool import ConnectionPool
@@ -248,6 +251,11 @@ class PeerClient:
     def locate(self, mode: str, cids: Sequence[CID]) -> list[list[str]]:
         """Return the disks of the peer that have each of up to `stripe_messages.MAX_LOCATED` blocks."""
         return stripe_messages.parse_locations(self._ask_about("LOCATE", mode, cids), len(cids))
+
+    def cuts_of(self, leaf: CID) -> list[Stripe]:
+        """Return the stripes of a leaf that the peer knows to be cut."""
+        data = self._ask_about("LOCATE", "cuts", [leaf])
+        return stripe_map.cuts_in(CID(DAG_JSON, multihash(SHA2_256, data)), data)
 
     def _ask_about(self, verb: str, mode: str, cids: Sequence[CID]) -> bytes:
         def request(connection: Connection) -> bytes:

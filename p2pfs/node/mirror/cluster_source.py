@@ -197,7 +197,7 @@ class _Round:
             shared: dict[CID, list[Row]] = {}
             size = 0
             for root, rows in by_root.items():
-                if _size(rows) >= UNIT_BYTES or (policy.is_coded and not root.is_leaf):  # it needs its own stripe map
+                if _size(rows) >= UNIT_BYTES or self._services.stripes.needs_map(policy, _size(rows), root.is_leaf):
                     yield policy, {root: rows}
                     continue
                 shared[root], size = rows, size + _size(rows)
@@ -209,7 +209,8 @@ class _Round:
 
     def _copy_unit(self, unit: Unit) -> None:
         policy, by_root = unit
-        has_map, capacity = not next(iter(by_root)).is_leaf, capacity_bytes(self._services, policy)
+        first, capacity = next(iter(by_root)), capacity_bytes(self._services, policy)
+        has_map = len(by_root) == 1 and self._services.stripes.needs_map(policy, _size(by_root[first]), first.is_leaf)
         ingest = new_ingest(self._services, {}, policy if has_map else Redundancy.of_replicas(policy.replicas))
         with open_ingest(ingest):
             pull, sizes = BlockPull(self._copy, self._link, ingest), {it: _size(by_root[it]) for it in by_root}

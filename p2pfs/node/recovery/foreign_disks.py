@@ -74,16 +74,19 @@ class _Recovery:
     def run(self) -> bool:
         """Return whether the walk went below every branch that can be found."""
         table = self._local.run(LiveTable, os.path.join(self._disks.scratch, "live"), MAX_MEMORY_BYTES)
+        cut = self._local.run(LiveTable, os.path.join(self._disks.scratch, "cut"), MAX_MEMORY_BYTES)
         try:
             marker = Marker(self._local, self, memoryview(bytearray(wire.MAX_BLOCK)), table.add)
+            marker.on_stripes = lambda stripes: cut.add(LiveBlock(it.cut, 0, 0, False) for it in stripes if it.cut)
             for page in self._services.gc_roots.live(PAGE):
                 self._client.check()
                 marker.mark(page)
                 marker.unreadable.clear()  # their missing branches are in the table
-            for blocks in self._batches(table):
+            for blocks in self._batches(table, cut):
                 self._recover(blocks)
         finally:
             self._local.run(table.close)
+            self._local.run(cut.close)
         return self._is_complete
 
     def branch(self, cid: CID) -> bytes:
@@ -97,9 +100,12 @@ class _Recovery:
             self._unread.add(cid.multihash)
             raise
 
-    def _batches(self, table: LiveTable) -> Iterator[list[LiveBlock]]:
+    def _batches(self, table: LiveTable, cut: LiveTable) -> Iterator[list[LiveBlock]]:
+        """Yield the blocks that should be stored. A `cut` leaf is not, unless a pin wants its replicas."""
         def read(partitions: list[int]) -> list[LiveBlock]:
-            return [live for number in partitions for live in table.partition(number).values()]
+            leaves = {leaf for number in partitions for leaf in cut.partition(number)}
+            blocks = (live for number in partitions for live in table.partition(number).values())
+            return [it for it in blocks if it.replicas or it.block not in leaves]
 
         for partitions in table.batches(BATCH_BLOCKS):
             blocks = iter(self._local.run(read, partitions))

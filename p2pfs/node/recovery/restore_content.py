@@ -29,10 +29,12 @@ class RestoredContent(NamedTuple):
     """The roots that lack blocks, each with the reason."""
 
 
-def needs_map(row: Row, policy: Redundancy) -> bool:
+def needs_map(services: Services, row: Row, policy: Redundancy) -> bool:
     """Return whether a row's content gets a stripe map of its own, so that it cannot be restored with other rows."""
-    root = content_cid(row)
-    return policy.is_coded and root is not None and not root.is_leaf
+    if (root := content_cid(row)) is None:
+        return False
+    size = value_of(row).get("size")
+    return services.stripes.needs_map(policy, size if isinstance(size, int) else 0, root.is_leaf)
 
 
 @contextlib.contextmanager
@@ -47,14 +49,22 @@ def restore_content(services: Services, rows: Sequence[Row], policy: Redundancy)
         return
     for stripe_map in _named_maps(rows):
         services.stripes.preload(stripe_map)
-    has_map = needs_map(rows[0], policy)
+    has_map = len(roots) == 1 and needs_map(services, rows[0], policy)
     ingest = new_ingest(services, {}, policy if has_map else Redundancy.of_replicas(policy.replicas))
     with open_ingest(ingest):
         incomplete = ensure_all_replicated(services, ingest, roots)
+        if incomplete and _finds_orphaned_maps(services):
+            incomplete = ensure_all_replicated(services, ingest, list(incomplete))
         if len(incomplete) < len(roots):
             renew_leases(services, ingest)
         ingest.commit()
         yield RestoredContent(ingest.coding or (Coding(policy) if policy.is_coded else None), incomplete)
+
+
+def _finds_orphaned_maps(services: Services) -> bool:
+    """The rows may be from before their leaves were cut."""
+    live_set = services.audit.live_set
+    return services.audit.orphaned_maps.preload((live_set.version, live_set.walks.completed))
 
 
 def _named_maps(rows: Sequence[Row]) -> Iterator[CID]:

@@ -117,7 +117,7 @@ class Restorer:
                 item.outcome, item.reason = SKIPPED, reason
                 continue
             policy = self._policy_of(plan.unchanged) if plan.unchanged else by_bucket[item.row.row_key.bucket]
-            is_alone = needs_map(item.row, policy)
+            is_alone = needs_map(self._services, item.row, policy)
             if is_alone or policy != open_policy:
                 batches.append((policy, []))
             batches[-1][1].append(item)

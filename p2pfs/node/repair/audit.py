@@ -46,6 +46,7 @@ from p2pfs.node.repair.resync_queue import Amount
 from p2pfs.node.repair.stripe_audit import StripeAudit
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.stripes.expired_maps import ExpiredMaps
+from p2pfs.node.stripes.orphaned_maps import OrphanedMaps
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.repair_pace import RepairPace
 from p2pfs.node.transfer.replicate import Replicator
@@ -99,13 +100,14 @@ class Audit(Worker):
             local, fetcher, gc_roots, buffers, data_dir / TEMP, lambda: config().cluster.replicas,
             data_dir / INDEX / "live.sqlite", stripes.here.index.verify,
         )
-        expired = ExpiredMaps(stripes, gc_roots.removed, self.live_set.look_up)
+        self.orphaned_maps = OrphanedMaps(stripes, self.live_set.shard)
+        expired = ExpiredMaps(stripes, gc_roots.removed, self.live_set.look_up, self.orphaned_maps)
         self.horizon = Horizon(cluster, anti_entropy, gc_roots, self.live_set, backlog, replicator, expired, config)
         self.remover = Remover(stripes, self.live_set, self.horizon, lambda: config().cluster.replicas)
         self.diff = DiskDiff(
             local, cluster, self.resync.queue, stripes.loader, self.remover, self.live_set.baseline,
             lambda: layout_of(cluster, self._disks), lambda: present_disks(cluster, self._disks),
-            self._schedule.doubts_losses,
+            self._schedule.doubts_losses, stripes.reader.rebuildable,
         )
         self.checkpoint = Checkpoint(stripes, self.live_set, self.diff, backlog)
         self.stripes = StripeAudit(

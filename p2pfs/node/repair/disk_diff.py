@@ -79,6 +79,7 @@ class DiskDiff:
         self, local: LocalStore, cluster: Cluster, queue: ResyncQueue, maps: MapLoader, remover: Remover,
         baseline: Baseline, layout: Callable[[], str] = str, present_disks: Callable[[], PresentDisks] = frozenset,
         doubts_losses: Callable[[Iterable[Multihash]], bool] = lambda blocks: False,
+        rebuildable: Callable[[list[Multihash]], set[Multihash]] = lambda blocks: set(),
     ) -> None:
         self._local = local
         self._cluster = cluster
@@ -89,6 +90,7 @@ class DiskDiff:
         self._layout = layout
         self._present_disks = present_disks
         self._doubts_losses = doubts_losses
+        self._rebuildable = rebuildable
         self._results: dict[int, ShardResult] = {}
         """A shard that has no live and no local block has none, and costs nothing."""
         self._uncompared = set(range(SHARDS))
@@ -370,7 +372,8 @@ class DiskDiff:
         placement, conditions = self.placement_lookup(), self._conditions()
         comparisons = {shard: it.comparison for shard, it in parts.items() if it.comparison}
         groups = [group for it in comparisons.values() for group in it.counted]
-        counted = count_replicas(self._cluster, placement, groups, mode)
+        rebuildable = self._rebuildable if self._maps.is_loaded else set  # they are counted again soon
+        counted = count_replicas(self._cluster, placement, groups, mode, rebuildable)
         most_lost = min(MAX_LOST, max(1, MAX_LOST_TOTAL // (1 + len(self._troubled))))
         for shard in comparisons:
             result = parts[shard].result

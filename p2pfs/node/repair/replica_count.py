@@ -74,9 +74,13 @@ class ReplicaCounts(NamedTuple):
 
 
 def count_replicas(
-    cluster: Cluster, placement_for: PlacementLookup, block_groups: Iterable[BlockGroup], mode: str = "check"
+    cluster: Cluster, placement_for: PlacementLookup, block_groups: Iterable[BlockGroup], mode: str = "check",
+    rebuildable: Callable[[list[Multihash]], Set[Multihash]] = lambda blocks: set(),
 ) -> ReplicaCounts:
-    """Count each block's reachable replicas. Asks the owners first, and all members about blocks with too few."""
+    """Count each block's reachable replicas. Asks the owners first, and all members about blocks with too few.
+
+    One that has none, but is `rebuildable` from a stripe, counts as having one.
+    """
     groups = [
         (placement_for(shard_of(live_blocks[0].block)), live_blocks, is_local) for live_blocks, is_local in block_groups
     ]
@@ -108,7 +112,13 @@ def count_replicas(
         if mode == "index":  # an index lags behind after a crash, so only the files can say that a block is gone
             unseen = [it for it in under_replicated if it in lacking and it not in local and not remote_replicas[it]]
             unresponsive |= _count_remote(cluster, dict.fromkeys(others, unseen), remote_replicas)
+    striped = rebuildable([
+        it.block for _, live_blocks, is_local in groups if under_replicated and not is_local
+        for it in live_blocks if it.is_in_stripe and not remote_replicas[it.block]
+    ])
+    remote_replicas.update(striped)
     counts = _summarize(groups, remote_replicas, lacking, bool(unresponsive), bool(cluster.dead_members()))
+    counts.repairable.update(map(shard_of, striped))
     counts.irregular.update(map(shard_of, under_replicated))
     return counts
 

@@ -218,7 +218,7 @@ class StripeAudit(Worker):
         if loader.stale:
             self._backlog.compare_again(_take(loader.stale))
         self._stripes.reader.trim_cache()
-        if loader.has_seen_parity:
+        if loader.has_seen_parity or self._here.has_cuts:
             with contextlib.suppress(errors.NoSpace):  # it is tried again
                 self._here.record_parity()
         if self._here.index.is_used and loader.is_loaded:
@@ -357,7 +357,7 @@ class StripeAudit(Worker):
         views: list[LocalView] = []
         for first in range(0, len(stripes), BATCH_STRIPES):
             some = stripes[first : first + BATCH_STRIPES]
-            self._here.prefetch([block for it in some for block in it.stripe.blocks])
+            self._here.prefetch([block for it in some for block in it.stripe.contents])
             views += (self._tidy.view(topology, it) for it in some)
         return views
 

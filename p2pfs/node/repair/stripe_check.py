@@ -110,6 +110,8 @@ def _is_irregular(view: LocalView, me: Host) -> bool:
 
 
 def absent_leaves(stripe: Stripe, locations: Locations) -> list[LiveBlock]:
-    """Return the leaves that have no copy."""
+    """Return the leaves of a lost stripe that have no copy in it."""
+    if stripe.cut:
+        return [LiveBlock(stripe.cut, 1, stripe.leaf_sizes[0], False)]
     leaves = zip(stripe.leaves, stripe.leaf_sizes, locations, strict=False)
     return [LiveBlock(leaf, 1, size, False) for leaf, size, copies in leaves if not copies]

@@ -26,13 +26,19 @@ class LocalView(NamedTuple):
     is_live: bool
     members: list[str]
     local: list[int]
-    """The positions of the blocks that this node has."""
+    """The positions of the blocks that this node has. A whole copy of a cut leaf comes after the last."""
     is_arranged: bool
     """Whether they are on the right disks."""
 
+    @property
+    def blocks(self) -> list[Multihash]:
+        """The blocks that this node has."""
+        return [*map(list(self.stripe.contents).__getitem__, self.local)]
+
     def belonging_elsewhere(self, me: str, members: list[str]) -> list[Multihash]:
-        """Return the local blocks that belong on others of these members."""
-        return [self.stripe.blocks[position] for position in self.local if members and members[position] != me]
+        """Return the local blocks that belong on others of these members, or on none."""
+        own = group_on(me, self.stripe, members)
+        return [it for it in self.blocks if members and it not in own]
 
 
 class StripeTidy:
@@ -54,8 +60,8 @@ class StripeTidy:
         """Look up a stripe in this node's indexes. Runs in a native thread."""
         stripe, is_live = indexed
         disks, members = self._here.several_disks, place(topology, stripe)
-        local = [position for position, block in enumerate(stripe.blocks) if self._here.is_indexed(block)]
-        blocks = [stripe.blocks[it] for it in local]
+        held = {position: block for position, block in enumerate(stripe.contents) if self._here.is_indexed(block)}
+        local, blocks = list(held), list(held.values())
         # The blocks of a stripe that is not live only have to leave a draining disk.
         group = group_on(self._me, stripe, members) if is_live else []
         is_arranged = disks is None or not local or disks.is_arranged(group, [it for it in blocks if it not in group])
@@ -78,7 +84,7 @@ class StripeTidy:
         if not (disks := self._here.several_disks):
             return [], True
         index, cluster, run = self._here.index, self._exchange.cluster, self._here.local.run
-        blocks = [view.stripe.blocks[position] for position in view.local]
+        blocks = view.blocks
         indexed, replicas = run(lambda: (
             {it for block in blocks for it in index.containing(block)},
             dict.fromkeys(blocks, 0) | self._live_set.coded_replicas(blocks),
@@ -114,7 +120,7 @@ class StripeTidy:
 
 
 def _waiting(stripe: Stripe, holds: dict[Proposal, Hold]) -> list[int]:
-    return [stripe.sizes[stripe.blocks.index(it.block)] for it, hold in holds.items() if hold is not Hold.NEEDED]
+    return [stripe.contents[it.block] for it, hold in holds.items() if hold is not Hold.NEEDED]
 
 
 def group_on(member: str, stripe: Stripe, members: list[str]) -> list[Multihash]:

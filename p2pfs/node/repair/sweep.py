@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from p2pfs import errors
+from p2pfs.core.meta.pins import Pin
 from p2pfs.core.repair.audit_schedule import AuditSchedule, AuditWork
+from p2pfs.node.meta.gc_roots import dropped_pin
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.garbage_collection import GarbageCollector, GcResult
 from p2pfs.node.repair.horizon import Horizon
@@ -13,6 +15,7 @@ from p2pfs.node.repair.live_set import LiveSet, LiveSetUpdate
 from p2pfs.node.repair.remover import Remover
 from p2pfs.node.repair.resync_queue import Amount
 from p2pfs.node.stripes.expired_maps import ExpiredMaps
+from p2pfs.store.meta.ledger_reader import DroppedContent
 
 
 class Sweep:
@@ -31,12 +34,13 @@ class Sweep:
         self._on_update = on_update
         self._between_rounds = between_rounds
         self._has_checked_catalog = False
+        self._without_orphans: set[object] = set()
 
     def run(self, live_set: LiveSet, gc_result: GcResult, report: AuditReport, is_dry: bool) -> None:
         """Delete the garbage that is old enough, unless something blocks garbage collection, and fill in `report`."""
         assert live_set.table is not None
         blocker = self._blocker(live_set, gc_result, report)
-        unread_stripes = self._spare_stripes(live_set)  # also if nothing is collected: reads and repair need them
+        unread_stripes = self._spare_stripes(live_set, bool(blocker))  # also then: reads and repair need them
         report.gc_blocker = blocker or unread_stripes
         waiting = [gc_result.too_recent, gc_result.deferred]
         if report.gc_blocker:
@@ -106,10 +110,18 @@ class Sweep:
             return str(error)
         return ""
 
-    def _spare_stripes(self, live_set: LiveSet) -> str:
+    def _spare_stripes(self, live_set: LiveSet, is_blocked: bool) -> str:
         """Keep removed content whose stripes a live leaf still needs. Returns why that is not possible."""
         try:
-            live_set.retain(needed := self._expired_maps.still_needed())
+            live_set.retain(needed := self._expired_maps.still_needed() + self._orphans(live_set, is_blocked))
         except errors.P2pfsError as error:
             return f"cannot read the stripes of removed content: {error}"
         return self._add_new_pins(live_set) if needed else ""
+
+    def _orphans(self, live_set: LiveSet, is_blocked: bool) -> list[Pin]:
+        """Tombstones are lost only with their catalog or ledger, so one search after a start or a rebuild will do."""
+        if (state := (live_set.walks.basis, is_blocked)) in self._without_orphans:
+            return []
+        if not (maps := self._expired_maps.needed_orphans()):
+            self._without_orphans.add(state)
+        return [dropped_pin(DroppedContent(str(it), live_set.retains_since_ms)) for it in maps]

@@ -72,7 +72,7 @@ class ParityCheck(Worker):
         """Return what was found since the start."""
         return [
             Problem("at-risk", (
-                f"the parity of the leaf {CID(RAW, it.blocks[0])} is wrong, so its stripe cannot be rebuilt; test the "
+                f"the parity of the leaf {CID(RAW, it.leaves[0])} is wrong, so its stripe cannot be rebuilt; test the "
                 "memory of the nodes, convert the content to replicas with `p2pfs-cli convert`, and scrub again"
             ), (Advice("inspect"),))
             for it in sorted(self._wrong)[:1]

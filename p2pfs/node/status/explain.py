@@ -105,8 +105,8 @@ class ExplainReport:
             if self._protection.leaf_replicas:
                 replicas = max(1, replicas)  # it can be rebuilt
             else:
-                position = found.stripe.blocks.index(node.cid.multihash)
-                owners = found.owners[position : position + 1]
+                placed = zip(found.stripe.blocks, found.owners, strict=False)
+                owners = [id for block, id in placed if block == node.cid.multihash]
                 replicas = max(1, replicas, self._target - found.shortfall)
         missing = max(0, self._target - replicas)
         self._blocks += 1

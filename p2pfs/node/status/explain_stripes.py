@@ -30,7 +30,7 @@ class FoundStripe(NamedTuple):
     survival: Survival
     counts: StripeCounts
     parity_bytes: int
-    """The size of the copies of its parity blocks."""
+    """The size of the copies of its parity blocks and pieces."""
 
     @property
     def shortfall(self) -> int:
@@ -84,6 +84,8 @@ class StripeSurvey:
             locations = located.of(stripe)
             state = assess(topology, stripe, locations)
             parity_bytes = sum(map(len, locations[stripe.needed :])) * stripe.sizes[-1]
+            if stripe.cut:
+                parity_bytes += sum(len(it) * size for it, size in zip(locations, stripe.data_sizes, strict=False))
             counts = count_stripe(stripe, state, is_certain)
             return FoundStripe(stripe, state.members, state.survival, counts, parity_bytes)
 
@@ -100,9 +102,10 @@ class StripeSurvey:
     def describe(self, found: FoundStripe, located: Located) -> dict[str, Any]:
         """Return the `stripe` field of a leaf's row."""
         stripe, name_of = found.stripe, self._services.cluster.name_of
+        kind = "piece" if stripe.cut else "leaf"
         blocks = [
             {
-                "cid": str(CID(RAW, block)), "kind": "leaf" if position < stripe.needed else "parity", "bytes": size,
+                "cid": str(CID(RAW, block)), "kind": kind if position < stripe.needed else "parity", "bytes": size,
                 "owner": name_of(found.owners[position]) if found.owners else None,
                 "copies": self.describe_copies(located.copies[block]),
             }

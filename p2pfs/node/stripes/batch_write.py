@@ -10,6 +10,7 @@ from p2pfs import green
 from p2pfs.core.ipld.multihash import multihashes
 from p2pfs.core.protocol.stripe_messages import MAX_PLACED
 from p2pfs.core.protocol.wire import MAX_BLOCK
+from p2pfs.core.stripes import pieces
 from p2pfs.node.stripes.block_exchange import StripeExchange
 from p2pfs.node.stripes.open_stripe import OpenStripe, Reserved
 from p2pfs.node.transfer.local_store import Block
@@ -23,6 +24,28 @@ def write_batch(
     blocks = list(leaves)
     for stripe, parity in exchange.here.local.run(_encode, hash_code, leaves, short).items():
         blocks += stripe.reserve_parity(parity)
+    _send_all(exchange, blocks)
+
+
+def write_pieces(
+    exchange: StripeExchange, hash_code: int, stripes: Sequence[OpenStripe], leaves: Sequence[memoryview]
+) -> None:
+    """Like `write_batch`, for the new stripes of cut leaves."""
+    def encode(stripe: OpenStripe, leaf: memoryview) -> list[Block]:
+        contents = [memoryview(it) for it in pieces.cut(stripe.cut, leaf, stripe.policy)]
+        for position, piece in enumerate(contents):
+            stripe.parity.add(position, piece)
+        contents += stripe.parity.blocks()
+        return list(zip(multihashes(hash_code, contents), contents, strict=True))
+
+    blocks: list[Reserved] = []
+    for stripe, own in zip(stripes, exchange.here.local.run(lambda: list(map(encode, stripes, leaves))), strict=True):
+        blocks += (stripe.reserve(*it) for it in own[: stripe.policy.data])
+        blocks += stripe.reserve_parity(own[stripe.policy.data :])
+    _send_all(exchange, blocks)
+
+
+def _send_all(exchange: StripeExchange, blocks: Sequence[Reserved]) -> None:
     green.run_all("place", [functools.partial(_send, exchange, it) for it in _requests(exchange, blocks)])
 
 

@@ -14,10 +14,8 @@ from p2pfs import errors, green
 from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import Multihash
-from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.core.redundancy import Coding, Redundancy
-from p2pfs.core.stripes import stripe_map
-from p2pfs.core.stripes.grouping import Grouping
+from p2pfs.core.stripes import pieces, stripe_map
 from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import (
@@ -29,14 +27,16 @@ from p2pfs.core.stripes.survival import (
     weakest,
     writable_survival,
 )
-from p2pfs.node.stripes.batch_write import write_batch
+from p2pfs.node.stripes.batch_write import write_batch, write_pieces
 from p2pfs.node.stripes.components import StripeStore
+from p2pfs.node.stripes.leaf_planner import LeafPlanner, Plan
 from p2pfs.node.stripes.open_stripe import OpenStripe, Reserved
 from p2pfs.node.stripes.reuse import StripeReuse
 from p2pfs.node.transfer.buffers import CHECK_S, SMALL
 from p2pfs.node.transfer.ingest import Ingest
+from p2pfs.node.transfer.local_store import Block as Leaf
 from p2pfs.node.transfer.replicate import Replicas
-from p2pfs.pacing.spool import Backlog, Spool
+from p2pfs.pacing.spool import Spool
 from p2pfs.store.blocks.direct_io import new_buffer
 from p2pfs.store.blocks.io_jobs import IngestedLeaf, LeafData, hash_leaves
 
@@ -70,19 +70,14 @@ class CodedIngest(Ingest):
         self._may_code = may_code
         self._seen: collections.OrderedDict[Multihash, None] = collections.OrderedDict()
         self._reuse = StripeReuse(self._is_usable)
-        self._grouping = Grouping()
-        self._coded_leaves = 0
-        self._first: tuple[Multihash, memoryview] | None = None
-        """The first leaf, until a second one shows that the content is large enough for a stripe."""
-        self._open: list[OpenStripe] = []
-        self._parked: Backlog | None = None
-        """While the client pauses: the data of the first leaf, or the parity of the open stripes."""
-        self._parked_first: Multihash | None = None
-        self._unparking = green.Semaphore(1)
+        self._planner = LeafPlanner(stripes, policy, self._may_open, self._record_write)
+        self._held, self._open = self._planner.held, self._planner.open
+        self._small_leaf: CID | None = None
+        """One is coded too: the replicas of a file's tail could cost more than the allowance."""
         self._last_leaf_at = 0.0
         self._unjudged: set[OpenStripe] = set()
         self._map = stripe_map.MapBuilder()
-        self._held: list[Block] = []
+        self._branch: list[Block] = []
         """A branch that is sent together with the next block of the map, which saves every member a sync."""
         self._reads = green.Semaphore(CONCURRENT_READS)
         self.is_pending = False
@@ -154,6 +149,9 @@ class CodedIngest(Ingest):
 
     def is_striped(self, cid: CID, size: int) -> bool:
         """See `Ingest.is_striped`."""
+        if self._planner.may_cut and cid.is_leaf and pieces.MIN_LEAF_BYTES < size <= SMALL:
+            self._small_leaf = self._small_leaf or cid
+            return cid == self._small_leaf
         return cid.is_leaf and size > SMALL
 
     def add_stored_leaf(self, cid: CID) -> None:
@@ -163,10 +161,15 @@ class CodedIngest(Ingest):
     def flush(self) -> None:
         """See `Ingest.flush`."""
         self.join()
-        self._send_held()
-        self._unpark()
-        if self._first is not None:
-            self._replicate_leaf(*self._first)
+        self._send_branch()
+        self._held.unpark(self._open)
+        self._write_held()
+
+    def keep_unpinned(self) -> None:
+        """See `Ingest.keep_unpinned`."""
+        self.flush()
+        for leaf in [stripe.cut for _, stripe, _ in self._renewed_stripes() if stripe.cut]:
+            self._replicate_leaf(leaf, self._read(leaf))
 
     def _in_background(self, work: Callable[[], None]) -> None:
         def run() -> None:
@@ -210,45 +213,59 @@ class CodedIngest(Ingest):
 
     def _read_back(self, leaf: Multihash) -> None:
         data = self._read(leaf)  # an imported link may have claimed any size
-        if len(data) > SMALL:
+        if self.is_striped(CID(RAW, leaf), len(data)):
             self._add_leaves([(leaf, data)])
         else:
             self._replicate_leaf(leaf, data)
 
-    def _add_leaves(self, leaves: list[tuple[Multihash, memoryview]]) -> None:
+    def _add_leaves(self, leaves: list[Leaf]) -> None:
         if not leaves:
             return
-        self._unpark()
+        self._held.unpark(self._open)
         self._last_leaf_at = time.monotonic()
-        self._coded_leaves += len(leaves)
-        if self._coded_leaves == 1:
-            self._first = leaves[0][0], memoryview(bytes(leaves[0][1]))
-            return
-        if self._first is not None:
-            leaves, self._first = [self._first, *leaves], None
-        reserved: list[Reserved] = []
-        uncoded: list[Callable[[], None]] = []
-        topology = self._exchange.topology()
-        for leaf, data in leaves:  # without yielding, so that neighbours share a stripe
-            if (stripe := self._choose_stripe(topology, len(data))) is None:
-                uncoded.append(functools.partial(self._postpone, leaf, data))
-            elif leaf not in stripe.members:
-                reserved.append(stripe.reserve(leaf, data))
-                if len(stripe.sizes) == self._policy.data:
-                    self._seal(stripe)
-        green.run_all("leaves", [functools.partial(self._write, reserved), *uncoded] if reserved else uncoded)
+        plan = self._planner.add(leaves)
+        if not self._stripes.may_hold and self._can_cut_held:
+            self._planner.cut_held(plan)
+        self._carry_out(plan)
 
-    def _choose_stripe(self, topology: Topology, size: int) -> OpenStripe | None:
-        """Return an open stripe for a leaf of this size, or None if the leaf must get replicas for now."""
-        index = self._grouping.choose([max(it.sizes) for it in self._open], size, self._stripes.may_open)
-        if index is not None:
-            return self._open[index]
-        if not self._stripes.may_open or not self._may_open(topology, size):
-            return None
-        self._open.append(OpenStripe(self._exchange, topology, self._policy, self._record_write))
-        self._unjudged.add(self._open[-1])
-        self._stripes.open_stripes.add(self._open[-1])
-        return self._open[-1]
+    @property
+    def _can_cut_held(self) -> bool:
+        return self._planner.may_cut and (not self._is_lone_leaf or sum(self._held.sizes) >= pieces.MIN_CONTENT_BYTES)
+
+    @property
+    def _is_lone_leaf(self) -> bool:
+        return len(self._seen) == 1
+
+    def _write_held(self) -> None:
+        """Make the held leaves durable. A lone one that gets replicas stays held, in case more follow."""
+        if not self._can_cut_held:
+            for leaf in self._held.leaves:
+                self._replicate_leaf(*leaf)
+        elif self._held.leaves:
+            self._carry_out(self._planner.cut_held(Plan(self._exchange.topology(), [], [], [])))
+
+    def _carry_out(self, plan: Plan) -> None:
+        self._unjudged.update(it.stripe for it in plan.reserved)
+        calls = [functools.partial(self._write, plan.reserved)] if plan.reserved else []
+        calls += [functools.partial(self._cut, plan.topology, plan.cuts)] if plan.cuts else []
+        green.run_all("leaves", [*calls, *(functools.partial(self._postpone, *it) for it in plan.postponed)])
+
+    def _cut(self, topology: Topology, leaves: list[Leaf]) -> None:
+        """Give each leaf a stripe of its own. If that is not durable enough, the leaf gets replicas instead."""
+        self._stripes.here.record_parity()
+        stripes = [OpenStripe(self._exchange, topology, self._policy, self._record_write, it) for it, _ in leaves]
+        write_pieces(self._exchange, self.profile.hash_code, stripes, [data for _, data in leaves])
+        for sealed, (leaf, data) in zip(stripes, leaves, strict=True):
+            sealed.parity.recycle()
+            written = sealed.result()
+            if written and self._is_kept(sealed, *written) and self._is_durable(topology, *written):
+                if sealed.new_sizes:
+                    self._count_new(len(data))
+                self._stripes.here.note_cuts([written[0]])
+                self._add_stripe(written[0])
+            else:
+                self._replicator.roll_back(sealed.derived)
+                (self._postpone if written else self._replicate_leaf)(leaf, data)
 
     def _may_open(self, topology: Topology, size: int) -> bool:
         """Return whether to open a stripe for a leaf of this size."""
@@ -280,36 +297,10 @@ class CodedIngest(Ingest):
         if len(self._group) or time.monotonic() - self._last_leaf_at < PARK_AFTER_S:
             return PARK_AFTER_S
         self.check()  # after a failure, a stripe may lack its parity
-        if self._parked is None and (self._first or self._open):
-            self._parked = Backlog(spool)
-            for stripe in self._open:
-                for block in stripe.parity.blocks():
-                    self._parked.append(block)
-                stripe.parity.recycle()
-                self._stripes.open_stripes.discard(stripe)
-            if self._first is not None:
-                self._parked.append(self._first[1])
-                self._parked_first, self._first = self._first[0], None
+        self._held.park(spool, self._open)
         return None
 
-    def _unpark(self) -> None:
-        with self._unparking:
-            if self._parked is None:
-                return
-            self._stripes.open_stripes.update(self._open)  # even beyond the limit, because they must be completed
-            for stripe in self._open:
-                for block in stripe.parity.restore():
-                    self._parked.read_into(block)
-            if self._parked_first is not None:
-                self._first = self._parked_first, memoryview(self._parked.take(MAX_BLOCK))
-            self._parked.close()
-            self._parked = self._parked_first = None
-
     # --- stripes and the map -------------------------------------------------------------------------
-
-    def _seal(self, stripe: OpenStripe) -> None:
-        self._open.remove(stripe)
-        self._stripes.open_stripes.discard(stripe)
 
     def _complete(self, sealed: OpenStripe) -> None:
         """Add a written stripe to the map. If it is not durable enough, its leaves get replicas until its repair."""
@@ -317,9 +308,8 @@ class CodedIngest(Ingest):
         for size in sealed.new_sizes:
             self._count_new(size)
         written, leaves = sealed.result(), list(sealed.members)[: len(sealed.sizes)]
-        if written is not None and not self._is_spread(*written) and not self._accepts_weak(not sealed.met_full_disk):
-            self._stale = sealed.topology, time.monotonic() + STALE_S
-            self._replicator.roll_back(sealed.new_parity)
+        if written is not None and not self._is_kept(sealed, *written):
+            self._replicator.roll_back(sealed.derived)
             for leaf in leaves:
                 self._postpone(leaf)
             return
@@ -329,9 +319,11 @@ class CodedIngest(Ingest):
         if written is not None:
             self._add_stripe(written[0])
 
-    @staticmethod
-    def _is_spread(stripe: Stripe, locations: Locations) -> bool:
-        return len(set[Location]().union(*locations)) == len(stripe.blocks)
+    def _is_kept(self, sealed: OpenStripe, stripe: Stripe, locations: Locations) -> bool:
+        if len(set[Location]().union(*locations)) == len(stripe.blocks) or self._accepts_weak(not sealed.met_full_disk):
+            return True
+        self._stale = sealed.topology, time.monotonic() + STALE_S
+        return False
 
     def _accepts_weak(self, has_space: bool) -> bool:
         """Return whether to keep a stripe that has fewer disks than blocks. Without space, no repair would follow."""
@@ -348,13 +340,14 @@ class CodedIngest(Ingest):
 
     def add_branches(self, blocks: list[Block]) -> None:
         """See `Ingest.add_branches`."""
-        if self._map.stripes and not self._is_finished and not self._held and blocks and len(blocks[-1].data) <= SMALL:
-            blocks, self._held = blocks[:-1], blocks[-1:]
+        has_map = self._map.stripes or (self._held.leaves and self._can_cut_held)
+        if has_map and not self._is_finished and not self._branch and blocks and len(blocks[-1].data) <= SMALL:
+            blocks, self._branch = blocks[:-1], blocks[-1:]
         super().add_branches(blocks)
 
-    def _send_held(self) -> None:
-        while self._held:
-            cid, data = self._held.pop()
+    def _send_branch(self) -> None:
+        while self._branch:
+            cid, data = self._branch.pop()
             self.add_block(cid, memoryview(data))
 
     def _put_map_block(self, cid: CID, data: memoryview) -> None:
@@ -362,7 +355,7 @@ class CodedIngest(Ingest):
         if len(data) > SMALL:
             outcome = self._replicator.put_everywhere(cid, data, self.quorum, self._record_write, self._predictor)
         else:  # send it without asking first whether the members have it
-            held, self._held = [(it.cid, memoryview(it.data)) for it in self._held], []
+            held, self._branch = [(it.cid, memoryview(it.data)) for it in self._branch], []
             *outcomes, outcome = self._replicator.put_small(
                 [*held, (cid, data)], self._renewal.replicas, self.quorum, self._record_write
             )
@@ -387,20 +380,17 @@ class CodedIngest(Ingest):
         for leaf in self._reuse.take_waiting():
             self._in_background(functools.partial(self._read_back, leaf))
         self.join()
-        self._unpark()
+        self._held.unpark(self._open)
         self._is_finished = True
-        if self._first is not None:
-            self._replicate_leaf(*self._first)
-        if short := list(self._open):
-            for stripe in short:
-                self._seal(stripe)
+        self._write_held()
+        if short := self._planner.seal_all():
             self._write([], short)
         self._finish_map()
 
     def _finish_map(self) -> None:
         root, blocks = self._map.finish()
         self._store_map(blocks)
-        self._send_held()
+        self._send_branch()
         if self._renewal.is_long or self._exchange.topology() != self._first_topology:
             self._replicate_weak_stripes(root)
         self.coding = Coding(self._policy, root, self.is_pending)
@@ -437,8 +427,8 @@ class CodedIngest(Ingest):
                 if root:  # a lost leaf is rebuilt by the index, from which a walk removes maps without a pin
                     self._stripes.preload(root)
                     root = None
-                for leaf in stripe.leaves:
-                    self._replicate_leaf(leaf, self._read(leaf))
+                for block in stripe.data:
+                    self._replicate_leaf(block, self._read(block))
 
     def _require_readable(self) -> None:
         super()._require_readable()
@@ -449,7 +439,5 @@ class CodedIngest(Ingest):
     def close(self) -> None:
         """See `Ingest.close`."""
         super().close()
-        if self._parked is not None:
-            self._parked.close()
-        for stripe in list(self._open):
-            self._seal(stripe)
+        self._held.close()
+        self._planner.seal_all()

@@ -7,7 +7,10 @@ from pathlib import Path
 
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes import stripe_map
+from p2pfs.core.stripes.pieces import MIN_CONTENT_BYTES
+from p2pfs.core.swim.member import ALLOWS_CUTS
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.stripes.block_exchange import StripeExchange
 from p2pfs.node.stripes.local_stripes import LocalStripes
@@ -24,6 +27,8 @@ MAX_OPEN_STRIPES = 32
 
 The stripes of a paused upload do not count, because their parity is in the spool.
 """
+MAX_HELD_BYTES = 64 * 1024 * 1024
+"""Leaves that wait for a stripe, in all stores of a node. Further ones are cut."""
 
 
 class StripeStore:
@@ -37,6 +42,22 @@ class StripeStore:
         self.reader = fetcher.stripes = StripeReader(self.exchange, self.loader)
         self.open_stripes: set[OpenStripe] = set()
         """Those whose parity is in memory."""
+        self.held_bytes = 0
+
+    @property
+    def may_cut(self) -> bool:
+        """Whether all members allow cut leaves, also those that are down."""
+        cluster = self.exchange.cluster
+        return not cluster.is_undiscovered and all(it.cuts >= ALLOWS_CUTS for it in cluster.members())
+
+    def needs_map(self, policy: Redundancy, size: int, is_leaf: bool) -> bool:
+        """Return whether content may get stripes, so that it cannot share an ingest with other content."""
+        return policy.is_coded and (not is_leaf or (size >= MIN_CONTENT_BYTES and self.may_cut))
+
+    @property
+    def may_hold(self) -> bool:
+        """Whether there is memory for the leaves that wait for a stripe."""
+        return self.held_bytes <= MAX_HELD_BYTES
 
     @property
     def may_open(self) -> bool:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Any
 
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.stripes.allowance import PLANNED, is_wasteful
 from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations
@@ -34,17 +35,36 @@ class ConvertingIngest(CodedIngest):
         self.leaves: set[Multihash] = set()
         """The leaves in the stripes of the new policy."""
         self._old = old
+        self._wasteful: set[Stripe] = set()
+        """The old stripes whose leaves are coded again."""
         self._throttle = throttle
 
     def resume(self) -> None:
         """Keep the durable stripes of earlier rounds. The index may lack them until the audit sees their record."""
-        earlier = (it for it in self._old() if it.policy == self._policy)
+        earlier = self._worth_keeping()
         while stripes := list(islice(earlier, BATCH_STRIPES)):
             topology = self._exchange.topology()
             located = self._exchange.locate(topology, stripes, "renew")
             for stripe in stripes:
                 if not self.leaves.issuperset(stripe.leaves) and self._is_durable(topology, stripe, located.of(stripe)):
                     self._add_stripe(stripe)
+
+    def _worth_keeping(self) -> Iterator[Stripe]:
+        """Yield the old stripes of this policy, and of the wasteful ones only those that the others make up for."""
+        for is_second_pass in (False, True):
+            for it in self._old():
+                if it.policy == self._policy and is_wasteful([it], PLANNED) == is_second_pass:
+                    if self._planner.allowance.admit(it.data_sizes) or not is_second_pass or not self._planner.may_cut:
+                        yield it
+                    else:
+                        self._wasteful.add(it)
+
+    def _is_usable(self, stripe: Stripe) -> bool:
+        return stripe not in self._wasteful and super()._is_usable(stripe)
+
+    @property
+    def _is_lone_leaf(self) -> bool:
+        return not self.leaves and super()._is_lone_leaf
 
     def add_stored_leaf(self, cid: CID) -> None:
         """See `Ingest.add_stored_leaf`. Once a leaf has been left for later, so are the rest."""

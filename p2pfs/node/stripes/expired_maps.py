@@ -22,6 +22,7 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Location
 from p2pfs.node.stripes.block_exchange import Located
 from p2pfs.node.stripes.components import StripeStore
+from p2pfs.node.stripes.orphaned_maps import OrphanedMaps
 
 log = logging.getLogger(__name__)
 
@@ -34,11 +35,12 @@ LookUp = Callable[[Iterable[Multihash]], Mapping[Multihash, LiveBlock]]
 class ExpiredMaps:
     """Reads the stripe maps that are about to be collected."""
 
-    def __init__(self, stripes: StripeStore, removed: Removed, look_up: LookUp) -> None:
+    def __init__(self, stripes: StripeStore, removed: Removed, look_up: LookUp, orphans: OrphanedMaps) -> None:
         """The functions are `GcRoots.removed` and `LiveSet.look_up`."""
         self._stripes, self._local = stripes, stripes.here.local
         self._removed = removed
         self._look_up = look_up
+        self._orphans = orphans
 
     def still_needed(self, is_leaving: bool = False) -> list[Pin]:
         """Return tombstones for the maps that have to stay. Raises P2pfsError, OSError.
@@ -51,6 +53,10 @@ class ExpiredMaps:
             needed += (pins[it] for it in self._local.run(self._going, list(pins), is_leaving) if self._is_needed(it))
         return needed
 
+    def needed_orphans(self) -> list[CID]:
+        """Like `still_needed`, for the maps that have no tombstone."""
+        return [it for it in self._orphans.find() if self._is_needed(it)]
+
     def _going(self, maps: list[CID], is_leaving: bool) -> list[CID]:
         marked = self._look_up(it.multihash for it in maps)
         staying = {block for block, it in marked.items() if it.is_live or not is_leaving}
@@ -59,11 +65,24 @@ class ExpiredMaps:
     def _is_needed(self, root: CID) -> bool:
         for _, content in stripe_map.walk(self._stripes.fetcher.branch, [root], self._skip_if_gone):
             live = self._local.run(self._look_up, [leaf for it in content.stripes for leaf in it.leaves])
-            leaves = {block: it for block, it in live.items() if it.fallback and it.replicas}
+            cut = {it.cut for it in content.stripes}
+            leaves = {block: it for block, it in live.items() if it.replicas and (it.fallback or block in cut)}
+            leaves |= self._in_lost_stripes([it for it in live.values() if it.block in cut and it.parity])
             stripes = [it for it in content.stripes if not leaves.keys().isdisjoint(it.leaves)]
             if stripes and self._protect_any(stripes, leaves):
                 return True
         return False
+
+    def _in_lost_stripes(self, leaves: list[LiveBlock]) -> dict[Multihash, LiveBlock]:
+        """Return the leaves that no live stripe can rebuild, as when a record from before their cut has come back."""
+        if not leaves:
+            return {}
+        index, exchange = self._stripes.here.index, self._stripes.exchange
+        indexed = self._local.run(lambda: [it for leaf in leaves for it in index.containing(leaf.block)])
+        live = {it.stripe for it in indexed if it.is_live}
+        located = exchange.locate(exchange.topology(), live)
+        safe = {leaf for it in live if sum(map(bool, located.of(it))) >= it.needed for leaf in it.leaves}
+        return {it.block: it for it in leaves if it.block not in safe}
 
     def _skip_if_gone(self, cid: CID, error: errors.P2pfsError) -> None:
         """Raise the error if the block may still be read later. A silent member also causes NotFound."""
@@ -76,11 +95,11 @@ class ExpiredMaps:
     def _protect_any(self, stripes: list[Stripe], leaves: Mapping[Multihash, LiveBlock]) -> bool:
         """Return whether one of the stripes has a leaf that lacks replicas, and is not beyond repair itself."""
         topology = self._stripes.exchange.topology()
-        located = self._ask_all({block for it in stripes for block in it.blocks})
+        located = self._ask_all({block for it in stripes for block in it.contents})
         short = {block for block, it in leaves.items() if _lacks_copies(topology, it, located.copies[block])}
         is_certain = not located.unresponsive and not topology.lacks_disk
         return any(
-            not is_certain or sum(map(bool, located.of(it))) >= len(it.leaves)
+            not is_certain or sum(map(bool, located.of(it))) >= it.needed
             for it in stripes if not short.isdisjoint(it.leaves)
         )
 
@@ -94,8 +113,8 @@ class ExpiredMaps:
 def _lacks_copies(topology: Topology, leaf: LiveBlock, copies: Set[Location]) -> bool:
     """Expect no new copy on a full disk: it may get space only by this collection."""
     owners, possible = topology.owners(shard_of(leaf.block)), 0
-    for rank, host in enumerate(owners[: leaf.fallback]):
+    for rank, host in enumerate(owners[: leaf.replicas]):
         on_full = sum(it.member == host.id and (host.is_full or it.disk in host.full_disks) for it in copies)
-        wanted = copies_on_member(leaf.fallback, [it.all_disks for it in owners], rank)
+        wanted = copies_on_member(leaf.replicas, [it.all_disks for it in owners], rank)
         possible += min(host.free_disks + on_full, wanted)
     return len(copies) < max(1, possible)

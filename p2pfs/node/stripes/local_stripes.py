@@ -9,18 +9,23 @@ from pathlib import Path
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.node.stripes.recent_cuts import RecentCuts
 from p2pfs.node.transfer.local_store import Block, LocalStore, count_write
+from p2pfs.store.blocks.direct_io import SpareBuffers
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.io_jobs import IngestedLeaf
 from p2pfs.store.blocks.store_interface import PutResult
 from p2pfs.store.blocks.stripe_index import StripeIndex, StripeIndexLost
-from p2pfs.store.datadir import WITH_PARITY, has_feature, upgrade_format
+from p2pfs.store.datadir import WITH_CUTS, WITH_PARITY, has_feature, upgrade_format
 from p2pfs.store.dirty_blocks import DirtyBlocks
+from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import DATA_DIR_ID
 from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.stripe_disks import Placed, StripeDisks
 from p2pfs.store.layout import INDEX
+
+SPARE_BUFFERS = 32
 
 
 class LocalStripes:
@@ -33,6 +38,11 @@ class LocalStripes:
         self._data_dir = str(data_dir)
         self.has_parity = has_feature(data_dir, WITH_PARITY)
         """Whether this node has ever seen erasure-coded content, so that older versions refuse its data directory."""
+        self.has_cuts = self._has_recorded_cuts = has_feature(data_dir, WITH_CUTS)
+        """Whether it has ever seen a cut leaf."""
+        self.recent_cuts = RecentCuts()
+        self.buffers = SpareBuffers(SPARE_BUFFERS, is_huge=False)
+        """For pieces, which fill only a part."""
         self.on_upgrade: Callable[[], None] = lambda: None
         """Called after the data directory's format has changed."""
         self._has_stripes = False
@@ -46,19 +56,41 @@ class LocalStripes:
                 self._has_stripes |= self.local.run(self.index.has_stripes)
         return self._has_stripes
 
-    def stripes_of(self, blocks: Sequence[Multihash]) -> list[list[Stripe]]:
-        """Return the known stripes that contain each block, the live ones first."""
+    @property
+    def may_know_stripes(self) -> bool:
+        """Whether `find` is worth a job."""
+        return self.index.is_used or self.has_cuts
+
+    def find(self, block: Multihash) -> list[Stripe]:
+        """Return the known stripes from which a block can be read, the live ones first. It blocks."""
+        recent, indexed = self.recent_cuts.get(block), []  # in this order, since a stripe moves to the index
         with contextlib.suppress(StripeIndexLost):
-            if blocks and self.index.is_used:
-                return self.local.run(lambda: [[it.stripe for it in self.index.containing(block)] for block in blocks])
+            indexed = [it.stripe for it in self.index.containing(block)]
+        return list(dict.fromkeys(indexed + recent))
+
+    def stripes_of(self, blocks: Sequence[Multihash]) -> list[list[Stripe]]:
+        """Like `find`, for greenlets."""
+        if blocks and self.may_know_stripes:
+            return self.local.run(lambda: list(map(self.find, blocks)))
         return [[] for _ in blocks]
 
     def record_parity(self) -> None:
-        """Set `has_parity` durably. Raises NoSpace."""
+        """Set `has_parity`, and make it and `has_cuts` durable. Raises NoSpace."""
         if not self.has_parity:
-            self.local.run(upgrade_format, self._data_dir, WITH_PARITY)
-            self.on_upgrade()
+            self._record(WITH_PARITY)
             self.has_parity = True
+        if self.has_cuts and not self._has_recorded_cuts:
+            self._record(WITH_CUTS)
+            self._has_recorded_cuts = True
+
+    def _record(self, feature: int) -> None:
+        self.local.run(upgrade_format, self._data_dir, feature)
+        self.on_upgrade()
+
+    def note_cuts(self, stripes: Sequence[Stripe]) -> None:
+        """Make cut leaves readable before their map is indexed."""
+        self.has_cuts |= bool(stripes)
+        self.recent_cuts.add(stripes)
 
     @property
     def several_disks(self) -> StripeDisks | None:
@@ -94,6 +126,16 @@ class LocalStripes:
         else:
             held = {DATA_DIR_ID: self.local.indexed(blocks)}
         return [[id for id in held if block in held[id]] for block in blocks]
+
+    def read_pieces(self, pieces: Sequence[Multihash], use: Callable[[Multihash, memoryview], None]) -> None:
+        """Pass this node's pieces of a leaf to `use`, unverified, as far as that goes well. It blocks."""
+        with contextlib.suppress(errors.P2pfsError, DiskStalled):
+            if disks := self.several_disks:
+                disks.read_group(pieces, self.buffers, use)
+                return
+            with self.buffers.borrowed() as buffer:
+                for piece in pieces:
+                    use(piece, buffer[: self.local.store.read_unchecked(piece, buffer)])
 
     def put_many(self, blocks: Sequence[Block], is_verified: bool) -> list[PutResult]:
         """Store blocks in `data_dir`, as `LocalStore.put_many` does. Raises Refused on a node with several disks."""

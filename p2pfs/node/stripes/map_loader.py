@@ -14,6 +14,7 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import CodedBlocks
 from p2pfs.core.stripes import stripe_map
+from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.stripes.local_stripes import LocalStripes
 from p2pfs.node.stripes.read_maps import ReadMaps
 from p2pfs.node.transfer.fetch_block import Fetcher
@@ -166,6 +167,15 @@ class MapLoader:
 
     def index_block(self, cid: CID, data: bytes, is_live: bool, is_marked: bool = False) -> None:
         """See `StripeIndex.add_map`. Raises Malformed, StripeIndexLost."""
+        def add() -> list[Stripe]:
+            stripes = stripe_map.decode(cid, data).stripes
+            self._here.index.add_map(cid.multihash, stripes, is_live, is_marked)
+            return [it for it in stripes if it.cut]
+
         self._occupied.add(cid.shard)
-        add = self._here.index.add_map
-        self._here.local.run(lambda: add(cid.multihash, stripe_map.decode(cid, data).stripes, is_live, is_marked))
+        cuts = self._here.local.run(add)
+        self._here.has_cuts |= bool(cuts)
+        if not is_marked:  # the next walk may remove it from the index
+            self._here.recent_cuts.add(cuts)
+        elif is_live:
+            self._here.recent_cuts.forget(cuts)

@@ -32,7 +32,11 @@ class Reserved(NamedTuple):
 class OpenStripe:
     """A stripe that is being written by several greenlets."""
 
-    def __init__(self, exchange: StripeExchange, topology: Topology, policy: Redundancy, on_write: OnWrite) -> None:
+    def __init__(
+        self, exchange: StripeExchange, topology: Topology, policy: Redundancy, on_write: OnWrite, cut: Multihash = b""
+    ) -> None:
+        """With `cut`, the pieces of that leaf take the place of leaves."""
+        self.cut = cut
         self.topology = topology
         self._writable = topology.for_new_blocks()
         self.sizes: list[int] = []
@@ -41,12 +45,12 @@ class OpenStripe:
         self.parity = ParityAccumulator(policy)
         self.new_sizes: list[int] = []
         """The sizes of the leaves that their members did not have."""
-        self.new_parity: dict[str, list[tuple[CID, int]]] = collections.defaultdict(list)
-        """The parity blocks that each member did not have, with their age tokens."""
+        self.derived: dict[str, list[tuple[CID, int]]] = collections.defaultdict(list)
+        """The parity blocks and pieces that each member did not have, with their age tokens."""
         self._unwritten = 0
         self._has_all_blocks = False
         self._exchange = exchange
-        self._policy = policy
+        self.policy = policy
         self._on_write = on_write
         self._locations: dict[Multihash, set[Location]] = {}
         self._failures: dict[str, errors.P2pfsError] = {}
@@ -77,7 +81,7 @@ class OpenStripe:
         """Return the written stripe and where its blocks are, or None if it has no parity."""
         if len(self.members) == len(self.sizes):
             return None
-        stripe = Stripe(self._policy, tuple(self.members), tuple(self.sizes))
+        stripe = Stripe(self.policy, tuple(self.members), tuple(self.sizes), self.cut)
         return stripe, [self._locations.get(block, set()) for block in stripe.blocks]
 
     @property
@@ -86,7 +90,7 @@ class OpenStripe:
         if self._failures:
             return all(isinstance(it, errors.NoSpace) for it in self._failures.values())
         members = list(self.members.values())
-        return all(members) and planned_survival(self._writable, self._policy, members).disks == self._policy.parity
+        return all(members) and planned_survival(self._writable, self.policy, members).disks == self.policy.parity
 
     def _assign(self, block: Multihash) -> str:
         """Choose the best member that has not failed. Returns the empty string if there is none."""
@@ -95,7 +99,7 @@ class OpenStripe:
             lambda it: it.is_usable and it.id not in self._failures and not cluster.is_avoided(it.id),
             lambda it: it.is_reachable and it.id not in self._failures,
         ]
-        members = (next_member(self._writable, self._policy.parity, shard_of(block), taken, it) for it in choices)
+        members = (next_member(self._writable, self.policy.parity, shard_of(block), taken, it) for it in choices)
         self.members[block] = next(filter(None, members), "")
         return self.members[block]
 
@@ -115,8 +119,8 @@ class OpenStripe:
                 self._on_write(CID(RAW, block), id, outcome.token)
                 if position < len(self.sizes):
                     self.new_sizes.append(len(data))
-                else:
-                    self.new_parity[id].append((CID(RAW, block), outcome.token))
+                if position >= len(self.sizes) or self.cut:
+                    self.derived[id].append((CID(RAW, block), outcome.token))
         elif position < len(self.sizes):
             raise self._error(block)
         self._unwritten -= 1

@@ -5,17 +5,19 @@ from __future__ import annotations
 import collections
 import contextlib
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from p2pfs import errors, green
-from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.multihash import Multihash, matches
 from p2pfs.core.stripes.placement import Topology, place
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.core.stripes.survival import Locations
+from p2pfs.core.stripes.survival import Locations, survival_of
 from p2pfs.node.stripes.block_exchange import StripeExchange
+from p2pfs.node.stripes.joined_leaf import JoinedLeaf, read_together
 from p2pfs.node.stripes.map_loader import MapLoader
 from p2pfs.node.stripes.rebuild import Blocks, gather, rebuild
-from p2pfs.store.blocks.stripe_index import StripeIndexLost
+from p2pfs.node.transfer.fetch_block import Holder
 
 CONCURRENT_REBUILDS = 4
 """Each holds up to k+m blocks."""
@@ -23,6 +25,8 @@ CACHED_LEAVES = 16
 CACHE_S = 5.0
 """The leaves of a rebuild are kept this long, because a reader soon wants the others too."""
 LOCATE_TIMEOUT_S = 10.0
+CUTS_S = 3.0
+"""How long the members get to say whether a leaf that none of them has is cut."""
 UNREACHABLE_TIMEOUT_S = 3.0
 """How long a read that would otherwise fail waits for the members that count as down."""
 
@@ -41,43 +45,79 @@ class StripeReader:
         """Return the known stripes that contain a block, the live ones first."""
         return self._exchange.here.stripes_of([block])[0]
 
+    def learn_cuts(self, leaf: Multihash) -> bool:
+        """See `StripeSource.learn_cuts`."""
+        cluster, cid = self._exchange.cluster, CID(RAW, leaf)
+        ids = [it.member.id for it in cluster.live_peers() if it.member.cuts]
+        answers = cluster.ask_peers(lambda it: it.cuts_of(cid), CUTS_S, ids).results.values()
+        self._exchange.here.note_cuts(stripes := [it for answer in answers for it in answer])
+        return bool(stripes)
+
     def await_stripe(self, block: Multihash) -> None:
         """See `StripeSource.await_stripe`."""
         self._loader.await_index(lambda: self.stripes_of(block))
         if not self._loader.is_loaded and not self.stripes_of(block):
-            raise errors.Unready("a block may have to be rebuilt, and the stripes are still being indexed; try again")
+            raise errors.Unready("a block may be in a stripe, and the stripes are still being indexed; try again")
 
-    def holders(self, blocks: Sequence[Multihash]) -> dict[Multihash, str]:
+    def rebuildable(self, blocks: Sequence[Multihash], mode: str = "check") -> set[Multihash]:
+        """Return those of the blocks that have a known stripe with enough blocks. `mode` is that of LOCATE."""
+        if not (stripes := {it for row in self._exchange.here.stripes_of(blocks) for it in row}):
+            return set()
+        topology = self._exchange.topology()
+        located = self._exchange.locate(topology, stripes, mode)
+        readable = (it for it in stripes if survival_of(topology, it.policy, located.of(it)).disks >= 0)
+        return {leaf for stripe in readable for leaf in stripe.leaves}.intersection(blocks)
+
+    def holders(self, blocks: Sequence[Multihash]) -> dict[Multihash, Holder]:
         """See `StripeSource.holders`."""
         here = self._exchange.here
-        with contextlib.suppress(StripeIndexLost):
-            if here.index.is_used:
-                return here.local.run(self._find_holders, self._exchange.topology(), blocks)
-        return {}
+        return here.local.run(self._find_holders, self._exchange.topology(), blocks) if here.may_know_stripes else {}
 
-    def _find_holders(self, topology: Topology, blocks: Sequence[Multihash]) -> dict[Multihash, str]:
+    def _find_holders(self, topology: Topology, blocks: Sequence[Multihash]) -> dict[Multihash, Holder]:
         here = self._exchange.here
         placed: dict[Multihash, str] = {}
+        cut: dict[Multihash, Holder] = {}
+        here.prefetch(blocks)
         missing = [block for block in blocks if not here.is_indexed(block)]
         for block in missing:
-            if block not in placed and (found := here.index.containing(block)):
-                placed.update(zip(found[0].stripe.blocks, place(topology, found[0].stripe), strict=False))
+            if block not in placed and (stripes := here.find(block)):
+                if stripes[0].cut == block:
+                    cut[block] = stripes[0]
+                else:
+                    placed.update(zip(stripes[0].blocks, place(topology, stripes[0]), strict=False))
         others = {id for id, host in topology.hosts.items() if host.is_reachable} - {self._exchange.cluster.id}
-        return {block: placed[block] for block in missing if placed.get(block) in others}
+        return cut | {block: placed[block] for block in missing if placed.get(block) in others}
 
-    def read_from(self, id: str, block: Multihash, view: memoryview) -> int:
+    def read_cut(
+        self, leaves: Mapping[int, tuple[Multihash, memoryview]], use: Callable[[int, memoryview], None],
+        timeout_s: float,
+    ) -> set[int]:
+        """See `StripeSource.read_cut`."""
+        return read_together(self._exchange, leaves, use, timeout_s) if self._exchange.here.has_cuts else set()
+
+    def read_from(self, holder: Holder, block: Multihash, view: memoryview) -> int:
         """See `StripeSource.read_from`."""
+        if isinstance(holder, Stripe):
+            joined = JoinedLeaf(self._exchange, self._exchange.topology(), holder, view)
+            if joined.local:
+                self._exchange.here.local.run(joined.read_local)
+            joined.read_remote()
+            return joined.length
         is_rebuilt = block in self._cache or any(block in stripe.blocks for stripe in self._running)
-        if is_rebuilt or self._exchange.cluster.is_avoided(id):
+        if is_rebuilt or self._exchange.cluster.is_avoided(holder):
             raise errors.NotFound("the block is better read from its stripe")
-        return self._exchange.get_unverified(id, block, view)
+        return self._exchange.get_unverified(holder, block, view)
 
     def read(self, block: Multihash, view: memoryview) -> int | None:
         """See `StripeSource.read`."""
         if not (stripes := self.stripes_of(block)):
             return None
         topology, failure = self._exchange.topology(), None
-        for stripe in stripes:
+        if stripes[0].cut == block:
+            with contextlib.suppress(errors.P2pfsError), view[: self.read_from(stripes[0], block, view)] as data:
+                if self._exchange.here.local.run(matches, block, data):
+                    return len(data)
+        for stripe in (it for it in stripes if it.cut != block):
             if stripe in self._running or block in self._cache:
                 break
             for id in self._expected_holders(topology, stripe)[stripe.blocks.index(block)]:
@@ -86,6 +126,8 @@ class StripeReader:
                         return self._exchange.get(id, block, view, is_patient=False)
         for stripe in stripes:
             try:
+                if stripe.cut == block:
+                    return self._join_verified(topology, stripe, view)
                 data = self._cached_or_rebuilt(topology, stripe, block)
             except (errors.NotFound, errors.Corrupt) as error:
                 failure = failure or error
@@ -93,6 +135,17 @@ class StripeReader:
                 view[: len(data)] = data
                 return len(data)
         raise errors.NotFound(str(failure))
+
+    def _join_verified(self, topology: Topology, stripe: Stripe, view: memoryview) -> int:
+        """Read a cut leaf from verified or rebuilt pieces, which also finds the copy that was corrupt."""
+        joined = JoinedLeaf(self._exchange, topology, stripe, view)
+        with self._slots:
+            blocks = self._rebuild(topology, stripe)
+        for position in range(stripe.needed):
+            joined.add(position, blocks[position])
+        if not joined.is_complete or not self._exchange.here.local.run(matches, stripe.cut, joined.content):
+            raise errors.Corrupt(f"{CID(RAW, stripe.cut)} does not follow from its pieces")
+        return joined.length
 
     def _expected_holders(self, topology: Topology, stripe: Stripe) -> list[list[str]]:
         cluster = self._exchange.cluster
@@ -108,7 +161,7 @@ class StripeReader:
         try:
             with self._slots:
                 blocks = self._rebuild(topology, stripe, stripe.blocks.index(block))
-            for position, leaf in enumerate(stripe.leaves):
+            for position, leaf in enumerate(stripe.data):
                 if position in blocks:
                     self._cache[leaf] = time.monotonic() + CACHE_S, blocks[position]
             self.trim_cache()
@@ -117,10 +170,12 @@ class StripeReader:
             del self._running[stripe]
             done.set()
 
-    def _rebuild(self, topology: Topology, stripe: Stripe, position: int) -> Blocks:
+    def _rebuild(self, topology: Topology, stripe: Stripe, position: int | None = None) -> Blocks:
+        """Return the block at a position that its member did not deliver, or else all data blocks."""
         exchange, holders = self._exchange, self._expected_holders(topology, stripe)
         blocks = {index: self._cache[it][1] for index, it in enumerate(stripe.blocks) if it in self._cache}
-        holders[position] = []
+        if position is not None:
+            holders[position] = []
         gather(exchange, stripe, holders, blocks, is_patient=False)
         if len(blocks) < stripe.needed:  # the blocks are not in place, or the members are slow
             locations = exchange.locate(topology, [stripe], timeout_s=LOCATE_TIMEOUT_S).of(stripe)
@@ -129,8 +184,8 @@ class StripeReader:
             down = [id for id, host in topology.hosts.items() if not host.is_reachable]
             located = exchange.ask([(id, it) for id in down for it in stripe.blocks], "check", UNREACHABLE_TIMEOUT_S)
             gather(exchange, stripe, _members_of(located.of(stripe)), blocks, True)
-        is_complete = len(blocks) >= stripe.needed
-        rebuild(exchange, stripe, blocks, sorted({position, *range(stripe.needed * is_complete)}))
+        data = range(stripe.needed if position is None or len(blocks) >= stripe.needed else 0)
+        rebuild(exchange, stripe, blocks, data if position is None else sorted({position, *data}))
         return blocks
 
     def trim_cache(self) -> None:

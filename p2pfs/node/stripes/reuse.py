@@ -61,7 +61,7 @@ class StripeReuse:
         return Match(best, [])
 
     def _adopt(self, stripe: Stripe) -> None:
-        self._adopted_leaves += stripe.needed
+        self._adopted_leaves += len(stripe.leaves)
         for leaf in stripe.leaves:
             self._waiting.pop(leaf, None)
 
@@ -70,7 +70,7 @@ class StripeReuse:
         return len(self._waiting) - MAX_WAITING_LEAVES
 
     def _share(self, stripe: Stripe) -> float:
-        return sum(leaf in self._waiting for leaf in stripe.leaves) / stripe.needed
+        return sum(leaf in self._waiting for leaf in stripe.leaves) / len(stripe.leaves)
 
     def take_partly_used(self) -> list[Stripe]:
         """After the last leaf, return more stripes to add to the map, the best used first."""
@@ -78,7 +78,7 @@ class StripeReuse:
         adopted, budget = [], MAX_UNUSED_SHARE * self._adopted_leaves
         for stripe in sorted(candidates, key=self._share, reverse=True):
             unused = sum(leaf not in self._waiting for leaf in stripe.leaves)
-            if unused < stripe.needed and unused <= budget:
+            if unused < len(stripe.leaves) and unused <= budget:
                 budget -= unused
                 adopted.append(stripe)
                 self._adopt(stripe)

@@ -11,6 +11,7 @@ from p2pfs import errors, green, metrics
 from p2pfs.core.ipld import multihash
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
+from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.transfer.buffers import BufferPool
@@ -25,6 +26,9 @@ BRANCH_BUFFERS = 4
 MAX_UNSPREAD_BLOCKS = 32
 """Up to this many small blocks, as few owners as possible are asked, to save messages. Larger batches are spread."""
 
+Holder = str | Stripe
+"""A member, or the stripe that has the pieces of a cut leaf."""
+
 
 class StripeSource(Protocol):
     """Reads the blocks of erasure-coded content (`node/stripes/reader.py`)."""
@@ -32,11 +36,20 @@ class StripeSource(Protocol):
     def read(self, block: multihash.Multihash, view: memoryview) -> int | None:
         """Read a block from its member, or rebuild it. Returns None if it is in no known stripe. Raises NotFound."""
 
-    def holders(self, blocks: Sequence[multihash.Multihash]) -> dict[multihash.Multihash, str]:
-        """Return the member that should have each block that is in a stripe and not on this node, in one job."""
+    def holders(self, blocks: Sequence[multihash.Multihash]) -> dict[multihash.Multihash, Holder]:
+        """Return who should have each block that is in a stripe and not on this node, in one job."""
 
-    def read_from(self, id: str, block: multihash.Multihash, view: memoryview) -> int:
-        """Read a block, unverified, from the member that `holders` named. After a P2pfsError, try `read`."""
+    def read_from(self, holder: Holder, block: multihash.Multihash, view: memoryview) -> int:
+        """Read a block, unverified, from where `holders` said. After a P2pfsError, try `read`."""
+
+    def read_cut(
+        self, leaves: Mapping[int, tuple[multihash.Multihash, memoryview]], use: Callable[[int, memoryview], None],
+        timeout_s: float,
+    ) -> set[int]:
+        """Return the keys of the leaves that are cut. A native thread passes those that arrive intact to `use`."""
+
+    def learn_cuts(self, leaf: multihash.Multihash) -> bool:
+        """Ask the members whether a leaf is cut, since its map may not have reached this node yet."""
 
     def await_stripe(self, block: multihash.Multihash) -> None:
         """Wait a limited time until it is known whether the block is in a stripe. Raises Unready."""
@@ -130,11 +143,12 @@ class Fetcher:
         try:
             return self._from_replicas(cid, view, local_corrupt)
         except (errors.NotFound, errors.Corrupt) as error:
-            if stripe_error is not None:
-                raise type(error)(f"{error}; {stripe_error}") from None
             if stripes is None:
                 raise
-            stripes.await_stripe(cid.multihash)
+            if not stripes.learn_cuts(cid.multihash):
+                if stripe_error is not None:
+                    raise type(error)(f"{error}; {stripe_error}") from None
+                stripes.await_stripe(cid.multihash)
             if (length := stripes.read(cid.multihash, view)) is None:
                 raise
             return length

@@ -63,6 +63,8 @@ class Ingest(Work):
         self.quorum = quorum()
         self._quorum_now = quorum
         self._dry_run = dry_run
+        self.has_stripe: Callable[[CID], bool] = lambda cid: False
+        """Tells a dry run whether a leaf that its owners lack is stored all the same."""
         self._is_owned: Callable[[bytes], bool] = (lambda _: False) if dry_run else replicator.ownership_test(replicas)
         """Returns whether this node should hold a block."""
         self._group = green.Group("ingest", self.fail)
@@ -117,6 +119,9 @@ class Ingest(Work):
         """Like `join`, and afterwards every block that was added can be read."""
         self.join()
 
+    def keep_unpinned(self) -> None:
+        """No pin will follow: make sure that every block so far can be found by its hash alone."""
+
     def park(self, spool: Spool) -> float | None:
         """The client is pausing: move what waits for its next leaves to the spool. Raises Busy.
 
@@ -150,7 +155,7 @@ class Ingest(Work):
     def replicate(self, cid: CID, data: memoryview, hashed: IngestedLeaf | None = None) -> None:
         """Like `add_block`, for a block that is already counted."""
         if self._dry_run:
-            if not self._replicator.held([cid], self._renewal.replicas):
+            if not self._replicator.held([cid], self._renewal.replicas) and not self.has_stripe(cid):
                 self._count_new(len(data))
             return
         if not cid.is_leaf:

@@ -9,16 +9,17 @@ from p2pfs import green
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.node.transfer.buffers import Buffers
+from p2pfs.node.transfer.fetch_block import Holder
 
 GROWTH = 2
 """The window starts with one block, and grows by this many with each block that is consumed."""
 
 
 class Wanted(NamedTuple):
-    """A block to fetch, and the member to ask first if that is known."""
+    """A block to fetch, and where to look first if that is known."""
 
     cid: CID
-    holder: str | None
+    holder: Holder | None
 
 
 class Prefetch(NamedTuple):
@@ -40,7 +41,7 @@ class ReadAhead:
         self.window: collections.deque[tuple[Wanted, Prefetch]] = collections.deque()
         self.size = 1
         """How many blocks may be in the window."""
-        self.holders: dict[Multihash, str | None] = {}
+        self.holders: dict[Multihash, Holder | None] = {}
         """The result of the last lookup, which outlasts a read because a slow client causes one for each block."""
         self._is_stopped = False
 

@@ -5,6 +5,7 @@ One job reads, verifies and sends all local leaves, so a leaf costs no greenlet 
 
 from __future__ import annotations
 
+import itertools
 import logging
 import os
 from collections.abc import Sequence
@@ -12,6 +13,7 @@ from typing import NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.stripes.pieces import MIN_CONTENT_BYTES
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 
@@ -56,11 +58,15 @@ def send_leaves(local: LocalStore, fetcher: Fetcher, ranges: Sequence[LeafRange]
         except errors.P2pfsError as error:
             log.info("a leaf is left out of its batch: %s", error)
 
-    group, fetches = green.Group("leaves"), []
-    for index in local.read_each([it.cid.multihash for it in ranges], scratch, send):
-        size = ranges[index].size
-        fetches.append(group.spawn("fetch", fetch, index, scratch[:size]))
-        scratch = scratch[size:]
+    ends = itertools.accumulate(it.size for it in ranges)
+    views = [scratch[end - it.size : end] for it, end in zip(ranges, ends, strict=True)]
+    large = {index: (it.cid.multihash, views[index]) for index, it in enumerate(ranges) if it.size >= MIN_CONTENT_BYTES}
+    cut = fetcher.stripes.read_cut(large, send, FETCH_TIMEOUT_S) if fetcher.stripes and large else set()
+    if not (whole := [index for index in range(len(ranges)) if index not in cut]):
+        return sent
+    blocks, group = [ranges[it].cid.multihash for it in whole], green.Group("leaves")
+    absent = local.read_each(blocks, scratch, lambda it, leaf: send(whole[it], leaf))
+    fetches = [group.spawn("fetch", fetch, whole[it], views[whole[it]]) for it in absent]
     try:
         green.wait(fetches, FETCH_TIMEOUT_S)
     finally:

@@ -7,13 +7,14 @@ two to six times as long on a virtual disk.
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import ctypes
 import errno
 import fcntl
 import mmap
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.protocol.wire import MAX_BLOCK
@@ -38,6 +39,24 @@ def buffer_in(mapped: mmap.mmap) -> memoryview:
     """Return a new view of the buffer whose `obj` is `mapped`."""
     begin = -ctypes.addressof(ctypes.c_char.from_buffer(mapped)) % HUGE_PAGE_BYTES
     return memoryview(mapped)[begin : begin + MAX_BLOCK]
+
+
+class SpareBuffers:
+    """Keeps a few buffers for reuse, since a new mapping costs more than a read. Thread-safe."""
+
+    def __init__(self, most: int, is_huge: bool = True) -> None:
+        self._spare: collections.deque[memoryview] = collections.deque(maxlen=most)
+        self._is_huge = is_huge
+
+    @contextlib.contextmanager
+    def borrowed(self) -> Iterator[memoryview]:
+        """Yield a buffer. After an error it is not used again: a stalled job may still write to it."""
+        try:
+            buffer = self._spare.pop()
+        except IndexError:
+            buffer = new_buffer(self._is_huge)
+        yield buffer
+        self._spare.append(buffer)
 
 
 def align(buffer: memoryview, used_bytes: int, blocks: list[memoryview]) -> list[memoryview]:

@@ -40,7 +40,7 @@ CREATE TABLE listed (shard, block, stripe, PRIMARY KEY (shard, block, stripe)) W
 CREATE INDEX listed_by_stripe ON listed (stripe);
 CREATE TABLE blocks (shard, block, stripe, PRIMARY KEY (shard, block, stripe)) WITHOUT ROWID;
 """
-"""`listed` says which map block lists which stripe, and `blocks` which stripe contains which block."""
+"""`listed` says which map block lists which stripe, and `blocks` which stripe has which block or cut leaf."""
 _CHECKED = {
     "maps": ("shard", "block", "is_live"), "stripes": ("id",), "listed": ("stripe", "shard", "block"),
     "blocks": ("shard", "block", "stripe"),
@@ -332,7 +332,7 @@ def _sharing_shards(db: sqlite3.Connection, id: bytes) -> set[int]:
     """Return the shards of the stripes that have a block of this one."""
     (record,) = db.execute("SELECT record FROM stripes WHERE id = ?", (id,)).fetchone()
     query = "SELECT stripe FROM blocks WHERE shard = ? AND block = ?"
-    blocks = _decode(id, record).blocks
+    blocks = _decode(id, record).contents
     return {_shard_in(other) for it in blocks for (other,) in db.execute(query, (shard_of(it), it))}
 
 
@@ -351,12 +351,13 @@ def _remove_map(db: sqlite3.Connection, key: tuple[int, Multihash], ids: list[by
 
 
 def _block_rows(stripe: Stripe, id: bytes) -> list[tuple[int, Multihash, bytes]]:
-    return [(shard_of(block), block, id) for block in stripe.blocks]
+    return [(shard_of(block), block, id) for block in stripe.contents]
 
 
 def _encode(stripe: Stripe) -> tuple[bytes, bytes]:
     """Return a stripe's id, which starts with its shard, and its record."""
-    record = marshal.dumps((*stripe.policy, stripe.blocks, stripe.leaf_sizes), 2)  # version 2 is deterministic
+    fields = *stripe.policy, stripe.blocks, stripe.data_sizes, stripe.cut
+    record = marshal.dumps(fields if stripe.cut else fields[:-1], 2)  # version 2 is deterministic
     return stripe.shard.to_bytes(2) + hashlib.sha256(record).digest()[:14], record
 
 
@@ -368,8 +369,8 @@ def stripe_id(stripe: Stripe) -> bytes:
 def _decode(id: bytes, record: bytes) -> Stripe:
     if hashlib.sha256(record).digest()[:14] != id[2:]:
         raise ValueError("a stripe does not match its id")
-    data, parity, blocks, sizes = marshal.loads(record)  # noqa: S302  this node wrote it
-    return Stripe(Redundancy(data, parity), blocks, sizes)
+    data, parity, *rest = marshal.loads(record)  # noqa: S302  this node wrote it
+    return Stripe(Redundancy(data, parity), *rest)
 
 
 def _triggers() -> str:

@@ -101,10 +101,11 @@ class MetadataMerge:
 
     def _take_features(self, copy: Copy) -> None:
         version = _small_file(copy, datadir.FORMAT_FILE).partition(b"\n")[0]
-        number = int(version) if version.isdigit() else datadir.FORMAT - datadir.WITH_PACKS  # the markers have that
+        assumed = datadir.WITH_LEDGER, datadir.WITH_DISKS, datadir.WITH_PARITY  # markers and maps show the others
+        number = int(version) if version.isdigit() else 1 + sum(assumed)
         if number > datadir.FORMAT:
             raise errors.Refused(f"the metadata on {copy.disk} was written by a newer p2pfs; start that version")
-        for feature in (datadir.WITH_LEDGER, datadir.WITH_DISKS, datadir.WITH_PARITY, datadir.WITH_PACKS):
+        for feature in (*assumed, datadir.WITH_PACKS, datadir.WITH_CUTS):
             if (number - 1) & feature:
                 datadir.upgrade_format(str(self._data_dir), feature)
 

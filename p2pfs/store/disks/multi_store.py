@@ -68,7 +68,7 @@ class MultiDiskStore:
 
     def __init__(self, disks: DiskSet) -> None:
         self._disks = disks
-        self._spare_buffers: collections.deque[memoryview] = collections.deque(maxlen=MAX_SPARE_BUFFERS)
+        self._spare_buffers = direct_io.SpareBuffers(MAX_SPARE_BUFFERS)
         self.misplaced = DirtyBlocks()
         """Blocks that were seen on the wrong disks, or on too few. `DiskManager` takes them."""
         self.lost_shards: set[int] = set()
@@ -194,12 +194,8 @@ class MultiDiskStore:
 
     @contextlib.contextmanager
     def _content(self, disk: Disk, block: Multihash, read: Read) -> Iterator[memoryview]:
-        try:
-            buffer = self._spare_buffers.pop()
-        except IndexError:
-            buffer = direct_io.new_buffer()
-        yield buffer[: disk.submit(lambda store: read(store, block, buffer)).result()]
-        self._spare_buffers.append(buffer)  # not after an error: a stalled job may still write to it
+        with self._spare_buffers.borrowed() as buffer:
+            yield buffer[: disk.submit(lambda store: read(store, block, buffer)).result()]
 
     def verify(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.verify`. Raises Busy if a disk stalls."""

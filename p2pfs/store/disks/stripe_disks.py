@@ -10,13 +10,15 @@ from __future__ import annotations
 import collections
 import contextlib
 import functools
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from operator import methodcaller
 from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.repair.removal import Proposal
 from p2pfs.store.age_clock import stamp_ns
+from p2pfs.store.blocks.direct_io import SpareBuffers
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.store_interface import check_block
 from p2pfs.store.disks.disk_copies import Copy, copy_blocks, surplus_of
@@ -69,6 +71,21 @@ class StripeDisks:
                 for block in _lookup(disk, listed, renew):
                     found[block].append(disk.id)
         return [found[block] for block in blocks]
+
+    def read_group(
+        self, group: Sequence[Multihash], buffers: SpareBuffers, use: Callable[[Multihash, memoryview], None]
+    ) -> None:
+        """Read the indexed blocks of a group in parallel, unverified. Raises P2pfsError, DiskStalled."""
+        jobs, taken = [], list[Disk]()
+        with contextlib.ExitStack() as stack:
+            for block in group:
+                likely = sorted(self._disks.ranked(shard_of(block)), key=taken.count)
+                if disk := next((it for it in likely if (store := it.store) and block in store.index), None):
+                    taken.append(disk)
+                    buffer = stack.enter_context(buffers.borrowed())
+                    jobs.append((block, buffer, disk.submit(methodcaller("read_unchecked", block, buffer))))
+            for block, buffer, job in jobs:
+                use(block, buffer[: job.result()])
 
     def put(self, block: Multihash, data: memoryview, others: Sequence[Multihash], is_verified: bool) -> Placed:
         """Store one copy of a block, if possible on no disk that one of the `others` is on or on its way to.

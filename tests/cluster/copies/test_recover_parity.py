@@ -24,7 +24,7 @@ from tests.unit.node.stripes.encoding import encode
 from tests.vectors.reed_solomon import leaves_of
 
 CONTENT = random.Random(0).randbytes(6 * 256 * 1024 + 100_001)
-"""Seven leaves: a full stripe, and a short one with a short leaf."""
+"""Seven leaves: a full stripe, and three that are cut."""
 SEARCH = b"searching all blocks"
 
 pytestmark = pytest.mark.trouble
@@ -80,10 +80,10 @@ def test_the_catalog_leads_to_the_map(stored: Stored) -> None:
 
 def test_the_map_is_found_without_a_catalog_and_damaged_blocks_are_rebuilt(stored: Stored, tmp_path: Path) -> None:
     stripes = only_blocks(stored, tmp_path)
-    assert sorted(it.needed for it in stripes) == [3, 4]
+    assert sorted(len(it.leaves) for it in stripes) == [1, 1, 1, 4]
     for stripe in stripes:
-        copies_of(stripe.leaves[0], tmp_path)[0].unlink()
-        copies_of(stripe.leaves[-1], tmp_path)[0].overwrite(b"damaged")
+        copies_of(stripe.data[0], tmp_path)[0].unlink()
+        copies_of(stripe.data[-1], tmp_path)[0].overwrite(b"damaged")
     done = recover(stored.cid, tmp_path)
     assert done.stdout == CONTENT and SEARCH in done.stderr, done.stderr
 
@@ -97,7 +97,7 @@ def test_too_few_blocks_are_an_error(stored: Stored, tmp_path: Path) -> None:
 
 
 def test_a_wrong_map_gives_no_wrong_bytes(stored: Stored, tmp_path: Path) -> None:
-    copies_of(only_blocks(stored, tmp_path)[0].leaves[0], tmp_path)[0].unlink()
+    copies_of(only_blocks(stored, tmp_path)[0].data[0], tmp_path)[0].unlink()
     for copy in copies_of(stored.map.multihash, tmp_path):
         right, path = copy.read(), tmp_path / "blocks" / copy.name[:3] / copy.name
         copy.overwrite(bytes(copy.size))

@@ -274,7 +274,7 @@ def test_a_paused_upload_holds_no_buffer_and_no_open_stripe(three, tmp_path, mon
     content, held = random.randbytes(int(leaves * LEAF_BYTES)), []
 
     def on_pause():
-        in_memory = ingest._first, *(block for stripe in ingest._open for block in stripe.parity.blocks())
+        in_memory = *ingest._held.leaves, *(block for stripe in ingest._open for block in stripe.parity.blocks())
         held.append(three.buffers.in_use + three.paced.in_use + len(three.stripes.open_stripes) + any(in_memory))
 
     with closing(three.ingest()) as ingest, green.deadline(LONG_S, "the upload"):

@@ -10,6 +10,7 @@ from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.repair.block_decisions import CodedBlocks
 from p2pfs.core.stripes import stripe_map
 from p2pfs.node.stripes.map_loader import MapLoader
+from p2pfs.node.stripes.recent_cuts import RecentCuts
 from p2pfs.store.blocks.stripe_index import StripeIndex
 from tests.unit.core.stripes.layouts import stripe_of
 
@@ -28,6 +29,7 @@ def site(tmp_path):
 
     with contextlib.closing(StripeIndex(tmp_path / "stripes.sqlite")) as index:
         here = SimpleNamespace(index=index, has_parity=True, local=SimpleNamespace(run=lambda call, *args: call(*args)))
+        here.has_cuts, here.recent_cuts = False, RecentCuts()
         loader = MapLoader(here, SimpleNamespace(branch=branch))
         site = SimpleNamespace(index=index, loader=loader, is_readable=False, while_fetching=lambda: None)
         yield site

@@ -30,19 +30,9 @@ from tests.sim.nodes.clusters import (
     verdict,
 )
 from tests.sim.nodes.large_store import large_store, remove
+from tests.sim.nodes.uploads import put_in_parts
 
 pytestmark = pytest.mark.trouble
-
-
-def put_in_parts(machine, key, parts):
-    (id,) = machine.s3("POST", path := f"/bkt/{key}", query={"uploads": ""}).texts("}UploadId")
-    listed = ""
-    for number, part in enumerate(parts, 1):
-        etag = machine.s3("PUT", path, part, {"uploadId": id, "partNumber": str(number)}).headers["etag"]
-        listed += f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
-        gevent.sleep(2)
-    body = f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode()
-    assert machine.s3("POST", path, body, {"uploadId": id}).status == 200
 
 
 @pytest.mark.parametrize("kind", ["small", "stripe"])

@@ -29,3 +29,14 @@ WRITES = {
         client._deadline(), "PUTOBJECTS", "bkt", body=object_batch.pack([("late", content)])
     ),
 }
+
+
+def put_in_parts(machine, key, parts):
+    (id,) = machine.s3("POST", path := f"/bkt/{key}", query={"uploads": ""}).texts("}UploadId")
+    listed = ""
+    for number, part in enumerate(parts, 1):
+        etag = machine.s3("PUT", path, part, {"uploadId": id, "partNumber": str(number)}).headers["etag"]
+        listed += f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
+        gevent.sleep(2)
+    body = f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode()
+    assert machine.s3("POST", path, body, {"uploadId": id}).status == 200

@@ -91,16 +91,19 @@ def _upgrade(services: Services, with_peers: bool) -> dict[str, Any]:
     cluster = services.cluster
     services.local.run(services.disk_manager.disks.allow_packs)
     services.raft_node.format_upgraded()
+    cluster.membership.report_cuts(allows=True)
+    services.gossip.announce()  # a `convert` may follow at once
     others = [it for it in cluster.members() if with_peers and it.id != cluster.id]
     responses = cluster.ask_peers(ask, UPGRADE_S, [it.id for it in others if it.is_reachable])
+    upgraded = sorted(map(cluster.name_of, responses.results))
     if paths := services.disk_manager.disks.without_packs():
         raise errors.NoSpace(
             f"the new marker is not written yet on {', '.join(paths)} of {services.caller.name}; it needs some free "
-            "space and inodes there (`df`, `df -i`)"
+            "space and inodes there (`df`, `df -i`)" + f"; upgraded: {', '.join(upgraded)}" * bool(upgraded)
         )
     failed = [it for it in others if it.id not in responses.results]
     return {
-        "upgraded": sorted([services.caller.name, *map(cluster.name_of, responses.results)]),
+        "upgraded": sorted([services.caller.name, *upgraded]),
         "failed": {it.name: printable_text(str(responses.failures.get(it.id, "it is down"))) for it in failed},
     }
 

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import hashlib
 import mimetypes
 import os
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
-from p2pfs import errors
+from p2pfs import errors, green
 from p2pfs.core.buckets.names import SCHEME, check_text, is_bucket_name, split_name
 from p2pfs.core.buckets.rows import Object
 from p2pfs.core.content_coding import redundancy_fields
@@ -27,7 +29,7 @@ from p2pfs.net.handler_session import Session
 from p2pfs.node.buckets.encryption import encrypt_small, new_metadata
 from p2pfs.node.content.bucket_parity import bucket_policies, bucket_policy
 from p2pfs.node.content.commit_uploads import await_row, commit_uploads, committing
-from p2pfs.node.content.ingest_setup import new_ingest, run_ingest
+from p2pfs.node.content.ingest_setup import new_ingest, open_ingest, run_ingest
 from p2pfs.node.content.replicate_and_pin import ensure_replicated, renew_leases
 from p2pfs.node.handlers.requests import find_plain
 from p2pfs.node.handlers.responses import plaintext
@@ -38,6 +40,8 @@ from p2pfs.node.transfer.uncommitted import Content
 from p2pfs.store.blocks import direct_io
 
 _Stored = tuple[CID, Replicas | errors.P2pfsError]
+_Fields = dict[str, Any] | errors.P2pfsError
+"""What a row says about its content."""
 
 
 def write(services: Services, session: Session, line: Line) -> None:
@@ -71,19 +75,17 @@ def _store_batch(
         stored_contents = _store_by_policy(services, contents, policies)
     results: list[dict[str, Any]] = []
     pending: list[tuple[dict[str, Any], Txn]] = []
-    for change, policy, (cid, stored) in zip(changes, policies, stored_contents, strict=True):
+    for change, policy, result in zip(changes, policies, stored_contents, strict=True):
         try:
-            if isinstance(stored, errors.P2pfsError):
-                raise stored
-            result = {"cid": str(cid), "replicas": len(stored.holders)}
-            if policy.is_coded:
-                result |= redundancy_fields(policy, Coding(policy))
+            if isinstance(result, errors.P2pfsError):
+                raise result
             await_row(services, result, since, policy.replicas)
             if not isinstance(change, str | None):
                 pending.append((result, _with_content(Txn.from_wire(change), result)))
         except errors.P2pfsError as error:
-            result = {"error": [error.token, str(error)]}
-        results.append(result)
+            results.append({"error": [error.token, str(error)]})
+        else:
+            results.append(result)
     return results, pending
 
 
@@ -116,12 +118,37 @@ def _bucket_of(change: Any) -> str:
     return ""
 
 
-def _store_by_policy(services: Services, contents: list[memoryview], policies: list[Redundancy]) -> list[_Stored]:
-    stored: dict[int, _Stored] = {}
-    for replicas in {policy.replicas for policy in policies}:
-        indexes = [index for index, policy in enumerate(policies) if policy.replicas == replicas]
-        stored.update(zip(indexes, store_contents(services, [contents[it] for it in indexes], replicas), strict=True))
-    return [stored[index] for index in range(len(contents))]
+def _store_by_policy(services: Services, contents: list[memoryview], policies: list[Redundancy]) -> list[_Fields]:
+    def replicate(policy: Redundancy, indexes: list[int]) -> None:
+        stored = store_contents(services, [contents[it] for it in indexes], policy.replicas)
+        coded = redundancy_fields(policy, Coding(policy)) if policy.is_coded else {}
+        for index, (cid, it) in zip(indexes, stored, strict=True):
+            results[index] = {"cid": str(cid), "replicas": len(it.holders), **coded} if isinstance(it, Replicas) else it
+
+    def cut(index: int) -> None:
+        results[index] = _store_cut(services, contents[index], policies[index])
+
+    results: dict[int, _Fields] = {}
+    batches: dict[Redundancy, list[int]] = collections.defaultdict(list)
+    calls = []
+    for index, policy in enumerate(policies):
+        if services.stripes.needs_map(policy, len(contents[index]), is_leaf=True):
+            calls.append(partial(cut, index))
+        else:
+            batches[policy].append(index)
+    green.run_all("write", [*(partial(replicate, *it) for it in batches.items()), *calls])
+    return [results[index] for index in range(len(contents))]
+
+
+def _store_cut(services: Services, content: memoryview, policy: Redundancy) -> _Fields:
+    try:
+        with open_ingest(ingest := new_ingest(services, {"pinned": False}, policy)):
+            cid = CID(RAW, services.local.run(multihash, ingest.profile.hash_code, content))
+            ingest.add_block(cid, content)
+            renew_leases(services, ingest)
+    except errors.P2pfsError as error:
+        return error
+    return {"cid": str(cid), **redundancy_fields(policy, ingest.coding)}
 
 
 def store_contents(services: Services, contents: list[memoryview], replicas: int) -> list[_Stored]:

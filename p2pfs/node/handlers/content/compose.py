@@ -15,6 +15,8 @@ from p2pfs.core.json_records import satisfies
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.core.stripes.allowance import PLANNED, TOLERATED
+from p2pfs.core.stripes.pieces import MIN_LEAF_BYTES
 from p2pfs.net.handler_session import Session
 from p2pfs.node.content.bucket_parity import bucket_policy
 from p2pfs.node.content.commit_uploads import await_row
@@ -57,12 +59,21 @@ def compose(services: Services, session: Session, line: Line) -> None:
         for (root, _), coding in dict.fromkeys(zip(parts, codings, strict=True)):
             joined.add(root, coding)
         coding = joined.finish()
+        if coding and services.stripes.may_cut and _has_costly_tail(policy, link.size, parts[-1][1], codings[-1]):
+            coding = coding._replace(is_pending=True)
         ingest.join()
         renew_leases(services, ingest)
         receipt = {"cid": str(link.cid), "size": link.size, "blocks": leaves + ingest.blocks}
         receipt |= redundancy_fields(policy, coding)
         await_row(services, receipt, ingest.relied_since, policy.replicas)
     session.reply(wire.dump_json(receipt))
+
+
+def _has_costly_tail(policy: Redundancy, size: int, last_size: int, last: Coding | None) -> bool:
+    """Return whether the replicas of a last part that was too short for a stripe are worth a conversion."""
+    if not policy.is_coded or (last and last.map) or not MIN_LEAF_BYTES < last_size < size:
+        return False
+    return last_size * (policy.replicas - policy.overhead) > (TOLERATED - PLANNED) * policy.overhead * size
 
 
 def _leaves(services: Services, parts: list[tuple[CID, int]]) -> Iterator[DagLink]:

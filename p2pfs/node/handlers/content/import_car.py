@@ -50,7 +50,11 @@ def import_car(services: Services, session: Session, line: Line) -> None:
             del data  # the next block may take long to arrive
         ingest.flush()
         received = ingest.blocks
-        pinned = [_pin_for_root(services, ingest, root, options) for root in reader.roots]
+        try:
+            pinned = [_pin_for_root(services, ingest, root, options) for root in reader.roots]
+        except errors.NotFound:
+            ingest.keep_unpinned()  # another CAR may bring the rest
+            raise
         renew_leases(services, ingest)
         publish_pins(services, ingest, [pin for pin, _ in pinned], effective_rights(session, options))
     session.reply(wire.dump_json({

@@ -7,14 +7,19 @@ from __future__ import annotations
 
 import itertools
 
+from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import block_batch, stripe_messages, wire
 from p2pfs.core.protocol.wire import Line
+from p2pfs.core.redundancy import is_map_cid
+from p2pfs.core.stripes.stripe_map import MAX_STRIPES, MapBlock, cuts_in, encode
 from p2pfs.net.server import Session
 from p2pfs.node.services import Services
 from p2pfs.store.blocks import direct_io
 
 MAX_HAVE_CIDS = 4096
 """Maximum number of CIDs in one HAVE."""
+QUICK_MAP_BYTES = 4096
+"""Decoding this takes less time than starting a job."""
 BUFFER_WAIT_S = 10.0
 """How long a PUT or GET waits for a buffer: longer than a full disk queue takes, shorter than the caller's timeout."""
 
@@ -39,6 +44,7 @@ def put(services: Services, session: Session, line: Line) -> None:
     with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view, view[: line.length] as data:
         session.body_into(data)
         token = services.local.put(line.args[0].multihash, data)
+        _note_cuts(services, line.args[0], data)
     session.reply(block_batch.format_outcome(token))
 
 
@@ -58,7 +64,16 @@ def put_batch(services: Services, session: Session, line: Line) -> None:
         blocks = block_batch.unpack(data, wire.MAX_BLOCK)
         contents = direct_io.align(view, line.length, [content for _, content in blocks])
         outcomes = services.local.put_many([(cid.multihash, it) for (cid, _), it in zip(blocks, contents, strict=True)])
+        for (cid, _), content in zip(blocks, contents, strict=True):
+            _note_cuts(services, cid, content)
     session.reply(block_batch.format_outcomes(outcomes))
+
+
+def _note_cuts(services: Services, cid: CID, data: memoryview) -> None:
+    """Every member is sent a new stripe map before its store is acknowledged."""
+    if is_map_cid(cid):
+        is_quick = len(data) <= QUICK_MAP_BYTES
+        services.stripes.here.note_cuts(cuts_in(cid, data) if is_quick else services.local.run(cuts_in, cid, data))
 
 
 def get_batch(services: Services, session: Session, line: Line) -> None:
@@ -100,8 +115,12 @@ def place_batch(services: Services, session: Session, line: Line) -> None:
 
 
 def locate(services: Services, session: Session, line: Line) -> None:
-    """LOCATE: respond with the disks that have each block."""
+    """LOCATE: respond with the disks that have each block, or with a map of those that are cut leaves."""
     body = session.body()
     cids = block_batch.unpack_cids(body, stripe_messages.MAX_LOCATED) if body else []
+    if line.args[0] == "cuts":
+        known = services.stripes.here.stripes_of([it.multihash for it in cids])
+        session.reply(encode(MapBlock([it for row in known for it in row if it.cut][:MAX_STRIPES])).data)
+        return
     locations = services.stripes.here.locate([cid.multihash for cid in cids], line.args[0])
     session.reply(stripe_messages.format_locations(locations))

@@ -17,6 +17,7 @@ from p2pfs.core.ipld.chunker import Chunker
 from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.core.stripes.pieces import MIN_CONTENT_BYTES
 from p2pfs.crypt import segments
 from p2pfs.node.buckets.encryption import encrypt_small
 from p2pfs.node.content.bucket_parity import bucket_policy
@@ -79,6 +80,8 @@ class Downloader:
         self._streams = green.Semaphore(STREAMS)
         storage = self._services.config.storage
         self._leaf_bytes = min(profile(storage.chunker, storage.hash).min_leaf_bytes, segments.capacity(0))
+        if self._services.stripes.needs_map(bucket_policy(self._services, bucket.info.name), self._leaf_bytes, True):
+            self._leaf_bytes = MIN_CONTENT_BYTES - 1
 
     def run(self, downloads: list[Download]) -> None:
         """Copy versions."""

@@ -29,7 +29,8 @@ def s3_client(node: Node) -> S3Client:
 class Content:
     """Pins and objects, written in two rounds. The older version of a data file is saved between the rounds."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, parity: str = "") -> None:
+        self.parity = parity
         self._folder = folder
         self._rng = random.Random(28)
         self.pins: dict[str, bytes] = {}
@@ -81,6 +82,11 @@ class Content:
                 self.pins[name], self.objects[f"plain/{name}"] = (self._rng.randbytes(size) for _ in range(2))
                 client.store(io.BytesIO(self.pins[name]), name=name)
                 assert s3("PUT", f"/plain/{name}", self.objects[f"plain/{name}"]).status == 200
+            if self.parity:  # a full stripe, and cut leaves with pieces in files and in packs
+                self.pins[f"stored-coded-{round}"] = data = self._rng.randbytes(3 * 256 * 1024 + 70_000)
+                cid = client.store(io.BytesIO(data), name=f"stored-coded-{round}", parity=self.parity).cid
+                stripes = (it.stripe for it in client.explain(cid) if it.stripe)
+                self.targets += (block.cid.multihash[2:].hex() for it in stripes for block in it.blocks)
             client.new_master_key(round)
         self.objects[f"plain/stored-encrypted-{round}"] = data = self._rng.randbytes(SMALL)
         encryption = {encryption_config.ALGORITHM: "aws:kms", encryption_config.KEY_ID: round}

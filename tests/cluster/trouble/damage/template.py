@@ -63,7 +63,7 @@ class Template:
             }
             self.cluster[0].options["s3.master_key_file"] = str(folder / "master-keys")  # outlives `data_dir`
         self._folders = [*(node.data_dir for node in self.cluster), *self.disks]
-        self.content = Content(folder)
+        self.content = Content(folder, "2+1" if max(size, disks) >= 3 else "")
         with self.cluster:
             self.content.write_first(self.cluster[0])
             self.older = self._stop_both_ways()

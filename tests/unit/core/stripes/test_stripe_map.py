@@ -22,6 +22,7 @@ from tests.unit.core.stripes.layouts import stripe_of
 A, B, C, P = ({"/": str(cid(number))} for number in range(4))
 MAP = cid(9, DAG_JSON)
 STRIPE = {"k": 2, "leaves": [[A, 5], [B, 7]], "parity": [P]}
+CUT = {"cut": C, "k": 2, "leaves": [[A, 47], [B, 45]], "parity": [P]}
 BLOCK = {"code": "rs-cauchy-gf256", "maps": [{"/": str(MAP)}], "stripes": [STRIPE]}
 
 
@@ -33,6 +34,14 @@ def test_a_map_block_is_canonical_dag_json_that_links_its_blocks() -> None:
     assert {child for child, _ in dag.children(*block)} == {MAP, cid(0), cid(1), cid(3)}
 
 
+def test_a_cut_leaf_is_listed_with_its_pieces() -> None:
+    data = json.dumps(BLOCK | {"stripes": [STRIPE, CUT]}, sort_keys=True, separators=(",", ":")).encode()
+    assert stripe_map.encode(stripe_map.decode(MAP, data)).data == data
+    (stripe,) = stripe_map.cuts_in(MAP, data)
+    assert (stripe.leaves, stripe.leaf_sizes, stripe.sizes) == ((cid(2).multihash,), (12,), (47, 45, 47))
+    assert stripe_map.cuts_in(cid(9), data) == stripe_map.cuts_in(MAP, data[:-1]) == []
+
+
 @pytest.mark.parametrize("change", [
     {"code": "rs-vandermonde"}, {"later": 1}, {"maps": [A]}, {"maps": None}, {"stripes": [1]},
     {"stripes": [STRIPE] * (stripe_map.MAX_STRIPES + 1)}, {"maps": [{"/": str(MAP)}] * (stripe_map.MAX_MAPS + 1)},
@@ -41,6 +50,10 @@ def test_a_map_block_is_canonical_dag_json_that_links_its_blocks() -> None:
         {"leaves": []}, {"leaves": [A]}, {"leaves": [[A, 5], [A, 5]]}, {"leaves": [[A, 5], [B, 5], [C, 5]]},
         {"leaves": [[A, 0]]}, {"leaves": [[A, True]]}, {"leaves": [[A, MAX_BLOCK + 1]]},
         {"leaves": [[{"/": str(cid(0, DAG_PB))}, 5]]}, {"leaves": [[{"/": str(CID(RAW, b"\0\1x"))}, 1]]},
+    ]),
+    *({"stripes": [CUT | it]} for it in [
+        {"cut": None}, {"cut": A}, {"cut": {"/": str(MAP)}}, {"leaves": [[A, 47], [B, 40]]}, {"later": C},
+        {"leaves": [[A, MAX_BLOCK], [B, 81]]},
     ]),
 ])
 def test_what_this_version_does_not_know_is_refused(change: dict[str, Any]) -> None:
@@ -75,3 +88,16 @@ def test_a_map_that_is_linked_twice_is_read_once() -> None:
     builder.link(part.cid)
     _, (root,) = builder.finish()
     assert [it for it, _ in stripe_map.walk(dict([part, root]).__getitem__, [root.cid])] == [root.cid, part.cid]
+
+
+@pytest.mark.parametrize(("count", "every"), [(32, 1), (33, 1), (200, 50), (600, 7), (600, 100)])
+def test_cut_leaves_are_only_in_small_blocks(count: int, every: int) -> None:
+    builder, stripes = MapBuilder(), []
+    for number in range(count):
+        leaf, *blocks = (multihash(SHA2_512, b"%d %d" % (number, it)) for it in range(12))
+        stripes.append(Stripe(Redundancy(8, 3), tuple(blocks), (200_000,) * 8, b"" if number % every else leaf))
+    blocks = dict(block for stripe in stripes for block in builder.add(stripe))
+    root, last = builder.finish()
+    blocks.update(last)
+    assert sorted(it for _, content in stripe_map.walk(blocks.get, [root]) for it in content.stripes) == sorted(stripes)
+    assert all(len(data) <= 65536 for cid, data in blocks.items() if stripe_map.cuts_in(cid, data))

@@ -68,6 +68,7 @@ BAD: dict[str, list[Any]] = {
     "dead_s": [-1, None],
     "disks": [-1, "2", None], "full_disks": ["a", [""], [1], ["a b"], ["a"] * 257, None],
     "absent_disks": [-1, "2", None],
+    "cuts": [-1, "2", None],
 }
 
 

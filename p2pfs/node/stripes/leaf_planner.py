@@ -1,0 +1,100 @@
+"""Decides for each leaf of a store whether it joins a stripe, waits for one, or is cut. Nothing here yields."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.stripes.allowance import Allowance
+from p2pfs.core.stripes.grouping import Grouping
+from p2pfs.core.stripes.placement import Topology
+from p2pfs.node.stripes.components import StripeStore
+from p2pfs.node.stripes.held_leaves import HeldLeaves
+from p2pfs.node.stripes.open_stripe import OpenStripe, Reserved
+from p2pfs.node.transfer.local_store import Block
+from p2pfs.node.transfer.replicate import OnWrite
+
+
+class Plan(NamedTuple):
+    """What is to be written for some leaves."""
+
+    topology: Topology
+    reserved: list[Reserved]
+    cuts: list[Block]
+    postponed: list[Block]
+
+
+class LeafPlanner:
+    """The open stripes and the held leaves of one store."""
+
+    def __init__(
+        self, stripes: StripeStore, policy: Redundancy, may_open: Callable[[Topology, int], bool], on_write: OnWrite
+    ) -> None:
+        """`may_open` is asked before each new stripe, with the size of its blocks."""
+        self._stripes, self._policy = stripes, policy
+        self._may_open, self._on_write = may_open, on_write
+        self._grouping = Grouping()
+        self.may_cut = stripes.may_cut
+        self.allowance = Allowance(policy, is_limited=self.may_cut)
+        self.held = HeldLeaves(stripes)
+        self.open: list[OpenStripe] = []
+
+    def add(self, leaves: list[Block]) -> Plan:
+        """Plan leaves. Those that have to wait are copied."""
+        plan = Plan(self._stripes.exchange.topology(), [], [], [])
+        for leaf, data in leaves:
+            self._assign(plan, leaf, data)
+        self.held.detach(leaves)
+        return plan
+
+    def cut_held(self, plan: Plan) -> Plan:
+        """Add the held leaves to a plan."""
+        self._assign_cuts(plan, self.held.take())
+        return plan
+
+    def seal_all(self) -> list[OpenStripe]:
+        """End the open stripes, and return them."""
+        stripes = list(self.open)
+        for stripe in stripes:
+            self._seal(stripe)
+        return stripes
+
+    def _assign(self, plan: Plan, leaf: Multihash, data: memoryview) -> None:
+        """Give a leaf a stripe if the allowance admits it. Otherwise hold it until others make up for its parity."""
+        held, longest = self.held, [max(it.sizes) for it in self.open]
+        index = self._grouping.choose(longest, len(data), self._stripes.may_open)
+        if (longest or not held.leaves) and self.allowance.admit([len(data)], 0 if index is None else longest[index]):
+            self._reserve(plan, [(leaf, data)], None if index is None else self.open[index])
+            return
+        held.add(leaf, data)
+        if (not longest or len(held.leaves) >= self._policy.data) and (best := self.allowance.admit_group(held.sizes)):
+            self._reserve(plan, held.take(best))
+        elif len(held.leaves) > self._policy.data:
+            self._assign_cuts(plan, held.take([held.sizes.index(min(held.sizes))]))
+
+    def _reserve(self, plan: Plan, leaves: list[Block], stripe: OpenStripe | None = None) -> None:
+        """Put leaves into an open stripe, or a new one."""
+        if stripe is None:
+            has_memory = self._stripes.may_open or len(leaves) == self._policy.data
+            if not has_memory or not self._may_open(plan.topology, len(leaves[0][1])):
+                plan.postponed.extend(leaves)
+                return
+            self.open.append(stripe := OpenStripe(self._stripes.exchange, plan.topology, self._policy, self._on_write))
+            self._stripes.open_stripes.add(stripe)
+        plan.reserved.extend(stripe.reserve(leaf, data) for leaf, data in leaves if leaf not in stripe.members)
+        if len(stripe.sizes) == self._policy.data:
+            self._seal(stripe)
+
+    def _assign_cuts(self, plan: Plan, leaves: list[Block]) -> None:
+        for leaf, data in leaves:
+            self.allowance.count_cut(len(data))
+            # An older node may have joined since the store began. From here on, none can.
+            may_open = self._stripes.may_cut and self._may_open(plan.topology, len(data) // self._policy.data)
+            self._stripes.here.has_cuts |= may_open
+            (plan.cuts if may_open else plan.postponed).append((leaf, data))
+
+    def _seal(self, stripe: OpenStripe) -> None:
+        self.open.remove(stripe)
+        self._stripes.open_stripes.discard(stripe)
