@@ -152,6 +152,16 @@ def test_a_copy_stays_while_the_members_have_two_blocks_on_one_disk(is_located):
     assert leave_stripe(topology, everywhere if is_located else confirmed, confirmed) is Hold.UNCONFIRMED
 
 
+@pytest.mark.parametrize("is_full", [False, True])
+def test_a_whole_copy_of_a_cut_leaf_stays_until_its_stripe_is_as_safe_as_it_can_be(is_full):
+    stripe, (first, *others) = stripe_of(Redundancy(2, 1), 7)._replace(cut=BLOCK), hosts_with([2, 2, 2])
+    topology = topology_of([first._replace(is_full=is_full), *others])
+    located = spread(assess(topology, stripe, on("", "", "")).members)
+    view = view_of(STRIPED, topology, "n1", [stripe])
+    assert leave(view, located=located) is (Hold.UNCONFIRMED if is_full else None)
+    assert leave(view, located=located, confirmed=[set(), *located[1:]]) is Hold.UNCONFIRMED
+
+
 def test_nothing_leaves_while_all_members_drain():
     assert leave_stripe(topology_of(EIGHT.hosts.values(), out=EIGHT.hosts), on(*MEMBERS)) is Hold.UNCONFIRMED
 
