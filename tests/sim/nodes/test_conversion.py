@@ -14,8 +14,8 @@ from p2pfs.node.meta.pending_records import PendingRecords
 from p2pfs.node.repair.resync import Resync
 from tests.sim.nodes.clusters import audit_all, leaves, names, promise, read, start, store, survival
 
-COPIES = {"2": 12, "3": 18, "2+1": 10, "3+1": 9, "2+2": 14, "3+2": 12, "4+2": 12}
-"""Of five leaves, their parity, and a sixth that is too small for a stripe."""
+COPIES = {"2": 12, "3": 18, "2+1": 3 * 3 + 2, "3+1": 3 * 4 + 2, "2+2": 3 * 4 + 3, "3+2": 3 * 5 + 3, "4+2": 2 * 6 + 3}
+"""The stripes of five leaves, of which those that fill none are cut, and a sixth that is too small for a stripe."""
 STEPS = {
     "begun": (worker, "convert_content"), "written": (convert_record, "renew_leases"),
     "confirmed": (worker, "convert_content", True), "recorded": (worker.ConversionWorker, "_convert", True),
@@ -40,7 +40,7 @@ def losses(text):
 def check_converted(cluster, cid, content, new):
     """The old layout is gone, and the new one complete."""
     def count():
-        return sum(size > 65536 or drive.read(block) == content[-9999:]
+        return sum(size > 32768 or drive.read(block) == content[-9999:]
                    for drive in cluster.drives for block, size in drive.blocks.items())
 
     cluster.settle()

@@ -4,7 +4,7 @@ import gevent
 import pytest
 
 from devtools.harness.dense import SHARD, dense_leaf
-from devtools.sim.cluster import HOUR_S, MINUTE_S, pass_time, until
+from devtools.sim.cluster import HOUR_S, MINUTE_S, Cluster, pass_time, until
 from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.node.repair import disk_diff
 from tests.sim.nodes.blocks import delete
@@ -73,6 +73,7 @@ def test_a_removed_stripe_does_not_hide_the_loss_of_a_live_one(folder):
 
 
 def test_a_snapshot_that_counts_on_a_removed_stripe_is_repaired(folder):
+    Cluster.has_packs = False  # otherwise the lone leaf is cut
     cluster, _ = large_store(folder, [0, 0, 0], cluster__parity="2+1")
     a = ranked(cluster, SHARD)[0]
     leaf = next(it for it in iter(lambda: leaves(1), None) if ranked(cluster, shard_of(block_of(it)))[2] is a)

@@ -33,9 +33,11 @@ def await_settled(cluster, files, disks, nodes, may_keep_surplus=False):
     census.drives = working(cluster)
     stripes = {it for cid in files for it in stripes_of(cluster, cid)}
     blocks = [it for stripe in stripes for it in (*stripe.leaves, *stripe.parity)]
+    cut_bytes = LEAF_BYTES + 4 * 40 + 2 * 68 * 1024  # four pieces with headers, and their parity
+    stored_bytes = sum(cut_bytes if it.cut else len(it.leaves + it.parity) * LEAF_BYTES for it in stripes)
     wanted = {
         "audit": (True, 0), "copies": {1}, "survived": {(disks, nodes)}, "reported": (disks, nodes),
-        "figures": (len(stripes), sum(map(len, files.values())), len(blocks) * LEAF_BYTES),
+        "figures": (len(stripes), sum(map(len, files.values())), stored_bytes),
     }
     for _ in range(5):
         gevent.sleep(3)

@@ -7,7 +7,7 @@ import gevent
 import pytest
 
 from devtools.sim.census import Losses
-from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, pass_time, until
+from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, Cluster, pass_time, until
 from devtools.sim.gate import Gate, before
 from devtools.sim.loop import in_background
 from p2pfs.core.placement import Candidate, Placement
@@ -142,6 +142,7 @@ def test_nothing_is_removed_by_a_view_of_an_older_generation(folder):
 
 def test_content_without_a_stripe_keeps_its_replicas_although_its_leaf_is_in_another(folder):
     """After a long pause, one walk finds that stripe removed, and collects it."""
+    Cluster.has_packs = False  # otherwise the lone leaf is cut
     cluster, content = start(folder, [3], cluster__parity="2+1"), leaves(2)
     store(cluster[0], content, "both")
     cid = store(cluster[0], content[:LEAF_BYTES], "first").cid

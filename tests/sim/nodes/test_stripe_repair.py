@@ -122,7 +122,7 @@ def test_members_with_different_views_keep_the_stripes_safe_and_converge(folder,
 def test_of_two_holders_that_count_on_each_other_one_keeps_its_block(folder, step):
     cluster, cid = coded(folder, [0] * 4, 2)
     promise(cluster, cid)
-    ((_, data, (block,)),) = stripes_of(cluster, cid)
+    ((_, data, (block,), _),) = stripes_of(cluster, cid)
     holder = next(it for it in cluster if block in it.system.blocks)
     spare = next(it for it in cluster if it.system.blocks.keys().isdisjoint([*data, block]))
     spare.call(lambda: spare.services.local.put(block, memoryview(holder.system.read(block))))
