@@ -6,7 +6,7 @@ import gevent
 import pytest
 
 from devtools.sim.census import Losses
-from devtools.sim.cluster import DAY_S, HOUR_S, pass_time, until
+from devtools.sim.cluster import DAY_S, HOUR_S, Cluster, pass_time, until
 from devtools.sim.gate import Gate
 from p2pfs.core.stripes import stripe_map
 from p2pfs.node.disks.disk_manager import DiskManager
@@ -34,6 +34,7 @@ def slow_repair():
 
 def sharing(folder, disks, name="pin", prefix=b""):
     """Return the cluster, the CID of the shared leaf, and the other leaf of its stripe."""
+    Cluster.has_packs = False  # otherwise the lone leaf is cut
     cluster, shared, other = with_bucket(folder, disks, cluster__parity="2+1"), leaves(1), leaves(1)
     a = cluster[0]
     put(a, "small", shared)
