@@ -107,9 +107,9 @@ class GatewayChild:
             if time.monotonic() > deadline and self._pid is not None:
                 os.kill(self._pid, signal.SIGKILL)  # the child is not reaped yet, so its PID cannot have been reused
             green.sleep(0.02)
-        with self._counts:
-            for _ in self.heartbeats():  # for its last counts
-                pass
+        for _ in self.heartbeats():  # for its last counts
+            pass
+        self._counts.close()  # not after an interruption: the node's stop calls this again
 
 
 def _has_exited(pid: int) -> bool:

@@ -467,4 +467,6 @@ class Node:
                 (component.stop if isinstance(component, Worker) else component)()
             except (errors.P2pfsError, OSError) as error:
                 log.error("while stopping: %s", error)
+            except Exception:  # otherwise the process would stay for ever, half stopped
+                log.exception("while stopping")
         self._stopped.set()

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import functools
+import socket
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from p2pfs import errors, green
 from p2pfs.core.problems import Problem
 from p2pfs.net.server import Server
+from p2pfs.node import gateway_child
 from p2pfs.node.gateway_process import GatewaySupervisor
 from p2pfs.node.node import Node
 from p2pfs.node.status.local_problems import own_problems
@@ -115,7 +118,7 @@ def test_the_order_of_stopping_holds_even_if_every_step_fails(
     def stop_and_fail(name: str, stop: Callable[[], object]) -> None:
         stop()
         stopped.append(name)
-        raise errors.NoSpace(name) if len(stopped) % 2 else OSError(name)
+        raise (errors.NoSpace, OSError, ValueError)[len(stopped) % 3](name)
 
     for number, it in enumerate(node._components):
         if isinstance(it, Worker):
@@ -138,3 +141,14 @@ def test_the_order_of_stopping_holds_even_if_every_step_fails(
 def test_a_node_that_lacks_the_key_of_its_environment_is_not_healthy(node: Node) -> None:
     node.services.is_provisioning = True
     assert "has not created the access key" in str(status_report(node.services)["problems"])
+
+
+def test_ending_a_gateway_can_be_repeated_after_an_interruption(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A signal to the whole process group stops the node while it reads the last counts of its gateway."""
+    monkeypatch.setattr(gateway_child, "PROGRAM", "pass")
+    with socket.socket() as listener:
+        child = gateway_child.GatewayChild(listener, b"{}")
+    with mock.patch.object(green, "await_readable", side_effect=green.GreenletExit), pytest.raises(green.GreenletExit):
+        child.terminate(0)
+    child.terminate(0)
+    assert not child.is_running()
