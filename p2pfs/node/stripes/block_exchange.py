@@ -56,6 +56,10 @@ class StripeExchange:
         members = current_members(self.cluster, self.here.disks)
         return Topology({it.id: self._host(it) for it in members}, self.cluster.placement)
 
+    def topology_unless_alone(self) -> Topology | None:
+        """Like `topology`, which is too slow for each read of a single machine."""
+        return self.topology() if self.cluster.size > 1 else None
+
     def half_full(self) -> set[str]:
         """Return the ids of the members whose blocks take more than half of their space."""
         members = current_members(self.cluster, self.here.disks)

@@ -19,16 +19,19 @@ from p2pfs.node.stripes.block_exchange import StripeExchange
 class JoinedLeaf:
     """One read of a cut leaf into the start of a view. It tries each piece only where it belongs."""
 
-    def __init__(self, exchange: StripeExchange, topology: Topology, stripe: Stripe, view: memoryview) -> None:
+    def __init__(self, exchange: StripeExchange, topology: Topology | None, stripe: Stripe, view: memoryview) -> None:
+        """Without a `topology`, all pieces are on this node."""
         self.stripe = stripe
         self.length = stripe.leaf_sizes[0]
         self._exchange = exchange
         self._view = view
         self._header = header_bytes(stripe.cut)
         self._starts = [0, *itertools.accumulate(it - self._header for it in stripe.data_sizes)]
-        me, hosts = exchange.cluster.id, topology.hosts
-        members = (len(hosts) > 1 and place(topology, stripe)[: stripe.needed]) or [me] * stripe.needed
-        self._missing = {position: id if hosts[id].is_reachable else "" for position, id in enumerate(members)}
+        me = exchange.cluster.id
+        members = (topology and place(topology, stripe)[: stripe.needed]) or [me] * stripe.needed
+        self._missing = {
+            it: "" if topology and not topology.hosts[id].is_reachable else id for it, id in enumerate(members)
+        }
         """The member of each piece that is still to be read."""
         self.local = [position for position, id in enumerate(members) if id == me]
 
@@ -89,7 +92,7 @@ def read_together(
             if are_valid or matches(leaf, content):
                 use(key, content)
 
-    here, topology, joined = exchange.here, exchange.topology(), dict[int, JoinedLeaf]()
+    here, topology, joined = exchange.here, exchange.topology_unless_alone(), dict[int, JoinedLeaf]()
     here.local.run(begin)
     if rest := [key for key, it in joined.items() if not it.is_complete]:
         with contextlib.closing(green.Group("pieces")) as group:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import itertools
 import time
 from collections.abc import Callable, Mapping, Sequence
 
@@ -71,21 +72,28 @@ class StripeReader:
     def holders(self, blocks: Sequence[Multihash]) -> dict[Multihash, Holder]:
         """See `StripeSource.holders`."""
         here = self._exchange.here
-        return here.local.run(self._find_holders, self._exchange.topology(), blocks) if here.may_know_stripes else {}
+        if not here.may_know_stripes:
+            return {}
+        return here.local.run(self._find_holders, self._exchange.topology_unless_alone(), blocks)
 
-    def _find_holders(self, topology: Topology, blocks: Sequence[Multihash]) -> dict[Multihash, Holder]:
+    def _find_holders(self, topology: Topology | None, blocks: Sequence[Multihash]) -> dict[Multihash, Holder]:
         here = self._exchange.here
         placed: dict[Multihash, str] = {}
         cut: dict[Multihash, Holder] = {}
-        here.prefetch(blocks)
-        missing = [block for block in blocks if not here.is_indexed(block)]
+        if topology is None:  # one query for each stripe is less than one on each disk
+            missing = list(blocks) if here.has_cuts else []
+        else:
+            here.prefetch(blocks)
+            missing = [block for block in blocks if not here.is_indexed(block)]
         for block in missing:
             if block not in placed and (stripes := here.find(block)):
                 if stripes[0].cut == block:
                     cut[block] = stripes[0]
                 else:
-                    placed.update(zip(stripes[0].blocks, place(topology, stripes[0]), strict=False))
-        others = {id for id, host in topology.hosts.items() if host.is_reachable} - {self._exchange.cluster.id}
+                    members = place(topology, stripes[0]) if topology else itertools.repeat("")
+                    placed.update(zip(stripes[0].blocks, members, strict=False))
+        hosts = topology.hosts if topology else {}
+        others = {id for id, host in hosts.items() if host.is_reachable} - {self._exchange.cluster.id}
         return cut | {block: placed[block] for block in missing if placed.get(block) in others}
 
     def read_cut(
@@ -98,7 +106,7 @@ class StripeReader:
     def read_from(self, holder: Holder, block: Multihash, view: memoryview) -> int:
         """See `StripeSource.read_from`."""
         if isinstance(holder, Stripe):
-            joined = JoinedLeaf(self._exchange, self._exchange.topology(), holder, view)
+            joined = JoinedLeaf(self._exchange, self._exchange.topology_unless_alone(), holder, view)
             if joined.local:
                 self._exchange.here.local.run(joined.read_local)
             joined.read_remote()
