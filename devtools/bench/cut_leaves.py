@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import statistics
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -58,9 +57,8 @@ def _compare(bench: Bench, what: str, new: Store, old: Store, size: int, code: R
         costs = [[_cpu_s(it, method, keys, body) for it in (new, old)] for keys in rounds]
         note = f"{1000 * statistics.median(it for it, _ in costs) / count:.1f} ms"
         bench.add(BenchRow(f"{what}: {method}", "times 0.8.0", [a / b for a, b in costs], goal, note=note))
-        time.sleep(2)
-        for it in (new, old):
-            it.await_healthy()
+        for it in (new, old) if method == "PUT" else ():
+            it.await_idle()  # a growing store indexes its live set once
     ratio = (_space(new) - before) / (ROUNDS * count * size)
     bench.add(BenchRow(f"{what}: space", "times the size", [ratio], Goal("<=", 1.05 * code.overhead)))
 

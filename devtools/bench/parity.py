@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import collections
 import contextlib
 import functools
 import random
@@ -13,11 +12,12 @@ from devtools.bench.bench import Bench, cli
 from devtools.bench.table import BenchRow, Goal, Series
 from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
-from devtools.harness.disk_census import DiskCensus, count_root
+from devtools.harness.disk_census import DiskCensus
 from devtools.harness.parity import StripeWatch, repair_read_bytes
 from devtools.harness.processes import MIB, Cost
 from devtools.harness.s3 import S3Client, make_key
 from p2pfs import Client
+from p2pfs.core.ipld import dag
 
 CODE = "4+2"
 DATA_BLOCKS = 4
@@ -143,9 +143,9 @@ def _store_versions(bench: Bench, cluster: Cluster, _port: int) -> int:
             roots.append(client.store(path, chunker=CHUNKER).cid)
             offset = random.randrange(len(data))
             data[offset:offset] = random.randbytes(len(data) // 100)
-    disks = [DiskCensus().disk(node.data_dir) for node in cluster]
-    paths = collections.ChainMap(*(disk.blocks for disk in disks))
-    return sum(paths[leaf].stat().st_size for leaf in {it for root in roots for it in count_root(disks, root).leaves})
+    copies = DiskCensus().disk(cluster[0].data_dir).blocks  # every member has all branches
+    blocks = (it for root in roots for it in dag.walk(lambda cid: copies[cid.multihash].read(), root))
+    return sum({it.cid: it.size for it in blocks if not it.is_branch}.values())
 
 
 def parity_repair(bench: Bench) -> None:
