@@ -100,8 +100,9 @@ class Workload:
     def _content(self, leaves: int, has_tail: bool = True) -> bytes:
         rng = self._rng
         shared = rng.sample(self._leaves, leaves)
-        tail = rng.randbytes(rng.choice([0, 0, 900, 100_000]) if leaves else 900) if has_tail else b""
-        return b"".join([*(it if rng.random() < self._sharing else rng.randbytes(LEAF_BYTES) for it in shared), tail])
+        tail_bytes = (rng.choice([0, 0, 900, 30_000, 100_000]) if leaves else 900) * has_tail
+        shared.append(rng.choice(self._leaves)[:tail_bytes])
+        return b"".join(it if rng.random() < self._sharing else rng.randbytes(len(it)) for it in shared)
 
     def _size(self) -> int:
         return self._rng.choice([0, 1, 2, self._layout.leaves, self._layout.leaves, 4])
@@ -156,7 +157,7 @@ class Workload:
     def _recode(self, machine: Machine) -> None:
         """Store replicas, and then convert them, or store the same content with parity too."""
         rng, code = self._rng, self._layout.code
-        content = rng.randbytes(2 * LEAF_BYTES)
+        content = rng.randbytes(rng.choice([1, 2, 2, 3]) * LEAF_BYTES)  # an odd leaf is cut
         name = self.store(machine, content, replicas=self._layout.losses + 1)
         gevent.sleep(rng.uniform(0, 3))
         if rng.random() < 0.5:
