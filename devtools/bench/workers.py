@@ -124,7 +124,7 @@ def main(data_dir: str, path: str, number: int, count: int, threads: int) -> Non
     from p2pfs.store.blocks.io_jobs import ingest_file_leaf
 
     store = DiskStore(data_dir)
-    store._temp_ids = itertools.count(number << 40)  # keep temporary file names distinct between processes
+    store._writer._temp_ids = itertools.count(number << 40)  # keep temporary file names distinct between processes
     pool, group = green.NativePool("disk", threads), green.Group("leaves")
     with open(path, "rb") as file:
         leaves = iter(range(number * MIB, os.path.getsize(path), count * MIB))

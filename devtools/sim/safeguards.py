@@ -55,9 +55,9 @@ SAFEGUARDS = {
         "view._replace(live=live, stripes=stripes)":
         "view._replace(stripes=stripes, live=live | {it: live[it]._replace(replicas=0) for it in stripes})",
     }, "stripes"),
-    "just-joined": Safeguard("second copies stay just after a node joins (6712c8e3)", "node.disks.disk_manager", {
-        "        holds = self._audit.remover": "        if self._needs.members == 1:\n"
-        "            surplus = [it._replace(fresh=frozenset(it.id for it in self.disks.disks)) for it in surplus]\n"
+    "just-joined": Safeguard("second copies stay just after a node joins (6712c8e3)", "node.disks.block_mover", {
+        "        holds = self._audit.remover": "        if rebalancer._needs.members == 1:\n"
+        "            surplus = [it._replace(fresh=frozenset(it.id for it in self._disks.disks)) for it in surplus]\n"
         "        holds = self._audit.remover",
     }, "growth"),
     "second-copies": Safeguard("second copies stay until another member has one", _RULE, {
@@ -81,6 +81,9 @@ SAFEGUARDS = {
     "renewal": Safeguard("a block that is stored again is renewed", "store.blocks.leases", {
         "        blockfile.renew(path)\n": "",
         "max(stamp_ns(), self.renewed_ns(block, info) + 2)": "0",
+    }, "garbage"),
+    "packed-renewal": Safeguard("so is one in a pack", "store.packs.records", {
+        "return self.index.renew(block)": "return True",
     }, "garbage"),
     "drain": Safeguard("a drain waits until the blocks are elsewhere", "node.status.drain", {
         "services.audit.is_drained and not": "not",

@@ -14,11 +14,10 @@ from p2pfs.config import Config
 from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.problems import Problem
-from p2pfs.core.protocol.wire import MAX_BLOCK, MAX_SMALL
 from p2pfs.core.redundancy import MAX_PARITY, parity_replicas
 from p2pfs.core.repair.pace import Countdown
 from p2pfs.core.repair.rate_limit import pause_after
-from p2pfs.core.repair.removal import Hold, Proposal
+from p2pfs.node.disks.block_mover import CONCURRENT_MOVES, MOVES_PER_ROUND, BlockMover
 from p2pfs.node.disks.disk_needs import DiskNeeds
 from p2pfs.node.disks.reports import DiskReports
 from p2pfs.node.members.cluster_view import Cluster
@@ -28,13 +27,12 @@ from p2pfs.node.transfer.blocks_in_flight import extra_threads
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.live_index import LiveIndexLost
-from p2pfs.store.blocks.stripe_index import StripeIndexLost
 from p2pfs.store.dirty_blocks import DirtyBlocks, Scope
 from p2pfs.store.disks.disk_set import DiskSet
-from p2pfs.store.disks.mounted_disk import Disk
 from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.pack_walk import PackWalk, is_worth_walking, lack_copies
 from p2pfs.store.disks.rebalance import Move, Rebalancer, ShardPlan
+from p2pfs.store.index.stripe_index import StripeIndexLost
 
 log = logging.getLogger(__name__)
 
@@ -44,14 +42,8 @@ RETRY_S = 10.0
 MAX_RETRY_S = 3600.0
 RETRY_PAUSE_FACTOR = 20
 """After a retry that moved nothing, the pause is this many times as long as the retry took."""
-CONCURRENT_MOVES = 16
-"""Concurrent moves share syncs."""
-MOVING_BLOCKS = 256
-"""For all their batches together. With more, a hard disk would finish none within `disk_timeout`."""
 SHARDS_PER_JOB = 16
 BLOCKS_PER_JOB = 256
-MOVES_PER_ROUND = 1024
-"""The old copies are removed after this many moves, or fewer if space is short."""
 WALK_SHARDS = 4 * SHARDS
 """What a walk through the packs counts for in the estimate of the time left."""
 
@@ -81,7 +73,7 @@ class DiskManager(Worker):
         super().__init__("disks")
         self.disks = disks
         self.reports = DiskReports(disks, local, cluster, config)
-        self.moved_bytes = 0
+        self.mover = BlockMover(disks, audit, stripes, self._group)
         self._local = local
         self._stripes = stripes
         self._cluster = cluster
@@ -99,7 +91,6 @@ class DiskManager(Worker):
         self._with_unpinned: set[int] = set()
         self._waiting: dict[int, float] = {}
         """The shards whose moves wait until the horizon has passed this time."""
-        self._draining_since: dict[Disk, float] = {}
         self._retry_at = 0.0
         self._checked: tuple[set[tuple[str, int]], _ExtraCopies] = (set(), Counter())
         """`_redundancy` when all shards were last checked."""
@@ -301,13 +292,13 @@ class DiskManager(Worker):
         """Move the next blocks in the order of the packs. What it leaves undone, the pass over the shards finds."""
         if not (walk := self._walk) or not walk.share_left:
             return False
-        ready = self._ready_to_drain()
+        ready = self.mover.ready_to_drain()
         moves, contents = self._local.run(walk.step)
-        moves = self._allowed(moves, ready, set())
+        moves = self.mover.allowed(moves, ready, set())
         if walk.only_copies and not self.disks.is_short:
-            self.moved_bytes += self._local.run(walk.rebalancer.copy, moves, contents)
+            self.mover.moved_bytes += self._local.run(walk.rebalancer.copy, moves, contents)
         else:
-            self._move(walk.rebalancer, moves, set())
+            self.mover.move(walk.rebalancer, moves, set())
         self._audit.pace.throttle(sum(map(len, contents.values())))
         if walk.only_copies and not walk.share_left:
             self._await_horizon()
@@ -323,11 +314,6 @@ class DiskManager(Worker):
     def _shards_per_job(self) -> int:
         """A small store needs many shards for a round of moves to share its syncs."""
         return max(SHARDS_PER_JOB, SHARDS * 4 * MOVES_PER_ROUND // max(1, self._local.store.usage().blocks))
-
-    def _workers(self) -> int:
-        """Half of them wait for a sync. For small blocks, more would only take the CPU from the other repairs."""
-        usage = self._local.store.usage()
-        return max(CONCURRENT_MOVES, 2 * self._audit.pace.workers * (usage.bytes > usage.blocks * MAX_SMALL))
 
     def _add_changes(self, dirty: DirtyBlocks) -> None:
         """Add the blocks that need other copies than before, or no longer wait for the horizon."""
@@ -355,10 +341,10 @@ class DiskManager(Worker):
 
     def _when_idle(self, rebalancer: Rebalancer) -> float:
         if (begin := time.monotonic()) >= self._retry_at:
-            moved_bytes = self.moved_bytes
+            moved_bytes = self.mover.moved_bytes
             due = (shard for shard, it in self._unsettled.items() if it.needs_retry or it.open_blocks)
             self._balance_until_change(rebalancer, sorted(due))
-            wasted_s = time.monotonic() - begin if self.moved_bytes == moved_bytes else 0.0
+            wasted_s = time.monotonic() - begin if self.mover.moved_bytes == moved_bytes else 0.0
             self._retry_at = time.monotonic() + max(RETRY_S, pause_after(wasted_s, RETRY_PAUSE_FACTOR, MAX_RETRY_S))
         try:
             self._local.run(rebalancer.mark_drained)
@@ -378,37 +364,16 @@ class DiskManager(Worker):
         scope = {shard: blocks and blocks.union(left.get(shard) or ()) for shard, blocks in sorted(scope.items())}
         partial = {shard for shard, blocks in left.items() if blocks is None and scope[shard]}
         waiting: set[int] = set()
-        ready = self._ready_to_drain()
-        if moves := self._allowed(self._plan(rebalancer, scope, partial), ready, waiting):
+        ready = self.mover.ready_to_drain()
+        if moves := self.mover.allowed(self._plan(rebalancer, scope, partial), ready, waiting):
             if self._begin_walk(rebalancer, [it for it in moves if shard_of(it.block) in sampled], len(sampled)):
                 return False
-            self._move(rebalancer, moves, waiting)
+            self.mover.move(rebalancer, moves, waiting)
             self._plan(rebalancer, scope, partial)
         for shard in scope.keys() - partial:
             self._waiting.pop(shard, None)
         self._waiting = dict.fromkeys(waiting & self._unsettled.keys(), time.monotonic()) | self._waiting
         return True
-
-    def _allowed(self, moves: list[Move], ready: set[Disk], waiting: set[int]) -> list[Move]:
-        """Leave out the moves from draining disks that are not `ready`, and add their shards to `waiting`."""
-        early = self._draining() - ready if self._stripes.loader.has_seen_parity else set()
-        waiting.update(shard_of(it.block) for it in moves if not early.isdisjoint(it.holders))
-        return [it for it in moves if early.isdisjoint(it.holders)]
-
-    def _move(self, rebalancer: Rebalancer, moves: list[Move], waiting: set[int]) -> None:
-        while moves:
-            # Each move sees the free space without the others, and together they would overfill a small disk.
-            fills = [it.fill for it in self.disks.disks if it.is_writable and not it.fill.is_full]
-            count = min(MOVES_PER_ROUND, 1 + min((it.free for it in fills), default=0) // (8 * MAX_BLOCK))
-            moves[-count:] = self._run_moves(rebalancer, moves[-count:], waiting)
-
-    def _draining(self) -> set[Disk]:
-        return {it for it in self.disks.readable() if not it.is_writable and not it.fault}
-
-    def _ready_to_drain(self) -> set[Disk]:
-        """Return the disks whose earlier pins the audit has seen. A block of an unknown stripe may join another."""
-        self._draining_since = {it: self._draining_since.get(it, time.monotonic()) for it in self._draining()}
-        return {it for it, at in self._draining_since.items() if self._audit.backlog.schedule.covers_pins_up_to(at)}
 
     def _plan(self, rebalancer: Rebalancer, scope: Scope, partial: set[int]) -> list[Move]:
         """The `partial` shards have more to do than `scope` covers, so their counts do not fall."""
@@ -430,32 +395,6 @@ class DiskManager(Worker):
             elif scope[shard] is None:
                 self._with_unpinned.discard(shard)
         return moves
-
-    def _run_moves(self, rebalancer: Rebalancer, moves: list[Move], waiting: set[int]) -> list[Move]:
-        """Copy the blocks, and have their surplus copies removed. Returns the moves to try instead of some of them."""
-        def copy() -> None:
-            while pending:
-                moved = self._local.run(rebalancer.move, pending, MOVING_BLOCKS // workers, horizon.cutoff_ns)
-                surplus.extend(moved.surplus)
-                waiting.update(moved.waiting)
-                self.moved_bytes += moved.written_bytes
-                self._audit.pace.throttle(moved.written_bytes)
-
-        pending, surplus = list(moves), list[Proposal]()
-        workers, horizon = min(self._workers(), len(moves)), self._audit.horizon
-        green.wait([self._group.spawn("move", copy) for _ in range(workers)])
-        version = self._audit.live_set.version
-        holds = self._audit.remover.remove(surplus).holds
-        has_walked = version != self._audit.live_set.version  # then try again before the next walk, not after a pause
-        waiting.update(shard_of(it.block) for it, hold in holds.items() if hold is Hold.WRITES or has_walked)
-        # When a member joins, fewer copies belong here at once, but it may never get all of its own. So keep one more.
-        lacking = {it.block for it, hold in holds.items() if hold is Hold.UNCONFIRMED}
-        draining = {it.id for it in self.disks.readable() if not it.is_writable}  # nor does a drain wait for writes
-        lacking.update(it.block for it, hold in holds.items() if hold is Hold.WRITES and it.disk in draining)
-        return [
-            it._replace(copies=it.copies + 1) for it in moves
-            if it.block in lacking and it.copies + all(disk.is_writable for disk in it.holders) < len(it.holders)
-        ]
 
 
 def _take(shards: set[int], count: int) -> list[int]:

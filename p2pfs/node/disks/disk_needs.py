@@ -12,9 +12,9 @@ from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.repair.live_set import LiveSet
 from p2pfs.node.repair.stripe_tidy import disk_copies
 from p2pfs.node.stripes.components import StripeStore
-from p2pfs.store.blocks.stripe_index import StripeIndexLost
 from p2pfs.store.disks.disk_set import Copies
 from p2pfs.store.disks.rebalance import Among
+from p2pfs.store.index.stripe_index import StripeIndexLost
 
 
 class DiskNeeds:

@@ -9,7 +9,7 @@ from p2pfs import errors, green
 from p2pfs.node.mark.walk import Walks
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.store.blocks.live_index import LiveIndexLost
-from p2pfs.store.blocks.stripe_index import StripeIndexLost
+from p2pfs.store.index.stripe_index import StripeIndexLost
 
 
 class WalkChecks:

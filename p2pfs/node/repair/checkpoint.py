@@ -20,9 +20,9 @@ from p2pfs.node.repair.disk_diff import DiskDiff
 from p2pfs.node.repair.live_set import LiveSet
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.store.blocks.live_index import LiveIndexLost
-from p2pfs.store.blocks.stripe_index import StripeIndexLost
 from p2pfs.store.dirty_blocks import DirtyBlocks
 from p2pfs.store.index.block_index import BlockIndex
+from p2pfs.store.index.stripe_index import StripeIndexLost
 from p2pfs.store.index_stamps import Stamp
 
 _ALL = frozenset(range(SHARDS))

@@ -23,9 +23,9 @@ from p2pfs.node.stripes.components import StripeStore
 from p2pfs.store.blocks.live_index import LiveIndexLost
 from p2pfs.store.blocks.live_table import LiveTable
 from p2pfs.store.blocks.store_interface import BlockStat
-from p2pfs.store.blocks.stripe_index import StripeIndexLost
 from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.registry import DRAINED, DRAINING
+from p2pfs.store.index.stripe_index import StripeIndexLost
 
 log = logging.getLogger(__name__)
 

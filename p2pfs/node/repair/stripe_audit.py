@@ -41,7 +41,7 @@ from p2pfs.node.transfer.repair_pace import RepairPace
 from p2pfs.node.worker import Worker
 from p2pfs.store.baseline import Checked
 from p2pfs.store.blocks.live_index import LiveIndexLost
-from p2pfs.store.blocks.stripe_index import IndexedStripe, StripeIndexLost, stripe_id
+from p2pfs.store.index.stripe_index import IndexedStripe, StripeIndexLost, stripe_id
 
 STEP_S = 0.5
 FREE_SPACE_S = 2.0

@@ -14,7 +14,7 @@ from p2pfs.node.stripes.block_exchange import StripeExchange
 from p2pfs.node.stripes.rebuild import Blocks, gather, read_block, rebuild
 from p2pfs.node.transfer.repair_pace import WORKERS, ExtraWorkers, RepairPace
 from p2pfs.node.worker import Worker
-from p2pfs.store.blocks.stripe_index import StripeIndexLost
+from p2pfs.store.index.stripe_index import StripeIndexLost
 
 log = logging.getLogger(__name__)
 

@@ -16,7 +16,7 @@ from p2pfs.node.repair.horizon import Horizon
 from p2pfs.node.repair.live_set import LiveSet
 from p2pfs.node.repair.remover import Remover
 from p2pfs.node.stripes.block_exchange import StripeExchange
-from p2pfs.store.blocks.stripe_index import IndexedStripe
+from p2pfs.store.index.stripe_index import IndexedStripe
 
 
 class LocalView(NamedTuple):

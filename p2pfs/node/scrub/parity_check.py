@@ -15,7 +15,7 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.stripes.rebuild import Blocks, gather, rebuild
 from p2pfs.node.worker import Worker
-from p2pfs.store.blocks.stripe_index import IndexedStripe, StripeIndexLost
+from p2pfs.store.index.stripe_index import IndexedStripe, StripeIndexLost
 
 log = logging.getLogger(__name__)
 

@@ -17,7 +17,7 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Location, Survival
 from p2pfs.node.services import Services
 from p2pfs.node.stripes.block_exchange import Located
-from p2pfs.store.blocks.stripe_index import StripeIndexLost
+from p2pfs.store.index.stripe_index import StripeIndexLost
 
 LOCATE_TIMEOUT_S = 15.0
 

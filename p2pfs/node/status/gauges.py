@@ -108,7 +108,7 @@ def _refresh_disk_gauges(services: Services) -> None:
     manager = services.disk_manager
     metrics.DISK_SHORT_BLOCKS.set(manager.short_blocks)
     metrics.DISK_PENDING_SHARDS.set(manager.pending_shards)
-    metrics.DISK_MOVED_BYTES.set(manager.moved_bytes)
+    metrics.DISK_MOVED_BYTES.set(manager.mover.moved_bytes)
 
 
 def _refresh_stripe_gauges(services: Services) -> None:

@@ -19,8 +19,8 @@ from p2pfs.node.stripes.open_stripe import OpenStripe
 from p2pfs.node.stripes.reader import StripeReader
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.store.blocks.stripe_index import StripeIndexLost
 from p2pfs.store.disks.disk_set import DiskSet
+from p2pfs.store.index.stripe_index import StripeIndexLost
 
 MAX_OPEN_STRIPES = 32
 """Stripes that wait for more leaves, in all stores of a node. Each holds m buffers. Further stores write replicas.

@@ -15,7 +15,6 @@ from p2pfs.store.blocks.direct_io import SpareBuffers
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.io_jobs import IngestedLeaf
 from p2pfs.store.blocks.store_interface import PutResult
-from p2pfs.store.blocks.stripe_index import StripeIndex, StripeIndexLost
 from p2pfs.store.datadir import WITH_CUTS, WITH_PARITY, has_feature, upgrade_format
 from p2pfs.store.dirty_blocks import DirtyBlocks
 from p2pfs.store.disks.disk_queue import DiskStalled
@@ -23,6 +22,7 @@ from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import DATA_DIR_ID
 from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.stripe_disks import Placed, StripeDisks
+from p2pfs.store.index.stripe_index import StripeIndex, StripeIndexLost
 from p2pfs.store.layout import INDEX
 
 SPARE_BUFFERS = 32

@@ -18,8 +18,8 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.stripes.local_stripes import LocalStripes
 from p2pfs.node.stripes.read_maps import ReadMaps
 from p2pfs.node.transfer.fetch_block import Fetcher
-from p2pfs.store.blocks.stripe_index import StripeIndexLost
 from p2pfs.store.dirty_blocks import DirtyBlocks
+from p2pfs.store.index.stripe_index import StripeIndexLost
 
 log = logging.getLogger(__name__)
 

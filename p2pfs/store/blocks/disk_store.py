@@ -1,7 +1,6 @@
 """Implements the block store on one disk: small blocks in packs, others in a file each (see `store/layout.py`).
 
-A file is durable after four steps: write, fsync of the file, rename, fsync of the directory. A disk that holds only
-blocks uses `group_commit` instead. Until `is_packing` is set, small blocks get files too, which older versions read.
+Until `is_packing` is set, small blocks get files too, which older versions read.
 Files and packs are the true state, and the index is a cache. Of a block that has both, the record counts.
 
 Changes to one block are serialized (`block_locks`) and do not delay other blocks.
@@ -10,9 +9,7 @@ Changes to one block are serialized (`block_locks`) and do not delay other block
 from __future__ import annotations
 
 import contextlib
-import errno
 import functools
-import itertools
 import os
 import stat
 import time
@@ -20,13 +17,13 @@ from collections.abc import Callable, Iterator, Sequence
 
 from p2pfs import errors
 from p2pfs.core.disk_report import Inodes
-from p2pfs.core.ipld.multihash import Multihash, all_match_sha256, shard_of
+from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.store import layout
-from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.blocks import blockfile, group_commit, shard_folders
 from p2pfs.store.blocks.block_locks import BlockLocks
 from p2pfs.store.blocks.block_reader import BlockReader, not_found
-from p2pfs.store.blocks.blockfile import NOT_FOUND_ERRORS, NewFile
+from p2pfs.store.blocks.block_writer import BlockWriter
+from p2pfs.store.blocks.blockfile import NOT_FOUND_ERRORS
 from p2pfs.store.blocks.crash_recovery import Recovery
 from p2pfs.store.blocks.file_packer import FilePacker
 from p2pfs.store.blocks.group_commit import GroupCommit
@@ -35,13 +32,11 @@ from p2pfs.store.blocks.listing import Listing
 from p2pfs.store.blocks.mount_check import MountCheck
 from p2pfs.store.blocks.quarantine import Quarantine
 from p2pfs.store.blocks.recount import Recount
-from p2pfs.store.blocks.reflink import Clone, Reflinks
+from p2pfs.store.blocks.reflink import Clone
 from p2pfs.store.blocks.space_accounting import Space, generation
-from p2pfs.store.blocks.store_interface import BlockStat, PutResult, Usage, check_buffer, invalid_put
-from p2pfs.store.datadir import LIMIT_ADVICE, disk_error, disk_errors, make_folder
+from p2pfs.store.blocks.store_interface import BlockStat, PutResult, Usage, check_buffer
+from p2pfs.store.datadir import disk_error, disk_errors, make_folder
 from p2pfs.store.index.pack_index import PackIndex
-from p2pfs.store.index.places import MAX_PACKED_BYTES
-from p2pfs.store.packs.appender import NewRecord
 from p2pfs.store.packs.pack_check import Checked
 from p2pfs.store.packs.pack_store import PackStore
 from p2pfs.store.packs.records import Host
@@ -69,16 +64,10 @@ class DiskStore:
         """
         self._data_dir = os.path.abspath(data_dir)
         self._blocks = os.path.join(self._data_dir, layout.BLOCKS)
-        self._temp = os.path.join(self._data_dir, layout.TEMP)
-        self._incoming = os.path.join(self._data_dir, layout.INCOMING)
         own_index = os.path.join(self._data_dir, layout.INDEX, "data_dir.sqlite")
         self._sampled_at = time.monotonic()
-        self._temp_ids = itertools.count()
         self._locks = BlockLocks()
-        self._is_direct = is_direct
         self._is_read_only = is_read_only
-        self.is_packing = False
-        """Whether small blocks go to packs. Set it only once older versions refuse this directory."""
         with disk_errors(f"cannot open the block store {self._data_dir}"):
             is_new = not any(os.path.exists(os.path.join(self._data_dir, it)) for it in (layout.BLOCKS, layout.PACKS))
             if not is_read_only:
@@ -100,18 +89,20 @@ class DiskStore:
             self._path = self._listing.path
             self._reader = BlockReader(self._listing, self._quarantine, is_direct)
             self._recount = Recount(self._space, self._locks, self._listing.sizes, self._listing.shards)
-            self._reflinks = Reflinks()
+            self._writer = BlockWriter(
+                self._data_dir, self._listing, self.index, self.packs, self._shards, self._locks, self._leases,
+                self._space, self._quarantine, self._mount_check, is_direct,
+            )
             self.packer = FilePacker(self.packs, self.index, self._listing, self._reader, self._leases, self._locks)
             self._recovery = Recovery(self._data_dir, self._listing, self._shards)
             self.packs.await_index()
             if is_read_only:
-                self.group_commit: GroupCommit | None = None
                 self._recovery.run_read_only(scratch)
                 return
             if self._recovery.run(is_unclean=not is_new and not self._space.usage().is_exact):
                 self._count_from_index()
-            has_groups = index_path is not None and group_commit.is_supported(self._blocks)
-            self.group_commit = GroupCommit(self._incoming) if has_groups else None
+            if index_path is not None and group_commit.is_supported(self._blocks):
+                self._writer.group_commit = GroupCommit(os.path.join(self._data_dir, layout.INCOMING))
 
     # --- reads ---------------------------------------------------------------------------------------
 
@@ -214,15 +205,18 @@ class DiskStore:
 
     # --- writes --------------------------------------------------------------------------------------
 
+    @property
+    def is_packing(self) -> bool:
+        """Whether small blocks go to packs. Set it only once older versions refuse this directory."""
+        return self._writer.is_packing
+
+    @is_packing.setter
+    def is_packing(self, value: bool) -> None:
+        self._writer.is_packing = value
+
     def clone_range(self, fd: int, offset: int, size: int) -> Clone | None:
         """See `BlockStore.clone_range`."""
-        number = next(self._temp_ids)
-        try:
-            return self._reflinks.clone(
-                fd, offset, size, f"{self._temp}/{number % len(layout.TEMP_FOLDERS):x}/{number}"
-            )
-        except OSError:  # `put` will report the problem
-            return None
+        return self._writer.clone_range(fd, offset, size)
 
     def put(
         self, block: Multihash, data: memoryview, is_verified: bool = False, clone: Clone | None = None
@@ -240,135 +234,7 @@ class DiskStore:
         """See `BlockStore.put_many`. `clone` is only valid with a single block. New blocks get the lease `mtime_ns`."""
         if self._space.needs_recount:
             self._recount.run_if_needed()
-        # Writing to an unmounted data directory could fill the disk that holds the mount point.
-        mount_error = None if self._mount_check.is_mounted else errors.NoSpace(
-            f"{self._data_dir} is not mounted any more"
-        )
-        is_verified = is_verified or (len(blocks) > 1 and all_match_sha256(blocks))
-        outcomes: list[PutResult] = [invalid_put(block, data, is_verified) or mount_error for block, data in blocks]
-        pending = [index for index, failure in enumerate(outcomes) if failure is None]
-        while pending:
-            # A block that is listed twice has two writers. The second put finds and renews it, so that neither writer
-            # can discard it while the other depends on it.
-            batch = {blocks[index][0]: index for index in reversed(pending)}
-            with self._locks.lock_blocks(batch):
-                contents = dict(blocks[index] for index in sorted(batch.values()))
-                written = self._write_absent(contents, clone, mtime_ns)
-            for block, index in batch.items():
-                outcomes[index] = written[block]
-            pending = [index for index in pending if batch[blocks[index][0]] != index]
-        return outcomes
-
-    def _write_absent(
-        self, blocks: dict[Multihash, memoryview], clone: Clone | None, mtime_ns: int | None
-    ) -> dict[Multihash, PutResult]:
-        """Write those blocks that are not stored yet. The caller must hold the locks of all of them."""
-        outcomes: dict[Multihash, PutResult] = dict.fromkeys(blocks)
-        absent: dict[Multihash, memoryview] = {}
-        if self.is_packing:
-            self.index.prefetch(blocks)
-        for block, data in blocks.items():
-            try:
-                if not self._renew_if_present(block, len(data)):
-                    absent[block] = data
-            except OSError as error:
-                outcomes[block] = self._write_error(self._path(block), error)
-            except errors.P2pfsError as error:
-                outcomes[block] = error
-        for block, refusal in self._reserve(absent).items():
-            del absent[block]
-            outcomes[block] = refusal
-        try:
-            if small := {block: data for block, data in absent.items() if self._is_for_pack(len(data))}:
-                outcomes |= dict.fromkeys(small, self._write_records(small, mtime_ns or stamp_ns()))
-                absent = {block: data for block, data in absent.items() if block not in small}
-            for block, file in self._write_files(absent, clone, mtime_ns).items():
-                del absent[block]
-                outcomes[block] = self._finish_write(block, file)
-            return outcomes
-        finally:
-            for data in absent.values():
-                self._space.release(len(data))
-
-    def _is_for_pack(self, size: int) -> bool:
-        return self.is_packing and size <= MAX_PACKED_BYTES
-
-    def _write_records(self, blocks: dict[Multihash, memoryview], token: int) -> int | errors.NoSpace:
-        try:
-            self.packs.append([NewRecord(block, data, token) for block, data in blocks.items()])
-        except OSError as error:
-            for data in blocks.values():
-                self._space.release(len(data))
-            return self._write_error(f"to {os.path.join(self._data_dir, layout.PACKS)}", error)
-        for block, data in blocks.items():
-            self._space.commit(shard_of(block), len(data))
-        return token
-
-    def _write_files(
-        self, blocks: dict[Multihash, memoryview], clone: Clone | None, mtime_ns: int | None
-    ) -> dict[Multihash, NewFile]:
-        commit = self.group_commit if clone is None else None
-        files = {
-            block: NewFile(self._path(block), self._temp_path(block, commit), data, clone, self._is_direct, mtime_ns)
-            for block, data in blocks.items()
-        }
-        if commit is None:
-            blockfile.write_files(list(files.values()), self._shards)
-        else:
-            blockfile.write_in_group(list(files.values()), self._shards, commit)
-        return files
-
-    def _temp_path(self, block: Multihash, commit: GroupCommit | None) -> str:
-        if commit is not None:
-            return f"{commit.folder}/{layout.block_name(block)}"
-        return f"{self._temp}/{shard_of(block) >> 8:x}/{next(self._temp_ids)}"
-
-    def _reserve(self, blocks: dict[Multihash, memoryview]) -> dict[Multihash, errors.NoSpace]:
-        """Reserve space for as many blocks as fit, and return the errors of the others."""
-        if len(blocks) > 1:
-            with contextlib.suppress(errors.NoSpace, OSError):
-                self._space.reserve(*map(len, blocks.values()))  # one query of the disk for all
-                return {}
-        refusals: dict[Multihash, errors.NoSpace] = {}
-        for block, data in blocks.items():
-            try:
-                self._space.reserve(len(data))
-            except OSError as error:
-                refusals[block] = self._write_error(self._path(block), error)
-            except errors.NoSpace as error:
-                refusals[block] = error
-        return refusals
-
-    def _finish_write(self, block: Multihash, file: NewFile) -> int | errors.NoSpace:
-        if file.error is None:
-            self._space.commit(shard_of(block), file.size)
-            self.index.add(block, file.size)
-            return file.token
-        self._space.release(file.size)
-        return self._write_error(file.path, file.error)
-
-    def _write_error(self, path: str, error: OSError) -> errors.NoSpace:
-        # Whatever the cause, this disk cannot take blocks now, and the writer must find another.
-        self._mount_check.needs_probe = True
-        is_limit = error.errno in (errno.EMFILE, errno.ENFILE)
-        advice = LIMIT_ADVICE if is_limit else "check the disk, its permissions and the kernel's log"
-        return errors.NoSpace(f"cannot write block {path}: {error.strerror}; {advice}")
-
-    def _renew_if_present(self, block: Multihash, size: int) -> bool:
-        """Renew the block and return True if it exists. A file of the wrong type or size is quarantined."""
-        if self.packs.stat(block, renew=True, verify=True):
-            return True
-        if self._is_for_pack(size) and self.index.is_complete and block not in self.index:
-            return False  # to look for a file would cost a seek
-        try:
-            info = self._leases.renew(block, path := self._path(block))
-        except NOT_FOUND_ERRORS:
-            return False
-        if stat.S_ISREG(info.st_mode) and info.st_size == size:
-            self.index.add(block, size)
-            return True
-        self._quarantine.add(block, path)
-        return False
+        return self._writer.put_many(blocks, is_verified, clone, mtime_ns)
 
     def discard(self, block: Multihash, token: int) -> bool:
         """See `BlockStore.discard`."""

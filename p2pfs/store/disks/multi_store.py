@@ -25,6 +25,7 @@ from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.reflink import Clone
 from p2pfs.store.blocks.store_interface import BlockStat, PutResult, Usage, check_buffer, invalid_put
 from p2pfs.store.dirty_blocks import DirtyBlocks
+from p2pfs.store.disks.copy_writes import CopyWrite, plan_write, write_round
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import Disk
@@ -37,30 +38,6 @@ Read = Callable[[DiskStore, Multihash, memoryview], int]
 MAX_SPARE_BUFFERS = 16
 MAX_ATTEMPTS = 3
 """A block moves once, so the second attempt finds it even if other blocks of its shard keep moving."""
-
-
-class _Write:
-    """The progress of one block of a `put_many`."""
-
-    def __init__(self, block: Multihash, data: memoryview, candidates: list[Disk], target: int) -> None:
-        self.block = block
-        self.data = data
-        self.candidates = candidates
-        self.target = target
-        self.created: list[Disk] = []
-        self.existing: list[Disk] = []
-        self.errors: list[errors.P2pfsError] = []
-
-    @property
-    def holders(self) -> list[Disk]:
-        """The disks on which the block is durable."""
-        return self.created + self.existing
-
-    def next_disks(self) -> list[Disk]:
-        """Take as many candidates as copies are missing."""
-        missing = self.target - len(self.holders)
-        disks, self.candidates = self.candidates[:missing], self.candidates[missing:]
-        return disks
 
 
 class MultiDiskStore:
@@ -326,47 +303,14 @@ class MultiDiskStore:
         """
         for store in filter(None, (disk.store for disk in self._disks.disks)) if len(blocks) > 1 else ():
             store.index.prefetch(block for block, _ in blocks)
-        plans = [invalid_put(block, data, is_verified) or self._plan(block, data, copies) for block, data in blocks]
-        writes = [it for it in plans if isinstance(it, _Write)]
+        plans = [invalid_put(*it, is_verified) or plan_write(self._disks, *it, copies) for it in blocks]
+        writes = [it for it in plans if isinstance(it, CopyWrite)]
         stamp = stamp_ns()
-        while self._write_round(writes, stamp):
+        while write_round(writes, stamp):
             pass
-        return [self._outcome(it, stamp) if isinstance(it, _Write) else it for it in plans]
+        return [self._outcome(it, stamp) if isinstance(it, CopyWrite) else it for it in plans]
 
-    def _plan(self, block: Multihash, data: memoryview, copies: int) -> _Write:
-        shard = shard_of(block)
-        holders = [disk for disk in self._disks.disks if (store := disk.store) and block in store.index]
-        # Prefer the disks that already have the block: `Rebalancer` moves it if necessary.
-        disks = sorted(self._disks.preferred(shard, holders), key=lambda it: it not in holders)
-        disks += [it for it in self._disks.ranked(shard) if it not in disks]  # a small block may still fit
-        return _Write(block, memoryview(bytes(data)), disks, copies or self._disks.copies(shard).target)
-
-    @staticmethod
-    def _write_round(writes: Sequence[_Write], stamp: int) -> bool:
-        """Write the missing copies, each disk's in one job. Return False if there was nothing to try."""
-        batches: dict[Disk, list[_Write]] = collections.defaultdict(list)
-        for write in writes:
-            for disk in write.next_disks():
-                batches[disk].append(write)
-
-        def put_batch(batch: list[_Write]) -> Callable[[DiskStore], list[PutResult]]:
-            return lambda store: store.put_many([(it.block, it.data) for it in batch], is_verified=True, mtime_ns=stamp)
-
-        for disk, job in [(disk, disk.submit(put_batch(batch))) for disk, batch in batches.items()]:
-            try:
-                results = job.result()
-            except DiskStalled:
-                continue
-            except errors.P2pfsError as error:
-                results = [error] * len(batches[disk])
-            for write, result in zip(batches[disk], results, strict=True):
-                if isinstance(result, errors.P2pfsError):
-                    write.errors.append(result)
-                else:
-                    (write.existing if result is None else write.created).append(disk)
-        return bool(batches)
-
-    def _outcome(self, write: _Write, stamp: int) -> PutResult:
+    def _outcome(self, write: CopyWrite, stamp: int) -> PutResult:
         shard, holders = shard_of(write.block), write.holders
         if set(holders) != set(self._disks.preferred(shard, holders)[: write.target]) or len(holders) < write.target:
             self.misplaced.add(write.block)

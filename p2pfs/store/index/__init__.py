@@ -1,1 +1,1 @@
-"""The index of the blocks on one disk."""
+"""The indexes of the blocks on one disk, and of all stripes."""

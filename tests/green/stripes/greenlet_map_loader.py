@@ -11,7 +11,7 @@ from p2pfs.core.repair.block_decisions import CodedBlocks
 from p2pfs.core.stripes import stripe_map
 from p2pfs.node.stripes.map_loader import MapLoader
 from p2pfs.node.stripes.recent_cuts import RecentCuts
-from p2pfs.store.blocks.stripe_index import StripeIndex
+from p2pfs.store.index.stripe_index import StripeIndex
 from tests.unit.core.stripes.layouts import stripe_of
 
 STRIPE = stripe_of(Redundancy(2, 1), 0)

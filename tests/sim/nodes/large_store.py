@@ -12,8 +12,8 @@ from p2pfs.node.scrub.scrub import Scrub
 from p2pfs.store.blocks import disk_store, live_index
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.listing import Listing
-from p2pfs.store.blocks.stripe_index import StripeIndex
 from p2pfs.store.index.block_index import BlockIndex
+from p2pfs.store.index.stripe_index import StripeIndex
 from tests.sim.nodes.buckets import with_bucket
 
 

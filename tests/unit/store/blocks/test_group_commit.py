@@ -26,7 +26,7 @@ FIRST, *OTHERS = BLOCKS
 def open_store(folder):
     (folder / "disk").mkdir(exist_ok=True)
     store = DiskStore(folder / "disk", index_path=str(folder / "index.sqlite"))
-    if store.group_commit is None:
+    if store._writer.group_commit is None:
         pytest.skip("this file system has no group commit")
     return store
 
@@ -65,7 +65,7 @@ class Writers:
         first = self.pool.submit(put, self.store, FIRST)
         wait_until(lambda: "sync" in self.calls, 60, "the first sync")
         others = [self.pool.submit(put, self.store, block) for block in OTHERS]
-        wait_until(lambda: len(self.store.group_commit._group.files) == len(OTHERS), 60, "all wait")
+        wait_until(lambda: len(self.store._writer.group_commit._group.files) == len(OTHERS), 60, "all wait")
         self.permits.release()
         first.result(60)
         wait_until(lambda: self.calls.count("sync") == 2, 60, "the second sync")

@@ -9,7 +9,7 @@ import pytest
 from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.store.blocks.stripe_index import StripeIndex, StripeIndexLost
+from p2pfs.store.index.stripe_index import StripeIndex, StripeIndexLost
 
 A, B, C, D, E, OLD_MAP, NEW_MAP = (multihash(SHA2_256, bytes([number])) for number in range(7))
 SHARED, ONLY_OLD = Stripe(Redundancy(2, 1), (A, B, C), (5, 6)), Stripe(Redundancy(2, 1), (D, A, E), (7, 5))
