@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import os
 from collections.abc import Iterable, Iterator
 from itertools import chain
@@ -29,6 +30,8 @@ CLOSED, BEHIND = "closed", "behind"
 """States in the header. Any other value is the boot id under which a node is appending to the file."""
 SLACK_BYTES = 4 * 1024**2
 """The file is rewritten once it exceeds twice its initial size plus this many bytes."""
+MAX_BEHIND_ROWS = 1000
+"""A draft may leave this many changes to the writer thread."""
 _STATE_WIDTH = 36
 
 
@@ -156,16 +159,26 @@ class LedgerJournal:
     # --- rewriting -------------------------------------------------------------------------------------
 
     def draft(self, reader: LedgerReader) -> JournalDraft:
-        """Snapshot all rows. Any one thread may do this concurrently with writes. Raises NoSpace, Corrupt."""
-        with self._writing(), contextlib.ExitStack() as on_failure, reader.read_transaction():
+        """Snapshot all rows. Any one thread may do this concurrently with writes. Raises NoSpace, Corrupt.
+
+        It then adds the changes made meanwhile, for as long as it gains on them, since writes wait for `install`.
+        """
+        with self._writing(), contextlib.ExitStack() as on_failure:
             self._temp.unlink(missing_ok=True)
             file = on_failure.enter_context(open(os.open(self._temp, os.O_RDWR | os.O_CREAT, 0o600), "r+b"))
-            state = JournalState(reader.applied, reader.digest)
-            file.writelines(chain([_header(_boot_id())], map(dump.row_line, reader.all_rows()), [_checkpoint(state)]))
-            file.flush()
-            os.fdatasync(file.fileno())
-            on_failure.pop_all()
-            return JournalDraft(file, state.applied)
+            file.write(_header(_boot_id()))
+            rows, last_behind = reader.all_rows(), math.inf
+            while True:
+                with reader.read_transaction():
+                    state = JournalState(reader.applied, reader.digest)
+                    file.writelines(chain(map(dump.row_line, rows), [_checkpoint(state)]))
+                file.flush()
+                os.fdatasync(file.fileno())
+                since = state.applied.resume_after
+                if not MAX_BEHIND_ROWS < (behind := reader.count_changes(since)) < last_behind:
+                    on_failure.pop_all()
+                    return JournalDraft(file, state.applied)
+                rows, last_behind = reader.changes(since), behind
 
     def install(self, draft: JournalDraft, table: LedgerReader) -> None:
         """Append the changes made since the draft, and make it the journal. Raises NoSpace, Corrupt."""

@@ -199,6 +199,12 @@ class LedgerReader:
             f"UNION ALL SELECT {schema.columns('gone')} FROM gone WHERE seq > ? ORDER BY seq", since, since,
         ))
 
+    def count_changes(self, since: int) -> int:
+        """Count what `changes` yields, without reading it."""
+        with self._errors():
+            ((tombstones,),) = self._db.execute("SELECT count(*) FROM gone WHERE seq > ?", (since,))
+        return self.count_written(since, MAX_SEQ) + int(tombstones)
+
     def next_changes(self, since: int, min_rows: int) -> list[Row]:
         """Return the first of `changes`, in whole changes, until there are `min_rows` rows."""
         rows: list[Row] = []

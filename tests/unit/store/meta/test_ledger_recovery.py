@@ -237,6 +237,24 @@ def test_rewrite_includes_concurrent_changes(node: LedgerDir) -> None:
     node.assert_fully_rebuilt()
 
 
+@pytest.mark.parametrize(("bursts", "left"), [([20, 9, 5, 2], 2), ([20, 9, 9, 9], 9)], ids=["gains", "outrun"])
+def test_a_draft_catches_up_before_writes_wait_for_it(node, monkeypatch, bursts, left):
+    def write_meanwhile(fd):
+        number, count = next(rounds)
+        node.write(range(1, 1 + count), is_removal=not number % 2, ledger=ledger)
+
+    rounds = enumerate(bursts)
+    with contextlib.closing(node.open()) as ledger, contextlib.closing(LedgerReader(node.path)) as reader:
+        with monkeypatch.context() as patch:
+            patch.setattr("p2pfs.store.meta.ledger_journal.MAX_BEHIND_ROWS", 3)
+            patch.setattr("os.fdatasync", write_meanwhile)
+            draft = ledger.journal.draft(reader)
+        assert len(list(ledger.changes(draft.applied.seq))) == left
+        ledger.install_journal(draft, ledger.clear_count)
+    node.path.unlink()
+    node.assert_fully_rebuilt()
+
+
 @pytest.mark.parametrize(("others", "keeps_id"), [((), True), (("b/1", "c/1"), False)])
 def test_copied_ledger_gets_new_id_unless_sole_voter(tmp_path: Path, others: tuple, keeps_id: bool) -> None:
     node = LedgerDir(tmp_path / "a", others)
