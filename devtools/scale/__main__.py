@@ -73,8 +73,10 @@ def main() -> int:
             for size in (size for size in sizes if args.least <= size <= args.most):
                 for row in measure(folder / f"{name}-{size}", size):
                     print(row, flush=True)
-    finally:
-        shutil.rmtree(folder, ignore_errors=True)
+    except BaseException:
+        print(f"the stores and their logs are kept in {folder}", file=sys.stderr)  # one may have taken hours to fill
+        raise
+    shutil.rmtree(folder, ignore_errors=True)
     return 0
 
 

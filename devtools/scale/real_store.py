@@ -78,17 +78,15 @@ def _io(node: Node) -> dict[str, int]:
 
 @contextlib.contextmanager
 def running(folder: Path, nodes: int, **options: str) -> Iterator[Store]:
-    """Yield an empty store, and delete the folder afterwards."""
+    """Yield an empty store, and delete the folder unless something fails."""
     cluster, port = Cluster(folder, nodes, **options), free_port()
     cluster[0].options["s3.listen"] = f"127.0.0.1:{port}"
-    try:
-        with cluster:
-            make_key(cluster[0].control)
-            store = Store(cluster, port)
-            assert store.s3("PUT", "/bench").status == 200
-            yield store
-    finally:
-        shutil.rmtree(folder)
+    with cluster:
+        make_key(cluster[0].control)
+        store = Store(cluster, port)
+        assert store.s3("PUT", "/bench").status == 200
+        yield store
+    shutil.rmtree(folder)
 
 
 def four_disks(folder: Path) -> contextlib.AbstractContextManager[Store]:
