@@ -20,7 +20,7 @@ class P2pfs(Competitor):
 
     name = "p2pfs"
     does = Features("2+1", "yes", "yes")
-    note = "2+1 stores an object of one block, such as those of 256 KiB and 4 KiB, as two replicas"
+    note = "2+1 stores an object under 256 KiB as two replicas"
     content_files = "/(blocks|packs)/"
     processes = 1
 
