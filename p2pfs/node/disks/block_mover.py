@@ -10,6 +10,7 @@ from p2pfs.core.protocol.wire import MAX_BLOCK, MAX_SMALL
 from p2pfs.core.repair.removal import Hold, Proposal
 from p2pfs.node.repair.audit import Audit
 from p2pfs.node.stripes.components import StripeStore
+from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import Disk
 from p2pfs.store.disks.rebalance import Move, Rebalancer
@@ -25,9 +26,11 @@ MOVES_PER_ROUND = 1024
 class BlockMover:
     """It makes the new copies, and proposes the old ones to the remover."""
 
-    def __init__(self, disks: DiskSet, audit: Audit, stripes: StripeStore, group: green.Group) -> None:
+    def __init__(
+        self, local: LocalStore, disks: DiskSet, audit: Audit, stripes: StripeStore, group: green.Group
+    ) -> None:
         self._disks, self._audit, self._stripes, self._group = disks, audit, stripes, group
-        self._local = stripes.here.local
+        self._local = local
         self._draining_since: dict[Disk, float] = {}
         self.moved_bytes = 0
 

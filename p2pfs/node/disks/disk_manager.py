@@ -73,7 +73,7 @@ class DiskManager(Worker):
         super().__init__("disks")
         self.disks = disks
         self.reports = DiskReports(disks, local, cluster, config)
-        self.mover = BlockMover(disks, audit, stripes, self._group)
+        self.mover = BlockMover(local, disks, audit, stripes, self._group)
         self._local = local
         self._stripes = stripes
         self._cluster = cluster
