@@ -60,6 +60,13 @@ def only_blocks(stored: Stored, folder: Path) -> list[Stripe]:
     return list(stripe_map.decode(stored.map, copies_of(stored.map.multihash, folder)[0].read()).stripes)
 
 
+def lose(block: bytes, folder: Path) -> None:
+    """Erase the bytes too: recover.py reads the records of a pack that are only marked as removed."""
+    for copy in copies_of(block, folder):
+        copy.overwrite(bytes(copy.size))
+        copy.unlink()
+
+
 def recover(cid: str, *folders: Path) -> subprocess.CompletedProcess[bytes]:
     """Run docs/recover.py without any installed package."""
     command = [sys.executable, "-IS", ROOT / "docs" / "recover.py", cid, *folders]
@@ -82,22 +89,23 @@ def test_the_map_is_found_without_a_catalog_and_damaged_blocks_are_rebuilt(store
     stripes = only_blocks(stored, tmp_path)
     assert sorted(len(it.leaves) for it in stripes) == [1, 1, 1, 4]
     for stripe in stripes:
-        copies_of(stripe.data[0], tmp_path)[0].unlink()
+        lose(stripe.data[0], tmp_path)
         copies_of(stripe.data[-1], tmp_path)[0].overwrite(b"damaged")
     done = recover(stored.cid, tmp_path)
     assert done.stdout == CONTENT and SEARCH in done.stderr, done.stderr
 
 
-def test_too_few_blocks_are_an_error(stored: Stored, tmp_path: Path) -> None:
-    for block in only_blocks(stored, tmp_path)[0].blocks[2:5]:
-        copies_of(block, tmp_path)[0].unlink()
+@pytest.mark.parametrize("stripe", range(4))
+def test_too_few_blocks_are_an_error(stored: Stored, stripe: int, tmp_path: Path) -> None:
+    for block in only_blocks(stored, tmp_path)[stripe].blocks[2:5]:
+        lose(block, tmp_path)
     done = recover(stored.cid, tmp_path)
     assert done.returncode == 1 and b"too few other blocks of its stripe" in done.stderr
     assert CONTENT.startswith(done.stdout) and done.stdout != CONTENT
 
 
 def test_a_wrong_map_gives_no_wrong_bytes(stored: Stored, tmp_path: Path) -> None:
-    copies_of(only_blocks(stored, tmp_path)[0].data[0], tmp_path)[0].unlink()
+    lose(only_blocks(stored, tmp_path)[0].data[0], tmp_path)
     for copy in copies_of(stored.map.multihash, tmp_path):
         right, path = copy.read(), tmp_path / "blocks" / copy.name[:3] / copy.name
         copy.overwrite(bytes(copy.size))
