@@ -103,17 +103,17 @@ def select(services: Services, refs: Sequence[str]) -> Selection:
 
 
 def selected(services: Services, selection: Selection) -> Iterator[Record]:
-    """Yield the selected pins, objects and versions."""
+    """Yield the selected objects and versions, and then the pins: see `objects_first.py`."""
+    for bucket, first, end in selection.ranges:
+        for kind in (OBJECT, VERSION):  # in this order, because an overwritten object becomes a version
+            for rows in row_pages(services.raft_node, RowKey(kind, bucket, first, MIN_VERSION), PAGE, end):
+                yield from services.conversions.of_rows(rows)
     catalog = services.replicated_catalog
     yield from filter(None, map(services.conversions.current, selection.pins.values()))
     last = None
     while selection.is_all and (page := catalog.run(catalog.catalog.records_after, last, PAGE)):
         yield from (Record(pin) for pin in page if not pin.removed)
         last = page[-1]
-    for bucket, first, end in selection.ranges:
-        for kind in (OBJECT, VERSION):  # in this order, because an overwritten object becomes a version
-            for rows in row_pages(services.raft_node, RowKey(kind, bucket, first, MIN_VERSION), PAGE, end):
-                yield from services.conversions.of_rows(rows)
 
 
 def mark(services: Services, records: Iterable[Record], policy: Redundancy) -> int:

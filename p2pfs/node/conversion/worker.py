@@ -8,6 +8,7 @@ is too small is converted in rounds: each records the stripes so far, which free
 from __future__ import annotations
 
 import contextlib
+import functools
 import logging
 import time
 
@@ -18,6 +19,7 @@ from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.node.conversion.budget import ConversionBudget
 from p2pfs.node.conversion.convert_record import convert_content
 from p2pfs.node.conversion.map_renewal import renew_maps
+from p2pfs.node.conversion.objects_first import ObjectsFirst
 from p2pfs.node.meta.pending_records import Record
 from p2pfs.node.services import Services
 from p2pfs.node.worker import Worker
@@ -39,6 +41,7 @@ class ConversionWorker(Worker):
         self._services = services
         self._records = services.conversions
         self._budget = ConversionBudget(services)
+        self._objects_first = ObjectsFirst(services)
         self._retry_s, self._retry_at = STEP_S, 0.0
         self._tried: object = None
         self._add_loop("count", self._count, delay_s=STEP_S)
@@ -77,9 +80,12 @@ class ConversionWorker(Worker):
     def _convert_all(self) -> None:
         services, first_reason = self._services, ""
         self._budget.begin_pass()
+        may_code_pins = functools.cache(self._objects_first.may_code_pins)
         for record in self._records:
             green.sleep(0)
             if services.stripes.exchange.topology().coordinator(record.pin.cid.shard) != services.cluster.id:
+                continue
+            if record.row is None and record.protection.policy.is_coded and not may_code_pins():
                 continue
             try:
                 with contextlib.ExitStack() as until_commit:

@@ -59,9 +59,13 @@ class PendingRecords:
         """The last count of all pending records, and why those that this node converts are waiting."""
 
     def __iter__(self) -> Iterator[Record]:
-        """Yield the pending records. Raises Unready."""
+        """Yield the pending objects, and then the pins. Raises Unready."""
+        yield from self.objects()
         yield from map(Record, self._pins())
-        yield from self.of_rows(self._rows())
+
+    def objects(self) -> Iterator[Record]:
+        """Yield the pending objects and versions. Raises Unready."""
+        return self.of_rows(self._rows())
 
     def _pins(self) -> Iterator[Pin]:
         catalog = self._catalog
@@ -101,12 +105,12 @@ class PendingRecords:
 
         A removal or overwrite wins; see `amend` for `is_requested`. Raises Unready, Unreachable, NoSpace.
         """
-        pins = [new.apply(it.pin) for it, new in changes if it.row is None]
-        pin_versions.amend(self._catalog, pins, self._id, is_requested)
         rows = [(it, _transaction(it.row, new)) for it, new in changes if it.row is not None]
         outcomes = self._proposer.commit_all([change for _, change in rows]) if rows else []
         if rows:
             self._proposer.refresh()
+        pins = [new.apply(it.pin) for it, new in changes if it.row is None]
+        pin_versions.amend(self._catalog, pins, self._id, is_requested)
         return [it for (it, _), outcome in zip(rows, outcomes, strict=True) if isinstance(outcome, RowKey)]
 
 
