@@ -143,7 +143,7 @@ class CodedIngest(Ingest):
             if self.is_striped(cid, len(data)) and not self._is_finished:
                 leaves[cid.multihash] = data
             else:
-                super().replicate(cid, data)
+                super().replicate(cid, data, self._put_on_disks(cid.multihash, data))
         if leaves:
             self._add_leaves([(leaf, leaves[leaf]) for leaf in self._uncovered(list(leaves))])
 
@@ -278,10 +278,14 @@ class CodedIngest(Ingest):
         self._replicate_leaf(leaf, self._read(leaf) if data is None else data)
 
     def _replicate_leaf(self, leaf: Multihash, data: memoryview) -> None:
-        # The disks of a single machine would otherwise get as many copies as content without parity does.
-        is_alone = self._exchange.cluster.size == 1 and not self._exchange.cluster.is_draining
-        written = self._stripes.here.put_replicas(leaf, data, self._policy.replicas) if is_alone else None
-        super().replicate(CID(RAW, leaf), data, written)
+        super().replicate(CID(RAW, leaf), data, self._put_on_disks(leaf, data))
+
+    @property
+    def _disk_copies(self) -> int:
+        return self._replicator.disk_copies(self._policy.replicas)
+
+    def _put_on_disks(self, block: Multihash, data: memoryview) -> IngestedLeaf | None:
+        return self._stripes.here.put_replicas(block, data, self._disk_copies) if self._disk_copies else None
 
     def _write(self, leaves: Sequence[Reserved], short: Sequence[OpenStripe] = ()) -> None:
         write_batch(self._exchange, self.profile.hash_code, leaves, short)
@@ -353,11 +357,13 @@ class CodedIngest(Ingest):
     def _put_map_block(self, cid: CID, data: memoryview) -> None:
         outcome: Replicas | errors.P2pfsError
         if len(data) > SMALL:
-            outcome = self._replicator.put_everywhere(cid, data, self.quorum, self._record_write, self._predictor)
+            outcome = self._replicator.put_everywhere(
+                cid, data, self.quorum, self._record_write, self._predictor, self._put_on_disks(cid.multihash, data)
+            )
         else:  # send it without asking first whether the members have it
             held, self._branch = [(it.cid, memoryview(it.data)) for it in self._branch], []
             *outcomes, outcome = self._replicator.put_small(
-                [*held, (cid, data)], self._renewal.replicas, self.quorum, self._record_write
+                [*held, (cid, data)], self._renewal.replicas, self.quorum, self._record_write, copies=self._disk_copies
             )
             self.blocks += len(held)
             self._record_outcomes(held, outcomes)

@@ -161,13 +161,13 @@ class LocalStripes:
         self.received.add(block)
         return placed
 
-    def put_replicas(self, leaf: Multihash, data: memoryview, copies: int) -> IngestedLeaf | None:
-        """Store a verified leaf on this many disks. Returns None, and does nothing, if this node has only one."""
+    def put_replicas(self, block: Multihash, data: memoryview, copies: int) -> IngestedLeaf | None:
+        """Store a verified block on this many disks. Returns None, and does nothing, if this node has only one."""
         if not isinstance(store := self.local.store, MultiDiskStore):
             return None
         try:
-            token = self.local.run(store.put, leaf, data, True, copies=copies)
+            token = self.local.run(store.put, block, data, True, copies=copies)
         except errors.NoSpace as error:
-            return IngestedLeaf(leaf, False, None, error)
+            return IngestedLeaf(block, False, None, error)
         count_write(token, len(data))
-        return IngestedLeaf(leaf, True, token, None)
+        return IngestedLeaf(block, True, token, None)

@@ -159,13 +159,20 @@ class Ingest(Work):
                 self._count_new(len(data))
             return
         if not cid.is_leaf:
-            replicas = self._replicator.put_everywhere(cid, data, self.quorum, self._record_write, self._predictor)
+            replicas = self._replicator.put_everywhere(
+                cid, data, self.quorum, self._record_write, self._predictor, hashed
+            )
         else:
             replicas = self._replicator.put(
                 cid, data, self._renewal.replicas, self.quorum, self._record_write, hashed, self._predictor
             )
         self._renewal.add(cid)
         self._count(len(data), replicas)
+
+    @property
+    def _disk_copies(self) -> int:
+        """See `Replicator.disk_copies`."""
+        return 0
 
     def _count_new(self, length: int) -> None:
         self.new_blocks += 1
@@ -213,7 +220,7 @@ class Ingest(Work):
             return cids
         blocks = [(cid, memoryview(small.data)) for cid, small in zip(cids, batch, strict=True)]
         outcomes = self._replicator.put_small(
-            blocks, self._renewal.replicas, self.quorum, self._record_write, self._predictor
+            blocks, self._renewal.replicas, self.quorum, self._record_write, self._predictor, self._disk_copies
         )
         self._record_outcomes(blocks, outcomes)
         return cids

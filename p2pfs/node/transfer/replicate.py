@@ -218,6 +218,10 @@ class Replicator:
         cluster = self._cluster
         return lambda block: cluster.id in cluster.ranks(multihash.shard_of(block))[:replicas]
 
+    def disk_copies(self, replicas: int) -> int:
+        """Return on how many disks a single machine keeps such content, or 0 for the node's share of the default."""
+        return replicas if self._cluster.size == 1 and not self._cluster.is_draining else 0
+
     def put(
         self, cid: CID, data: memoryview, replicas: int, quorum: int, on_write: OnWrite,
         hashed: IngestedLeaf | None = None, predictor: DedupPredictor | None = None,
@@ -349,11 +353,12 @@ class Replicator:
         return self._put_at(id, cid, data, DedupPredictor())
 
     def put_everywhere(
-        self, cid: CID, data: memoryview, quorum: int, on_write: OnWrite, predictor: DedupPredictor | None = None
+        self, cid: CID, data: memoryview, quorum: int, on_write: OnWrite, predictor: DedupPredictor | None = None,
+        hashed: IngestedLeaf | None = None,
     ) -> Replicas:
         """Store a branch on every live member, so that each can walk every root locally."""
-        is_alone = [*self._cluster.ranks(cid.shard)] == [self._cluster.id]
-        hashed = self._put_local(cid, data) if is_alone else None
+        if hashed is None and [*self._cluster.ranks(cid.shard)] == [self._cluster.id]:
+            hashed = self._put_local(cid, data)
         return self.put(cid, data, self._cluster.size, quorum, on_write, hashed, predictor)
 
     def _put_local(self, cid: CID, data: memoryview) -> IngestedLeaf:

@@ -1,5 +1,6 @@
 """Leaves that are cut into the pieces of a stripe: their space, reads, conversions and collection."""
 
+import collections
 import io
 import os
 import time
@@ -19,6 +20,7 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.node.stripes import components
 from p2pfs.node.stripes.map_loader import MapLoader
 from tests.sim.nodes.clusters import (
+    Moves,
     PausingSource,
     audit_all,
     block_of,
@@ -88,6 +90,19 @@ def test_a_shorter_leaf_keeps_replicas_and_full_stripes_keep_their_leaves(folder
     cluster = start(folder, [4], cluster__parity="3+1")
     for content, cuts in ((leaves(1)[1:], []), (leaves(3), [0]), (leaves(4), [0, 1]), (leaves(8), [0, 0, 0])):
         assert sorted(len(it.cut) for it in stripes_of(cluster, store(cluster[0], content).cid)) == cuts
+
+
+@pytest.mark.parametrize(("code", "replicas"), [("3+1", 3), ("3+1", 1), ("4+2", 2)])
+def test_one_machine_gives_blocks_outside_stripes_their_final_copies_at_once(folder, code, replicas):
+    options = {"cluster__replicas": str(replicas), "cluster__write_quorum": str(min(2, replicas))}
+    (machine,) = cluster = start(folder, [6], cluster__parity=code, **options)
+    cluster.create_bucket("bkt")
+    for size in (999, 40 * KIB, 100 * KIB, 256 * KIB, 257 * KIB, 768 * KIB):
+        for write in (lambda it: store(machine, it).cid, lambda it: put(machine, "key", it)):
+            moves, cid = Moves(), write(os.urandom(size))
+            copies = collections.Counter(block for _, block in moves.written)
+            others = copies.keys() - {block for it in stripes_of(cluster, cid) for block in (*it.leaves, *it.parity)}
+            assert {copies[it] for it in others} == {Redundancy.parse(code).replicas}, size
 
 
 def test_held_leaves_leave_memory_during_a_pause_and_are_cut_when_it_is_short(folder):
@@ -186,6 +201,33 @@ def test_an_upgraded_cluster_cuts_after_the_command_and_convert_shrinks_what_it_
     restart(*cluster)
     assert all(it.services.stripes.here.has_cuts for it in cluster)
     assert all(read(cluster[-1], cid) == content for cid, content in files.items())
+
+
+@LAYOUTS
+def test_a_converted_snapshot_shares_the_stripes_of_its_objects(folder, disks, code):
+    cluster = start(folder, disks)
+    cluster.create_bucket("bkt")
+    for number in range(12):
+        put(cluster[0], str(number), leaves(1))
+    cluster[0].ask("snapshot", "bkt")
+    assert convert(cluster, f"--parity={code}") == 13
+    collect(*cluster)
+    cluster.settle()
+    assert used(cluster) <= limit(code, 12 * 256 * KIB)
+
+
+@LAYOUTS
+def test_an_object_that_cannot_be_converted_holds_up_no_pin(folder, disks, code):
+    cluster = start(folder, disks)
+    cluster.create_bucket("bkt")
+    for number in range(6):
+        put(cluster[0], str(number), content := leaves(1))
+        for drive in (it for it in cluster.drives if block_of(content) in it.blocks):
+            os.unlink(drive.copy_of(block_of(content)).path)
+    cid = store(cluster[0], leaves(1)).cid
+    cluster[0].cli("convert", f"--parity={code}")
+    cluster[0].cli("convert", "file", f"--parity={code}", "--wait", "--timeout=120s")
+    assert stripes_of(cluster, cid)
 
 
 @LAYOUTS

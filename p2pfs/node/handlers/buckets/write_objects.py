@@ -166,8 +166,7 @@ def store_contents(services: Services, contents: list[memoryview], replicas: int
     while True:
         members = cluster.order(0)
         quorum = min(replicas, cluster.quorum(config.cluster.write_quorum))
-        # With parity, the disks of a single machine would otherwise get a copy that is soon removed again.
-        copies = replicas if cluster.size == 1 and not cluster.is_draining else 0
+        copies = services.replicator.disk_copies(replicas)
         outcomes = services.replicator.put_small(
             blocks, cluster.cap_replicas(replicas), quorum, predictor=predictor, copies=copies
         )
