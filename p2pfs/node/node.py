@@ -250,6 +250,7 @@ class Node:
         fetcher = Fetcher(local, cluster, own, self._replicas)
         replicator = Replicator(local, cluster, self._data_dir / TEMP)
         ledger.proposer.on_undecided = lambda: replicator.keep_relying(lease_s(self.config.storage.gc_grace))
+        replicator.uncommitted.ledger_writes_since = lambda: ledger.raft_node.writes_since
         stripes = StripeStore(local, self._disks, cluster, fetcher, self._data_dir)
         cluster.membership.report_cuts(allows=self._disks.registry.has_packs)
         stripes.here.on_upgrade = ledger.raft_node.format_upgraded

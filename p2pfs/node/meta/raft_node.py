@@ -96,6 +96,8 @@ class RaftNode:
         """The voter to fetch a snapshot from, if this node is too far behind to catch up from the log."""
         self.detours: list[str] = []
         """The members that take this node's requests in place of `raft.leader`. Set by `LeaderLocator`."""
+        self.writes_since = math.inf
+        """When the running write to the disk began, by `since_boot_s`."""
         self.write_error = ""
         """The error of the failing disk write that blocks all further steps, if any."""
         self.is_disk_full = False
@@ -384,6 +386,7 @@ class RaftNode:
 
     def _retry_write(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Retry a write until it succeeds. A failing disk blocks all later steps, and another node takes over."""
+        self.writes_since = since_boot_s()
         try:
             while True:
                 try:
@@ -394,7 +397,7 @@ class RaftNode:
                     self.write_error = str(error)
                     green.sleep(RETRY_S)
         finally:
-            self.write_error = ""
+            self.writes_since, self.write_error = math.inf, ""
 
     def _after_apply(self, applied: AppliedState, changed: WriteResult, entries: Sequence[LogEntry]) -> None:
         if applied.voters != self.applied.voters:

@@ -141,6 +141,10 @@ class GarbageCollector:
             self._refresh()
         except errors.P2pfsError as error:
             return f"cannot determine which blocks the buckets use: {error}"
+        try:
+            self._replicated_catalog.run(self._replicated_catalog.catalog.erase_failed_write)
+        except errors.NoSpace as error:
+            return f"the catalog may have a pin whose write has failed; check its disk: {error}"
         if self._is_catalog_incomplete():
             if not any(_has_complete_catalog(peer) for peer in self._cluster.live_peers()):
                 return CATALOG_RESET_REASON

@@ -9,7 +9,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -58,6 +58,8 @@ class Uncommitted:
         self._lapsed: collections.OrderedDict[Content, Upload] = collections.OrderedDict()
         self._undecided: collections.deque[tuple[float, float]] = collections.deque()
         """Until when each commit with an unknown outcome counts, and from when."""
+        self.ledger_writes_since: Callable[[], float] = lambda: math.inf
+        """Such a commit counts for longer while the ledger's disk is stuck in a write, which may be that commit."""
 
     def __bool__(self) -> bool:
         return bool(self._waiting or self._lapsed)
@@ -102,6 +104,8 @@ class Uncommitted:
         `since` is when the oldest running store began to rely on its copies; those stores are tracked elsewhere.
         """
         self._lapse(now := since_boot_s())
+        while self._undecided and self._undecided[0][0] < now:  # merge these, or a stuck disk would let them pile up
+            since = min(since, self._undecided.popleft()[1])
         if (since := min([since, *self._starts()])) < math.inf:
             self._undecided.append((now + seconds, since))
 
@@ -119,5 +123,5 @@ class Uncommitted:
             self._lapsed[content] = upload
         while len(self._lapsed) > MAX_LAPSED:
             self._lapsed.popitem(last=False)
-        while self._undecided and self._undecided[0][0] < now:
+        while self._undecided and self._undecided[0][0] < min(now, self.ledger_writes_since()):
             self._undecided.popleft()

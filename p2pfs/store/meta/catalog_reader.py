@@ -59,6 +59,7 @@ class CatalogReader:
         self.path = path
         self.is_damaged = False
         """A query found the file damaged. Only `rebuild` recovers from that."""
+        self._has_failed_sync = False
 
     def oldest_removed(self) -> Pin | None:
         """Return the oldest tombstone, preferring explicit removals to expired pins."""
@@ -318,6 +319,17 @@ class CatalogReader:
 
     # --- SQLite -------------------------------------------------------------------------------------
 
+    def erase_failed_write(self) -> None:
+        """Make sure that no write that has failed comes back after a crash. Raises NoSpace.
+
+        If only its sync has failed, it stays complete in SQLite's log until the next write takes its place.
+        """
+        if self._has_failed_sync:
+            with self._transaction():
+                ((version,),) = self._db.execute("PRAGMA user_version")
+                self._db.execute(f"PRAGMA user_version = {version:d}")
+            self._has_failed_sync = False
+
     @contextmanager
     def _transaction(self) -> Iterator[None]:
         with self._errors(), transaction(self._db):
@@ -330,6 +342,7 @@ class CatalogReader:
         except SQLITE_ERRORS as error:
             translated = catalog_error(self.path, error)
             self.is_damaged |= isinstance(translated, errors.Corrupt)
+            self._has_failed_sync |= getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_IOERR_FSYNC
             raise translated from error
 
     def _damage(self, reason: str) -> errors.Corrupt:

@@ -47,7 +47,7 @@ class Site:
     def _new_audit(self) -> Audit:
         catalog = SimpleNamespace(
             counts=lambda: SimpleNamespace(live=1), lacks_records=lambda: False, pins=self._page, quarantined=None,
-            removed_since=self._removed, is_damaged=False, bucket=lambda _: self.pins,
+            removed_since=self._removed, is_damaged=False, bucket=lambda _: self.pins, erase_failed_write=lambda: None,
             digests=lambda: SimpleNamespace(buckets=replicated.announced_digests),
         )
 

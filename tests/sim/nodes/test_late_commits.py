@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import sqlite3
 import time
 
 import gevent
@@ -20,6 +21,7 @@ from p2pfs.node.content import commit_uploads, snapshot_builder
 from p2pfs.node.conversion import convert_record
 from p2pfs.node.stripes.coded_ingest import CodedIngest
 from p2pfs.node.transfer.uncommitted import IDLE_S
+from p2pfs.store.meta import catalog_reader
 from tests.sim.nodes.blocks import delete, plant_garbage
 from tests.sim.nodes.buckets import put, with_bucket
 from tests.sim.nodes.clusters import (
@@ -31,6 +33,7 @@ from tests.sim.nodes.clusters import (
     read,
     start,
     store,
+    stored,
     stripes_of,
     survival,
 )
@@ -306,3 +309,61 @@ def test_an_upload_that_cannot_read_back_its_leaves_may_be_tried_again(folder):
     CodedIngest._replicate_leaf = lambda *_: None  # the leaf that is here would fail first, for lack of a quorum
     response = a.s3("PUT", "/bkt/key", DATA)
     assert response.status == 503 and b"blocks of its stripe" in response.body
+
+
+@pytest.mark.parametrize("size", [999, len(DATA)])
+def test_an_object_is_not_collected_while_the_ledger_cannot_be_written(folder, size):
+    def fail(_):
+        raise errors.NoSpace("disk I/O error")
+
+    cluster, a, _ = one_machine(folder, **SHORT)
+    store(a, b"garbage")
+    a.cli("rm", "file")
+    garbage, ledger = stored(cluster), a.services.raft_node.ledger
+    assert a.s3("PUT", "/bkt/key", b"the previous version").status == 200
+    gevent.sleep(2)
+    disk = [fail]
+    write, ledger.write = ledger.write, lambda it: disk[-1](it)
+    assert a.s3("PUT", "/bkt/key", DATA[:size]).status == 503
+    gevent.sleep(60)
+    a.cli("gc")
+    assert garbage.isdisjoint(stored(cluster)), "a full disk needs that"
+    disk.append(write)
+    gevent.sleep(10)
+    assert a.s3("GET", "/bkt/key").body == DATA[:size]
+    assert a.services.replicator.relied_s() == 0
+
+
+def test_a_pin_whose_sync_has_failed_is_not_collected_while_a_crash_could_bring_it_back(folder):
+    @contextlib.contextmanager
+    def unsynced(db):
+        with transaction(db):
+            yield
+            error = sqlite3.OperationalError("disk I/O error")
+            error.sqlite_errorcode = sqlite3.SQLITE_IOERR_FSYNC
+            raise error
+
+    cluster, a, _ = one_machine(folder, **SHORT)
+    transaction, catalog_reader.transaction = catalog_reader.transaction, unsynced
+    with pytest.raises(errors.NoSpace):
+        store(a, b"in doubt")
+    gevent.sleep(60)
+    assert "catalog" in a.cli("--json", "gc", code=None).json["held_up"] and stored(cluster)
+    catalog_reader.transaction = transaction
+    a.cli("gc")
+    assert not stored(cluster)
+
+
+def test_an_upload_whose_parts_are_out_of_reach_can_be_completed_later(folder):
+    cluster, a, _ = one_machine(folder)
+    (id,) = a.s3("POST", "/bkt/key", query={"uploads": ""}).texts("}UploadId")
+    etag = a.s3("PUT", "/bkt/key", DATA, {"uploadId": id, "partNumber": "1"}).headers["etag"]
+    part = f"<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>"
+    request = "POST", "/bkt/key", f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>".encode()
+    a.stop()
+    delete(cluster.drives)
+    a.start()
+    gevent.sleep(10)
+    assert a.s3(*request, {"uploadId": id}).status == 503
+    store(a, DATA)
+    assert a.s3(*request, {"uploadId": id}).status == 200 and a.s3("GET", "/bkt/key").body == DATA
