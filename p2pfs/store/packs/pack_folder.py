@@ -40,8 +40,8 @@ def shard_of_pack(pack: PackId) -> int:
 class PackFolder:
     """The directory `packs`, which is created for the first of them."""
 
-    def __init__(self, root: str) -> None:
-        self._root = root
+    def __init__(self, root: str, is_mounted: Callable[[], bool]) -> None:
+        self._root, self._is_mounted = root, is_mounted
         self.folder = os.path.join(root, layout.PACKS)
         self._reserve = os.path.join(self.folder, "reserve")
 
@@ -114,9 +114,13 @@ class PackFolder:
         with self._opened(pack := os.urandom(ID_BYTES), os.O_WRONLY | os.O_CREAT | os.O_EXCL):
             pass
         try:
+            if not self._is_mounted():  # the next mount would hide its blocks
+                raise OSError(errno.ENODEV, "the disk is not mounted any more")
             self._sync_name(pack)
         except OSError:
             self.cut(pack, 0)
+            with contextlib.suppress(OSError):
+                os.rmdir(self.folder)
             raise
         return pack
 

@@ -38,7 +38,7 @@ class PackStore:
 
     def __init__(self, root: str, index: PackIndex, host: Host) -> None:
         self._index = index
-        self._folder = PackFolder(root)
+        self._folder = PackFolder(root, host.is_mounted)
         self._records = Records(self._folder, index, host)
         self._appender = Appender(self._folder, index)
         self._check = PackCheck(self._records, self._appender)

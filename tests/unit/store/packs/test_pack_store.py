@@ -11,7 +11,7 @@ from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.store.blocks import disk_store
 from p2pfs.store.index import block_index
-from p2pfs.store.packs import appender, pack_check
+from p2pfs.store.packs import appender, pack_check, pack_folder
 from tests.unit.store.packs.packed_disk import BUFFER
 
 
@@ -294,3 +294,20 @@ def test_threads_lose_nothing_while_packs_are_compacted_and_the_index_is_lost(di
     assert not failures and not disk.unreadable()
     disk.restart("index")
     assert not disk.unreadable() and not disk.store.quarantined()
+
+
+@pytest.mark.parametrize(("owner", "step"), [(appender.Appender, "append"), (pack_folder, "make_folder")])
+def test_a_write_that_meets_an_unmount_fails_and_leaves_the_mount_point_empty(disk, monkeypatch, owner, step):
+    def unmount_first(*args):
+        disk.folder.rename(shelf)
+        disk.folder.mkdir()
+        real(*args)
+
+    real, shelf = getattr(owner, step), disk.folder.with_name(f"{disk.folder.name}-shelf")
+    monkeypatch.setattr(owner, step, unmount_first)
+    (outcome,) = disk.store.put_many(list(disk.new(1).items()))
+    assert isinstance(outcome, errors.NoSpace) and not os.listdir(disk.folder)
+    shelf.rename(disk.folder)
+    monkeypatch.undo()
+    disk.put(1)
+    disk.check()
