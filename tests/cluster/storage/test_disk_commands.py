@@ -165,11 +165,14 @@ def test_an_older_member_is_listed_and_gets_along(tmp_path: Path) -> None:
     new, old = cluster
     tree = checkout("e02f8ee", tmp_path / "old")
     old.program, old.config = tree / "bin/p2pfs-node", tree / "conf/node.ini"
-    new.options |= {"storage.disks": ",".join(map(str, make_disks(tmp_path, 2))), "storage.disk_timeout": "60s"}
+    disks = make_disks(tmp_path, 2)
+    new.options |= {"storage.disks": ",".join(map(str, disks)), "storage.disk_timeout": "60s"}
     with cluster:
         store(old, tmp_path)
-        assert wait_for(new, "healthy")["replicas_possible"] == 2
+        assert wait_for(new, "healthy")["replicas_possible"] == 3
         wait_for(old, "healthy")
+        first, second, third = ({it.name for it in block_copies(folder)} for folder in (*disks, old.data_dir))
+        assert len(first) > 24 and first == second == third
         assert [it["reason"] for it in new.json("disk", "ls")] == ["", "", "the node runs an older version"]
         assert new.json("df")[0]["fits"]
         assert "older version" in old.cli("disk", "ls", check=False).stderr
