@@ -35,6 +35,7 @@ _upgrade_lock = threading.Lock()
 _NO_SPACE_ERRNOS = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS, errno.EIO}
 LIMIT_ADVICE = "raise the limit of open files (LimitNOFILE, ulimit -n)"
 RESOURCE_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
+_LIBC = ctypes.CDLL(None, use_errno=True)
 _FULL_SYNC = {
     0xEF53: "ext4", 0x58465342: "xfs", 0x9123683E: "btrfs", 0xF2F52010: "f2fs", 0x2FC12FC1: "zfs",
     0xCA451A4E: "bcachefs", 0x794C7630: "overlay", 0x01021994: "tmpfs",
@@ -104,7 +105,7 @@ def has_atomic_renames(path: str) -> bool:
 
 def _full_sync_type(path: str) -> str | None:
     statfs = (ctypes.c_ulong * 32)()  # larger than struct statfs, whose first field is f_type
-    if ctypes.CDLL(None, use_errno=True).statfs(os.fsencode(path), statfs):
+    if _LIBC.statfs(os.fsencode(path), statfs):
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), path)
     return _FULL_SYNC.get(statfs[0] & 0xFFFFFFFF)
 
@@ -128,8 +129,7 @@ def sync_file_system(path: str) -> None:
 
 def sync_file_system_of(fd: int) -> None:
     """Like `sync_file_system`, and report the write errors since `fd` was opened. Raises OSError."""
-    libc = ctypes.CDLL(None, use_errno=True)  # `os.sync` waits for every disk of the machine and reports no errors
-    if libc.syncfs(fd):
+    if _LIBC.syncfs(fd):  # `os.sync` waits for every disk of the machine and reports no errors
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
