@@ -149,7 +149,11 @@ class Fetcher:
                 if stripe_error is not None:
                     raise type(error)(f"{error}; {stripe_error}") from None
                 stripes.await_stripe(cid.multihash)
-            if (length := stripes.read(cid.multihash, view)) is None:
+            try:
+                length = stripes.read(cid.multihash, view)
+            except errors.NotFound as last:
+                raise type(error)(f"{error}; {last}") from None
+            if length is None:
                 raise
             return length
 

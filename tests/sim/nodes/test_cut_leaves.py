@@ -19,6 +19,7 @@ from p2pfs.core.swim.membership import Membership
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.node.stripes import components
 from p2pfs.node.stripes.map_loader import MapLoader
+from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.clusters import (
     Moves,
     PausingSource,
@@ -363,3 +364,14 @@ def test_nothing_is_cut_once_an_older_node_has_joined_during_the_store(folder):
     cluster[0].ask("store", PausingSource(content, len(content) - 9, join), name="file")
     cluster.settle()
     assert not any(it.services.stripes.here.has_cuts for it in cluster) and read(cluster[3], "file") == content
+
+
+@LAYOUTS
+def test_the_error_for_a_lost_leaf_names_it_and_the_members_that_were_asked(folder, disks, code):
+    cluster = start(folder, disks, cluster__parity=code)
+    cid = store(cluster[0], leaves(1)).cid
+    cluster.settle()
+    (stripe,) = stripes_of(cluster, cid)
+    delete(cluster.drives, lambda block, _: block in stripe.leaves[:2])
+    with pytest.raises(errors.NotFound, match=f"{cid}: .* do not have it; .* of its stripe can be read"):
+        read(cluster[0], cid)
