@@ -252,7 +252,8 @@ class DiskDiff:
         The local blocks come from the block index, or from the disks with `is_listing` and during a drain. Those shards
         that are in `if_changed` are skipped if they have exactly the expected blocks.
         """
-        expected = {shard: self._results[shard].checksum for shard in if_changed if shard in self._results}
+        # A shard that was empty has no result, but may have a baseline, which must not hide its new blocks.
+        expected = {shard: it.checksum if (it := self._results.get(shard)) else None for shard in if_changed}
         pending = collections.deque(self._queue.rotate(self._without_empty(live_set, set(shards), is_listing)))
         batch: list[_Compared] = []
         size, present, layouts = 0, self._present_disks(), set[str]()
@@ -291,7 +292,9 @@ class DiskDiff:
             self._queue.replace(shard, [])
         return shards - empty
 
-    def _compare_some(self, job: _Job, pending: collections.deque[int], expected: Mapping[int, int]) -> list[_Compared]:
+    def _compare_some(
+        self, job: _Job, pending: collections.deque[int], expected: Mapping[int, int | None]
+    ) -> list[_Compared]:
         """Take some shards from `pending` and compare them. Runs in a native thread."""
         results, size, store = [], 0, self._local.store
         for _ in range(min(JOB_SHARDS, len(pending))):

@@ -8,7 +8,7 @@ import gevent
 import pytest
 
 from devtools.harness.dense import SHARD, dense_leaf
-from devtools.sim.cluster import HOUR_S, pass_time, until
+from devtools.sim.cluster import DAY_S, HOUR_S, pass_time, until
 from devtools.sim.gate import Gate
 from p2pfs.core.repair.audit_schedule import BASELINE_S
 from p2pfs.node.disks.disk_manager import DiskManager
@@ -248,3 +248,19 @@ def test_substitutes_go_when_the_member_returns(folder, is_late):
         pass_time(HOUR_S)
         gevent.sleep(10)
     assert not big(spare)
+
+
+def test_garbage_is_found_in_a_shard_that_was_empty_at_the_start(folder):
+    cluster, _ = large_store(folder, [0], storage__scrub_period="365d")
+    (a,), block = cluster, block_of(leaf := dense_leaf(999))
+    token = a.call(lambda: a.services.local.put(block, memoryview(leaf)))
+    assert a.call(lambda: a.services.local.store.discard(block, token))  # as a failed store does
+    a.call(lambda: a.services.audit.backlog.compare_again([SHARD]))
+    await_baseline(cluster)
+    a.crash()
+    a.start()
+    await_healthy(a)
+    a.call(lambda: a.services.local.put(block, memoryview(leaf)))
+    for _ in range(3):
+        pass_time(DAY_S + HOUR_S)
+    assert not copies(cluster, block)
