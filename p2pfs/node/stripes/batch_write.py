@@ -10,7 +10,7 @@ from p2pfs import green
 from p2pfs.core.ipld.multihash import multihashes
 from p2pfs.core.protocol.stripe_messages import MAX_PLACED
 from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.core.stripes import pieces
+from p2pfs.node.stripes import codec
 from p2pfs.node.stripes.block_exchange import StripeExchange
 from p2pfs.node.stripes.open_stripe import OpenStripe, Reserved
 from p2pfs.node.transfer.local_store import Block
@@ -32,10 +32,7 @@ def write_pieces(
 ) -> None:
     """Like `write_batch`, for the new stripes of cut leaves."""
     def encode(stripe: OpenStripe, leaf: memoryview) -> list[Block]:
-        contents = [memoryview(it) for it in pieces.cut(stripe.cut, leaf, stripe.policy)]
-        for position, piece in enumerate(contents):
-            stripe.parity.add(position, piece)
-        contents += stripe.parity.blocks()
+        contents = codec.cut(stripe.cut, leaf, stripe.policy, stripe.parity)
         return list(zip(multihashes(hash_code, contents), contents, strict=True))
 
     blocks: list[Reserved] = []

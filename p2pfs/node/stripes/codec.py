@@ -9,8 +9,9 @@ from collections.abc import Mapping, Sequence
 
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import matches
+from p2pfs.core.ipld.multihash import Multihash, matches
 from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.stripes import pieces
 from p2pfs.core.stripes.reed_solomon import parity_factors, rebuild_factors
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.stripes.isal import fastest_multiply_add
@@ -61,6 +62,22 @@ class ParityAccumulator:
         """Let other stripes use the buffers. Nothing may read the blocks any more."""
         _spare.extend((buffer, self._length) for buffer in self._buffers)
         self._buffers = []
+
+
+def cut(leaf: Multihash, data: memoryview, policy: Redundancy, parity: ParityAccumulator) -> list[memoryview]:
+    """Return the pieces of a leaf, and then their parity, which is in the buffers of a new accumulator."""
+    contents = [memoryview(it) for it in pieces.cut(leaf, data, policy)]
+    for position, piece in enumerate(contents):
+        parity.add(position, piece)
+    return contents + parity.blocks()
+
+
+def is_cut_from(stripe: Stripe, leaf: memoryview) -> bool:
+    """Return whether cutting the leaf gives exactly the blocks of the stripe."""
+    contents = cut(stripe.cut, leaf, stripe.policy, parity := ParityAccumulator(stripe.policy))
+    is_same = len(contents) == len(stripe.blocks) and all(map(matches, stripe.blocks, contents))
+    parity.recycle()
+    return is_same
 
 
 def rebuild(stripe: Stripe, sources: Mapping[int, memoryview], wanted: Sequence[int]) -> dict[int, memoryview]:

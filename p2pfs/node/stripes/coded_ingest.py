@@ -120,7 +120,9 @@ class CodedIngest(Ingest):
 
     def _is_usable(self, stripe: Stripe) -> bool:
         topology = self._exchange.topology()
-        return self._is_durable(topology, stripe, self._exchange.locate(topology, [stripe], "renew").of(stripe))
+        locations = self._exchange.locate(topology, [stripe], "renew").of(stripe)
+        is_readable = sum(map(bool, locations)) >= stripe.needed
+        return is_readable and self._stripes.reader.is_genuine(stripe) and self._is_durable(topology, stripe, locations)
 
     # --- leaves --------------------------------------------------------------------------------------
 
@@ -261,7 +263,8 @@ class CodedIngest(Ingest):
             if written and self._is_kept(sealed, *written) and self._is_durable(topology, *written):
                 if sealed.new_sizes:
                     self._count_new(len(data))
-                self._stripes.here.note_cuts([written[0]])
+                self._stripes.note_cuts([written[0]])
+                self._stripes.here.proven_cuts.add([written[0]])
                 self._add_stripe(written[0])
             else:
                 self._replicator.roll_back(sealed.derived)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Sequence
 from pathlib import Path
 
 from p2pfs import errors
@@ -10,6 +11,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.pieces import MIN_CONTENT_BYTES
+from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.swim.member import ALLOWS_CUTS
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.stripes.block_exchange import StripeExchange
@@ -63,6 +65,12 @@ class StripeStore:
     def may_open(self) -> bool:
         """Whether there is memory for another open stripe."""
         return len(self.open_stripes) < MAX_OPEN_STRIPES
+
+    def note_cuts(self, stripes: Sequence[Stripe]) -> None:
+        """Make cut leaves readable before their map is indexed."""
+        self.here.recent_cuts.add(stripes)
+        # Otherwise no member has written them, and they must neither raise the format nor keep older members out.
+        self.here.has_cuts |= bool(stripes) and self.may_cut
 
     def add_unpinned_map(self, cid: CID, data: bytes) -> None:
         """Make the stripes of a map block known before the audit sees its pin, for reads and for reuse."""

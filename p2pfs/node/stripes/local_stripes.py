@@ -22,7 +22,7 @@ from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import DATA_DIR_ID
 from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.stripe_disks import Placed, StripeDisks
-from p2pfs.store.index.stripe_index import StripeIndex, StripeIndexLost
+from p2pfs.store.index.stripe_index import IndexedStripe, StripeIndex, StripeIndexLost
 from p2pfs.store.layout import INDEX
 
 SPARE_BUFFERS = 32
@@ -41,6 +41,9 @@ class LocalStripes:
         self.has_cuts = self._has_recorded_cuts = has_feature(data_dir, WITH_CUTS)
         """Whether it has ever seen a cut leaf."""
         self.recent_cuts = RecentCuts()
+        """Hints for reads. Any user can import a block that looks like a map, so they may be false."""
+        self.proven_cuts = RecentCuts()
+        """The stripes that this node has computed from their leaves."""
         self.buffers = SpareBuffers(SPARE_BUFFERS, is_huge=False)
         """For pieces, which fill only a part."""
         self.on_upgrade: Callable[[], None] = lambda: None
@@ -57,9 +60,14 @@ class LocalStripes:
         return self._has_stripes
 
     @property
+    def may_know_cuts(self) -> bool:
+        """Whether `find` may return the stripe of a cut leaf."""
+        return self.has_cuts or bool(self.recent_cuts)
+
+    @property
     def may_know_stripes(self) -> bool:
         """Whether `find` is worth a job."""
-        return self.index.is_used or self.has_cuts
+        return self.index.is_used or self.may_know_cuts
 
     def find(self, block: Multihash) -> list[Stripe]:
         """Return the known stripes from which a block can be read, the live ones first. It blocks."""
@@ -74,6 +82,12 @@ class LocalStripes:
             return self.local.run(lambda: list(map(self.find, blocks)))
         return [[] for _ in blocks]
 
+    def is_live(self, stripe: Stripe) -> bool:
+        """Return whether the index knows that a live record has this stripe."""
+        with contextlib.suppress(StripeIndexLost):
+            return IndexedStripe(stripe, True) in self.local.run(self.index.containing, stripe.blocks[0])
+        return False
+
     def record_parity(self) -> None:
         """Set `has_parity`, and make it and `has_cuts` durable. Raises NoSpace."""
         if not self.has_parity:
@@ -86,11 +100,6 @@ class LocalStripes:
     def _record(self, feature: int) -> None:
         self.local.run(upgrade_format, self._data_dir, feature)
         self.on_upgrade()
-
-    def note_cuts(self, stripes: Sequence[Stripe]) -> None:
-        """Make cut leaves readable before their map is indexed."""
-        self.has_cuts |= bool(stripes)
-        self.recent_cuts.add(stripes)
 
     @property
     def several_disks(self) -> StripeDisks | None:

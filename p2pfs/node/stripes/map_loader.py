@@ -179,3 +179,4 @@ class MapLoader:
             self._here.recent_cuts.add(cuts)
         elif is_live:
             self._here.recent_cuts.forget(cuts)
+            self._here.proven_cuts.forget(cuts)

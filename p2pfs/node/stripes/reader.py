@@ -14,11 +14,13 @@ from p2pfs.core.ipld.multihash import Multihash, matches
 from p2pfs.core.stripes.placement import Topology, place
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations, survival_of
+from p2pfs.node.stripes import codec
 from p2pfs.node.stripes.block_exchange import StripeExchange
 from p2pfs.node.stripes.joined_leaf import JoinedLeaf, read_together
 from p2pfs.node.stripes.map_loader import MapLoader
 from p2pfs.node.stripes.rebuild import Blocks, gather, rebuild
 from p2pfs.node.transfer.fetch_block import Holder
+from p2pfs.store.blocks.direct_io import new_buffer
 
 CONCURRENT_REBUILDS = 4
 """Each holds up to k+m blocks."""
@@ -51,7 +53,7 @@ class StripeReader:
         cluster, cid = self._exchange.cluster, CID(RAW, leaf)
         ids = [it.member.id for it in cluster.live_peers() if it.member.cuts]
         answers = cluster.ask_peers(lambda it: it.cuts_of(cid), CUTS_S, ids).results.values()
-        self._exchange.here.note_cuts(stripes := [it for answer in answers for it in answer])
+        self._exchange.here.recent_cuts.add(stripes := [it for answer in answers for it in answer])
         return bool(stripes)
 
     def await_stripe(self, block: Multihash) -> None:
@@ -69,6 +71,20 @@ class StripeReader:
         readable = (it for it in stripes if survival_of(topology, it.policy, located.of(it)).disks >= 0)
         return {leaf for stripe in readable for leaf in stripe.leaves}.intersection(blocks)
 
+    def is_genuine(self, stripe: Stripe) -> bool:
+        """Return whether a cut leaf gives this stripe. Unless a live record or this node says so, it is cut again."""
+        here = self._exchange.here
+        if not stripe.cut or stripe in here.proven_cuts.get(stripe.cut) or here.is_live(stripe):
+            return True
+        view = new_buffer()
+        try:
+            leaf = view[: self._join_verified(self._exchange.topology(), stripe, view)]
+        except (errors.NotFound, errors.Corrupt):
+            return False
+        if is_genuine := here.local.run(codec.is_cut_from, stripe, leaf):
+            here.proven_cuts.add([stripe])
+        return is_genuine
+
     def holders(self, blocks: Sequence[Multihash]) -> dict[Multihash, Holder]:
         """See `StripeSource.holders`."""
         here = self._exchange.here
@@ -81,7 +97,7 @@ class StripeReader:
         placed: dict[Multihash, str] = {}
         cut: dict[Multihash, Holder] = {}
         if topology is None:  # one query for each stripe is less than one on each disk
-            missing = list(blocks) if here.has_cuts else []
+            missing = list(blocks) if here.may_know_cuts else []
         else:
             here.prefetch(blocks)
             missing = [block for block in blocks if not here.is_indexed(block)]
@@ -101,7 +117,7 @@ class StripeReader:
         timeout_s: float,
     ) -> set[int]:
         """See `StripeSource.read_cut`."""
-        return read_together(self._exchange, leaves, use, timeout_s) if self._exchange.here.has_cuts else set()
+        return read_together(self._exchange, leaves, use, timeout_s) if self._exchange.here.may_know_cuts else set()
 
     def read_from(self, holder: Holder, block: Multihash, view: memoryview) -> int:
         """See `StripeSource.read_from`."""

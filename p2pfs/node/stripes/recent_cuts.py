@@ -13,6 +13,8 @@ from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.stripes.stripe import Stripe
 
 MAX_LEAVES = 8192
+MAX_STRIPES_PER_LEAF = 4
+"""A leaf has one for each code. A read may try all of them."""
 KEEP_S = 3600.0
 
 
@@ -22,10 +24,14 @@ class RecentCuts:
     def __init__(self) -> None:
         self._stripes: collections.OrderedDict[Multihash, dict[Stripe, float]] = collections.OrderedDict()
 
+    def __len__(self) -> int:
+        return len(self._stripes)
+
     def add(self, stripes: Iterable[Stripe]) -> None:
         """Remember the stripes of cut leaves."""
         for it in stripes:
-            self._stripes[it.cut] = {**self._stripes.get(it.cut, {}), it: time.monotonic() + KEEP_S}
+            others = [entry for entry in self._stripes.get(it.cut, {}).items() if entry[0] != it]
+            self._stripes[it.cut] = dict([*others, (it, time.monotonic() + KEEP_S)][-MAX_STRIPES_PER_LEAF:])
             self._stripes.move_to_end(it.cut)
         while len(self._stripes) > MAX_LEAVES:
             self._stripes.popitem(last=False)

@@ -29,7 +29,7 @@ def site(tmp_path):
 
     with contextlib.closing(StripeIndex(tmp_path / "stripes.sqlite")) as index:
         here = SimpleNamespace(index=index, has_parity=True, local=SimpleNamespace(run=lambda call, *args: call(*args)))
-        here.has_cuts, here.recent_cuts = False, RecentCuts()
+        here.has_cuts, here.recent_cuts, here.proven_cuts = False, RecentCuts(), RecentCuts()
         loader = MapLoader(here, SimpleNamespace(branch=branch))
         site = SimpleNamespace(index=index, loader=loader, is_readable=False, while_fetching=lambda: None)
         yield site

@@ -73,7 +73,7 @@ def _note_cuts(services: Services, cid: CID, data: memoryview) -> None:
     """Every member is sent a new stripe map before its store is acknowledged."""
     if is_map_cid(cid):
         is_quick = len(data) <= QUICK_MAP_BYTES
-        services.stripes.here.note_cuts(cuts_in(cid, data) if is_quick else services.local.run(cuts_in, cid, data))
+        services.stripes.note_cuts(cuts_in(cid, data) if is_quick else services.local.run(cuts_in, cid, data))
 
 
 def get_batch(services: Services, session: Session, line: Line) -> None:
