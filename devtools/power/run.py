@@ -110,10 +110,16 @@ class Run:
     def _begin_gc(self, machine: Machine, size: int = 300_000) -> Callable[[], bool]:
         """The garbage is a directory of its own, so that its removal can be seen while others write."""
         def collect(client: Client) -> None:
-            while garbage <= _blocks(*folders):
+            while not is_seen.is_set():  # a look at the disks from this thread could keep them busy after the cut
                 client.gc()
-                time.sleep(0.5)
+                is_seen.wait(0.5)
 
+        def has_begun() -> bool:
+            if not is_seen.is_set() and not garbage <= _blocks(*folders):
+                is_seen.set()
+            return is_seen.is_set()
+
+        is_seen = threading.Event()
         others = _blocks(*(folders := machine.listed or [machine.node.data_dir]))
         with machine.client() as client, small_files(self._chance.randbytes(size)) as source:
             client.store(source, name="garbage")
@@ -121,11 +127,12 @@ class Run:
             client.remove("garbage")
         time.sleep(GC_GRACE_S)
         self._pool.submit(_ask, machine, collect)
-        return lambda: not garbage <= _blocks(*folders)
+        return has_begun
 
     def _begin_compaction(self, machine: Machine) -> Callable[[], bool]:
         """Enough garbage joins the records of the writers for some pack to be cut."""
         def has_shrunk() -> bool:
+            has_collected()  # which ends the collections
             before = dict(sizes)
             sizes.clear()
             sizes.update(it for folder in folders for it in pack_sizes(folder).items())
@@ -134,7 +141,7 @@ class Run:
         folders, sizes = machine.listed or [machine.node.data_dir], dict[Path, int]()
         with self._writing():
             self._await_writes(2)
-        self._begin_gc(machine, 3_000_000)
+        has_collected = self._begin_gc(machine, 3_000_000)
         return has_shrunk
 
     def _begin_repair(self, machine: Machine) -> Callable[[], bool]:
