@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import itertools
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID, RAW
@@ -14,6 +14,7 @@ from p2pfs.core.stripes.pieces import header_bytes
 from p2pfs.core.stripes.placement import Topology, place
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.stripes.block_exchange import StripeExchange
+from p2pfs.node.stripes.local_stripes import LocalStripes
 
 
 class JoinedLeaf:
@@ -33,7 +34,8 @@ class JoinedLeaf:
             it: "" if topology and not topology.hosts[id].is_reachable else id for it, id in enumerate(members)
         }
         """The member of each piece that is still to be read."""
-        self.local = [position for position, id in enumerate(members) if id == me]
+        self.local = {stripe.blocks[position]: position for position, id in enumerate(members) if id == me}
+        """The pieces that belong on this node."""
 
     @property
     def is_complete(self) -> bool:
@@ -49,15 +51,10 @@ class JoinedLeaf:
         """Copy a piece to its place, if it fits."""
         if len(piece) == self.stripe.data_sizes[position] and self.length <= len(self._view):
             self._view[self._starts[position] : self._starts[position + 1]] = piece[self._header :]
-            del self._missing[position]
-
-    def read_local(self) -> None:
-        """Read the pieces that belong on this node. It blocks."""
-        positions = {self.stripe.blocks[it]: it for it in self.local}
-        self._exchange.here.read_pieces(list(positions), lambda piece, data: self.add(positions[piece], data))
+            self._missing.pop(position, None)
 
     def read_remote(self) -> None:
-        """Read the others. Raises P2pfsError unless that completes the leaf."""
+        """Read the pieces that belong on other members. Raises P2pfsError unless that completes the leaf."""
         def read(position: int, id: str) -> None:
             with exchange.here.buffers.borrowed() as buffer:
                 self.add(position, buffer[: exchange.get_unverified(id, self.stripe.blocks[position], buffer)])
@@ -69,6 +66,16 @@ class JoinedLeaf:
             raise errors.NotFound(f"a piece of {CID(RAW, self.stripe.cut)} is not where it belongs")
 
 
+def read_local(here: LocalStripes, leaves: Collection[JoinedLeaf]) -> None:
+    """Read the pieces that belong on this node. A leaf that several readers want is read once. It blocks."""
+    def add(piece: Multihash, data: memoryview) -> None:
+        for leaf in leaves:
+            if piece in leaf.local:
+                leaf.add(leaf.local[piece], data)
+
+    here.read_pieces(dict.fromkeys(tuple(it.local) for it in leaves), add)
+
+
 def read_together(
     exchange: StripeExchange, leaves: Mapping[int, tuple[Multihash, memoryview]],
     use: Callable[[int, memoryview], None], timeout_s: float,
@@ -78,7 +85,7 @@ def read_together(
         for key, (leaf, view) in leaves.items():
             if (stripes := here.find(leaf)) and stripes[0].cut == leaf:
                 joined[key] = JoinedLeaf(exchange, topology, stripes[0], view)
-                joined[key].read_local()
+        read_local(here, joined.values())
         finish(list(joined))
 
     def read_remote(leaf: JoinedLeaf) -> None:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Sequence
+import itertools
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 from p2pfs import errors
@@ -136,14 +137,14 @@ class LocalStripes:
             held = {DATA_DIR_ID: self.local.indexed(blocks)}
         return [[id for id in held if block in held[id]] for block in blocks]
 
-    def read_pieces(self, pieces: Sequence[Multihash], use: Callable[[Multihash, memoryview], None]) -> None:
-        """Pass this node's pieces of a leaf to `use`, unverified, as far as that goes well. It blocks."""
+    def read_pieces(self, groups: Iterable[Sequence[Multihash]], use: Callable[[Multihash, memoryview], None]) -> None:
+        """Pass this node's pieces of some leaves to `use`, unverified, as far as that goes well. It blocks."""
         with contextlib.suppress(errors.P2pfsError, DiskStalled):
             if disks := self.several_disks:
-                disks.read_group(pieces, self.buffers, use)
+                disks.read_groups(groups, self.buffers, use)
                 return
             with self.buffers.borrowed() as buffer:
-                for piece in pieces:
+                for piece in itertools.chain(*groups):
                     use(piece, buffer[: self.local.store.read_unchecked(piece, buffer)])
 
     def put_many(self, blocks: Sequence[Block], is_verified: bool) -> list[PutResult]:

@@ -16,7 +16,7 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations, survival_of
 from p2pfs.node.stripes import codec
 from p2pfs.node.stripes.block_exchange import StripeExchange
-from p2pfs.node.stripes.joined_leaf import JoinedLeaf, read_together
+from p2pfs.node.stripes.joined_leaf import JoinedLeaf, read_local, read_together
 from p2pfs.node.stripes.map_loader import MapLoader
 from p2pfs.node.stripes.rebuild import Blocks, gather, rebuild
 from p2pfs.node.transfer.fetch_block import Holder
@@ -124,7 +124,7 @@ class StripeReader:
         if isinstance(holder, Stripe):
             joined = JoinedLeaf(self._exchange, self._exchange.topology_unless_alone(), holder, view)
             if joined.local:
-                self._exchange.here.local.run(joined.read_local)
+                self._exchange.here.local.run(read_local, self._exchange.here, [joined])
             joined.read_remote()
             return joined.length
         is_rebuilt = block in self._cache or any(block in stripe.blocks for stripe in self._running)

@@ -10,8 +10,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import functools
-from collections.abc import Callable, Collection, Mapping, Sequence
-from operator import methodcaller
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors
@@ -72,20 +71,31 @@ class StripeDisks:
                     found[block].append(disk.id)
         return [found[block] for block in blocks]
 
-    def read_group(
-        self, group: Sequence[Multihash], buffers: SpareBuffers, use: Callable[[Multihash, memoryview], None]
+    def read_groups(
+        self, groups: Iterable[Sequence[Multihash]], buffers: SpareBuffers, use: Callable[[Multihash, memoryview], None]
     ) -> None:
-        """Read the indexed blocks of a group in parallel, unverified. Raises P2pfsError, DiskStalled."""
-        jobs, taken = [], list[Disk]()
+        """Read the indexed blocks of a few groups, unverified, in a job for each disk. Raises P2pfsError, DiskStalled.
+
+        Handing a job to a disk's thread takes more CPU time than reading a piece.
+        """
+        def read(into: Mapping[Multihash, memoryview], store: DiskStore) -> list[tuple[Multihash, memoryview]]:
+            return [(block, buffer[: store.read_unchecked(block, buffer)]) for block, buffer in into.items()]
+
+        by_disk: dict[Disk, dict[Multihash, memoryview]] = collections.defaultdict(dict)
         with contextlib.ExitStack() as stack:
-            for block in group:
-                likely = sorted(self._disks.ranked(shard_of(block)), key=taken.count)
-                if disk := next((it for it in likely if (store := it.store) and block in store.index), None):
-                    taken.append(disk)
-                    buffer = stack.enter_context(buffers.borrowed())
-                    jobs.append((block, buffer, disk.submit(methodcaller("read_unchecked", block, buffer))))
-            for block, buffer, job in jobs:
-                use(block, buffer[: job.result()])
+            for disk, block in (it for group in groups for it in self._find_group(group)):
+                by_disk[disk][block] = stack.enter_context(buffers.borrowed())
+            for job in [disk.submit(functools.partial(read, into)) for disk, into in by_disk.items()]:
+                for block, data in job.result():
+                    use(block, data)
+
+    def _find_group(self, group: Sequence[Multihash]) -> Iterator[tuple[Disk, Multihash]]:
+        taken: list[Disk] = []
+        for block in group:
+            likely = sorted(self._disks.ranked(shard_of(block)), key=taken.count)
+            if disk := next((it for it in likely if (store := it.store) and block in store.index), None):
+                taken.append(disk)
+                yield disk, block
 
     def put(self, block: Multihash, data: memoryview, others: Sequence[Multihash], is_verified: bool) -> Placed:
         """Store one copy of a block, if possible on no disk that one of the `others` is on or on its way to.

@@ -9,6 +9,7 @@ import gevent
 import pytest
 
 from devtools.sim.cluster import Cluster, until
+from devtools.sim.loop import in_background
 from p2pfs import errors
 from p2pfs.core.ipld import car
 from p2pfs.core.ipld.balanced import BalancedLayout, DagLink
@@ -19,6 +20,7 @@ from p2pfs.core.swim.membership import Membership
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.node.stripes import components
 from p2pfs.node.stripes.map_loader import MapLoader
+from p2pfs.store.disks.mounted_disk import Disk
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.clusters import (
     Moves,
@@ -134,6 +136,26 @@ def test_a_damaged_piece_is_never_served_and_is_repaired(folder, disks, code, of
         machine.ask("scrub", wait=True)
     until(lambda: cluster.promises.census.read(piece) == good, "the piece is rebuilt")
     assert block_of(content) not in stored(cluster)
+
+
+@LAYOUTS
+def test_a_batch_of_reads_may_repeat_a_leaf_and_takes_one_job_for_each_disk(folder, disks, code):
+    def counted(disk, *arguments, **options):
+        jobs.append(disk)
+        return submit(disk, *arguments, **options)
+
+    def read_batch():
+        wanted = {key: (block_of(it), memoryview(bytearray(len(it)))) for key, it in enumerate(contents)}
+        return machine.services.stripes.reader.read_cut(wanted, lambda key, it: got.update({key: bytes(it)}), 9)
+
+    machine, *_ = cluster = start(folder, disks, cluster__parity=code)
+    contents, got, jobs = [leaves(1) for _ in range(4)] * 2, {}, []
+    for content in contents:
+        store(machine, content)
+    cluster.settle()
+    submit, Disk.submit = Disk.submit, counted
+    assert in_background(read_batch, machine.process)() == set(range(8)) and got == dict(enumerate(contents))
+    assert len(jobs) == len(set(jobs)) <= 4
 
 
 def test_one_piece_too_few_is_reported_with_its_file_and_storing_it_again_helps(folder):
