@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import json
 import logging
-import os
 import tempfile
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
 from devtools.fuzz.messages import check_pins
-from p2pfs import errors, ini
+from p2pfs import errors, ini, linux
 from p2pfs.client import credentials_file
 from p2pfs.config import loading
 from p2pfs.config.options import ALL_OPTIONS, Config
@@ -40,7 +39,7 @@ def _file(name: str, data: bytes) -> Path:
     """Write the data to a reusable in-memory file, so that a run needs no disk I/O."""
     path = Path(_folder.name) / name
     if not path.is_symlink():
-        path.symlink_to(f"/proc/self/fd/{os.memfd_create(name)}")
+        path.symlink_to(f"/proc/self/fd/{linux.memfd_create(name)}")
     with path.open("wb") as file:
         file.write(data)
     return path

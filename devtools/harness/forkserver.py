@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import IO, Any, NoReturn
 
 from devtools.harness import standby
+from devtools.harness.pidfds import open_pidfd
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = {
@@ -73,7 +74,7 @@ class Process:
         """Wait for the process and return its exit code. Raises subprocess.TimeoutExpired."""
         if (code := self.poll()) is not None:
             return code
-        pidfd = os.pidfd_open(self.pid)
+        pidfd = open_pidfd(self.pid)
         try:
             select.select([pidfd], [], [], timeout)
         finally:
@@ -119,7 +120,9 @@ def run(
 
 @contextlib.contextmanager
 def _memfd(content: bytes = b"") -> Iterator[IO[bytes]]:
-    with open(os.memfd_create("standard"), "w+b", buffering=0) as file:
+    from p2pfs import linux  # the server decides for itself when it imports the product
+
+    with open(linux.memfd_create("standard"), "w+b", buffering=0) as file:
         file.write(content)
         file.seek(0)
         yield file

@@ -12,6 +12,8 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import IO, NamedTuple
 
+from devtools.harness.pidfds import open_pidfd
+
 MIB = 1024 * 1024
 POLL_MS = 10
 """The interval for sampling a command's memory. The peak misses only growth after the last sample."""
@@ -111,7 +113,7 @@ def measure_call(work: Callable[[], object], daemons: Iterable[int]) -> Cost:
 def _watch(pid: int) -> int:
     """Wait for a child to exit, without reaping it, and return its peak memory in KiB."""
     peak = 0
-    pidfd = os.pidfd_open(pid)
+    pidfd = open_pidfd(pid)
     try:
         poll = select.poll()
         poll.register(pidfd, select.POLLIN)

@@ -23,6 +23,7 @@ from typing import NamedTuple
 
 from devtools.harness.lifecycle import Started
 from devtools.harness.loop_disk import NoDisk
+from p2pfs import linux
 
 SEEK_S = 0.007
 BYTES_PER_S = 200e6
@@ -80,7 +81,7 @@ class SlowDisk(Started):
         libc = ctypes.CDLL(None, use_errno=True)
         with (
             tempfile.NamedTemporaryFile(prefix="p2pfs-slow-disk-") as file,
-            open(os.memfd_create("disk"), "rb") as image,
+            open(linux.memfd_create("disk"), "rb") as image,
             open("/dev/fuse", "r+b", buffering=0) as fuse,
         ):
             os.ftruncate(image.fileno(), self._size)

@@ -7,7 +7,6 @@ import ctypes
 import os
 import random
 import select
-import signal
 import time
 import uuid
 from collections.abc import Iterator, Sequence
@@ -17,6 +16,7 @@ from typing import NamedTuple
 from devtools.harness.cluster import Cluster, Node, free_port
 from devtools.harness.lifecycle import Started
 from devtools.harness.loop_disk import NoDisk
+from devtools.harness.pidfds import kill_pidfd, open_pidfd
 from devtools.harness.processes import process_tree, run
 from devtools.harness.slow_disk import SlowDisk
 from p2pfs import Client
@@ -71,8 +71,8 @@ class Machine:
             process = self.node.process
             for pid in process_tree(process.pid) if process and process.poll() is None else ():
                 with contextlib.suppress(ProcessLookupError):
-                    stack.callback(os.close, pidfd := os.pidfd_open(pid))
-                    signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+                    stack.callback(os.close, pidfd := open_pidfd(pid))
+                    kill_pidfd(pidfd)
                     stack.callback(select.select, [pidfd], [], [], TIMEOUT_S)
             yield
         self.node.kill()

@@ -1,12 +1,12 @@
 """The write cache of the simulated disk, and the syncs that `devtools.power` takes out."""
 
 import itertools
-import os
 
 import pytest
 
 from devtools.harness.slow_disk_server import SECTOR_BYTES, Platter
 from devtools.power.syncs import SYNCS
+from p2pfs import linux
 
 
 def sectors(letters):
@@ -14,7 +14,7 @@ def sectors(letters):
 
 
 def after_cut(seed, kept):
-    with open(os.memfd_create("disk"), "rb") as image:
+    with open(linux.memfd_create("disk"), "rb") as image:
         platter = Platter(image.fileno(), 0.0, 1e12, has_write_cache=True)
         platter.write(0, sectors(b"aaa"))
         platter.sync()
