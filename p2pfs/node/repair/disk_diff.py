@@ -253,7 +253,7 @@ class DiskDiff:
         that are in `if_changed` are skipped if they have exactly the expected blocks.
         """
         # A shard that was empty has no result, but may have a baseline, which must not hide its new blocks.
-        expected = {shard: it.checksum if (it := self._results.get(shard)) else None for shard in if_changed}
+        expected = {shard: old.checksum if (old := self._results.get(shard)) else None for shard in if_changed}
         pending = collections.deque(self._queue.rotate(self._without_empty(live_set, set(shards), is_listing)))
         batch: list[_Compared] = []
         size, present, layouts = 0, self._present_disks(), set[str]()
