@@ -14,7 +14,7 @@ pytest.importorskip("selenium")
 from devtools.harness import browser
 from devtools.harness.browser import Browser
 from devtools.harness.s3 import S3Client, send
-from p2pfs.core.status.capacity_trend import DAY_S, SpaceSample
+from p2pfs.core.status.capacity_trend import ALL_INODES, DAY_S, SpaceSample
 from p2pfs.store.capacity_file import save_samples
 from tests.cluster import buckets
 from tests.cluster.console.console_page import DIALOG, Page, s3_port
@@ -97,6 +97,16 @@ def test_the_forecast_comes_from_the_saved_history(page: Page) -> None:
     for width in (360, 700, 1020, 1220, 1400):
         page.driver.resize(width)
         assert page.driver.execute_script("return document.documentElement.scrollWidth") <= width
+
+
+def test_the_forecast_warns_if_inodes_run_out_first(page: Page) -> None:
+    page.node.stop()
+    now, step = int(time.time()), ALL_INODES // 10
+    samples = [SpaceSample(now - (9 - it) * DAY_S, it * MIB, 90 * MIB, 1, 1 + it * step) for it in range(10)]
+    save_samples(page.node.data_dir, samples)
+    page.node.start()
+    page.open("")
+    page.wait_text("#forecast.soon", "a disk runs out of inodes before space")
 
 
 def test_a_disk_is_drained_and_used_again(page: Page, disks: list[Path]) -> None:

@@ -27,7 +27,7 @@ function Forecast({ fits, state, observed_s: observed, full_in_s: left, no_inode
     incomplete: ["No forecast", "while a node or a disk is away"],
     full: ["Full", "add a disk or a node, or remove something"],
   }[Number.isFinite(inodesLeft) ? "inodes" : state];
-  const isSoon = state === "full" || (state === "growing" && left < 30 * DAY_S);
+  const isSoon = state === "full" || (inodesLeft ?? left ?? Infinity) < 30 * DAY_S;
   return html`<p id="forecast" class=${isSoon ? "soon" : ""}><b>${title}</b> <span class="help">${reason}</span></p>`;
 }
 
