@@ -149,6 +149,7 @@ def test_only_periodic_syncs_leave_a_new_node_to_its_snapshot(folder):
 def test_the_load_outlasts_the_time_limit_of_a_sync(folder):
     (a, new), _ = start(folder)
     anti_entropy.COMPARE_S = 0.5
+    a.services.anti_entropy.sync_all = lambda *_: {"b": "left out"}  # the audit of `a` would compare partitions
     for number in range(1, 1 + catalog_snapshot.MAX_FAILURES):
         at_page(a, number, lambda: time.sleep(1))
     assert "still loading" in compare(new, a) and not has_watermark(new)
