@@ -9,13 +9,14 @@ import random
 from collections.abc import Callable
 from pathlib import Path
 
-from devtools.harness.cluster import Node
+from devtools.harness.cluster import Node, wait_until
 from devtools.harness.s3 import ACCESS, S3Client, S3Response, make_key
 from p2pfs import Client, errors
+from p2pfs.core.redundancy import Coding
 from p2pfs.s3_formats import encryption_config
 
 VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
-LARGE, SMALL = 1_200_000, 3000
+LARGE, LEAF, SMALL = 1_200_000, 256 * 1024, 3000
 
 
 class Unreadable(Exception):
@@ -40,6 +41,8 @@ class Content:
         """The versions of `history/stored-versioned`, by version ID."""
         self.garbage: set[str] = set()
         """File names of blocks that were removed or overwritten."""
+        self.most_copies: dict[str, int] = {}
+        """By file name, how many copies are wanted of the blocks that have no replicas."""
         self.targets: list[str] = []
         """File names of some live blocks of each kind."""
 
@@ -67,7 +70,7 @@ class Content:
         self._write(node, "second", "stored-added")
         self._revoke(node, "second")
         self.targets += [_block_name(self.pins["stored-added"]), _block_name(self.objects["plain/stored-added"])]
-        self.targets.append(_block_name(self.objects["plain/stored-second"][: 256 * 1024]))
+        self.targets.append(_block_name(self.objects["plain/stored-second"][:LEAF]))
 
     def _write(self, node: Node, round: str, small_name: str) -> None:
         s3 = s3_client(node)
@@ -82,17 +85,34 @@ class Content:
                 self.pins[name], self.objects[f"plain/{name}"] = (self._rng.randbytes(size) for _ in range(2))
                 client.store(io.BytesIO(self.pins[name]), name=name)
                 assert s3("PUT", f"/plain/{name}", self.objects[f"plain/{name}"]).status == 200
-            if self.parity:  # a full stripe, and cut leaves with pieces in files and in packs
-                self.pins[f"stored-coded-{round}"] = data = self._rng.randbytes(3 * 256 * 1024 + 70_000)
-                cid = client.store(io.BytesIO(data), name=f"stored-coded-{round}", parity=self.parity).cid
-                stripes = (it.stripe for it in client.explain(cid) if it.stripe)
-                self.targets += (block.cid.multihash[2:].hex() for it in stripes for block in it.blocks)
+            if self.parity:
+                self._write_coded(client, f"stored-coded-{round}")
             client.new_master_key(round)
         self.objects[f"plain/stored-encrypted-{round}"] = data = self._rng.randbytes(SMALL)
         encryption = {encryption_config.ALGORITHM: "aws:kms", encryption_config.KEY_ID: round}
         assert s3("PUT", f"/plain/stored-encrypted-{round}", data, headers=encryption).status == 200
         self.objects["history/stored-versioned"] = data = self._rng.randbytes(SMALL)
         self.versions[s3("PUT", "/history/stored-versioned", data).headers["x-amz-version-id"]] = data
+
+    def _write_coded(self, client: Client, name: str) -> None:
+        """Store a full stripe, and cut leaves with pieces in files and in packs.
+
+        If a member fails one write, leaves get replicas at first, and a conversion may replace the map.
+        """
+        def final_coding() -> Coding | None:
+            coding = next(Coding.parse(str(it.coding)) for it in client.pins() if it.name == name)
+            return None if coding.is_pending else coding
+
+        self.pins[name] = data = self._rng.randbytes(3 * LEAF + 70_000)
+        stored = client.store(io.BytesIO(data), name=name, parity=self.parity)
+        first_map = Coding.parse(str(stored.coding)).map
+        if wait_until(final_coding, 90, "the leaves are in stripes").map != first_map and first_map:
+            self.most_copies[first_map.multihash[2:].hex()] = 0
+        stripes = (it.stripe for it in client.explain(stored.cid) if it.stripe)
+        blocks = [block.cid.multihash[2:].hex() for it in stripes for block in it.blocks]
+        self.most_copies |= {_block_name(data[at : at + LEAF]): 0 for at in range(0, len(data), LEAF)}
+        self.most_copies |= dict.fromkeys(blocks, 1)
+        self.targets += blocks
 
     def _revoke(self, node: Node, name: str) -> None:
         with Client(str(node.control)) as client:

@@ -155,11 +155,11 @@ class Template:
         return [path for folder in self._folders for path in folder.glob("blocks/*/*")]
 
     def count_replicas(self) -> Counter[str]:
-        """Count the intact replicas of each live block, up to the configured replica count."""
+        """Count the intact replicas of each live block, up to the number that is wanted."""
         intact = (it for it in block_copies(*self._folders) if hashlib.sha256(it.read()).hexdigest() == it.name)
         counts = Counter(name for name, _ in {(it.name, it.folder) for it in intact})
-        garbage = {*self.content.garbage, _GARBAGE_NAME}
-        return Counter({name: min(count, self.replicas) for name, count in counts.items() if name not in garbage})
+        most = self.content.most_copies | dict.fromkeys((*self.content.garbage, _GARBAGE_NAME), 0)
+        return +Counter({name: min(count, most.get(name, self.replicas)) for name, count in counts.items()})
 
     def has_garbage(self, node: Node) -> bool:
         """Whether the node still has the garbage block."""
