@@ -134,7 +134,10 @@ def parse_pack(data: bytes) -> Window:
 
 def check_pack(window: Window) -> None:
     """Check that the damage has cost no other block, and that each byte is accounted for once."""
-    assert window.records[-1].block == _LAST or window.removed
+    last_at = window.end - record_bytes(_LAST, 4)
+    # A removed record that is cut short covers what follows. A node never appends after one.
+    is_covered = any(it.offset + record_bytes(block, it.size) > last_at for block, it in window.removed)
+    assert is_covered or window.records[-1].block == _LAST
     assert all(matches(it.block, it.data) for it in window.records)
     places = [(it.block, it.place) for it in window.records] + window.removed
     ranges = [(it.offset, record_bytes(block, it.size)) for block, it in places]
