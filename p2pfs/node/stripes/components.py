@@ -69,7 +69,7 @@ class StripeStore:
     def note_cuts(self, stripes: Sequence[Stripe]) -> None:
         """Make cut leaves readable before their map is indexed."""
         self.here.recent_cuts.add(stripes)
-        # Otherwise no member has written them, and they must neither raise the format nor keep older members out.
+        # While leaves may not be cut, the map is false. It must neither raise the format nor keep older members out.
         self.here.has_cuts |= bool(stripes) and self.may_cut
 
     def add_unpinned_map(self, cid: CID, data: bytes) -> None:
