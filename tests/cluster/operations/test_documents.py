@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import random
 import re
 import shutil
@@ -251,6 +252,8 @@ def test_data_directory_is_readable_without_p2pfs(tmp_path: Path) -> None:
         stored = {"big": [big], "blake": ["--hash=blake3", big], "cut": ["--chunker=fastcdc-1MiB", big], "tree": [tree]}
         roots = {name: nodes[0].json("store", f"--name={name}", *map(str, args))[0]["cid"]
                  for name, args in stored.items()}
+        (shared := tmp_path / "shared.bin").write_bytes(random.randbytes(ONE_MIB))
+        nodes[0].json("store", "--replicas=2", str(shared))  # either node may have none of the other SHA-256 leaves
         nodes[0].kill()  # the data must be readable after a crash, too
         assert nodes[1].stop() == 0
 
@@ -274,7 +277,8 @@ def test_data_directory_is_readable_without_p2pfs(tmp_path: Path) -> None:
     pinned = shell(code_blocks(section("STORE.md", "Catalog"), "sh")[0], tmp_path, DATA_DIR=str(data_dirs[1]))
     assert all(root in pinned for root in roots.values())
 
-    (leaf := max(block_copies(data_dirs[0]), key=lambda it: it.size)).flip_bit()
+    (leaf,) = (it for it in block_copies(data_dirs[0]) if it.name == hashlib.sha256(shared.read_bytes()).hexdigest())
+    leaf.flip_bit()
     with pytest.raises(AssertionError, match=leaf.name):
         shell("\n".join(check[:2]), tmp_path, DATA_DIR=str(data_dirs[0]))
     leaf.flip_bit(), branch.flip_bit()
