@@ -122,7 +122,8 @@ class CodedIngest(Ingest):
         topology = self._exchange.topology()
         locations = self._exchange.locate(topology, [stripe], "renew").of(stripe)
         is_readable = sum(map(bool, locations)) >= stripe.needed
-        return is_readable and self._stripes.reader.is_genuine(stripe) and self._is_durable(topology, stripe, locations)
+        is_genuine = is_readable and stripe in self._stripes.reader.genuine([stripe])
+        return is_genuine and self._is_durable(topology, stripe, locations)
 
     # --- leaves --------------------------------------------------------------------------------------
 

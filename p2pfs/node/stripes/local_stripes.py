@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from pathlib import Path
 
 from p2pfs import errors
@@ -83,11 +83,14 @@ class LocalStripes:
             return self.local.run(lambda: list(map(self.find, blocks)))
         return [[] for _ in blocks]
 
-    def is_live(self, stripe: Stripe) -> bool:
-        """Return whether the index knows that a live record has this stripe."""
+    def live_among(self, stripes: Collection[Stripe]) -> set[Stripe]:
+        """Return those of which the index knows that a live record has them."""
+        def look_up() -> set[Stripe]:
+            return {it for it in stripes if IndexedStripe(it, True) in self.index.containing(it.blocks[0])}
+
         with contextlib.suppress(StripeIndexLost):
-            return IndexedStripe(stripe, True) in self.local.run(self.index.containing, stripe.blocks[0])
-        return False
+            return self.local.run(look_up) if stripes else set()
+        return set()
 
     def record_parity(self) -> None:
         """Set `has_parity`, and make it and `has_cuts` durable. Raises NoSpace."""

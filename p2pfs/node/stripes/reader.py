@@ -6,7 +6,7 @@ import collections
 import contextlib
 import itertools
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID, RAW
@@ -53,7 +53,9 @@ class StripeReader:
         cluster, cid = self._exchange.cluster, CID(RAW, leaf)
         ids = [it.member.id for it in cluster.live_peers() if it.member.cuts]
         answers = cluster.ask_peers(lambda it: it.cuts_of(cid), CUTS_S, ids).results.values()
-        self._exchange.here.recent_cuts.add(stripes := [it for answer in answers for it in answer])
+        named = dict.fromkeys(it for answer in answers for it in answer if it.cut == leaf)
+        # False ones would displace the true one, and members would keep them alive for each other.
+        self._exchange.here.recent_cuts.add(stripes := [*itertools.islice(self.genuine(named), 1)])
         return bool(stripes)
 
     def await_stripe(self, block: Multihash) -> None:
@@ -69,14 +71,20 @@ class StripeReader:
         topology = self._exchange.topology()
         located = self._exchange.locate(topology, stripes, mode)
         readable = (it for it in stripes if survival_of(topology, it.policy, located.of(it)).disks >= 0)
-        return {leaf for stripe in readable for leaf in stripe.leaves}.intersection(blocks)
+        return {leaf for stripe in self.genuine(readable) for leaf in stripe.leaves}.intersection(blocks)
 
-    def is_genuine(self, stripe: Stripe) -> bool:
-        """Return whether a cut leaf gives this stripe. Unless a live record or this node says so, it is cut again."""
-        here = self._exchange.here
-        if not stripe.cut or stripe in here.proven_cuts.get(stripe.cut) or here.is_live(stripe):
-            return True
-        view = new_buffer()
+    def genuine(self, stripes: Iterable[Stripe]) -> Iterator[Stripe]:
+        """Leave out the stripes that their cut leaf does not give.
+
+        Unless a live record or this node says that it does, the leaf is read and cut again.
+        """
+        here, stripes = self._exchange.here, list(stripes)
+        doubted = {it for it in stripes if it.cut and it not in here.proven_cuts.get(it.cut)}
+        doubted -= here.live_among(doubted)
+        return (it for it in stripes if it not in doubted or self._prove(it))
+
+    def _prove(self, stripe: Stripe) -> bool:
+        here, view = self._exchange.here, new_buffer()
         try:
             leaf = view[: self._join_verified(self._exchange.topology(), stripe, view)]
         except (errors.NotFound, errors.Corrupt):

@@ -6,15 +6,19 @@ import os
 import gevent
 import pytest
 
-from devtools.sim.cluster import Cluster
+from devtools.sim.cluster import Cluster, pass_time
+from p2pfs import errors
 from p2pfs.core.ipld import car
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes import pieces, stripe_map
 from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.node.content.replicate_and_pin import find_blocks
 from p2pfs.node.stripes import codec
-from p2pfs.node.stripes.recent_cuts import MAX_STRIPES_PER_LEAF
-from tests.sim.nodes.clusters import block_of, collect, leaves, read, start, store, stored, stripes_of, verdict
+from p2pfs.node.stripes.map_loader import MapLoader
+from p2pfs.node.stripes.recent_cuts import KEEP_S, MAX_STRIPES_PER_LEAF
+from tests.sim.nodes.clusters import block_of, collect, leaves, read, start, stop, store, stored, stripes_of, verdict
 
 CODE = Redundancy(2, 1)
 
@@ -91,3 +95,51 @@ def test_a_read_tries_only_a_few_of_them(folder):
     for _ in range(2 * MAX_STRIPES_PER_LEAF):
         import_map(a, b"leaf", junk(b"leaf"))
     assert len(b.services.stripes.reader.stripes_of(block_of(b"leaf"))) == MAX_STRIPES_PER_LEAF
+
+
+def test_they_hide_no_leaf_while_the_index_is_built(folder):
+    a, _, c = cluster = start(folder, [0, 0, 0], cluster__parity="2+1")
+    cluster.create_bucket("bkt")
+    assert a.s3("PUT", "/bkt/k", content := leaves(1)).status == 200
+    cluster.settle()
+    for _ in range(MAX_STRIPES_PER_LEAF):
+        import_map(c, content, junk(content))
+    stop(c)
+    for path in [it for drive in cluster.drives if drive.machine == c.name for it in drive.path.rglob("stripes.sql*")]:
+        path.unlink()
+    MapLoader.sync = lambda *_: gevent.sleep(3600)
+    c.start()
+    gevent.sleep(10)
+    assert read(c, "s3://bkt/k") == content
+
+
+def test_they_hide_no_leaf_that_has_no_record_yet(folder):
+    a, b, c = cluster = start(folder, [0, 0, 0], cluster__parity="2+1")
+    cluster.create_bucket("bkt")
+    content = leaves(1)
+    with a.client(), NodeClient(str(a.control)) as client:
+        cid = client.uploads.store_object(lambda _: (it for it in [content]), "bkt").cid
+    for _ in range(MAX_STRIPES_PER_LEAF):
+        import_map(c, content, junk(content))
+    assert read(b, cid) == content
+
+
+def test_members_do_not_keep_them_alive_for_each_other(folder):
+    a, b, c = start(folder, [0, 0, 0])
+    import_map(a, b"leaf", junk(b"leaf"))
+    for _ in range(4):
+        pass_time(KEEP_S / 2)
+        for machine in (b, c):
+            with pytest.raises(errors.NotFound):
+                read(machine, CID(RAW, block_of(b"leaf")))
+    assert not b.services.stripes.reader.stripes_of(block_of(b"leaf"))
+
+
+@pytest.mark.parametrize("blocks", [junk, of_another_leaf, genuine])
+def test_only_a_true_one_makes_a_leaf_count_as_present(folder, blocks):
+    """A mirror does not fetch such a leaf, and an import or a check does not miss it."""
+    a, b, _ = start(folder, [0, 0, 0])
+    import_map(a, content := leaves(1), blocks(content))
+    cid = CID(RAW, block_of(content))
+    _, missing = b.call(lambda: find_blocks(b.services, [cid]))
+    assert missing == ([] if blocks is genuine else [cid])
