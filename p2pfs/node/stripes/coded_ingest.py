@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import collections
-import contextlib
 import functools
-import logging
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from p2pfs import errors, green
@@ -18,20 +16,14 @@ from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.stripes import pieces, stripe_map
 from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.core.stripes.survival import (
-    Location,
-    Locations,
-    Survival,
-    policy_survival,
-    survival_of,
-    weakest,
-    writable_survival,
-)
+from p2pfs.core.stripes.survival import Location, Locations, survival_of, weakest
 from p2pfs.node.stripes.batch_write import write_batch, write_pieces
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.stripes.leaf_planner import LeafPlanner, Plan
 from p2pfs.node.stripes.open_stripe import OpenStripe, Reserved
 from p2pfs.node.stripes.reuse import StripeReuse
+from p2pfs.node.stripes.stripe_judge import StripeJudge
+from p2pfs.node.stripes.stripe_leases import renew_all, renew_mapped
 from p2pfs.node.transfer.buffers import CHECK_S, SMALL
 from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.node.transfer.local_store import Block as Leaf
@@ -40,13 +32,8 @@ from p2pfs.pacing.spool import Spool
 from p2pfs.store.blocks.direct_io import new_buffer
 from p2pfs.store.blocks.io_jobs import IngestedLeaf, LeafData, hash_leaves
 
-log = logging.getLogger(__name__)
-
 MAX_SEEN_LEAVES = 65536
 """A leaf that repeats after more leaves than this may end up in two stripes."""
-MAX_SURVIVALS = 256
-STALE_S = 5.0
-"""After a disk turned out to be full, no stripe is opened for this long, unless the view of the members changes."""
 PARK_AFTER_S = 0.1
 """Parity stays in memory for this long after a leaf."""
 CONCURRENT_READS = 6
@@ -66,7 +53,7 @@ class CodedIngest(Ingest):
         self._stripes = stripes
         self._exchange = stripes.exchange
         self._policy = policy
-        self._losses = min(policy.parity, write_quorum - 1)
+        self._judge = StripeJudge(stripes.exchange.cluster, policy, write_quorum)
         self._may_code = may_code
         self._seen: collections.OrderedDict[Multihash, None] = collections.OrderedDict()
         self._reuse = StripeReuse(self._is_usable)
@@ -83,35 +70,11 @@ class CodedIngest(Ingest):
         self.is_pending = False
         """Whether some leaves have to be converted later."""
         self._is_finished = False
-        self._stale: tuple[Topology | None, float] = None, 0.0
-        """A view of the members that lacks a full disk, and until when it is distrusted."""
         self._first_topology = self._exchange.topology()
-        self._judged: tuple[Topology | None, Survival, bool] = None, Survival(0, 0, 0), False
-        self._survivals: dict[tuple[frozenset[Location], ...], Survival] = {}
-        """The failures that a stripe survives in that topology, by its locations. Small clusters have few of these."""
-        self._renewal.on_round = self._renew_stripes
-
-    # --- what the members allow ----------------------------------------------------------------------
-
-    def _judge(self, topology: Topology) -> tuple[Survival, bool]:
-        """Return what a stripe must survive to be acknowledged, and whether new stripes can be written in full."""
-        if topology != self._judged[0]:
-            self._survivals.clear()
-            required = weakest([policy_survival(topology, self._policy), Survival(self._losses, self._losses, 0)])
-            # The placement may already exclude those that are down, and would then be content with too little.
-            nodes = self._losses if self._exchange.cluster.down_members() else required.nodes
-            required = required._replace(disks=self._losses, nodes=nodes)
-            possible = writable_survival(topology, self._policy)
-            self._judged = topology, required, possible.covers(required._replace(disks=self._policy.parity))
-        return self._judged[1:]
+        self._renewal.on_round = lambda: renew_all(stripes, self._map, self._open)
 
     def _is_durable(self, topology: Topology, stripe: Stripe, locations: Locations) -> bool:
-        required, key = self._judge(topology)[0], tuple(map(frozenset, locations))
-        if (survival := self._survivals.get(key)) is None:
-            survival = survival_of(topology, stripe.policy, locations)
-            if len(self._survivals) < MAX_SURVIVALS:
-                self._survivals[key] = survival
-        if not survival.covers(required):
+        if (survival := self._judge.survival_if_durable(topology, stripe, locations)) is None:
             return False
         self.survival = weakest([survival, self.survival or survival])
         self.nodes.update(it.member for copies in locations for it in copies)
@@ -171,7 +134,7 @@ class CodedIngest(Ingest):
     def keep_unpinned(self) -> None:
         """See `Ingest.keep_unpinned`."""
         self.flush()
-        for leaf in [stripe.cut for _, stripe, _ in self._renewed_stripes() if stripe.cut]:
+        for leaf in [stripe.cut for _, stripe, _ in renew_mapped(self._stripes, self._map) if stripe.cut]:
             self._replicate_leaf(leaf, self._read(leaf))
 
     def _in_background(self, work: Callable[[], None]) -> None:
@@ -273,8 +236,7 @@ class CodedIngest(Ingest):
 
     def _may_open(self, topology: Topology, size: int) -> bool:
         """Return whether to open a stripe for a leaf of this size."""
-        is_stale = time.monotonic() < self._stale[1] and topology == self._stale[0]
-        return self._may_code and self._judge(topology)[1] and not is_stale
+        return self._may_code and self._judge.may_open(topology)
 
     def _postpone(self, leaf: Multihash, data: memoryview | None = None) -> None:
         """Keep a leaf safe until a conversion puts it into a stripe."""
@@ -330,7 +292,7 @@ class CodedIngest(Ingest):
     def _is_kept(self, sealed: OpenStripe, stripe: Stripe, locations: Locations) -> bool:
         if len(set[Location]().union(*locations)) == len(stripe.blocks) or self._accepts_weak(not sealed.met_full_disk):
             return True
-        self._stale = sealed.topology, time.monotonic() + STALE_S
+        self._judge.distrust(sealed.topology)
         return False
 
     def _accepts_weak(self, has_space: bool) -> bool:
@@ -405,25 +367,7 @@ class CodedIngest(Ingest):
             self._replicate_weak_stripes(root)
         self.coding = Coding(self._policy, root, self.is_pending)
 
-    # --- leases --------------------------------------------------------------------------------------
-
-    def _renewed_stripes(self) -> Iterator[tuple[Topology, Stripe, Locations]]:
-        """Renew the leases of the stripes so far, and yield where their blocks are."""
-        unwritten, roots = list(self._map.stripes), list(self._map.maps)
-        written = (content.stripes for _, content in stripe_map.walk(self._stripes.fetcher.branch, roots))
-        for batches in ([unwritten], written):
-            for stripes in batches:
-                topology = self._exchange.topology()
-                located = self._exchange.locate(topology, stripes, "renew")
-                yield from ((topology, stripe, located.of(stripe)) for stripe in stripes)
-
-    def _renew_stripes(self) -> None:
-        self._exchange.ask([(id, it) for stripe in self._open for it, id in stripe.members.items() if id], "renew")
-        try:
-            with contextlib.suppress(errors.NotFound):  # a map block that is still being written
-                collections.deque(self._renewed_stripes(), maxlen=0)
-        except errors.P2pfsError as error:  # the next round tries again, and the end of the store checks every stripe
-            log.warning("cannot renew the leases of a store's stripes: %s", error)
+    # --- checks before the commit --------------------------------------------------------------------
 
     def confirm_map(self, root: CID) -> None:
         """Check the stripes of an earlier store as at its end, instead of adding leaves. Raises NotFound."""
@@ -432,7 +376,7 @@ class CodedIngest(Ingest):
 
     def _replicate_weak_stripes(self, root: CID | None) -> None:
         """Check all stripes again, because members may have failed since. Raises NotFound if one cannot be read."""
-        for topology, stripe, locations in self._renewed_stripes():
+        for topology, stripe, locations in renew_mapped(self._stripes, self._map):
             if not self._is_durable(topology, stripe, locations):
                 if root:  # a lost leaf is rebuilt by the index, from which a walk removes maps without a pin
                     self._stripes.preload(root)
@@ -442,7 +386,7 @@ class CodedIngest(Ingest):
 
     def _require_readable(self) -> None:
         super()._require_readable()
-        for topology, stripe, locations in self._renewed_stripes():
+        for topology, stripe, locations in renew_mapped(self._stripes, self._map):
             if survival_of(topology, stripe.policy, locations).disks < 0:
                 raise errors.TooFewNodes("a stripe of this upload was lost with a disk; store it again")
 

@@ -100,7 +100,8 @@ def test_a_read_tries_only_a_few_of_them(folder):
 def test_they_hide_no_leaf_while_the_index_is_built(folder):
     a, _, c = cluster = start(folder, [0, 0, 0], cluster__parity="2+1")
     cluster.create_bucket("bkt")
-    assert a.s3("PUT", "/bkt/k", content := leaves(1)).status == 200
+    content = leaves(1)
+    assert a.s3("PUT", "/bkt/k", content).status == 200
     cluster.settle()
     for _ in range(MAX_STRIPES_PER_LEAF):
         import_map(c, content, junk(content))
