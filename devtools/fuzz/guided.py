@@ -17,11 +17,9 @@ import random
 import shlex
 import sys
 import time
-import traceback
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import Any
 
 from devtools.fuzz.harness import Target, limit_memory, limits, try_input, try_measured
 from devtools.fuzz.mutate import mutations
@@ -40,7 +38,7 @@ def search(target: Target, seconds: int, folder: Path, flags: list[str]) -> None
     """Run libFuzzer's loop, which never returns. `flags` are what libFuzzer passes to its subprocess in a merge."""
     import atheris
 
-    atheris.Setup(["fuzz", *flags] if flags else _command(target, seconds, folder), _make_runner(target))
+    atheris.Setup(["fuzz", *flags] if flags else _command(target, seconds, folder), _make_runner(target, folder))
     with limits():
         atheris.Fuzz()
 
@@ -65,32 +63,31 @@ def _quoted(word: str) -> str:
     return "".join(f"\\x{byte:02x}" for byte in word.encode("latin-1"))
 
 
-def _make_runner(target: Target) -> Any:
+def _make_runner(target: Target, folder: Path) -> Callable[[bytes], None]:
+    """Return a function that tries an input, and saves it if it fails. atheris would end a forked process before."""
     count = itertools.count(1)
 
     def run_one(data: bytes) -> None:
-        if next(count) % MEASURE_EVERY:
-            try_input(target, data)
-        else:
-            try_measured(target, data)
+        try:
+            (try_input if next(count) % MEASURE_EVERY else try_measured)(target, data)
+        except KeyboardInterrupt:
+            raise
+        except BaseException:
+            folder.mkdir(parents=True, exist_ok=True)
+            path = folder / f"crash-{hashlib.sha1(data).hexdigest()}"
+            path.write_bytes(data)
+            print(f"Test unit written to {path}", file=sys.stderr, flush=True)  # the same wording as libFuzzer
+            raise
 
     return run_one
 
 
 def mutate(target: Target, seconds: int, folder: Path) -> None:
-    """Fuzz without coverage guidance. Exits with 1 at the first input that violates an invariant."""
-    end, count, run_one = time.monotonic() + seconds, 0, _make_runner(target)
+    """Fuzz without coverage guidance. Raises what the first input raises that violates an invariant."""
+    end, count, run_one = time.monotonic() + seconds, 0, _make_runner(target, folder)
     with limits():
         for data in mutations(target, target.seeds(), random.Random()):
-            try:
-                run_one(data)
-            except BaseException:  # noqa: BLE001  # whatever it is, it is what is looked for
-                folder.mkdir(parents=True, exist_ok=True)
-                path = folder / f"crash-{hashlib.sha1(data).hexdigest()}"
-                path.write_bytes(data)
-                traceback.print_exc()
-                print(f"\nTest unit written to {path}", file=sys.stderr)  # the same wording as libFuzzer
-                raise SystemExit(1) from None
+            run_one(data)
             count += 1
             if not count % 256 and time.monotonic() > end:
                 break

@@ -100,15 +100,32 @@ def test_memory_and_time_out_of_proportion_are_found() -> None:
         try_input(Target("slow", _take_time, ()), bytes(1000))
 
 
-def test_crashing_input_is_saved(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def check(text: bytes) -> None:
-        assert b"%" not in text
+BROKEN_SLICE = """
+import sys
+from pathlib import Path
+from devtools.fuzz import __main__, guided
 
-    broken = TARGETS["cid-text"]._replace(parse=bytes, check=check)
-    with pytest.raises(SystemExit):
-        guided.mutate(broken, 60, tmp_path)
+def check(text):
+    assert b"%" not in text, "a percent sign"
+
+guided.HAS_ATHERIS = sys.argv[2] == "True"
+broken = guided.load_targets(False)["cid-text"]._replace(parse=bytes, check=check)
+if guided.HAS_ATHERIS:
+    import atheris
+    atheris.instrument_func(check)
+assert __main__.Slice(broken, 60, Path(sys.argv[1])).finish()[1]
+"""
+
+
+@pytest.mark.trouble
+@pytest.mark.parametrize("is_guided", sorted({False, guided.HAS_ATHERIS}))
+def test_crashing_input_is_saved_and_reported(tmp_path: Path, is_guided: bool) -> None:
+    command = [sys.executable, "-c", BROKEN_SLICE, str(tmp_path), str(is_guided)]
+    done = subprocess.run(command, cwd=CORPUS.parents[1], capture_output=True, text=True, timeout=100, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
     (path,) = tmp_path.glob("crash-*")
     assert b"%" in path.read_bytes()
+    assert f"BROKEN: {path}" in done.stdout and "a percent sign" in done.stdout
 
 
 @pytest.mark.slow
