@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import logging
 import random
 from collections.abc import Iterator
@@ -17,6 +18,7 @@ from devtools.sim.gate import Gate
 from devtools.sim.loop import LOOP
 from devtools.sim.machines import MIB, Machine
 from devtools.sim.themes import Layout
+from p2pfs.store.disks.registry import FORGOTTEN
 
 log = logging.getLogger("sim")
 
@@ -248,7 +250,7 @@ class Faults:
             # The reload for the previous change still has this path, and would adopt its empty mount point.
             until(lambda: _has_reloaded(machine, bay), "the reload", PATIENCE_S)
             if is_replaced or bay in machine.services.config.storage.disks:  # a start forgets a drained disk
-                until(lambda: machine.ask("forget_disk", str(bay)), f"{bay} is forgotten")
+                until(lambda: _forgets_disk(machine, bay), f"{bay} is forgotten")
             if is_replaced:
                 self._cluster.add_drive(machine, self._layout.size_bytes)
             machine.reload()
@@ -262,3 +264,10 @@ def _has_reloaded(machine: Machine, emptied: Path) -> bool:
 def _forgets(member: Machine, lost: Machine) -> bool:
     is_known = any(it.name == lost.name and it.state != "left" for it in member.ask("peers"))
     return not is_known or bool(member.ask("forget", lost.name))
+
+
+def _forgets_disk(machine: Machine, bay: Path) -> bool:
+    """A request that timed out may have taken effect, and then the next one would not find the disk."""
+    records = json.loads((machine.system.path / "disks.json").read_text())["records"]
+    is_forgotten = {it["mode"] for it in records if it["path"] == str(bay)} == {FORGOTTEN}
+    return is_forgotten or bool(machine.ask("forget_disk", str(bay)))
