@@ -316,9 +316,13 @@ def send(machine: Machine, *request: object, **options: object) -> S3Response | 
 
 
 def _may_be_first_node(machine: Machine) -> bool:
-    """A new node that has tried its seeds in vain has no keys, and says so, unless `bootstrap_expect` is set."""
-    cluster = machine.process.node and machine.services.cluster
-    return bool(cluster and cluster.is_undiscovered and cluster.has_no_seed_answered and not cluster.has_lost_members)
+    """New nodes that have reached only each other have no keys, and say so, unless `bootstrap_expect` is set."""
+    if not machine.process.node:
+        return False
+    services, cluster = machine.services, machine.services.cluster
+    if cluster.is_undiscovered:
+        return cluster.has_no_seed_answered and not cluster.has_lost_members
+    return not services.raft_node.raft.voters and bool(services.gossip._seed_discovery.unmet_seeds())
 
 
 def require(machine: Machine, *request: object, **options: object) -> S3Response:

@@ -166,8 +166,8 @@ class ClusterSection:
     )
     seeds: tuple[str, ...] = _option(
         value_types.ADDRESSES, "",
-        """Nodes contacted to discover the cluster, at startup and while a member is dead. One reachable seed is enough.
-        Empty on the first node.""",
+        """Nodes contacted to discover the cluster, until each has answered, and again while a member is dead. One
+        reachable seed is enough. Empty on the first node.""",
         reloadable=True,
     )
     bootstrap_expect: int = _option(

@@ -2,6 +2,9 @@
 
 While any member is dead, seeds at which no reachable member is known are retried. So after all addresses have changed,
 configuring the new ones on a single node reunites the cluster.
+
+A seed that was never met is retried in any case. New nodes that found each other while it was down would otherwise
+remain a cluster of their own.
 """
 
 from __future__ import annotations
@@ -42,21 +45,32 @@ class SeedDiscovery:
         self._group = green.Group("discovery")
         self._id_by_address: dict[str, str] = {}
         """Maps each address to the ID of the node last found there."""
+        self._met = set[str]()
+        """The addresses that have answered since the start, or at which a member was listed."""
 
     def set_seeds(self, seeds: tuple[str, ...]) -> None:
         """Replace the seeds and reset the backoff."""
         self._seeds, self._backoff_s = seeds, RETRY_S
 
+    def unmet_seeds(self) -> list[str]:
+        """Return the seeds at which no member has been found, not even one that is dead or has left."""
+        if not self._met.issuperset(self._seeds):
+            self._met.update(address for it in self._cluster.membership.snapshot() for address in it.addresses)
+        return [it for it in self._seeds if it not in self._met]
+
     def discover(self) -> float:
-        """Contact the seeds if this node is alone or a member is dead or missing. Returns the seconds to wait."""
+        """Contact the unmet seeds, or all if this node is alone or lacks a member. Returns the seconds to wait."""
         dead, is_alone = self._cluster.dead_members(), not self._cluster.live_peers()
-        if not is_alone and not dead and self._cluster.size >= self._cluster.expected_size:
+        is_complete = not is_alone and not dead and self._cluster.size >= self._cluster.expected_size
+        unmet = self.unmet_seeds()
+        if is_complete and not unmet:
             self._backoff_s = RETRY_S
             return RETRY_S
         known = [address for member in dead for address in member.addresses] if is_alone else []
         attempts = [
             functools.partial(self._try_address, address, is_alone)
-            for address in dict.fromkeys([*self._seeds, *known]) if not self._is_known_at(address)
+            for address in dict.fromkeys(unmet if is_complete else [*self._seeds, *known])
+            if not self._is_known_at(address)
         ]
         try:
             self._push_pull(green.race(self._group, "seeds", iter(attempts), lambda: STAGGER_S, ROUND_TIMEOUT_S))
@@ -80,6 +94,7 @@ class SeedDiscovery:
         """Return the address if another member responds there; otherwise raise."""
         try:
             if self._cluster.peers.identify(address).id == self._cluster.id:
+                self._met.add(address)
                 raise errors.IdentityRefused(f"{address} is this node itself")
         except errors.P2pfsError as error:
             log.log(logging.WARNING if is_alone else logging.DEBUG, "seed %s: %s", address, error)
@@ -92,5 +107,6 @@ class SeedDiscovery:
         try:
             self._receive_table(connection.request("MEMBERS", body=body), response.id)
             self._id_by_address[address] = response.id
+            self._met.add(address)
         finally:
             connection.close()

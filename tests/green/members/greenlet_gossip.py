@@ -155,22 +155,43 @@ def test_a_seed_that_answers_is_found_behind_many_that_are_silent(
 
 
 def test_seeds_are_tried_until_the_expected_members_are_known(gossip: Gossip, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise two pairs of nodes that started at once would never meet."""
+    """One name may lead to any of the nodes that start at once, and at first to this one."""
     tried: list[str] = []
 
     def identify(address: str) -> Any:
         tried.append(address)
-        raise errors.Unreachable("not started yet")
+        return SimpleNamespace(id=gossip.cluster.id)
 
     monkeypatch.setattr(gossip.cluster.peers, "identify", identify)
     monkeypatch.setattr(gossip.cluster, "live_peers", lambda: ["partner"])
     monkeypatch.setattr(gossip.cluster, "dead_members", list)
-    discovery = members_seeds.SeedDiscovery(gossip.cluster, ("third:1",), bytes, gossip.receive_table)
+    discovery = members_seeds.SeedDiscovery(gossip.cluster, ("all:1",), bytes, gossip.receive_table)
     discovery.discover()
-    assert not tried
+    discovery.discover()
+    assert tried == ["all:1"]
     gossip.cluster.expected_size = gossip.cluster.size + 1
     discovery.discover()
-    assert tried == ["third:1"]
+    assert tried == ["all:1"] * 2
+
+
+def test_only_unmet_seeds_are_retried_in_a_complete_cluster(gossip: Gossip, monkeypatch: pytest.MonkeyPatch) -> None:
+    tried: list[str] = []
+
+    def identify(address: str) -> Any:
+        tried.append(address)
+        if address == "silent:1":
+            raise errors.Unreachable("not started yet")
+        return SimpleNamespace(id="other")
+
+    connection = SimpleNamespace(request=lambda verb, body: b"", close=lambda: None)
+    monkeypatch.setattr(gossip.cluster.peers, "identify", identify)
+    monkeypatch.setattr(gossip.cluster.peers, "dial", lambda address: (connection, SimpleNamespace(id="other")))
+    monkeypatch.setattr(gossip.cluster, "live_peers", lambda: ["partner"])
+    monkeypatch.setattr(gossip.cluster, "dead_members", list)
+    seeds = (gossip.cluster.membership.me.addresses[0], "alias:1", "silent:1")
+    discovery = members_seeds.SeedDiscovery(gossip.cluster, seeds, bytes, lambda body, id: None)
+    assert [discovery.discover() for _ in range(7)] == [1, 2, 4, 8, 16, 30, 30]
+    assert tried == ["alias:1"] + ["silent:1"] * 6
 
 
 def test_seeds_added_by_reload_raise_quorum(

@@ -141,3 +141,15 @@ def test_a_replaced_node_costs_no_data(folder):
     await_planned(cluster, files)
     assert all([peer.state for peer in it.ask("peers")] == ["alive"] * 3 for it in cluster)
     assert all(read(broken, cid) == content for cid, content in files.items())
+
+
+def test_new_nodes_that_have_met_each_other_still_join_a_seed_that_was_silent(folder):
+    cluster = start(folder, [0])
+    cid = store(cluster[0], content := leaves(1)).cid
+    cluster[0].pause()
+    first, second = cluster.add_machine(), cluster.add_machine()
+    until(lambda: first.ask("status").members["alive"] == 2, "the new nodes have met")
+    gevent.sleep(90)
+    cluster[0].resume()
+    until(lambda: all(it.ask("status").members["alive"] == 3 for it in cluster), "all have met")
+    assert read(second, cid) == content
