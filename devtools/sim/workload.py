@@ -322,7 +322,8 @@ def _may_be_first_node(machine: Machine) -> bool:
     services, cluster = machine.services, machine.services.cluster
     if cluster.is_undiscovered:
         return cluster.has_no_seed_answered and not cluster.has_lost_members
-    return not services.raft_node.raft.voters and bool(services.gossip._seed_discovery.unmet_seeds())
+    has_met_founder = any(it.name == "a" for it in cluster.membership.snapshot())
+    return not (has_met_founder or cluster.has_lost_members or services.raft_node.raft.voters)
 
 
 def require(machine: Machine, *request: object, **options: object) -> S3Response:

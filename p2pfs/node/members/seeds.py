@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import functools
 import logging
+import time
 from collections.abc import Callable
 
 from p2pfs import errors, green
@@ -47,41 +48,46 @@ class SeedDiscovery:
         """Maps each address to the ID of the node last found there."""
         self._met = set[str]()
         """The addresses that have answered since the start, or at which a member was listed."""
+        self._unmet_due = 0.0
 
     def set_seeds(self, seeds: tuple[str, ...]) -> None:
         """Replace the seeds and reset the backoff."""
-        self._seeds, self._backoff_s = seeds, RETRY_S
-
-    def unmet_seeds(self) -> list[str]:
-        """Return the seeds at which no member has been found, not even one that is dead or has left."""
-        if not self._met.issuperset(self._seeds):
-            self._met.update(address for it in self._cluster.membership.snapshot() for address in it.addresses)
-        return [it for it in self._seeds if it not in self._met]
+        self._seeds, self._backoff_s, self._unmet_due = seeds, RETRY_S, 0.0
 
     def discover(self) -> float:
         """Contact the unmet seeds, or all if this node is alone or lacks a member. Returns the seconds to wait."""
         dead, is_alone = self._cluster.dead_members(), not self._cluster.live_peers()
-        is_complete = not is_alone and not dead and self._cluster.size >= self._cluster.expected_size
-        unmet = self.unmet_seeds()
-        if is_complete and not unmet:
+        if not is_alone and not dead and self._cluster.size >= self._cluster.expected_size:
             self._backoff_s = RETRY_S
+            self._retry_unmet()
             return RETRY_S
         known = [address for member in dead for address in member.addresses] if is_alone else []
-        attempts = [
-            functools.partial(self._try_address, address, is_alone)
-            for address in dict.fromkeys(unmet if is_complete else [*self._seeds, *known])
-            if not self._is_known_at(address)
-        ]
-        try:
-            self._push_pull(green.race(self._group, "seeds", iter(attempts), lambda: STAGGER_S, ROUND_TIMEOUT_S))
+        addresses = [it for it in dict.fromkeys([*self._seeds, *known]) if not self._is_known_at(it)]
+        if self._contact(addresses, is_alone):
             self._backoff_s = RETRY_S
-            return RETRY_S
+        elif addresses:
+            self._backoff_s = min(2 * self._backoff_s, MAX_RETRY_S)
+        return self._backoff_s
+
+    def _retry_unmet(self) -> None:
+        """These have their own timer, so that a stale seed does not delay the search for a member that dies."""
+        if self._met.issuperset(self._seeds) or time.monotonic() < self._unmet_due:
+            return
+        self._met.update(address for it in self._cluster.membership.snapshot() for address in it.addresses)
+        unmet = [it for it in self._seeds if it not in self._met]
+        if unmet and not self._contact(unmet, is_alone=False):
+            self._unmet_due = time.monotonic() + MAX_RETRY_S
+
+    def _contact(self, addresses: list[str], is_alone: bool) -> bool:
+        """Exchange tables with the first of these that answers. Return whether one did."""
+        attempts = (functools.partial(self._try_address, it, is_alone) for it in addresses)
+        try:
+            self._push_pull(green.race(self._group, "seeds", attempts, lambda: STAGGER_S, ROUND_TIMEOUT_S))
         except errors.P2pfsError as error:
             log.debug("no seed: %s", error)
             self._cluster.has_no_seed_answered = True
-        if attempts:
-            self._backoff_s = min(2 * self._backoff_s, MAX_RETRY_S)
-        return self._backoff_s
+            return False
+        return True
 
     def _is_known_at(self, address: str) -> bool:
         """Report whether this node or a reachable member is at the address, possibly under another name."""

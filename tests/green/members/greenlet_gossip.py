@@ -190,8 +190,11 @@ def test_only_unmet_seeds_are_retried_in_a_complete_cluster(gossip: Gossip, monk
     monkeypatch.setattr(gossip.cluster, "dead_members", list)
     seeds = (gossip.cluster.membership.me.addresses[0], "alias:1", "silent:1")
     discovery = members_seeds.SeedDiscovery(gossip.cluster, seeds, bytes, lambda body, id: None)
-    assert [discovery.discover() for _ in range(7)] == [1, 2, 4, 8, 16, 30, 30]
-    assert tried == ["alias:1"] + ["silent:1"] * 6
+    assert {discovery.discover() for _ in range(5)} == {members_seeds.RETRY_S}
+    assert tried == ["alias:1", "silent:1"]
+    monkeypatch.setattr(gossip.cluster, "live_peers", list)
+    discovery.discover()
+    assert tried[2:], "a node that is left alone does not wait for the stale seed's turn"
 
 
 def test_seeds_added_by_reload_raise_quorum(

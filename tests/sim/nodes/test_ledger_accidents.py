@@ -5,6 +5,7 @@ import json
 import os
 import sqlite3
 
+from devtools.harness.s3 import make_key
 from devtools.sim.cluster import until
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.core.meta.ledger_dump import DIGEST_MASK, checksum
@@ -126,7 +127,7 @@ def test_rows_that_any_of_three_damaged_copies_had_intact_are_kept(folder):
     assert a.s3("GET", "/bkt/key11").status == 503
     await_problem(a, "1 acknowledged change")
     b.cli("ledger", "accept-loss")
-    b.cli("ledger", "restore")
+    b.cli("ledger", "restore", "--force")  # both sides have made the same access key
     assert has_objects(c, 13)
 
 
@@ -174,6 +175,21 @@ def test_discarded_history_is_kept_as_conflicts(folder):
     b.cli("ledger", "restore", "--force")
     for machine in cluster:
         assert [get(machine, key) for key in ("key0", "only", "key1")] == [b"overwritten 7", b"only here", 404]
+
+
+def test_buckets_survive_new_nodes_that_made_their_own_while_the_seed_was_silent(folder):
+    (a,) = cluster = with_bucket(folder, [0], 2)
+    a.pause()
+    b, c, _ = (cluster.add_machine() for _ in range(3))
+    until(lambda: b.ask("status").members["alive"] == 3, "the new nodes have met")
+    until(lambda: make_key(b.control) or True, "they have an access key")
+    b.ask("create_bucket", "other")
+    until(lambda: len(b.ask("status").ledger.voters) == 3, "they are all voters", 300)
+    a.resume()
+    await_problem(c, "acknowledged changes")
+    until(lambda: not collect(*cluster), "garbage is collected", 3)
+    b.cli("ledger", "restore", "--force")  # both sides have made the same access key
+    assert all(has_objects(it, 2) and it.s3("HEAD", "/other").status == 200 for it in cluster)
 
 
 def test_node_restored_from_before_the_cluster_follows_it(folder):
