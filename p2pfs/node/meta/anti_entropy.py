@@ -74,12 +74,24 @@ class AntiEntropy(Worker):
         self._catch_up_batcher: Batcher[None, None] = Batcher(self._group, "catch-up", self._catch_up, 2**31)
         replicated_catalog.on_rebuilt = self._on_rebuilt
         self._add_loop("sync", self._sync_round)
+        self._add_loop("watermarks", self._follow_clock)
 
     def _on_rebuilt(self) -> None:
         self.watermarks.reset()
         self.snapshot = SnapshotLoader(self.replicated_catalog)
         for peer in self._cluster.live_peers():
             self.sync_soon(peer.member.id)
+
+    def _follow_clock(self) -> float:
+        """Drop watermarks while they can be seen to lie in the future. The next sync may come months later."""
+        went_back = self.replicated_catalog.clock.went_back
+        went_back.clear()
+        try:
+            self.watermarks.refresh()
+        except errors.P2pfsError as error:
+            log.warning("cannot check when the catalogs were last compared: %s", error)
+        went_back.wait()
+        return 0.0
 
     def sync_soon(self, id: str) -> None:
         """Schedule an immediate sync with a member that has joined or come back."""

@@ -40,12 +40,12 @@ class Watermarks:
 
     def direct_ms(self, id: str) -> int:
         """Return when this catalog was last in sync with that member's, or 0 if never."""
-        self._load()
+        self.refresh()
         return self._direct.get(id, 0)
 
     def snapshot(self) -> dict[str, int]:
         """Return the newest MAX_WATERMARKS watermarks, direct or indirect, as reported to other members."""
-        self._load()
+        self.refresh()
         merged = {
             id: max(self._direct.get(id, 0), self._indirect.get(id, 0)) for id in {*self._direct, *self._indirect}
         }
@@ -70,11 +70,11 @@ class Watermarks:
     def record_sync(self, id: str, at_ms: int, reported: Mapping[str, int] | None, quarantined: Path | None) -> None:
         """Record that this catalog was in sync with a member's at `at_ms`, and adopt the watermarks it sent before.
 
-        `quarantined` is the catalog's `quarantined` value at that time. If the catalog was rebuilt since, nothing is
-        recorded.
+        `quarantined` is the catalog's `quarantined` value at that time. If the catalog was rebuilt since, or the
+        clock was set back, nothing is recorded.
         """
-        self._load()
-        if self._replicated_catalog.catalog.quarantined != quarantined:
+        self.refresh()
+        if self._replicated_catalog.catalog.quarantined != quarantined or at_ms > self._latest_ms():
             return
         self._direct[id] = at_ms
         changed = {}
@@ -99,10 +99,10 @@ class Watermarks:
     def _latest_ms(self) -> int:
         return self._replicated_catalog.now_ms() + CLOCK_SLACK_MS
 
-    def _load(self) -> None:
+    def refresh(self) -> None:
+        """Load the watermarks, and drop those in the future: clocks were ahead, and their true values are unknown."""
         while not self._is_loaded:
             self._load_notes()
-        # A watermark in the future was recorded while clocks were ahead. Its true value is unknown, so drop it.
         latest_ms, cleared = self._latest_ms(), {}
         for notes, prefix in ((self._direct, SYNCED_PREFIX), (self._indirect, INDIRECT)):
             for id in [id for id, ms in notes.items() if ms > latest_ms]:

@@ -50,6 +50,9 @@ class ClusterClock(Worker):
         self._polled: tuple[int, set[str]] = (0, set())
         """The number of members and the ids of the live peers, as of the last round."""
         self._own_offset = 0
+        self._now_offset = _wall_ms()
+        self.went_back = green.Event()
+        """Set when `now_ms` has stepped back. Whoever waits for it clears it."""
         self._add_loop("poll", self._tick)
         self._add_loop("save", self._checkpoint)
 
@@ -132,6 +135,9 @@ class ClusterClock(Worker):
         uptime_ms, wall_ms = self._uptime_ms(), _wall_ms()
         self._time.observe(uptime_ms, wall_ms, offsets, max(members[0], self._cluster.size))
         self._polled_at, self._polled, self._own_offset = time.monotonic(), members, wall_ms - uptime_ms
+        previous, self._now_offset = self._now_offset, self.now_ms() - uptime_ms
+        if self._now_offset < previous - PRECISION_MS:
+            self.went_back.set()
         confirmed_ms = self.confirmed_ms()
         age_clock.set_cluster_time(None if confirmed_ms is None else confirmed_ms * 1_000_000, is_alone=members[0] == 1)
         if confirmed_ms is None and was_confirmed:

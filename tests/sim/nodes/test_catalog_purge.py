@@ -8,7 +8,7 @@ import pytest
 
 from devtools.sim.cluster import DAY_S, HOUR_S, pass_time, until
 from devtools.sim.gate import before
-from devtools.sim.histories import await_members, converge, forget
+from devtools.sim.histories import await_members, converge, forget, start_cluster
 from p2pfs.node.handlers.content import store
 from p2pfs.store.meta.catalog_dump import read_snapshot
 from tests.sim.nodes.catalogs import agreed_names, apart, catalog_of, compare, plant, purge, record, start_passive
@@ -177,3 +177,25 @@ def test_a_purge_while_all_clocks_were_ahead_loses_no_later_pin(folder, restarts
     pass_time(HOUR_S)
     compare_in_turn((b, a), (a, c))
     assert agreed_names(cluster) == {"missed"} and not dropped_files(cluster)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_sync_while_the_clocks_were_ahead_loses_no_pin_of_the_parting_that_follows(folder, restarts):
+    a, b, c = cluster = start_cluster(folder, 3, 1)
+    pin(a, "gone")
+    a.host.skew_s = b.host.skew_s = c.host.skew_s = 2 * DAY_S
+    pass_time(HOUR_S)
+    converge(cluster)
+    with apart(cluster, b):
+        forget([a, c])
+        forget([b])
+        stop(*cluster if restarts else ())
+        a.host.skew_s = b.host.skew_s = c.host.skew_s = 0
+        boot(*cluster if restarts else ())
+        gevent.sleep(2)
+        pin(b, "new")
+        a.ask("remove", "gone")
+        pass_time(100 * DAY_S)
+        purge(a, c)
+        assert not catalog_of(a).counts().removed
+    assert "new" in agreed_names(cluster) and not dropped_files(cluster)

@@ -136,3 +136,8 @@ def test_reported_watermarks_are_validated() -> None:
     for bad in ([], 3, {"a b": 1}, {"": 1}, largest | {"x": 1}, *bad_times):
         with pytest.raises(errors.ProtocolError):
             decode_body(PinResponse, json.dumps({"seen": bad}).encode())
+
+
+def test_a_sync_during_which_the_clock_was_set_back_is_not_recorded(catalog: Catalog) -> None:
+    open_watermarks(catalog, NOW_MS).record_sync("a", NOW_MS + CLOCK_SLACK_MS + 1, {"c": NOW_MS + CLOCK_SLACK_MS}, None)
+    assert open_watermarks(catalog).snapshot() == {}
