@@ -127,7 +127,7 @@ def test_rows_that_any_of_three_damaged_copies_had_intact_are_kept(folder):
     assert a.s3("GET", "/bkt/key11").status == 503
     await_problem(a, "1 acknowledged change")
     b.cli("ledger", "accept-loss")
-    b.cli("ledger", "restore", "--force")  # both sides have made the same access key
+    b.cli("ledger", "restore")
     assert has_objects(c, 13)
 
 
