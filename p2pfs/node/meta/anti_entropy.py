@@ -40,6 +40,7 @@ JOIN_POLL_S = 0.02
 """How often a new node checks whether it has reached another member."""
 HAND_OVER_S = 5.0
 """How long a draining node may spend at shutdown on checking that other members have its pins."""
+WATERMARK_RETRY_S = 60.0
 BUCKET_BYTES = 32 * 1024 * 1024
 """Size limit of a BUCKET response: a few 100,000 records, while a catalog of two million has 8,000 per partition."""
 MAX_REJECTED = 10_000
@@ -88,8 +89,10 @@ class AntiEntropy(Worker):
         went_back.clear()
         try:
             self.watermarks.refresh()
+            self.watermarks.save_drops()
         except errors.P2pfsError as error:
             log.warning("cannot check when the catalogs were last compared: %s", error)
+            return WATERMARK_RETRY_S
         went_back.wait()
         return 0.0
 

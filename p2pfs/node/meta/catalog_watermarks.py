@@ -6,12 +6,15 @@ Watermarks come from syncing with that member, or indirectly from others that di
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
 from pathlib import Path
 
 from p2pfs.core.meta.pins import CLOCK_SLACK_MS, PeerWatermarks
 from p2pfs.node.meta.replicated_catalog import MAX_WATERMARKS, ReplicatedCatalog
 from p2pfs.store.meta.catalog import SYNCED_PREFIX
+
+log = logging.getLogger(__name__)
 
 SAVE_INTERVAL_MS = 60_000
 """How often the time of the last sync with a member is saved."""
@@ -30,6 +33,8 @@ class Watermarks:
         """The start time of the last sync that left no difference."""
         self._indirect: dict[str, int] = {}
         self._saved: dict[str, int] = {}
+        """The notes by key. One that is 0 was dropped."""
+        self._unsaved_drops = set[str]()
         self._is_loaded = False
 
     def reset(self) -> None:
@@ -37,6 +42,26 @@ class Watermarks:
         for notes in (self._direct, self._indirect, self._saved):
             notes.clear()
         self._is_loaded = False
+
+    def refresh(self) -> None:
+        """Load the watermarks, and drop those in the future: a clock is or was wrong, and their values are unknown."""
+        while not self._is_loaded:
+            self._load_notes()
+        latest_ms, dropped = self._latest_ms(), set()
+        for notes, prefix in ((self._direct, SYNCED_PREFIX), (self._indirect, INDIRECT)):
+            for id in [id for id, ms in notes.items() if ms > latest_ms]:
+                del notes[id]
+                dropped.add(prefix + id)
+        if dropped:
+            log.info("the clock is behind the last comparison of catalogs; a forgotten node may bring back old pins")
+            self._unsaved_drops |= dropped
+            self.save_drops()
+
+    def save_drops(self) -> None:
+        """Save the drops that have not reached the disk yet. Raises P2pfsError."""
+        drops = dict.fromkeys(self._unsaved_drops, 0)
+        self._save(drops, self._replicated_catalog.catalog.quarantined)
+        self._unsaved_drops.difference_update(drops)
 
     def direct_ms(self, id: str) -> int:
         """Return when this catalog was last in sync with that member's, or 0 if never."""
@@ -58,7 +83,8 @@ class Watermarks:
             latest_ms = self._latest_ms()
             reported = {other: ms for other, ms in reported.items() if ms <= latest_ms}
         ours = snapshot.get(id, 0)
-        theirs = max(direct_ms, (reported or {}).get(self._own_id, 0))
+        # After a drop, this node may have stamped pins below a watermark that others still have for it.
+        theirs = direct_ms if 0 in self._saved.values() else max(direct_ms, (reported or {}).get(self._own_id, 0))
         both = {id, self._own_id}
         return (
             PeerWatermarks(direct_ms, ours, {**snapshot, **dict.fromkeys(both, ours)}),
@@ -98,17 +124,6 @@ class Watermarks:
 
     def _latest_ms(self) -> int:
         return self._replicated_catalog.now_ms() + CLOCK_SLACK_MS
-
-    def refresh(self) -> None:
-        """Load the watermarks, and drop those in the future: clocks were ahead, and their true values are unknown."""
-        while not self._is_loaded:
-            self._load_notes()
-        latest_ms, cleared = self._latest_ms(), {}
-        for notes, prefix in ((self._direct, SYNCED_PREFIX), (self._indirect, INDIRECT)):
-            for id in [id for id, ms in notes.items() if ms > latest_ms]:
-                del notes[id]
-                cleared[prefix + id] = 0
-        self._save(cleared, self._replicated_catalog.catalog.quarantined)
 
     def _load_notes(self) -> None:
         quarantined = self._replicated_catalog.catalog.quarantined

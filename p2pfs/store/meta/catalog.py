@@ -467,6 +467,8 @@ class Catalog(PinSearch):
         """
         if self.quarantined == quarantined:
             self.update_meta({key: str(ms) for key, ms in until_ms.items()})
+            if 0 in until_ms.values() and self._journal is not None:
+                self._journal.invalidate()  # a rebuild would take the dropped time from its header
 
     def record_loss(self) -> None:
         """Record a loss and reset the sync and purge times, because an absent record no longer implies a removal."""
@@ -479,7 +481,7 @@ class Catalog(PinSearch):
         meta_items = [
             (key, ms)
             for key, ms in meta.items()
-            if (key == _PURGED_KEY or key.startswith(SYNCED_PREFIX)) and _parse_ms(ms)
+            if (key == _PURGED_KEY or key.startswith(SYNCED_PREFIX)) and (ms == "0" or _parse_ms(ms))
         ]
         with self._transaction():
             self._db.executemany("INSERT OR IGNORE INTO meta VALUES (?, ?)", meta_items)

@@ -179,8 +179,9 @@ def test_a_purge_while_all_clocks_were_ahead_loses_no_later_pin(folder, restarts
     assert agreed_names(cluster) == {"missed"} and not dropped_files(cluster)
 
 
-@pytest.mark.parametrize("restarts", [False, True])
-def test_a_sync_while_the_clocks_were_ahead_loses_no_pin_of_the_parting_that_follows(folder, restarts):
+@pytest.mark.parametrize("off", ["", "b", "ac", "abc"])
+def test_a_sync_while_the_clocks_were_ahead_loses_no_pin_of_the_parting_that_follows(folder, off):
+    """Those in `off` are stopped for the correction. Of them, a and c start only when the wrong time has come."""
     a, b, c = cluster = start_cluster(folder, 3, 1)
     pin(a, "gone")
     a.host.skew_s = b.host.skew_s = c.host.skew_s = 2 * DAY_S
@@ -189,11 +190,14 @@ def test_a_sync_while_the_clocks_were_ahead_loses_no_pin_of_the_parting_that_fol
     with apart(cluster, b):
         forget([a, c])
         forget([b])
-        stop(*cluster if restarts else ())
+        stop(*(it for it in cluster if it.name in off))
         a.host.skew_s = b.host.skew_s = c.host.skew_s = 0
-        boot(*cluster if restarts else ())
+        boot(*[b] * ("b" in off))
         gevent.sleep(2)
         pin(b, "new")
+        pass_time(3 * DAY_S)
+        boot(*[a, c] * ("a" in off))
+        until(a.services.cluster.live_peers, "a has met c")
         a.ask("remove", "gone")
         pass_time(100 * DAY_S)
         purge(a, c)

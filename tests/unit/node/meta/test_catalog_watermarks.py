@@ -141,3 +141,36 @@ def test_reported_watermarks_are_validated() -> None:
 def test_a_sync_during_which_the_clock_was_set_back_is_not_recorded(catalog: Catalog) -> None:
     open_watermarks(catalog, NOW_MS).record_sync("a", NOW_MS + CLOCK_SLACK_MS + 1, {"c": NOW_MS + CLOCK_SLACK_MS}, None)
     assert open_watermarks(catalog).snapshot() == {}
+
+
+def test_after_a_drop_only_its_own_syncs_tell_a_node_what_others_have_seen(catalog: Catalog) -> None:
+    open_watermarks(catalog).record_sync("gone", NOW_MS, None, None)
+    open_watermarks(catalog, NOW_MS // 2).refresh()
+    marks = open_watermarks(catalog)
+    assert marks.for_peer("new", {"me": NOW_MS})[1].holder_ms == 0
+    marks.record_sync("new", 5, None, None)
+    assert marks.for_peer("new", {"me": NOW_MS})[1].holder_ms == 5
+
+
+def test_a_drop_that_could_not_be_saved_is_saved_later(catalog: Catalog, monkeypatch: pytest.MonkeyPatch) -> None:
+    def no_space(*args: Any) -> None:
+        raise errors.NoSpace("full")
+
+    open_watermarks(catalog).record_sync("a", NOW_MS, None, None)
+    marks = open_watermarks(catalog, NOW_MS // 2)
+    with monkeypatch.context() as patch, pytest.raises(errors.NoSpace):
+        patch.setattr(catalog, "update_meta", no_space)
+        marks.refresh()
+    marks.save_drops()
+    assert open_watermarks(catalog).direct_ms("a") == 0
+
+
+def test_a_drop_outlasts_a_rebuild_from_the_journal(catalog: Catalog, tmp_path: Path) -> None:
+    open_watermarks(catalog).record_sync("a", NOW_MS, None, None)
+    catalog.attach_journal(journal := tmp_path / "catalog.jsonl")
+    catalog.compact_journal()
+    open_watermarks(catalog, NOW_MS // 2).refresh()
+    catalog.compact_journal()
+    (tmp_path / "new").mkdir()
+    (rebuilt := Catalog(tmp_path / "new" / "catalog.sqlite")).refill(journal)
+    assert open_watermarks(rebuilt).for_peer("a", {"me": NOW_MS})[1].holder_ms == 0
