@@ -158,9 +158,10 @@ def test_a_drop_that_could_not_be_saved_is_saved_later(catalog: Catalog, monkeyp
 
     open_watermarks(catalog).record_sync("a", NOW_MS, None, None)
     marks = open_watermarks(catalog, NOW_MS // 2)
-    with monkeypatch.context() as patch, pytest.raises(errors.NoSpace):
-        patch.setattr(catalog, "update_meta", no_space)
+    monkeypatch.setattr(catalog, "update_meta", no_space)
+    with pytest.raises(errors.NoSpace):
         marks.refresh()
+    monkeypatch.undo()
     marks.save_drops()
     assert open_watermarks(catalog).direct_ms("a") == 0
 
