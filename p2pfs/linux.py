@@ -1,4 +1,4 @@
-"""Features of Linux that a Python lacks if it was built for an old C library, as conda-forge's is."""
+"""Features of Linux that Python lacks: always, or if it was built for an old C library, as conda-forge's is."""
 
 from __future__ import annotations
 
@@ -35,3 +35,13 @@ def _call(name: str, *args: object) -> int:
     if (result := int(function(*args))) < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     return result
+
+
+def lacks_sha_instructions() -> bool:
+    """Return whether the processor is known to have no instructions for SHA-256."""
+    try:
+        with open("/proc/cpuinfo") as file:
+            flags = next((it.split() for it in file if it.startswith(("flags", "Features"))), None)
+    except OSError:
+        return False
+    return flags is not None and {"sha_ni", "sha2"}.isdisjoint(flags)

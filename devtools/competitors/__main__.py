@@ -1,7 +1,8 @@
 """`make bench-peers`: runs the same S3 jobs on p2pfs and its alternatives (docs/internals/FIGURES.md).
 
-Each round starts every system anew, with three nodes on this machine. Writes go through the first node and reads
-through the third. The large object is sent by the AWS CLI, in one request by curl, and in parts by rclone.
+Each round starts every system anew on this machine, with three nodes, or with one that has four disks. Writes go
+through the first node and reads through the last. The large object is sent by the AWS CLI, in one request by curl, and
+in parts by rclone.
 Small objects come from 32 connections of wrk, each PUT with a new key and new content. Figures are medians of the
 rounds. CPU time is that of all server processes, without the client.
 
@@ -24,17 +25,19 @@ from pathlib import Path
 from devtools.bench.machine import empty_big_files
 from devtools.competitors import footprint, namespace, programs
 from devtools.competitors.base import Competitor
+from devtools.competitors.conditions import Conditions
 from devtools.competitors.garage import Garage
 from devtools.competitors.jobs import JOBS, Round
-from devtools.competitors.minio import Minio, MinioTls
-from devtools.competitors.p2pfs_cluster import P2pfs, P2pfsTls, PreviousTls
+from devtools.competitors.minio import Minio, MinioDisks, MinioTls
+from devtools.competitors.p2pfs_cluster import P2pfs, P2pfsDisks, P2pfsTls, PreviousDisks, PreviousTls
 from devtools.competitors.seaweedfs import SeaweedFS
 from devtools.competitors.table import Result, markdown, ratios
 from devtools.harness.processes import MIB
 
 SYSTEMS: dict[str, type[Competitor]] = {
-    "p2pfs-tls": P2pfsTls, "minio-tls": MinioTls, "previous-tls": PreviousTls, "p2pfs": P2pfs, "minio": Minio,
-    "garage": Garage, "seaweedfs": SeaweedFS,
+    "p2pfs-tls": P2pfsTls, "minio-tls": MinioTls, "previous-tls": PreviousTls,
+    "p2pfs-disks": P2pfsDisks, "minio-disks": MinioDisks, "previous-disks": PreviousDisks,
+    "p2pfs": P2pfs, "minio": Minio, "garage": Garage, "seaweedfs": SeaweedFS,
 }
 FAILURES = (RuntimeError, OSError, subprocess.SubprocessError, http.client.HTTPException)
 
@@ -48,8 +51,11 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--runs", type=int, default=5, help="rounds (5)")
     parser.add_argument("--size", type=int, default=256, help="MiB of the large object; less for slow systems (256)")
     parser.add_argument("--seconds", type=int, default=2, help="duration of each job with small objects (2)")
-    parser.add_argument("--previous", default=PreviousTls.commit, help="the commit of previous-tls (%(default)s)")
+    parser.add_argument("--previous", default=PreviousTls.commit, help="the commit of previous-* (%(default)s)")
     parser.add_argument("--processes", type=int, default=P2pfs.processes, help="[s3] processes (%(default)s)")
+    parser.add_argument("--hash", default=P2pfs.hash, help="[storage] hash (%(default)s)")
+    parser.add_argument("--without-sha", action="store_true", help="hide the SHA extensions from p2pfs and MinIO")
+    parser.add_argument("--profile", action="store_true", help="print p2pfs's CPU time by greenlet and thread job")
     parser.add_argument("--json", type=Path, help="write all samples and the ratios to this file")
     parser.add_argument("systems", nargs="*", default=[*SYSTEMS], metavar="SYSTEM", help=f"of {', '.join(SYSTEMS)}")
     args = parser.parse_args(arguments)
@@ -105,7 +111,8 @@ def compare(results: list[Result], args: argparse.Namespace, folder: Path) -> No
 def main(arguments: list[str]) -> int:
     """Compare the selected systems that are installed. Return 1 if anything was missing or failed."""
     args = parse(arguments)
-    PreviousTls.commit, P2pfs.processes = args.previous, args.processes
+    PreviousTls.commit, P2pfs.processes, P2pfs.hash = args.previous, args.processes, args.hash
+    Competitor.conditions = Conditions(args.without_sha, args.profile)
     systems = [SYSTEMS[name] for name in args.systems]
     clients = {JOBS[name].client for name in args.jobs if name in JOBS}
     try:

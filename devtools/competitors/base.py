@@ -12,12 +12,15 @@ from pathlib import Path
 from typing import ClassVar, NamedTuple
 from urllib.parse import quote, urlencode
 
+from devtools.competitors.conditions import Conditions
 from devtools.competitors.programs import find, output
 from devtools.harness.cluster import wait_until
 from devtools.harness.lifecycle import Started
 from devtools.harness.s3 import ACCESS, SECRET, S3Client, S3Response
 
 NODES = 3
+DISKS = 4
+"""Those of a system on one machine."""
 BUCKET = "/bench"
 START_S = 60.0
 PROBE_BYTES = 8 << 20
@@ -32,7 +35,7 @@ class Features(NamedTuple):
 
 
 class Competitor(Started):
-    """Three nodes that serve S3 and survive the loss of one, with their data in one directory.
+    """Three nodes, or one with four disks, that serve S3 and survive the loss of one. Their data is in one directory.
 
     Settings are the defaults, except for what `does` states. Leaving the `with` block kills the daemons.
     """
@@ -47,6 +50,9 @@ class Competitor(Started):
     """Whether clients connect by HTTPS."""
     size_divisor: ClassVar[int] = 1
     """A slow system gets a large object that is this many times smaller."""
+    waits_afterwards: ClassVar[bool] = False
+    """Whether its CPU time after an upload is measured too."""
+    conditions: ClassVar[Conditions] = Conditions()
     access: ClassVar[str] = ACCESS
     secret: ClassVar[str] = SECRET
 
@@ -132,6 +138,7 @@ class Competitor(Started):
         """Run `program` until `close`, in the directory `home` and with only these environment variables."""
         folder = self.folder / home
         folder.mkdir(exist_ok=True)
+        variables |= self.conditions.environment(self.folder)
         with (self.folder / "daemons.log").open("ab") as log:
             self._daemons.append(subprocess.Popen(
                 [find(self.program), *arguments], stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=folder,

@@ -6,6 +6,7 @@ import contextlib
 import filecmp
 import json
 import os
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -13,6 +14,7 @@ from typing import NamedTuple
 
 from devtools.bench.machine import random_file
 from devtools.competitors.base import BUCKET, Competitor
+from devtools.competitors.conditions import Profile
 from devtools.competitors.programs import find, output
 from devtools.harness.processes import MIB, measure_call
 
@@ -89,7 +91,7 @@ class Round:
         transfer = {"aws": _aws, "curl": _curl, "rclone": _rclone}[job.client]
         before = _disk_bytes(system.folder)
         sample = _measure(system, job, lambda: transfer(system, job.method, file))
-        if job == JOBS["up"] and system.has_tls and system.event_loops_s():
+        if job == JOBS["up"] and system.waits_afterwards:
             later = measure_call(lambda: time.sleep(AFTERWARDS_S), system.pids())
             sample = sample._replace(afterwards=later.cpu_s / (sample.cpu * size / GIB))
         if job.method == "PUT":
@@ -137,10 +139,15 @@ def _measure(system: Competitor, job: Job, work: Callable[[], tuple[float, float
     os.sync()  # so that the dirty pages of one job do not slow the next
     results = []
     before_s = system.event_loops_s()
+    profile = Profile.of(system.pids(), system.folder) if system.conditions.is_profiled and before_s else None
     cost = measure_call(lambda: results.append(work()), system.pids())
     after_s = system.event_loops_s()
     amount, seconds = results[0]
     rate_unit, cpu_unit = (1, 1000) if job.object_bytes else (1e6, GIB)
+    if profile is not None:
+        lines = Profile.of(system.pids(), system.folder).lines_since(profile, cpu_unit / amount)
+        unit = "1,000 requests" if job.object_bytes else "GiB"
+        print(f"{system.name}, {job.title}: CPU seconds and calls for each {unit}", *lines, sep="\n", file=sys.stderr)
     event_loop = max(((it - before_s.get(id, 0)) * cpu_unit / amount for id, it in after_s.items()), default=None)
     return Sample(amount / rate_unit / (seconds or cost.seconds), cost.cpu_s * cpu_unit / amount, event_loop,
                   cost.daemon_mib)

@@ -7,8 +7,9 @@ import tempfile
 from pathlib import Path
 
 from devtools.bench.bench import pids
-from devtools.competitors.base import NODES, Competitor, Features
+from devtools.competitors.base import DISKS, NODES, Competitor, Features
 from devtools.competitors.programs import ENVIRONMENTS, NotInstalled, output
+from devtools.harness.checkout import VERSION_0_8
 from devtools.harness.cluster import ROOT, Cluster, Node, free_port
 from devtools.harness.processes import process_tree
 from devtools.harness.s3 import make_key
@@ -23,11 +24,19 @@ class P2pfs(Competitor):
     note = "2+1 stores an object under 256 KiB as two replicas"
     content_files = "/(blocks|packs)/"
     processes = 1
+    hash = "sha2-256"
+    nodes = NODES
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
-        self._cluster = Cluster(folder, NODES, cluster__parity="2+1", cluster__replicas="2", cluster__write_quorum="2")
+        options = {"cluster.parity": self.does.redundancy, "cluster.replicas": "2", "cluster.write_quorum": "2"}
+        disks = [folder / f"disk-{number}" for number in range(DISKS if self.nodes == 1 else 0)]
+        for disk in disks:
+            disk.mkdir()
+        options |= {"storage.hash": self.hash, "storage.disks": ",".join(map(str, disks))}
+        self._cluster = Cluster(folder, self.nodes, **options)
         for node in self._cluster:
+            node.environment = self.conditions.environment(folder)
             self._configure(node)
 
     def _configure(self, node: Node) -> None:
@@ -69,14 +78,23 @@ class P2pfsTls(P2pfs):
 
     name = "p2pfs, HTTPS"
     note = ""
-    has_tls = True
+    has_tls = waits_afterwards = True
+
+
+class P2pfsDisks(P2pfsTls):
+    """One machine with four disks."""
+
+    name = "p2pfs, four disks"
+    does = Features("3+1", "yes", "")
+    nodes = 1
 
 
 class PreviousTls(P2pfsTls):
     """An earlier release, so that no figure gets worse unseen."""
 
     name = "previous, HTTPS"
-    commit = "d3aba235"
+    waits_afterwards = False
+    commit = VERSION_0_8
 
     def _configure(self, node: Node) -> None:
         node.program, node.config = self._installed() / "bin/p2pfs-node", self._installed() / "node.ini"
@@ -101,3 +119,9 @@ class PreviousTls(P2pfsTls):
                 output(sys.executable, "-m", "pip", "install", "--no-deps", f"--target={config.parent}", source.name)
             config.write_text(output(*git, "show", f"{commit}:conf/node.ini"))
         return config.parent
+
+
+class PreviousDisks(PreviousTls, P2pfsDisks):
+    """The earlier release on one machine."""
+
+    name = "previous, four disks"

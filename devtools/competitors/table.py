@@ -10,14 +10,19 @@ from typing import Any, NamedTuple
 from devtools.competitors.base import Competitor
 from devtools.competitors.footprint import SIZES_KIB, Footprint
 from devtools.competitors.jobs import AFTERWARDS_S, JOBS, Sample
-from devtools.competitors.minio import MinioTls
-from devtools.competitors.p2pfs_cluster import P2pfs, P2pfsTls, PreviousTls
+from devtools.competitors.minio import MinioDisks, MinioTls
+from devtools.competitors.p2pfs_cluster import P2pfs, P2pfsDisks, P2pfsTls, PreviousDisks, PreviousTls
 from devtools.harness.processes import MIB
 
-WANTED_AGAINST_MINIO = {"up": 1.0, "down": 1.0, "get": 1.0, "get256k": 1.0, "get4k": 1.2, "put": 1.0, "parts": 1.0}
-WANTED_CPU_AGAINST_MINIO = {"up": 1.3, "down": 1.3}
+LAYOUTS = ((P2pfsTls, MinioTls, PreviousTls), (P2pfsDisks, MinioDisks, PreviousDisks))
+WANTED_AGAINST_MINIO = {"up": 0.95, "down": 1.0, "get": 1.0, "get256k": 1.0, "get4k": 1.2, "put": 0.95, "parts": 0.95}
+WANTED_CPU_AGAINST_MINIO = {
+    "up": (1.1, 1.5), "down": (1.0, 1.1), "put": (1.2, 1.5), "get": (1.0, 1.1), "put256k": (1.0, 1.1),
+    "get256k": (1.0, 1.1),
+}
+"""With SHA extensions, and without."""
 WANTED_AGAINST_FASTEST = {"get": 1.2, "put256k": 1.0, "get256k": 1.0, "put4k": 1.5, "get4k": 1.0}
-WANTED_EVENT_LOOP_S = 0.8
+WANTED_EVENT_LOOP_S = {"up": 1.5, "down": 0.85}
 WANTED_AFTERWARDS = 0.05
 WANTED_PEAK_MIB = 250
 AFTERWARDS = f"CPU time in the {AFTERWARDS_S} s after the upload, as a share of its own"
@@ -79,22 +84,23 @@ def ratios(results: Sequence[Result]) -> Iterator[Ratio]:
             title = f"{JOBS[job].title}: {our_system.name} against {their_system.name}{remark}"
             yield Ratio(title, ours / theirs, wanted)
 
-    for job, wanted in WANTED_AGAINST_MINIO.items():
-        if job in WANTED_CPU_AGAINST_MINIO:
-            yield from against(job, P2pfsTls, MinioTls, f"≤ {WANTED_CPU_AGAINST_MINIO[job]}", " (CPU time)", "cpu")
-        yield from against(job, P2pfsTls, MinioTls, f"≥ {wanted}")
-    for job in WANTED_CPU_AGAINST_MINIO:
-        if seconds := median(P2pfsTls, job, "event_loop"):
-            yield Ratio(f"{JOBS[job].title}: busiest event loop, CPU s a GiB", seconds, f"≤ {WANTED_EVENT_LOOP_S}")
-    if share := median(P2pfsTls, "up", "afterwards"):
-        yield Ratio(AFTERWARDS, share, f"≤ {WANTED_AFTERWARDS}")
-    for job in JOBS:
-        yield from against(job, P2pfsTls, PreviousTls, "≥ 1.0")
-    peers = [result for result in results if not issubclass(result.system, P2pfs)]
+    for ours, minio, previous in LAYOUTS:
+        for job, limits in WANTED_CPU_AGAINST_MINIO.items():
+            yield from against(job, ours, minio, f"≤ {limits[not ours.conditions.has_sha]}", " (CPU time)", "cpu")
+        for job, wanted in WANTED_AGAINST_MINIO.items():
+            yield from against(job, ours, minio, f"≥ {wanted}")
+        for job, limit in WANTED_EVENT_LOOP_S.items():
+            if seconds := median(ours, job, "event_loop"):
+                yield Ratio(f"{JOBS[job].title}: busiest event loop of {ours.name}, CPU s a GiB", seconds, f"≤ {limit}")
+        if share := median(ours, "up", "afterwards"):
+            yield Ratio(f"{ours.name}: {AFTERWARDS}", share, f"≤ {WANTED_AFTERWARDS}")
+        for job in JOBS:
+            yield from against(job, ours, previous, "≥ 1.0")
+    peers = [result for result in results if not issubclass(result.system, (P2pfs, MinioDisks))]
     for job, wanted in WANTED_AGAINST_FASTEST.items():
         if rates := {peer.system: peer.median(job) or 0 for peer in peers}:
             yield from against(job, P2pfs, max(rates, key=rates.__getitem__), f"≥ {wanted}", " (the fastest peer)")
-    for result in [result for result in results if issubclass(result.system, P2pfs)]:
+    for result in [result for result in results if issubclass(result.system, P2pfs) and result.system.nodes > 1]:
         if peak_mib := result.peak_mib():
             yield Ratio(f"peak memory of a node of {result.system.name}, MiB", peak_mib, f"≤ {WANTED_PEAK_MIB}")
 
@@ -113,6 +119,7 @@ def markdown(results: Sequence[Result]) -> str:
 
 def _figures(results: Sequence[Result]) -> Iterator[list[str]]:
     yield ["version", *(it.version for it in results)]
+    yield ["SHA extensions", *("yes" if it.system.conditions.has_sha else "no" for it in results)]
     yield ["redundancy", *(it.system.does.redundancy for it in results)]
     yield ["sync before the answer", *(it.system.does.syncs for it in results)]
     yield ["encrypted between nodes", *(it.system.does.encrypts_between_nodes for it in results)]

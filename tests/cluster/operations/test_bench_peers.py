@@ -85,10 +85,13 @@ def test_ratios_compare_medians_with_the_right_peer() -> None:
         result("p2pfs", put=[1, 300, 900], get=[600], get4k=[5]), result("p2pfs-tls", put=[100], get=[9000]),
         result("minio-tls", put=[200], get=[300]), result("garage", put=[1000], get=[400, 400, 8000]),
     ]
-    assert [ratio for ratio in ratios([*results, result("previous-tls", put=[50])]) if "against" in ratio.title] == [
+    results += [result("p2pfs-disks", put=[30]), result("minio-disks", put=[10], get=[9000])]
+    found = [it for it in ratios([*results, result("previous-tls", put=[50])]) if it.wanted.startswith("≥")]
+    assert found == [
         ("large GET: p2pfs, HTTPS against MinIO, TLS", 30.0, "≥ 1.0"),
-        ("large PUT: p2pfs, HTTPS against MinIO, TLS", 0.5, "≥ 1.0"),
+        ("large PUT: p2pfs, HTTPS against MinIO, TLS", 0.5, "≥ 0.95"),
         ("large PUT: p2pfs, HTTPS against previous, HTTPS", 2.0, "≥ 1.0"),
+        ("large PUT: p2pfs, four disks against MinIO, four disks", 3.0, "≥ 0.95"),
         ("large GET: p2pfs against Garage (the fastest peer)", 1.5, "≥ 1.2"),
     ]
     text = markdown(results)
