@@ -1,4 +1,4 @@
-# Everything runs in .venv, which is made on demand and renewed when setup.cfg changes.
+# Everything runs in .venv, which is made on demand and renewed when setup.cfg or setup.py changes.
 # Another interpreter: make PYTHON=/path/to/python3.13 venv
 
 # The first that is 3.11 or newer; looked up only when .venv has to be made.
@@ -16,7 +16,7 @@ SOURCES = p2pfs tests setup.py bin/p2pfs-node bin/p2pfs-cli devtools
 help:  ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' Makefile
 
-$(READY): setup.cfg
+$(READY): setup.cfg setup.py
 	@python="$(PYTHON)"; test -n "$$python" || { echo 'Python 3.11 or newer is needed; make PYTHON=/path/to/it' >&2; exit 1; }; \
 	echo "making .venv with $$python"; $$python -m venv --clear .venv
 	$(BIN)/pip install --quiet --disable-pip-version-check --editable '.[test,lint]'

@@ -12,8 +12,12 @@ EXTENSIONS = [
     ),
 ]
 if platform.machine() == "x86_64":
-    EXTENSIONS.append(
-        Extension("p2pfs.core.ipld._sha256", ["p2pfs/core/ipld/_sha256.c"], optional=True, py_limited_api=True)
-    )
+    EXTENSIONS += [
+        Extension(
+            f"p2pfs.core.ipld.{name}", [f"p2pfs/core/ipld/{name}.c"], depends=["p2pfs/core/ipld/_sha256_constants.h"],
+            optional=True, py_limited_api=True,
+        )
+        for name in ("_sha256", "_lanes")
+    ]
 
 setup(ext_modules=EXTENSIONS)

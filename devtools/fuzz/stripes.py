@@ -12,6 +12,7 @@ from p2pfs.core.redundancy import MAX_DATA, MAX_PARITY, Coding
 from p2pfs.core.stripes import counts, stripe_map
 from p2pfs.core.stripes.counts import StripeCounts
 from p2pfs.core.stripes.stripe_map import MapBlock
+from p2pfs.errors import P2pfsError
 
 
 def parse_map(data: bytes) -> MapBlock:
@@ -66,6 +67,39 @@ def check_blocks(blocks: list[tuple[CID, int]]) -> None:
 def check_placed(placed: tuple[str, int | None]) -> None:
     """Check that the response to PLACE round-trips."""
     assert stripe_messages.parse_placed(stripe_messages.format_placed(*placed)) == placed
+
+
+def parse_groups(data: bytes) -> list[list[CID]]:
+    """The argument of STOW that lists the earlier blocks, for up to the limit of blocks."""
+    count = min(data.count(b"/") + 1, stripe_messages.MAX_PLACED)
+    return stripe_messages.parse_groups(data.decode("utf-8", "surrogateescape"), count)
+
+
+def check_groups(groups: list[list[CID]]) -> None:
+    """Check that the groups round-trip."""
+    assert parse_groups(stripe_messages.format_groups(groups).encode()) == groups
+
+
+def parse_stowed(body: bytes) -> list[tuple[str, int | None] | P2pfsError]:
+    """The response to a STOW of one block per line."""
+    return stripe_messages.parse_stowed(body, body.count(b"\n") + 1)
+
+
+def check_stowed(outcomes: list[tuple[str, int | None] | P2pfsError]) -> None:
+    """Check that the disks, tokens and kinds of errors round-trip."""
+    for before, after in zip(outcomes, parse_stowed(stripe_messages.format_stowed(outcomes)), strict=True):
+        assert before == after if isinstance(before, tuple) else type(before) is type(after)
+
+
+def parse_lengths(body: bytes) -> list[int]:
+    """The response to a TAKES of two blocks of up to 100 bytes."""
+    header_bytes = 2 * stripe_messages.LENGTH.size
+    return stripe_messages.parse_lengths(body[:header_bytes], [100, 100], len(body) - header_bytes)
+
+
+def check_lengths(lengths: list[int]) -> None:
+    """Check that each block fits its slot."""
+    assert len(lengths) == 2 and max(lengths) <= 100
 
 
 def parse_locations(body: bytes) -> list[list[str]]:

@@ -163,6 +163,9 @@ TARGETS: dict[str, Target] = {
         Target("earlier", stripes.parse_earlier, (ProtocolError,), stripes.check_earlier, (",", "-", *_CIDS)),
         Target("places", stripes.parse_blocks, (ProtocolError,), stripes.check_blocks, (",", ":", ":70000", *_CIDS)),
         Target("placed", stripe_messages.parse_placed, (ProtocolError,), stripes.check_placed, (" old", " new ")),
+        Target("groups", stripes.parse_groups, (ProtocolError,), stripes.check_groups, ("/", ",", "-", *_CIDS)),
+        Target("stowed", stripes.parse_stowed, (ProtocolError,), stripes.check_stowed, (" old", " new ", " ERR ")),
+        Target("lengths", stripes.parse_lengths, (ProtocolError,), stripes.check_lengths, ("\0\0\0",)),
         Target("locations", stripes.parse_locations, (ProtocolError,), stripes.check_locations, (" ", "\n")),
         Target(
             "stripe-counts", stripes.parse_counts, (ProtocolError,), stripes.check_counts,

@@ -10,7 +10,7 @@ import _socket
 import functools
 import ssl
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 try:
@@ -32,6 +32,10 @@ class Transport(NamedTuple):
     receive: Callable[[memoryview, float], int]
     send: Callable[[list[bytes | memoryview], float], int]
     """Sends pieces in order. TLS requires that the next write is exactly the rest of the piece in which it stopped."""
+
+    def receive_all(self, views: list[memoryview], seconds: float) -> int:
+        """Like `receive`, for views that are filled in order."""
+        return _in_order(lambda view, deadline: self.receive(view, deadline - time.monotonic()), views, seconds)
 
 
 def native_transport(sock: Any) -> Transport | None:
@@ -67,15 +71,16 @@ def plain_transport(sock: Any) -> Transport:
 
 def _transport(read: Callable[[memoryview, float], int], write: Callable[[memoryview, float], int]) -> Transport:
     """`read` and `write` move a view until a deadline."""
-    def send(pieces: list[bytes | memoryview], seconds: float) -> int:
-        deadline, done = time.monotonic() + seconds, 0
-        for piece in pieces:
-            done += (count := write(memoryview(piece), deadline))
-            if count < len(piece):
-                break
-        return done
+    return Transport(lambda view, seconds: read(view, time.monotonic() + seconds), functools.partial(_in_order, write))
 
-    return Transport(lambda view, seconds: read(view, time.monotonic() + seconds), send)
+
+def _in_order(move: Callable[[memoryview, float], int], pieces: Sequence[bytes | memoryview], seconds: float) -> int:
+    deadline, done = time.monotonic() + seconds, 0
+    for piece in pieces:
+        done += (count := move(memoryview(piece), deadline))
+        if count < len(piece):
+            break
+    return done
 
 
 def _move(sock: _socket.socket, step: Callable[[memoryview], int], view: memoryview, deadline: float) -> int:

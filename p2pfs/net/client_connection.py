@@ -82,6 +82,21 @@ class Connection:
             self._stream.read_into(view[:length], is_alone=True)
             return length
 
+    def request_scattered(
+        self, name: str, *args: Any, header_bytes: int, views_for: Callable[[bytes, int], Sequence[memoryview]],
+        first_byte_s: float,
+    ) -> Sequence[memoryview]:
+        """Send a request whose response is a header and then pieces, and return the views that these have filled.
+
+        `views_for` takes the header and the pieces' total length, and returns views of that length or raises.
+        """
+        with _BreakOnError(self):
+            self._send(wire.VERBS[name], args, None, ())
+            length = self._final_reply(name, first_byte_s, max_body=header_bytes + wire.MAX_RUN).length
+            views = views_for(self._stream.read_body(min(length, header_bytes)), length - header_bytes)
+            self._stream.read_all(views, is_alone=True)
+            return views
+
     def stream(self, name: str, *args: Any, body: Buffer | None = None, fds: tuple[int, ...] = ()) -> ResponseStream:
         """Send a request immediately, and return an iterator over its streaming response."""
         with _BreakOnError(self):

@@ -172,16 +172,30 @@ class Stream:
 
     def read_into(self, view: memoryview, is_alone: bool = False) -> None:
         """Fill the view. Raises DeadlinePassed, Unreachable."""
-        size = len(view)
-        done = min(size, len(self._buffer))
-        if done:
+        self.read_all([view], is_alone)
+
+    def read_all(self, views: Sequence[memoryview], is_alone: bool = False) -> None:
+        """Like `read_into` for each view, but they share a thread's job."""
+        missing = [it[self._take_buffered(it) :] for it in views]
+        done = 0
+        if bulk := self._bulk_for(sum(map(len, missing)), is_alone):
+            done = self._in_thread(bulk.receive_all, missing)
+        for index, view in enumerate(missing):
+            if done < len(view):
+                self._read_rest(view, done)
+                if missing[index + 1 :]:
+                    self.read_all(missing[index + 1 :], is_alone)
+                return
+            done -= len(view)
+
+    def _take_buffered(self, view: memoryview) -> int:
+        if done := min(len(view), len(self._buffer)):
             view[:done] = self._buffer[:done]
             del self._buffer[:done]
-        if bulk := self._bulk_for(size - done, is_alone):
-            done += self._in_thread(bulk.receive, view[done:])
-        if done == size:
-            return
-        limits = self.limits
+        return done
+
+    def _read_rest(self, view: memoryview, done: int) -> None:
+        limits, size = self.limits, len(view)
         deadline = time.monotonic() + limits.whole_body_s(size)
         try:
             progress_s = limits.progress_s
@@ -233,9 +247,7 @@ class Stream:
 
     def read_arrived(self, view: memoryview) -> int:
         """Read what arrives of a body within a few ms, and return its length. Raises Unreachable."""
-        done = min(len(view), len(self._buffer))
-        view[:done] = self._buffer[:done]
-        del self._buffer[:done]
+        done = self._take_buffered(view)
         if bulk := self._bulk_for(len(view) - done):
             done += self._in_thread(bulk.receive, view[done:], is_brief=True)
         while (done := done + self._read_ready(view[done:])) < len(view):

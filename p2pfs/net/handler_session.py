@@ -63,11 +63,17 @@ class Session:
         self.traffic.received_bytes += length
         return self._stream.read_body(length)
 
-    def body_into(self, view: memoryview) -> None:
-        """Read the request body into a buffer of exactly its length. No other greenlet may use the session."""
-        self.unread_bytes -= len(view)
-        self.traffic.received_bytes += len(view)
-        self._stream.read_into(view, is_alone=True)
+    def body_into(self, *views: memoryview) -> None:
+        """Fill views with the next bytes of the request body. No other greenlet may use the session."""
+        size = sum(map(len, views))
+        self.unread_bytes -= size
+        self.traffic.received_bytes += size
+        self._stream.read_all(views, is_alone=True)
+
+    def skip_body(self) -> None:
+        """Discard the rest of the request body."""
+        length, self.unread_bytes = self.unread_bytes, 0
+        self._stream.skip(length)
 
     def next_record(self) -> Line:
         """Read the next record of a streaming request. Read its body with `record_arrived` or `record_body`."""
@@ -147,10 +153,11 @@ class Session:
         self.is_busy = False
         return self._stream
 
-    def reply(self, data: bytes | memoryview = b"") -> None:
-        """Send the final OK line of a successful request."""
+    def reply(self, *pieces: bytes | memoryview) -> None:
+        """Send the final OK line of a successful request, with a body made of these pieces."""
         # Set this before sending, so that a partly sent response is never followed by an ERR line.
         self.has_replied = True
-        self.sent_bytes += len(data)
-        self.traffic.sent_bytes += len(data)
-        self._stream.send(wire.format_ok(len(data)), data, is_alone=True)
+        size = sum(map(len, pieces))
+        self.sent_bytes += size
+        self.traffic.sent_bytes += size
+        self._stream.send(wire.format_ok(size), *pieces, is_alone=True)

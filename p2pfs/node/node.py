@@ -51,6 +51,8 @@ from p2pfs.node.meta.membership_saver import MembershipSaver
 from p2pfs.node.meta.pending_records import PendingRecords
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.mirror.worker import MirrorWorker
+from p2pfs.node.reading.reader import Reader
+from p2pfs.node.reading.small_reads import SmallReader
 from p2pfs.node.recovery.lost_bindings import BindingWatcher
 from p2pfs.node.recovery.recovery_kit import kit_remark
 from p2pfs.node.repair.audit import Audit
@@ -66,9 +68,7 @@ from p2pfs.node.transfer.blocks_in_flight import scale_pools
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.node.transfer.reader import Reader
 from p2pfs.node.transfer.replicate import Replicator
-from p2pfs.node.transfer.small_reads import SmallReader
 from p2pfs.node.transfer.traffic_samples import TrafficLog
 from p2pfs.node.worker import Worker, with_parts
 from p2pfs.pacing.spool import Spool

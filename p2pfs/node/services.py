@@ -34,15 +34,15 @@ from p2pfs.node.meta.proposer import Proposer
 from p2pfs.node.meta.raft_membership import RaftCluster
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
+from p2pfs.node.reading.reader import Reader
+from p2pfs.node.reading.small_reads import SmallReader
 from p2pfs.node.repair.audit import Audit
 from p2pfs.node.scrub.scrub import Scrub
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.node.transfer.reader import Reader
 from p2pfs.node.transfer.replicate import Replicator
-from p2pfs.node.transfer.small_reads import SmallReader
 from p2pfs.node.transfer.traffic_samples import TrafficLog
 from p2pfs.node.worker import Worker
 from p2pfs.pacing.spool import Spool

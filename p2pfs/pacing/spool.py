@@ -51,6 +51,10 @@ class Spool:
         self._in_memory: dict[Backlog, None] = {}  # oldest first
         self._quiet_until = 0.0
 
+    def has_memory_for(self, size: int) -> bool:
+        """Return whether this many more bytes would move nothing to disk."""
+        return self.memory_bytes + size <= self.limits.memory
+
     def _trim(self) -> None:
         while self.memory_bytes > self.limits.memory and self._in_memory:
             oldest = next(iter(self._in_memory))

@@ -99,7 +99,21 @@ class MemoryStore:
         """See `BlockStore.read_unchecked`."""
         return self.read(block, into)
 
-    def reflink_into(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
+    def read_many(self, slots: Sequence[tuple[Multihash, memoryview]]) -> list[int | errors.P2pfsError]:
+        """See `BlockStore.read_many`."""
+        def read(block: Multihash, into: memoryview) -> int | errors.P2pfsError:
+            try:
+                data = self._data(block)
+            except errors.P2pfsError as error:
+                return error
+            if len(data) > len(into):
+                return errors.TooBig("it does not fit")
+            into[: len(data)] = data
+            return len(data)
+
+        return [read(*it) for it in slots]
+
+    def reflink_into(self, block: Multihash, fd: int, offset: int) -> bool:
         """See `BlockStore.reflink_into`."""
         return False
 

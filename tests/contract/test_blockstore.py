@@ -567,3 +567,15 @@ def test_disk_against_a_dict(tmp_path: Path) -> None:
     run_state_machine_as_test(
         DiskModel, settings=settings(max_examples=15, stateful_step_count=30)
     )
+
+
+def test_read_many_fills_the_views_that_fit_and_harms_no_block(store: BlockStore) -> None:
+    blocks = [make_block(bytes([number]) * size) for number, size in enumerate((10, 300_000, 1 << 20, 10, 300_000))]
+    store.put_many(blocks)
+    views = [memoryview(bytearray(size)) for size in (10, 300_001, 1 << 20, 9, 299_999, 100)]
+    names = [block for block, _ in (*blocks, make_block(b"absent"))]
+    *lengths, small, large, absent = store.read_many(list(zip(names, views, strict=True)))
+    assert [view[:it] for view, it in zip(views, lengths, strict=False)] == [data for _, data in blocks[:3]]
+    assert isinstance(absent, errors.NotFound)
+    assert all(isinstance(it, errors.P2pfsError) and not isinstance(it, errors.NotFound) for it in (small, large))
+    assert not store.quarantined() and all(store.has(block) for block, _ in blocks)

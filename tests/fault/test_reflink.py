@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import mmap
 import os
 import random
 from collections.abc import Iterator
@@ -99,21 +98,6 @@ def test_a_file_on_another_disk_is_copied(disk: Path, store: DiskStore, tmp_path
     with open(tmp_path / "file", "rb") as file:
         for _ in range(2):
             assert ingest_file_leaf(file.fileno(), 0, store, buffer, SHA2_256, lambda block: True).is_local
-
-
-@pytest.mark.parametrize("is_cached", [True, False])
-def test_unread_block_is_verified_before_reflink(disk: Path, store: DiskStore, is_cached: bool) -> None:
-    scratch, data = memoryview(mmap.mmap(-1, MIB)), random.Random(5 + is_cached).randbytes(MIB)
-    store.put(block := multihash(SHA2_256, data), memoryview(data))
-    (path,) = (disk / "data").glob(f"blocks/*/{block[2:].hex()}")
-    for content in (data[:-1] + bytes([data[-1] ^ 1]), data + bytes(4096), data[:-4096], data):
-        with open(path, "wb", buffering=0) as file, open(disk / "target", "wb") as target:
-            file.write(content)
-            os.fsync(file.fileno())
-            if not is_cached:
-                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-            assert store.reflink_into(block, target.fileno(), 0, scratch) == (content == data)
-        assert (disk / "target").read_bytes() == (data if content == data else b"")
 
 
 def test_reflinked_get_returns_file_or_reports_damage(disk: Path) -> None:

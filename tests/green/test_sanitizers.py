@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.plugins.skips import HAS_SHA, NO_SHA
+from tests.plugins.skips import HAS_AVX2, HAS_SHA, NO_AVX2, NO_SHA
 
 ROOT = Path(__file__).parents[2]
 FLAGS = ("-shared", "-fPIC", "-O1", "-g", "-fsanitize=address,undefined", "-fno-sanitize-recover=all")
@@ -42,7 +42,11 @@ pytestmark = pytest.mark.trouble
         "p2pfs.core.ipld._sha256", [], ["tests/unit/core/ipld/test_sha256.py", "-k", "not incremental and not forked"],
         marks=pytest.mark.skipif(not HAS_SHA, reason=NO_SHA),
     ),
-], ids=["tls", "sha256"])
+    pytest.param(
+        "p2pfs.core.ipld._lanes", [], ["tests/unit/core/ipld/test_lanes.py", "-k", "not hashlib"],
+        marks=pytest.mark.skipif(not HAS_AVX2, reason=NO_AVX2),
+    ),
+], ids=["tls", "sha256", "lanes"])
 def test_under_sanitizers(tmp_path: Path, module: str, needs: list[str], tests: list[str]) -> None:
     pytest.importorskip(module, reason=f"{module} cannot be built or used on {platform.machine()} here",
                         exc_type=ImportError)

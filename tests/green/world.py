@@ -52,12 +52,13 @@ class ScriptedPeer(PeerClient):
         super().__init__(member, Caller("me", "me", "0"), no_connection, green.Group("x"))
         self.blocks: dict[bytes, bytes] = {}
         self.messages = 0
-        """The number of small-block batches that it has handled."""
+        """The number of batches and runs that it has handled."""
         self.have_queries = self.puts = 0
         self.hangs = False
         self.lies = False
         self.refuses: errors.P2pfsError | None = None
         self.was_called = green.Event()
+        self.has_runs = True
 
     def _respond(self) -> None:
         self.was_called.set()
@@ -106,10 +107,16 @@ class ScriptedPeer(PeerClient):
     def place_block(self, cid: CID, data: memoryview, earlier: Sequence[CID]) -> tuple[str, int | None]:
         return "disk", self.put_block(cid, data)
 
-    def place_blocks(self, blocks: Sequence[tuple[CID, memoryview]]) -> list[PutResult]:
+    def place_run(self, blocks: Sequence[tuple[CID, memoryview, Sequence[CID]]]) -> list:
         self._respond()
         self.messages += 1
-        return [self.put_block(cid, data) for cid, data in blocks]
+        return [self.place_block(*it) for it in blocks]
+
+    def get_run(self, slots: Sequence[tuple[CID, memoryview]]) -> list[int]:
+        self._respond()
+        self.messages += 1
+        return [self._get(cid, view) if 0 < len(self.blocks.get(cid.multihash, b"")) <= len(view) else 0
+                for cid, view in slots]
 
     def locate(self, mode: str, cids: Sequence[CID]) -> list[list[str]]:
         return [["disk"] * is_here for is_here in self.have(mode, list(cids))]

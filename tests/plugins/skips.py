@@ -10,7 +10,10 @@ import pytest
 
 NO_SHA = "this CPU has no SHA extensions"
 HAS_SHA = "sha_ni" in Path("/proc/cpuinfo").read_text().split()
+NO_AVX2 = "this CPU has no AVX2"
+HAS_AVX2 = "avx2" in Path("/proc/cpuinfo").read_text().split()
 ALLOWED = {
+    NO_AVX2: "our hashes in lanes cannot be loaded there, and hashlib serves",
     NO_SHA: "our SHA-256 cannot be loaded there, and hashlib serves",
     "native threads may not share a TLS stream": "it runs with --greenlets",
     "clients are plain processes": "it runs without --greenlets",

@@ -21,7 +21,8 @@ from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.ipld import branch
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.dag import Span
-from p2pfs.core.ipld.multihash import Multihash, all_match_sha256, digest_of, matches
+from p2pfs.core.ipld.lanes import LANES
+from p2pfs.core.ipld.multihash import Multihash, digest_of, match_each
 from p2pfs.core.protocol.block_batch import MAX_BLOCKS_PER_BATCH
 
 ENTRY_OVERHEAD_BYTES = 400
@@ -80,15 +81,15 @@ class Blocks:
                     self.remote.ask(partial(self._read, root, list(run)))
 
     def _read(self, root: CID, spans: list[Span], calls: Calls, deadline: Deadline) -> bytes:
-        """Cache the leaves as they arrive, and return the last. Two are hashed in the time of one."""
+        """Cache the leaves as they arrive, and return the last. Several are hashed faster together."""
         length = sum(it.size or 0 for it in spans)
         parts = calls.parts(deadline, ReadEnd, "READ", str(root), spans[0].offset - spans[0].skip, length)
         with contextlib.closing(parts):
             leaves = _cut_leaves(parts, spans)
-            while pair := list(itertools.islice(leaves, 2)):
-                if not (all_match_sha256(pair) or all(itertools.starmap(matches, pair))):
+            while run := list(itertools.islice(leaves, LANES)):
+                if not all(match_each(run)):
                     raise errors.Corrupt(f"{root}: the node sent different bytes than requested")
-                for multihash, block in pair:
+                for multihash, block in run:
                     self.cache.put(multihash, block)
         return block
 

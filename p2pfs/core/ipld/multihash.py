@@ -19,7 +19,7 @@ import blake3
 
 from p2pfs import errors
 from p2pfs.core.ipld import varint
-from p2pfs.core.ipld.sha256 import digest_pair, sha256
+from p2pfs.core.ipld.sha256 import digests, sha256
 
 SHA2_256 = 0x12
 BLAKE3 = 0x1E
@@ -59,18 +59,16 @@ def multihash(code: int, data: Buffer) -> Multihash:
 
 
 def multihashes(code: int, blocks: Sequence[Buffer]) -> list[Multihash]:
-    """Like `multihash` for each block, but up to twice as fast."""
-    paired = len(blocks) // 2 * 2 if code == SHA2_256 else 0
-    hashes = [_SHA2_256_PREFIX + it for at in range(0, paired, 2) for it in digest_pair(blocks[at], blocks[at + 1])]
-    return hashes + [multihash(code, data) for data in blocks[paired:]]
+    """Like `multihash` for each block, but up to five times as fast."""
+    if code == SHA2_256:
+        return [_SHA2_256_PREFIX + it for it in digests(blocks)]
+    return [multihash(code, data) for data in blocks]
 
 
-def all_match_sha256(blocks: Sequence[tuple[Multihash, Buffer]]) -> bool:
-    """Return whether all blocks have SHA-256 multihashes that match. This is faster than `matches` for each."""
-    names = [name for name, _ in blocks]
-    return all(it.startswith(_SHA2_256_PREFIX) for it in names) and names == multihashes(
-        SHA2_256, [data for _, data in blocks]
-    )
+def match_each(blocks: Sequence[tuple[Multihash, Buffer]]) -> list[bool]:
+    """Like `matches` for each block, and as fast as `multihashes`."""
+    found = iter(multihashes(SHA2_256, [data for name, data in blocks if name.startswith(_SHA2_256_PREFIX)]))
+    return [name == next(found) if name.startswith(_SHA2_256_PREFIX) else matches(name, data) for name, data in blocks]
 
 
 @functools.lru_cache(64)

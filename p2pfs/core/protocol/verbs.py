@@ -12,6 +12,8 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.core.protocol.arguments import CID_WORD, INT, MODE, OPTIONAL_INT, TEXT, ArgType
 
 MAX_BLOCK = 2 * 1024 * 1024
+MAX_RUN = 4 * MAX_BLOCK
+"""Size limit of the blocks in one TAKES or STOW."""
 MAX_SMALL = 64 * 1024
 """Size limit of a small file or block, which is sent in batches."""
 MAX_MESSAGE = 1024 * 1024
@@ -60,10 +62,12 @@ VERBS: dict[str, Verb] = table(
          "store this block of a stripe durably, on another disk than the earlier ones", MAX_BLOCK),
     Verb("PLACES", (("blocks", TEXT),), MEMBER, "store these blocks of stripes durably, on a node with one disk",
          MAX_BLOCK),
+    Verb("STOW", (("blocks", TEXT), ("earlier", TEXT)), MEMBER, "like PLACE, for several blocks", MAX_RUN),
     Verb("LOCATE", (("mode", MODE),), MEMBER, "which disks have these blocks; renew their age or only check",
          MAX_MESSAGE),
     Verb("GET", (("cid", CID_WORD),), MEMBER, "that block's bytes"),
     Verb("TAKE", (("cid", CID_WORD),), MEMBER, "that block's bytes, unverified; the caller hashes them"),
+    Verb("TAKES", (("blocks", TEXT),), MEMBER, "like TAKE, for those of several blocks that are here"),
     Verb("PUTS", (), MEMBER, "store these blocks, durably", MAX_BLOCK),
     Verb("GETS", (), MEMBER, "the bytes of those of these small blocks that are here", MAX_MESSAGE),
     Verb("DISCARD", (), MEMBER, "discard the blocks of a failed store, unless they were requested since",

@@ -23,6 +23,7 @@ from p2pfs.core.protocol.verbs import LOCAL, STORE, table
 from p2pfs.core.protocol.verbs import MAX_BLOCK as MAX_BLOCK
 from p2pfs.core.protocol.verbs import MAX_MESSAGE as MAX_MESSAGE
 from p2pfs.core.protocol.verbs import MAX_PART as MAX_PART
+from p2pfs.core.protocol.verbs import MAX_RUN as MAX_RUN
 from p2pfs.core.protocol.verbs import MAX_SMALL as MAX_SMALL
 from p2pfs.core.protocol.verbs import VERBS as VERBS
 from p2pfs.core.protocol.verbs import Verb as Verb

@@ -10,6 +10,7 @@ following page on trailing headers, in Amazon S3's documentation.
 from __future__ import annotations
 
 import base64
+import contextlib
 import hashlib
 import hmac
 import re
@@ -49,7 +50,7 @@ def take_arrived(source: BodyReader, size: int) -> bytes:
 
 
 class Payload:
-    """A `Decoder` of the content. It reports the end only after everything has been verified."""
+    """A `Decoder` of the content. It reports the end only after all that it computes has been verified."""
 
     def __init__(self, source: BodyReader, headers: Mapping[str, str], key: SigningKey | None = None,
                  extra: Collection[str] = ()) -> None:
@@ -121,10 +122,23 @@ class Payload:
         if trailer.keys() != self._trailers:
             raise S3Error("MalformedTrailerError", f"The trailer has {sorted(trailer)}; x-amz-trailer announced "
                                                    f"{sorted(self._trailers)}")
-        for expected in (*self._expected, *_amz_checksums(trailer)):
-            if digests[expected.algorithm] != expected.digest:
+        self._expected += _amz_checksums(trailer)
+        self._compare(digests, self._hashes)
+        self._is_verified = True
+
+    @contextlib.contextmanager
+    def md5_elsewhere(self) -> Iterator[dict[str, bytes]]:
+        """The `with` block reads the content, and must put its "MD5" into the dict, which is then verified."""
+        del self._hashes["MD5"]
+        digests: dict[str, bytes] = {}
+        yield digests
+        self._compare(digests, ["MD5"])
+
+    def _compare(self, digests: Mapping[str, bytes], algorithms: Collection[str]) -> None:
+        for expected in self._expected:
+            if expected.algorithm in algorithms and digests[expected.algorithm] != expected.digest:
                 raise S3Error(expected.code, f"{expected.header} does not match the received content")
-        self.digests, self._is_verified = digests, True
+        self.digests = {**self.digests, **digests}
 
 
 # --- header parsing ------------------------------------------------------------------------------------------------

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, TypeVar
 
 from p2pfs import errors
 from p2pfs.core.ipld.balanced import DagLink
@@ -15,12 +15,14 @@ from p2pfs.core.stripes.survival import Survival, weakest
 from p2pfs.net.server import Session
 from p2pfs.node.content.redundancy_policy import may_code_now, requested_policy, require_capacity
 from p2pfs.node.services import Services
+from p2pfs.node.stripes.batch_ingest import BatchIngest
 from p2pfs.node.stripes.coded_ingest import CodedIngest
 from p2pfs.node.transfer.block_leases import interval_s
 from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.node.transfer.intake import Intake
 from p2pfs.node.transfer.progress import report_progress
 
+Coded = TypeVar("Coded", bound=CodedIngest)
 MAX_CLOCK_SKEW_S = 60
 
 
@@ -52,9 +54,18 @@ def new_ingest(services: Services, options: dict[str, Any], policy: Redundancy |
         dry = Ingest(**arguments)
         dry.has_stripe = lambda cid: bool(services.stripes.reader.rebuildable([cid.multihash]))
         return dry
+    return _coded(CodedIngest, services, policy, arguments)
+
+
+def new_batch_ingest(services: Services, policy: Redundancy) -> BatchIngest:
+    """Create an ingest for objects of one leaf each, with an erasure code."""
+    return _coded(BatchIngest, services, policy, ingest_arguments(services, {"pinned": False}, policy))
+
+
+def _coded(kind: type[Coded], services: Services, policy: Redundancy, arguments: dict[str, Any]) -> Coded:
     may_code = may_code_now(services)
     services.stripes.here.record_parity()
-    return CodedIngest(services.stripes, policy, services.config.cluster.write_quorum, may_code, **arguments)
+    return kind(services.stripes, policy, services.config.cluster.write_quorum, may_code, **arguments)
 
 
 def new_intake(services: Services, session: Session) -> Intake:

@@ -29,11 +29,12 @@ NON_ENTRY_RECORDS = ("PART", "LIVE", "META")
 class RecordParser:
     """Reads the root entry of a STORE: a file, a directory tree or a symlink."""
 
-    def __init__(self, session: Session, ingest: Ingest, intake: Intake, wants_sha256: bool) -> None:
+    def __init__(self, session: Session, ingest: Ingest, intake: Intake, wants_sha256: bool, wants_md5: bool) -> None:
         self._session = session
         self._ingest = ingest
         self._intake = intake
         self._wants_sha256 = wants_sha256
+        self._wants_md5 = wants_md5
         self._root: list[tuple[DagLink, str | None]] = []
         self._folders: list[PendingDirectory] = []
         self._names: list[bytes] = []  # of the open directories, for messages
@@ -42,7 +43,7 @@ class RecordParser:
         """Attributes of the next entry."""
         self._is_dropped = False
         self.checksums: dict[str, str] = {}
-        """The digests that a SOCKET record asked for."""
+        """The digests that the option `md5` or a SOCKET record asked for."""
 
     def read(self) -> tuple[DagLink, str | None]:
         """Return the root's link and, for a file, its plain SHA-256. Re-raises the error of any entry."""
@@ -62,6 +63,8 @@ class RecordParser:
             self._attributes = _attributes(*record.args)
             return
         attributes = self._attributes
+        if self._wants_md5 and (attributes or kind not in ("FILE", "SMALL", "SOCKET", "PART")):
+            raise errors.UsageError("md5 is only for a single file that is sent as a stream, without attributes")
         if kind != "PART":
             self._attributes = b""
         if kind == "FILE":
@@ -94,7 +97,7 @@ class RecordParser:
         return lambda link: self._root.append((link, None))
 
     def _new_file(self, attributes: bytes, may_fail: bool = False) -> FileIngest:
-        return FileIngest(self._ingest, self._wants_sha256 and not self._folders, may_fail, attributes)
+        return FileIngest(self._ingest, self._wants_sha256 and not self._folders, may_fail, attributes, self._wants_md5)
 
     def _file(self, name: bytes, attributes: bytes) -> None:
         file = self._new_file(attributes)
@@ -117,10 +120,13 @@ class RecordParser:
 
     def _socket(self, record: Line, attributes: bytes) -> None:
         size, algorithms = record.args
+        algorithms = set(algorithms.split(","))
+        self._wants_md5 |= "MD5" in algorithms and not attributes
+        algorithms -= {"MD5"} if self._wants_md5 else set()  # the file computes it together with those of other uploads
         file, head = self._new_file(attributes), self._session.record_body(record)
         fd = self._session.take_descriptor(stat.S_ISSOCK, "a connection")
         try:
-            with contextlib.closing(SocketSource(self._ingest, fd, head, size, algorithms.split(","))) as source:
+            with contextlib.closing(SocketSource(self._ingest, fd, head, size, algorithms)) as source:
                 add_stream(file, source, self._intake)
         finally:
             os.close(fd)
@@ -164,6 +170,7 @@ class RecordParser:
 
     def _finish(self, name: bytes, file: FileIngest) -> None:
         self._add_entry(name, *file.finish())
+        self.checksums |= file.checksums
 
     def _add_entry(self, name: bytes, link: DagLink, sha256: str | None) -> None:
         if self._folders:

@@ -17,10 +17,10 @@ from p2pfs.core.protocol import wire
 from p2pfs.crypt.encrypted_content import Decryption, EncryptedContent
 from p2pfs.net.server import Session
 from p2pfs.net.socket_sink import SocketSink
+from p2pfs.node.reading.read_ahead import ReadAhead
 from p2pfs.node.repair.audit_report import AuditRequest
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.progress import Work, report_progress
-from p2pfs.node.transfer.read_ahead import ReadAhead
 from p2pfs.pacing.sending import Chunks, Content, PacedSender
 
 AUDIT_POLL_S = 0.2
@@ -96,9 +96,9 @@ def send_rows(session: Session, rows: Iterable[dict[str, Any]]) -> None:
 class _Blocks(Content):
     """Content that is read from blocks."""
 
-    def __init__(self, services: Services, session: Session, read: Read, length: int | None) -> None:
-        self._ahead = ahead = services.reader.read_ahead(session.quota_key)
-        super().__init__(lambda offset: read(offset, ahead), length)
+    def __init__(self, services: Services, session: Session, read: Read, length: int | None, head: bytes = b"") -> None:
+        self._ahead = ahead = services.reader.read_ahead(session.quota_key, services.spool, length)
+        super().__init__(partial(_after_head, head, read, ahead), None if length is None else len(head) + length)
 
     def is_contended(self) -> bool:
         """See `Content.is_contended`."""
@@ -163,7 +163,7 @@ def decode_head(text: object) -> bytes:
     return text.encode("latin-1")
 
 
-def _after_head(head: bytes, read: Read, sent: int, ahead: ReadAhead) -> Chunks:
+def _after_head(head: bytes, read: Read, ahead: ReadAhead, sent: int) -> Chunks:
     rest = head[sent:]
     with closing(read(max(0, sent - len(head)), ahead)) as chunks:
         for chunk in chunks:
@@ -186,7 +186,7 @@ def send_directly(services: Services, session: Session, read: Read, length: int,
         session.is_paused = lambda: sender.is_waiting
         with report_progress(session, lambda: {"bytes": max(0, sender.sent - len(head)), "size": length}, work.fail):
             try:
-                sender.send(_Blocks(services, session, partial(_after_head, head, read), len(head) + length))
+                sender.send(_Blocks(services, session, read, length, head))
             except OSError:
                 end["is_gone"] = True
             except errors.P2pfsError as error:

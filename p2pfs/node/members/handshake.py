@@ -40,6 +40,8 @@ class Hello(NamedTuple):
     name: ShortText
     batches_any_size: bool = False
     """Whether its PUTS accepts blocks of any size, and it knows PLACES. Older versions take only small blocks."""
+    runs: bool = False
+    """Whether it knows TAKES and STOW."""
 
 
 def hello(connection: Connection, caller: Caller) -> Hello:

@@ -19,7 +19,7 @@ from p2pfs.core.features import Feature
 from p2pfs.core.ipld.cid import CID, DAG_JSON
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.peer_window import PeerWindow
-from p2pfs.core.protocol import block_batch, stripe_messages
+from p2pfs.core.protocol import block_batch, stripe_messages, wire
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.swim.membership import Member
@@ -84,11 +84,13 @@ class PeerClient:
             weigh=lambda block: block_batch.weight(len(block[1])),
         )
         self.mean_transfer_s = 0.01
-        """Moving average of the time to transfer one block or one batch of small blocks."""
+        """Moving average of the time to transfer one block, one run or one batch of small blocks."""
         self._refused_index = -1
         """The incarnation in which it was too old to answer from its block indexes."""
         self._shown: dict[Feature, tuple[bool, int]] = {}
         """Whether it has the features that its version leaves open, and in which incarnation that showed."""
+        self.has_runs = False
+        """Whether it knows TAKES and STOW, by its last HELLO."""
         self.in_flight = 0
         self.avoid_until = self._penalized_until = 0.0
         self._avoid_s = AVOID_S
@@ -147,6 +149,7 @@ class PeerClient:
         response = hello(connection, self._caller)
         self.clock_ahead_s = response.time_ms / 1000 - time.time()
         self.note_support(Feature.BATCHES_OF_ANY_SIZE, response.batches_any_size)
+        self.has_runs = response.runs
 
     def is_connected(self, pool: str) -> bool:
         """Report whether the named pool has an open connection."""
@@ -220,6 +223,28 @@ class PeerClient:
 
         return self._transfer(metrics.BLOCKS_FETCHED, 1, get)
 
+    def get_run(self, slots: Sequence[tuple[CID, memoryview]]) -> list[int]:
+        """Like `get_block` for each slot, and 0 for a block that is absent or does not fit. Raises UnknownVerb."""
+        def views_for(header: bytes, total: int) -> list[memoryview]:
+            lengths = stripe_messages.parse_lengths(header, [len(view) for _, view in slots], total)
+            return [view[:length] for (_, view), length in zip(slots, lengths, strict=True)]
+
+        def get(connection: Connection) -> Sequence[memoryview]:
+            self._require_runs()
+            return connection.request_scattered(
+                "TAKES", stripe_messages.format_blocks((cid, len(view)) for cid, view in slots),
+                header_bytes=stripe_messages.LENGTH.size * len(slots), views_for=views_for, first_byte_s=BULK_TIMEOUT_S,
+            )
+
+        if sum(len(view) for _, view in slots) > wire.MAX_RUN:
+            return self.get_run(slots[: len(slots) // 2]) + self.get_run(slots[len(slots) // 2 :])
+        return list(map(len, self._transfer(metrics.BLOCKS_FETCHED, len(slots), get)))
+
+    def _require_runs(self) -> None:
+        """Call it with a connection in hand, whose HELLO may have shown that the member was downgraded."""
+        if not self.has_runs:
+            raise errors.UnknownVerb(f"{self.member.name} takes no runs of blocks")
+
     def put_block(self, cid: CID, data: memoryview) -> int | None:
         """Store a block durably on the peer. Returns its age token, or None if it already existed. Raises NoSpace."""
         def put(connection: Connection) -> int | None:
@@ -238,15 +263,19 @@ class PeerClient:
             metrics.BLOCKS_SENT, 1, lambda it: it.request("PLACE", cid, group, body=data, first_byte_s=BULK_TIMEOUT_S)
         ))
 
-    def place_blocks(self, blocks: Sequence[tuple[CID, memoryview]]) -> list[PutResult]:
-        """Like `place_block`, for several on a peer with one disk. Raises Refused if it has more, and UnknownVerb."""
-        listed = stripe_messages.format_blocks((cid, len(data)) for cid, data in blocks)
+    def place_run(
+        self, blocks: Sequence[tuple[CID, memoryview, Sequence[CID]]]
+    ) -> list[tuple[str, int | None] | errors.P2pfsError]:
+        """Like `place_block` for each, and return its result or error. Raises UnknownVerb."""
+        listed = stripe_messages.format_blocks((cid, len(data)) for cid, data, _ in blocks)
+        groups, pieces = stripe_messages.format_groups(it for _, _, it in blocks), [it for _, it, _ in blocks]
 
         def place(connection: Connection) -> bytes:
-            pieces = [data for _, data in blocks]
-            return connection.request_joined("PLACES", listed, pieces=pieces, first_byte_s=BULK_TIMEOUT_S)
+            self._require_runs()
+            return connection.request_joined("STOW", listed, groups, pieces=pieces, first_byte_s=BULK_TIMEOUT_S)
 
-        return block_batch.parse_outcomes(self._transfer(metrics.BLOCKS_SENT, len(blocks), place), len(blocks))
+        response = self._transfer(metrics.BLOCKS_SENT, len(blocks), place)
+        return stripe_messages.parse_stowed(response, len(blocks))
 
     def locate(self, mode: str, cids: Sequence[CID]) -> list[list[str]]:
         """Return the disks of the peer that have each of up to `stripe_messages.MAX_LOCATED` blocks."""

@@ -14,6 +14,7 @@ from p2pfs.node.stripes.block_exchange import StripeExchange
 from p2pfs.node.stripes.rebuild import Blocks, gather, read_block, rebuild
 from p2pfs.node.transfer.repair_pace import WORKERS, ExtraWorkers, RepairPace
 from p2pfs.node.worker import Worker
+from p2pfs.store.disks.stripe_disks import StripeBlock
 from p2pfs.store.index.stripe_index import StripeIndexLost
 
 log = logging.getLogger(__name__)
@@ -100,7 +101,8 @@ class StripeRepair(Worker):
         for position in assessment.transfers:
             try:
                 rebuild(exchange, stripe, blocks, [position])
-                exchange.put(members[position], stripe.blocks[position], blocks[position], placed, True)
+                earlier = [block for block, id in placed.items() if id == members[position]]
+                exchange.put(members[position], StripeBlock(stripe.blocks[position], blocks[position], earlier), True)
                 placed[stripe.blocks[position]] = members[position]
             except errors.P2pfsError as error:
                 failure = error

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 
 from p2pfs import green
 from p2pfs.core.ipld.multihash import multihashes
-from p2pfs.core.protocol.stripe_messages import MAX_PLACED
-from p2pfs.core.protocol.wire import MAX_BLOCK
+from p2pfs.core.protocol.stripe_messages import MAX_NAMED, MAX_PLACED
+from p2pfs.core.protocol.wire import MAX_RUN
 from p2pfs.node.stripes import codec
 from p2pfs.node.stripes.block_exchange import StripeExchange
 from p2pfs.node.stripes.open_stripe import OpenStripe, Reserved
@@ -31,12 +31,13 @@ def write_pieces(
     exchange: StripeExchange, hash_code: int, stripes: Sequence[OpenStripe], leaves: Sequence[memoryview]
 ) -> None:
     """Like `write_batch`, for the new stripes of cut leaves."""
-    def encode(stripe: OpenStripe, leaf: memoryview) -> list[Block]:
-        contents = codec.cut(stripe.cut, leaf, stripe.policy, stripe.parity)
-        return list(zip(multihashes(hash_code, contents), contents, strict=True))
+    def encode() -> list[list[Block]]:
+        cuts = [codec.cut(it.cut, leaf, it.policy, it.parity) for it, leaf in zip(stripes, leaves, strict=True)]
+        hashes = iter(multihashes(hash_code, [data for contents in cuts for data in contents]))
+        return [[(next(hashes), data) for data in contents] for contents in cuts]
 
     blocks: list[Reserved] = []
-    for stripe, own in zip(stripes, exchange.here.local.run(lambda: list(map(encode, stripes, leaves))), strict=True):
+    for stripe, own in zip(stripes, exchange.here.local.run(encode), strict=True):
         blocks += (stripe.reserve(*it) for it in own[: stripe.policy.data])
         blocks += stripe.reserve_parity(own[stripe.policy.data :])
     _send_all(exchange, blocks)
@@ -55,18 +56,22 @@ def _encode(hash_code: int, leaves: Sequence[Reserved], short: Sequence[OpenStri
 
 def _requests(exchange: StripeExchange, blocks: Sequence[Reserved]) -> list[list[Reserved]]:
     """Group the blocks by member, as far as a request can hold them."""
+    def fits(request: list[Reserved]) -> bool:
+        named = sum(1 + len(it.stripe.for_member(it).earlier) for it in request)
+        return len(request) <= MAX_PLACED and named <= MAX_NAMED and sum(len(it.data) for it in request) <= MAX_RUN
+
     by_member: dict[str, list[Reserved]] = collections.defaultdict(list)
     for it in blocks:
         by_member[it.stripe.members[it.block]].append(it)
-    requests: list[list[Reserved]] = []
+    requests = [by_member.pop(exchange.cluster.id)] if exchange.cluster.id in by_member else []
     for id, own in by_member.items():
-        limit, free = MAX_PLACED if id and exchange.takes_batches(id) else 1, 0
-        for it in own:
-            if len(it.data) > free or len(requests[-1]) == limit:
-                requests.append([])
-                free = MAX_BLOCK
-            requests[-1].append(it)
-            free -= len(it.data)
+        is_joined = bool(id) and exchange.takes_runs(id) and not exchange.cluster.is_avoided(id)
+        requests.append(own[:1])
+        for it in own[1:]:
+            if is_joined and fits([*requests[-1], it]):
+                requests[-1].append(it)
+            else:
+                requests.append([it])
     return requests
 
 
@@ -75,7 +80,13 @@ def _send(exchange: StripeExchange, blocks: list[Reserved]) -> None:
     if len(blocks) == 1:
         first.stripe.write(first)
         return
-    outcomes = exchange.put_many(first.stripe.members[first.block], [(it.block, it.data) for it in blocks])
+    sent = [it.stripe.for_member(it) for it in blocks]
+    outcomes = exchange.put_many(first.stripe.members[first.block], sent, is_patient=False)
     # Record the written blocks before a failed one can raise, so that a rollback knows them.
-    for it, outcome in sorted(zip(blocks, outcomes, strict=True), key=lambda pair: not isinstance(pair[1], Placed)):
-        it.stripe.write(it, outcome)
+    retries = []
+    for it, outcome in zip(blocks, outcomes, strict=True):
+        if isinstance(outcome, Placed):
+            it.stripe.write(it, outcome)
+        else:
+            retries.append(functools.partial(it.stripe.write, it, outcome))
+    green.run_all("retry", retries)

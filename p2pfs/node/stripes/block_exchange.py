@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import functools
 import itertools
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple, TypeVar
 
 from p2pfs import errors, green, metrics
@@ -22,9 +23,7 @@ from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.features import Support, find_support
 from p2pfs.node.members.own_disks import current_members
 from p2pfs.node.stripes.local_stripes import LocalStripes
-from p2pfs.node.transfer.local_store import Block
-from p2pfs.store.disks.mounted_disk import DATA_DIR_ID
-from p2pfs.store.disks.stripe_disks import Placed
+from p2pfs.store.disks.stripe_disks import Placed, StripeBlock
 
 T = TypeVar("T")
 LOCATE_TIMEOUT_S = 60.0
@@ -45,7 +44,7 @@ class Located(NamedTuple):
 
 
 class StripeExchange:
-    """Sends PLACE, PLACES, LOCATE and GET. Only `get_unverified` returns unverified blocks."""
+    """Sends STOW, LOCATE, GET and TAKES. Only `get_run` returns unverified blocks."""
 
     def __init__(self, here: LocalStripes, cluster: Cluster) -> None:
         self.here = here
@@ -146,52 +145,70 @@ class StripeExchange:
         peer.penalize(f"sent wrong bytes for {cid}")
         raise errors.Corrupt(f"{peer.member.name} sent bytes that are not {cid}")
 
-    def get_unverified(self, id: str, block: Multihash, view: memoryview) -> int:
-        """Like an impatient `get` from another member, but the caller must verify the block."""
-        return self._limited(id, False, lambda: self.cluster.peer(id).get_block(CID(RAW, block), view))
+    def get_run(self, id: str, slots: Sequence[tuple[CID, memoryview]]) -> list[int]:
+        """See `PeerClient.get_run`. Raises P2pfsError, also if the member is avoided or not quick."""
+        if (peer := self.cluster.peer(id)).is_avoided:
+            raise errors.NotFound(f"the blocks of {peer.member.name} are better read from their stripes")
+        if peer.has_runs:
+            return self._limited(id, False, lambda: peer.get_run(slots), len(slots))
+        lengths = [0] * len(slots)
 
-    def put(
-        self, id: str, block: Multihash, data: memoryview, earlier: Mapping[Multihash, str], is_patient: bool
-    ) -> Placed:
-        """Store a verified block on a member. `earlier` has the members of blocks to keep apart. Raises P2pfsError."""
-        group = [other for other, member in earlier.items() if member == id]
-        if id == self.cluster.id:
-            return self.here.put(block, data, group, is_verified=True)
-        peer, cids = self.cluster.peer(id), [CID(RAW, it) for it in group]
-        return Placed(*self._limited(id, is_patient, lambda: peer.place_block(CID(RAW, block), data, cids)))
+        def get(index: int, cid: CID, slot: memoryview) -> None:
+            # A whole buffer, because a longer response would count as the member's fault.
+            with contextlib.suppress(errors.P2pfsError), self.here.buffers.borrowed() as buffer:
+                if (length := self._limited(id, False, lambda: peer.get_block(cid, buffer))) <= len(slot):
+                    slot[:length], lengths[index] = buffer[:length], length
 
-    def takes_batches(self, id: str) -> bool:
-        """Return whether to try `put_many`. With several disks, separate requests keep all of them busy."""
-        if id == self.cluster.id:
-            return not self.here.disks.is_used
-        peer = self.cluster.peer(id)
-        is_usable = not peer.member.disks and not self.cluster.is_avoided(id)
-        return is_usable and bool(peer.supports(Feature.BATCHES_OF_ANY_SIZE))
+        green.run_all("get", [functools.partial(get, index, *it) for index, it in enumerate(slots)])
+        return lengths
 
-    def put_many(self, id: str, blocks: Sequence[Block]) -> list[Placed | errors.P2pfsError | None]:
-        """Like `put`, for blocks of up to MAX_BLOCK bytes in all. None means that a block was not tried."""
+    def put(self, id: str, block: StripeBlock, is_patient: bool) -> Placed:
+        """Store a verified block on a member. Raises P2pfsError."""
+        (outcome,) = self.put_many(id, [block], is_patient)
+        if isinstance(outcome, errors.P2pfsError):
+            raise outcome
+        return outcome
+
+    def takes_runs(self, id: str) -> bool:
+        """Return whether `put_many` may be given several blocks for a member."""
+        return id == self.cluster.id or self.cluster.peer(id).has_runs
+
+    def put_many(self, id: str, blocks: Sequence[StripeBlock], is_patient: bool) -> list[Placed | errors.P2pfsError]:
+        """Like `put`, for as many blocks as a STOW can name and hold. Returns each one's result or error."""
+        def send() -> list[tuple[str, int | None] | errors.P2pfsError]:
+            peer = self.cluster.peer(id)
+            named = [(CID(RAW, it.block), it.data, [CID(RAW, other) for other in it.earlier]) for it in blocks]
+            if peer.has_runs:
+                with contextlib.suppress(errors.UnknownVerb):  # it has been downgraded
+                    return peer.place_run(named)
+            return [_outcome_of(functools.partial(peer.place_block, *it)) for it in named]
+
         try:
             if id == self.cluster.id:
-                results = self.here.put_many(blocks, is_verified=True)
-            else:
-                named = [(CID(RAW, block), data) for block, data in blocks]
-                results = self._limited(id, False, lambda: self.cluster.peer(id).place_blocks(named))
-        except (errors.UnknownVerb, errors.Refused):  # it has changed since it was asked
-            return [None] * len(blocks)
+                return self.here.put_many(blocks, is_verified=True)
+            outcomes = self._limited(id, is_patient, send, len(blocks))
         except errors.P2pfsError as error:
             return [error] * len(blocks)
-        return [it if isinstance(it, errors.P2pfsError) else Placed(DATA_DIR_ID, it) for it in results]
+        return [it if isinstance(it, errors.P2pfsError) else Placed(*it) for it in outcomes]
 
-    def _limited(self, id: str, is_patient: bool, transfer: Callable[[], T]) -> T:
+    def _limited(self, id: str, is_patient: bool, transfer: Callable[[], T], blocks: int = 1) -> T:
         if is_patient:
             return transfer()
         peer = self.cluster.peer(id)
         try:
-            with green.deadline(max(PATIENCE_S, PATIENCE_FACTOR * peer.mean_transfer_s), "the transfer of a block"):
+            limit_s = max(PATIENCE_S, (PATIENCE_FACTOR + blocks - 1) * peer.mean_transfer_s)
+            with green.deadline(limit_s, "the transfer of a block"):
                 return transfer()
         except errors.DeadlinePassed as error:
             peer.avoid(str(error))
             raise
+
+
+def _outcome_of(call: Callable[[], T]) -> T | errors.P2pfsError:
+    try:
+        return call()
+    except errors.P2pfsError as error:
+        return error
 
 
 def _in_parallel(call: Callable[[T], None], items: list[T], timeout_s: float) -> None:

@@ -17,7 +17,7 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.stripes.isal import fastest_multiply_add
 from p2pfs.store.blocks.direct_io import new_buffer
 
-MAX_SPARE_BUFFERS = 6
+MAX_SPARE_BUFFERS = 12
 _spare: collections.deque[tuple[memoryview, int]] = collections.deque(maxlen=MAX_SPARE_BUFFERS)
 """Parity buffers to use again, with their used lengths. A new mapping costs more than the parity itself."""
 
@@ -27,8 +27,12 @@ def _zeroed_buffer() -> memoryview:
         buffer, used = _spare.pop()
     except IndexError:
         return new_buffer(is_huge=False)  # most blocks fill only half of it
-    ctypes.memset((ctypes.c_char * used).from_buffer(buffer), 0, used)  # releases the GIL
+    _clear(buffer[:used])
     return buffer
+
+
+def _clear(view: memoryview) -> None:
+    ctypes.memset((ctypes.c_char * len(view)).from_buffer(view), 0, len(view))  # releases the GIL
 
 
 class ParityAccumulator:
@@ -78,6 +82,14 @@ def is_cut_from(stripe: Stripe, leaf: memoryview) -> bool:
     is_same = len(contents) == len(stripe.blocks) and all(map(matches, stripe.blocks, contents))
     parity.recycle()
     return is_same
+
+
+def compute(stripe: Stripe, sources: Mapping[int, memoryview], wanted: int, into: memoryview) -> None:
+    """Like `rebuild`, for one block into a view of its size, and without verifying it."""
+    _clear(into)
+    factors = rebuild_factors(stripe.policy, stripe.needed, tuple(sources), (wanted,))
+    for row, source in zip(factors, sources.values(), strict=True):
+        fastest_multiply_add()(row, source[: len(into)], [into])
 
 
 def rebuild(stripe: Stripe, sources: Mapping[int, memoryview], wanted: Sequence[int]) -> dict[int, memoryview]:

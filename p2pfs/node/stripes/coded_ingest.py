@@ -151,11 +151,16 @@ class CodedIngest(Ingest):
     def _uncovered(self, leaves: list[Multihash]) -> list[Multihash]:
         """Return the leaves that need a new stripe, because neither this store nor an existing stripe has them."""
         leaves = [leaf for leaf in leaves if leaf not in self._seen]
-        known = self._stripes.here.stripes_of(leaves)
-        return [leaf for leaf, stripes in zip(leaves, known, strict=True) if not self._is_covered(leaf, stripes)]
+        known = {
+            leaf: [it for it in stripes if it.policy == self._policy]
+            for leaf, stripes in zip(leaves, self._stripes.here.stripes_of(leaves), strict=True)
+        }
+        # The results are cached. One after another, each check could wait for the same member.
+        green.run_all("reuse", [functools.partial(self._reuse.usable, *it) for it in known.items() if it[1]])
+        return [leaf for leaf in leaves if not self._is_covered(leaf, known[leaf])]
 
     def _is_covered(self, leaf: Multihash, known: list[Stripe]) -> bool:
-        stripes = self._reuse.usable(leaf, [it for it in known if it.policy == self._policy])
+        stripes = self._reuse.usable(leaf, known)
         if leaf in self._seen:  # also if its stripe was taken over during the lookup
             return True
         self._remember([leaf])
@@ -303,10 +308,16 @@ class CodedIngest(Ingest):
         self._store_map(self._map.add(stripe))
 
     def _store_map(self, blocks: list[Block]) -> None:
-        for cid, data in blocks:
-            self._stripes.add_unpinned_map(cid, data)
-            self._put_map_block(cid, memoryview(data))
-            self._renewal.add(cid)
+        if not blocks:
+            return
+        self._stripes.add_unpinned_maps(blocks)
+        for cid, data in (it for it in blocks if len(it.data) > SMALL):
+            hashed = self._put_on_disks(cid.multihash, view := memoryview(data))
+            self._count_map_block(cid, self._replicator.put_everywhere(
+                cid, view, self.quorum, self._record_write, self._predictor, hashed
+            ))
+        if small := [(it.cid, memoryview(it.data)) for it in blocks if len(it.data) <= SMALL]:
+            self._put_small_map_blocks(small)
 
     def add_branches(self, blocks: list[Block]) -> None:
         """See `Ingest.add_branches`."""
@@ -320,22 +331,22 @@ class CodedIngest(Ingest):
             cid, data = self._branch.pop()
             self.add_block(cid, memoryview(data))
 
-    def _put_map_block(self, cid: CID, data: memoryview) -> None:
-        outcome: Replicas | errors.P2pfsError
-        if len(data) > SMALL:
-            outcome = self._replicator.put_everywhere(
-                cid, data, self.quorum, self._record_write, self._predictor, self._put_on_disks(cid.multihash, data)
-            )
-        else:  # send it without asking first whether the members have it
-            held, self._branch = [(it.cid, memoryview(it.data)) for it in self._branch], []
-            *outcomes, outcome = self._replicator.put_small(
-                [*held, (cid, data)], self._renewal.replicas, self.quorum, self._record_write, copies=self._disk_copies
-            )
-            self.blocks += len(held)
-            self._record_outcomes(held, outcomes)
+    def _put_small_map_blocks(self, blocks: list[tuple[CID, memoryview]]) -> None:
+        """Send them with the branch that waits, and without asking first whether the members have them."""
+        held, self._branch = [(it.cid, memoryview(it.data)) for it in self._branch], []
+        outcomes = self._replicator.put_small(
+            held + blocks, self._renewal.replicas, self.quorum, self._record_write, copies=self._disk_copies
+        )
+        self.blocks += len(held)
+        self._record_outcomes(held, outcomes[: len(held)])
+        for (cid, _), outcome in zip(blocks, outcomes[len(held) :], strict=True):
+            self._count_map_block(cid, outcome)
+
+    def _count_map_block(self, cid: CID, outcome: Replicas | errors.P2pfsError) -> None:
         if isinstance(outcome, errors.P2pfsError):
             raise outcome
         self._count_replicas(len(outcome.holders))
+        self._renewal.add(cid)
 
     def renew(self, repair: Callable[[CID], None]) -> None:
         """Complete the stripes and the map, and then see `Ingest.renew`."""
@@ -359,9 +370,13 @@ class CodedIngest(Ingest):
             self._write([], short)
         self._finish_map()
 
-    def _finish_map(self) -> None:
+    def _write_map(self) -> CID | None:
         root, blocks = self._map.finish()
         self._store_map(blocks)
+        return root
+
+    def _finish_map(self) -> None:
+        root = self._write_map()
         self._send_branch()
         if self._renewal.is_long or self._exchange.topology() != self._first_topology:
             self._replicate_weak_stripes(root)

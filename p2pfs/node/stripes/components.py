@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from p2pfs import errors
+from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes import stripe_map
@@ -72,16 +73,20 @@ class StripeStore:
         # While leaves may not be cut, the map is false. It must neither raise the format nor keep older members out.
         self.here.has_cuts |= bool(stripes) and self.may_cut
 
-    def add_unpinned_map(self, cid: CID, data: bytes) -> None:
-        """Make the stripes of a map block known before the audit sees its pin, for reads and for reuse."""
+    def add_unpinned_maps(self, blocks: Sequence[Block]) -> None:
+        """Make the stripes of map blocks known before the audit sees their pins, for reads and for reuse.
+
+        Raises Malformed.
+        """
         with contextlib.suppress(StripeIndexLost):
-            self.loader.index_block(cid, data, is_live=False)
+            for error in self.loader.index_blocks(dict.fromkeys(blocks, False)).values():
+                raise error
 
     def preload(self, root: CID) -> None:
-        """Like `add_unpinned_map`, for a whole stored map. A part that cannot be read is skipped."""
+        """Like `add_unpinned_maps`, for a whole stored map. A part that cannot be read is skipped."""
         with contextlib.suppress(errors.P2pfsError):
             for cid, _ in stripe_map.walk(self.fetcher.branch, [root]):
-                self.add_unpinned_map(cid, self.fetcher.branch(cid))
+                self.add_unpinned_maps([Block(cid, self.fetcher.branch(cid))])
 
     def close(self) -> None:
         """Close the index."""

@@ -49,6 +49,11 @@ class LeafPlanner:
         self.held.detach(leaves)
         return plan
 
+    def cut(self, leaves: list[Block]) -> Plan:
+        """Plan to cut leaves, whatever the allowance admits."""
+        self._assign_cuts(plan := Plan(self._stripes.exchange.topology(), [], [], []), leaves)
+        return plan
+
     def cut_held(self, plan: Plan) -> Plan:
         """Add the held leaves to a plan."""
         self._assign_cuts(plan, self.held.take())

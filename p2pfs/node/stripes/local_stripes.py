@@ -11,18 +11,17 @@ from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.stripes.recent_cuts import RecentCuts
-from p2pfs.node.transfer.local_store import Block, LocalStore, count_write
+from p2pfs.node.transfer.local_store import LocalStore, count_write
 from p2pfs.store.blocks.direct_io import SpareBuffers
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.io_jobs import IngestedLeaf
-from p2pfs.store.blocks.store_interface import PutResult
 from p2pfs.store.datadir import WITH_CUTS, WITH_PARITY, has_feature, upgrade_format
 from p2pfs.store.dirty_blocks import DirtyBlocks
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import DATA_DIR_ID
 from p2pfs.store.disks.multi_store import MultiDiskStore
-from p2pfs.store.disks.stripe_disks import Placed, StripeDisks
+from p2pfs.store.disks.stripe_disks import Placed, StripeBlock, StripeDisks
 from p2pfs.store.index.stripe_index import IndexedStripe, StripeIndex, StripeIndexLost
 from p2pfs.store.layout import INDEX
 
@@ -51,7 +50,7 @@ class LocalStripes:
         """Called after the data directory's format has changed."""
         self._has_stripes = False
         self.received = DirtyBlocks()
-        """The blocks that `put` has stored. The audit of stripes takes them."""
+        """The blocks that `put_many` has stored. The audit of stripes takes them."""
 
     def has_stripes(self) -> bool:
         """Return whether this node knows that a stripe was written. `has_parity` is also set by pending content."""
@@ -150,29 +149,24 @@ class LocalStripes:
                 for piece in itertools.chain(*groups):
                     use(piece, buffer[: self.local.store.read_unchecked(piece, buffer)])
 
-    def put_many(self, blocks: Sequence[Block], is_verified: bool) -> list[PutResult]:
-        """Store blocks in `data_dir`, as `LocalStore.put_many` does. Raises Refused on a node with several disks."""
-        if self.several_disks:
-            raise errors.Refused("this node has [storage] disks, and takes the blocks of stripes one at a time")
-        self.record_parity()
-        self._has_stripes = True
-        return self.local.put_many(blocks, is_verified)
+    def put_many(self, blocks: Sequence[StripeBlock], is_verified: bool) -> list[Placed | errors.P2pfsError]:
+        """Store each block on one disk, avoiding those of its earlier blocks. They are hashed and synced together.
 
-    def put(self, block: Multihash, data: memoryview, earlier: Sequence[Multihash], is_verified: bool) -> Placed:
-        """Store a block on one disk, avoiding those of this node's `earlier` blocks of the stripe.
-
-        Raises as `LocalStore.put` does.
+        Returns the result of each, or an error of `LocalStore.put`. Raises NoSpace, Busy.
         """
         self.record_parity()
         self._has_stripes = True
-        if not (disks := self.several_disks):
-            placed = Placed(DATA_DIR_ID, self.local.put(block, data, is_verified))
+        self.local.await_recount()
+        if disks := self.several_disks:
+            outcomes = self.local.run(disks.put_many, blocks, is_verified)
         else:
-            self.local.await_recount()
-            placed = self.local.run(disks.put, block, data, earlier, is_verified)
-            count_write(placed.token, len(data))
-        self.received.add(block)
-        return placed
+            tokens = self.local.run(self.local.store.put_many, [it[:2] for it in blocks], is_verified)
+            outcomes = [it if isinstance(it, errors.P2pfsError) else Placed(DATA_DIR_ID, it) for it in tokens]
+        for it, outcome in zip(blocks, outcomes, strict=True):
+            if isinstance(outcome, Placed):
+                count_write(outcome.token, len(it.data))
+                self.received.add(it.block)
+        return outcomes
 
     def put_replicas(self, block: Multihash, data: memoryview, copies: int) -> IngestedLeaf | None:
         """Store a verified block on this many disks. Returns None, and does nothing, if this node has only one."""

@@ -3,23 +3,24 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import logging
 import time
 from collections.abc import Callable, Iterable, Mapping
 
 from p2pfs import errors, green
+from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CID, DAG_JSON
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import CodedBlocks
 from p2pfs.core.stripes import stripe_map
-from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.stripes.local_stripes import LocalStripes
 from p2pfs.node.stripes.read_maps import ReadMaps
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.store.dirty_blocks import DirtyBlocks
-from p2pfs.store.index.stripe_index import StripeIndexLost
+from p2pfs.store.index.stripe_index import ListedMap, StripeIndexLost
 
 log = logging.getLogger(__name__)
 
@@ -27,6 +28,8 @@ LOAD_TIMEOUT_S = 30.0
 """How long a read waits for the index before it gives up."""
 POLL_S = 0.1
 MAX_EXPECTED_MAPS = 10_000
+MAPS_PER_JOB = 8
+"""They share a transaction of the index, for which reads wait."""
 
 
 class MapLoader:
@@ -107,7 +110,7 @@ class MapLoader:
                 continue
             with contextlib.suppress(errors.P2pfsError, StripeIndexLost):  # the audit reports it
                 data = self._fetcher.branch(cid)
-                self.index_block(cid, data, is_live=False)
+                self.index_blocks({Block(cid, data): False})
                 self.reads.note_maps(self._here.local.run(stripe_map.decode, cid, data).maps)
 
     def sync(self, shards: Mapping[int, CodedBlocks]) -> None:
@@ -155,28 +158,46 @@ class MapLoader:
         self._occupied.update(map(shard_of, coded.replicas))
         self.has_seen_parity |= bool(coded.maps or coded.replicas)
         self.seen_replicas.update(coded.replicas.values())
-        for block, is_live in coded.maps.items():
-            cid = CID(DAG_JSON, block)
-            try:
-                self.index_block(cid, self._fetcher.branch(cid), is_live, is_marked=True)
-            except errors.P2pfsError as error:
-                log.info("the stripe map %s cannot be loaded: %s", cid, error)
-                self.unreadable[block] = is_live
-            else:
-                self.unreadable.pop(block, None)
+        maps = iter(coded.maps.items())
+        while batch := dict(itertools.islice(maps, MAPS_PER_JOB)):
+            blocks, failures = {}, {}
+            for block, is_live in batch.items():
+                try:
+                    blocks[Block(cid := CID(DAG_JSON, block), self._fetcher.branch(cid))] = is_live
+                except errors.P2pfsError as error:
+                    failures[block] = error
+            failures |= self.index_blocks(blocks, is_marked=True)
+            for block, is_live in batch.items():
+                if block in failures:
+                    log.info("the stripe map %s cannot be loaded: %s", CID(DAG_JSON, block), failures[block])
+                    self.unreadable[block] = is_live
+                else:
+                    self.unreadable.pop(block, None)
 
-    def index_block(self, cid: CID, data: bytes, is_live: bool, is_marked: bool = False) -> None:
-        """See `StripeIndex.add_map`. Raises Malformed, StripeIndexLost."""
-        def add() -> list[Stripe]:
-            stripes = stripe_map.decode(cid, data).stripes
-            self._here.index.add_map(cid.multihash, stripes, is_live, is_marked)
-            return [it for it in stripes if it.cut]
+    def index_blocks(self, blocks: Mapping[Block, bool], is_marked: bool = False) -> dict[Multihash, errors.P2pfsError]:
+        """Index map blocks, each live or not, as `StripeIndex.add_maps` does. Raises StripeIndexLost.
 
-        self._occupied.add(cid.shard)
-        cuts = self._here.local.run(add)
-        self._here.has_cuts |= bool(cuts)
-        if not is_marked:  # the next walk may remove it from the index
-            self._here.recent_cuts.add(cuts)
-        elif is_live:
-            self._here.recent_cuts.forget(cuts)
-            self._here.proven_cuts.forget(cuts)
+        Returns the errors of the malformed ones.
+        """
+        def add() -> None:
+            for (cid, data), is_live in blocks.items():
+                try:
+                    maps.append(ListedMap(cid.multihash, stripe_map.decode(cid, data).stripes, is_live))
+                except errors.P2pfsError as error:
+                    failures[cid.multihash] = error
+            if maps:
+                self._here.index.add_maps(maps, is_marked)
+
+        maps: list[ListedMap] = []
+        failures: dict[Multihash, errors.P2pfsError] = {}
+        self._occupied.update(it.cid.shard for it in blocks)
+        self._here.local.run(add)
+        for _, stripes, is_live in maps:
+            cuts = [it for it in stripes if it.cut]
+            self._here.has_cuts |= bool(cuts)
+            if not is_marked:  # the next walk may remove it from the index
+                self._here.recent_cuts.add(cuts)
+            elif is_live:
+                self._here.recent_cuts.forget(cuts)
+                self._here.proven_cuts.forget(cuts)
+        return failures

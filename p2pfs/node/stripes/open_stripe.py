@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import itertools
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
@@ -17,7 +18,7 @@ from p2pfs.node.stripes.block_exchange import StripeExchange
 from p2pfs.node.stripes.codec import ParityAccumulator
 from p2pfs.node.transfer.local_store import Block
 from p2pfs.node.transfer.replicate import OnWrite
-from p2pfs.store.disks.stripe_disks import Placed
+from p2pfs.store.disks.stripe_disks import Placed, StripeBlock
 
 
 class Reserved(NamedTuple):
@@ -126,11 +127,12 @@ class OpenStripe:
         self._unwritten -= 1
 
     def _try_put(self, id: str, reserved: Reserved) -> Placed | errors.P2pfsError:
-        earlier = dict(list(self.members.items())[: reserved.position])
-        try:
-            return self._exchange.put(id, reserved.block, reserved.data, earlier, self._exchange.cluster.is_avoided(id))
-        except errors.P2pfsError as error:
-            return error
+        return self._exchange.put_many(id, [self.for_member(reserved)], self._exchange.cluster.is_avoided(id))[0]
+
+    def for_member(self, reserved: Reserved) -> StripeBlock:
+        """Return a block with the earlier ones of this stripe that its member has."""
+        id, earlier = self.members[reserved.block], itertools.islice(self.members.items(), reserved.position)
+        return StripeBlock(reserved.block, reserved.data, [block for block, member in earlier if member == id])
 
     def _error(self, leaf: Multihash) -> errors.P2pfsError:
         reasons = "; ".join(f"{self._exchange.cluster.name_of(id)}: {error}" for id, error in self._failures.items())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import itertools
+import logging
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
@@ -16,11 +17,14 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations, survival_of
 from p2pfs.node.stripes import codec
 from p2pfs.node.stripes.block_exchange import StripeExchange
-from p2pfs.node.stripes.joined_leaf import JoinedLeaf, read_local, read_together
+from p2pfs.node.stripes.joined_leaf import JoinedLeaf, join_all, read_together
 from p2pfs.node.stripes.map_loader import MapLoader
 from p2pfs.node.stripes.rebuild import Blocks, gather, rebuild
-from p2pfs.node.transfer.fetch_block import Holder
-from p2pfs.store.blocks.direct_io import new_buffer
+from p2pfs.node.transfer.fetch_block import FromParity, Holder
+from p2pfs.store.blocks.direct_io import SpareBuffers, new_buffer
+from p2pfs.store.disks.disk_queue import DiskStalled
+
+log = logging.getLogger(__name__)
 
 CONCURRENT_REBUILDS = 4
 """Each holds up to k+m blocks."""
@@ -41,6 +45,7 @@ class StripeReader:
         self._loader = loader
         self._exchange = exchange
         self._slots = green.Semaphore(CONCURRENT_REBUILDS)
+        self._parity_buffers = SpareBuffers(2)
         self._running: dict[Stripe, green.Event] = {}
         self._cache: collections.OrderedDict[Multihash, tuple[float, memoryview]] = collections.OrderedDict()
 
@@ -96,29 +101,57 @@ class StripeReader:
     def holders(self, blocks: Sequence[Multihash]) -> dict[Multihash, Holder]:
         """See `StripeSource.holders`."""
         here = self._exchange.here
-        if not here.may_know_stripes:
+        if not here.may_know_stripes or (self._exchange.cluster.size == 1 and not here.may_know_cuts):
             return {}
         return here.local.run(self._find_holders, self._exchange.topology_unless_alone(), blocks)
 
     def _find_holders(self, topology: Topology | None, blocks: Sequence[Multihash]) -> dict[Multihash, Holder]:
-        here = self._exchange.here
-        placed: dict[Multihash, str] = {}
-        cut: dict[Multihash, Holder] = {}
+        here, me = self._exchange.here, self._exchange.cluster.id
         if topology is None:  # one query for each stripe is less than one on each disk
-            missing = list(blocks) if here.may_know_cuts else []
+            missing = set(blocks)
         else:
             here.prefetch(blocks)
-            missing = [block for block in blocks if not here.is_indexed(block)]
-        for block in missing:
-            if block not in placed and (stripes := here.find(block)):
-                if stripes[0].cut == block:
-                    cut[block] = stripes[0]
-                else:
-                    members = place(topology, stripes[0]) if topology else itertools.repeat("")
-                    placed.update(zip(stripes[0].blocks, members, strict=False))
-        hosts = topology.hosts if topology else {}
-        others = {id for id, host in hosts.items() if host.is_reachable} - {self._exchange.cluster.id}
-        return cut | {block: placed[block] for block in missing if placed.get(block) in others}
+            missing = {block for block in blocks if not here.is_indexed(block)}
+        holders: dict[Multihash, Holder] = {}
+        for block in blocks:
+            if block not in missing or not (stripes := here.find(block)):
+                continue
+            if (stripe := stripes[0]).cut == block:
+                holders[block] = stripe
+                continue
+            members = place(topology, stripe) if topology else []
+            reachable = {id for id in members if topology and topology.hosts[id].is_reachable} - {me}
+            placed = zip(stripe.blocks, members, strict=False)
+            remote = {it: id for it, id in placed if it in missing and id in reachable}
+            holders |= remote
+            if me in members[stripe.needed :] and not stripe.cut and set(stripe.data).issubset(blocks):
+                holders |= self._spare_one(stripe, members.index(me, stripe.needed), missing, remote)
+            missing.difference_update(stripe.blocks)
+        return holders
+
+    def _spare_one(
+        self, stripe: Stripe, parity: int, missing: set[Multihash], remote: Mapping[Multihash, str]
+    ) -> dict[Multihash, Holder]:
+        """Let this node's parity replace a leaf: the one that is out of reach, or else any that is not here."""
+        absent = sorted((it for it in stripe.data if it in missing), key=remote.__contains__)
+        if not absent or not self._exchange.here.is_indexed(stripe.blocks[parity]):
+            return {}
+        return {absent[0]: FromParity(stripe, stripe.data.index(absent[0]), parity)}
+
+    def rebuild_into(self, source: FromParity, leaves: Mapping[Multihash, memoryview], view: memoryview) -> int:
+        """See `StripeSource.rebuild_into`."""
+        here, (stripe, leaf, parity) = self._exchange.here, source
+        sources = {position: leaves[it] for position, it in enumerate(stripe.data) if position != leaf and it in leaves}
+        if len(sources) < stripe.needed - 1:
+            return 0
+        with contextlib.suppress(errors.P2pfsError, DiskStalled), self._parity_buffers.borrowed() as buffer:
+            (length,) = here.local.store.read_many([(stripe.blocks[parity], buffer)])
+            if isinstance(length, int) and stripe.sizes[leaf] <= len(view):
+                codec.compute(stripe, sources | {parity: buffer[:length]}, leaf, view[: stripe.sizes[leaf]])
+                return stripe.sizes[leaf]
+            if isinstance(length, errors.Corrupt):  # it is quarantined now, and the audit replaces it
+                log.warning("%s", length)
+        return 0
 
     def read_cut(
         self, leaves: Mapping[int, tuple[Multihash, memoryview]], use: Callable[[int, memoryview], None],
@@ -127,18 +160,13 @@ class StripeReader:
         """See `StripeSource.read_cut`."""
         return read_together(self._exchange, leaves, use, timeout_s) if self._exchange.here.may_know_cuts else set()
 
-    def read_from(self, holder: Holder, block: Multihash, view: memoryview) -> int:
+    def read_from(self, member: str, slots: Sequence[tuple[CID, memoryview]]) -> list[int]:
         """See `StripeSource.read_from`."""
-        if isinstance(holder, Stripe):
-            joined = JoinedLeaf(self._exchange, self._exchange.topology_unless_alone(), holder, view)
-            if joined.local:
-                self._exchange.here.local.run(read_local, self._exchange.here, [joined])
-            joined.read_remote()
-            return joined.length
-        is_rebuilt = block in self._cache or any(block in stripe.blocks for stripe in self._running)
-        if is_rebuilt or self._exchange.cluster.is_avoided(holder):
-            raise errors.NotFound("the block is better read from its stripe")
-        return self._exchange.get_unverified(holder, block, view)
+        return self._exchange.get_run(member, slots)
+
+    def join(self, leaves: Sequence[tuple[Stripe, memoryview]]) -> list[int]:
+        """See `StripeSource.join`."""
+        return join_all(self._exchange, leaves)
 
     def read(self, block: Multihash, view: memoryview) -> int | None:
         """See `StripeSource.read`."""
@@ -146,8 +174,8 @@ class StripeReader:
             return None
         topology, failure = self._exchange.topology(), None
         if stripes[0].cut == block:
-            with contextlib.suppress(errors.P2pfsError), view[: self.read_from(stripes[0], block, view)] as data:
-                if self._exchange.here.local.run(matches, block, data):
+            with contextlib.suppress(errors.P2pfsError), view[: self.join([(stripes[0], view)])[0]] as data:
+                if len(data) and self._exchange.here.local.run(matches, block, data):
                     return len(data)
         for stripe in (it for it in stripes if it.cut != block):
             if stripe in self._running or block in self._cache:

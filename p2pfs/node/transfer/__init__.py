@@ -1,1 +1,1 @@
-"""The data path: writes and reads blocks and files, on the local disk and on other nodes."""
+"""Moves blocks to and from the local disks and other nodes, and turns the files of a write into blocks."""

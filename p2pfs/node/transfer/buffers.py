@@ -7,19 +7,19 @@ keep slow clients from stalling other work (docs/internals/RUNTIME.md):
 - `serve` is for requests from peers, which only ever wait for the local disk.
 - `paced` is for clients' streams, which give their buffers back when the client pauses (`p2pfs/pacing/`).
 
-The audit, the scrub and branch reads have a few buffers of their own. A reader that delivers in order waits for a
-buffer only while it holds none. A hedged request is skipped if no buffer is free. A buffer must not be returned while a
-greenlet or thread may still read it.
+The audit, the scrub, branches and the blocks that a run has missed have a few buffers of their own. A reader waits for
+buffers only while it holds none. A hedged request is skipped if no buffer is free. A buffer must not be returned while
+a greenlet or thread may still read it.
 """
 
 from __future__ import annotations
 
-import collections
 import contextlib
 import mmap
 import time
 import weakref
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 
 from p2pfs import errors, green
 from p2pfs.core.protocol import wire
@@ -35,23 +35,43 @@ OVERLOAD_S = 10.0
 Check = Callable[[], None]
 
 
-class Buffers:
-    """A source of buffers: a pool, or one client's or peer's share of it."""
+@dataclass(eq=False)
+class _Waiter:
+    """A caller in the queue. Only the first collects slots, so no two wait for each other's."""
 
-    def acquire(self, wait_s: float = 60.0, check: Check = lambda: None) -> memoryview:
-        """Take a buffer, to be returned with `release`. Raises Busy if none becomes free within `wait_s`.
+    missing: int
+    since: float
+    done: green.Event = field(default_factory=green.Event)
+
+
+class Buffers:
+    """A pool, or one client's or peer's share of it. Buffers are handed out in FIFO order."""
+
+    def __init__(self, limit: int) -> None:
+        self.limit = limit
+        self._available = limit
+        self._waiters: dict[_Waiter, None] = {}
+        self._last_release = 0.0
+        """When a buffer was last released, on the monotonic clock."""
+
+    def acquire_many(self, count: int, wait_s: float = 60.0, check: Check = lambda: None) -> list[memoryview]:
+        """Take up to `limit` buffers, each to be returned with `release`. Raises Busy if none moves for `wait_s`.
 
         `check` is called periodically during the wait, and may raise.
         """
         raise NotImplementedError
 
-    def release(self, view: memoryview) -> None:
-        """Return a buffer. The caller must not use it, or any slice of it, afterwards."""
+    def release(self, view: memoryview, is_reusable: bool = True) -> None:
+        """Return a buffer. The caller must not use it, or any slice of it, afterwards, if it `is_reusable`."""
         raise NotImplementedError
 
     def is_contended(self) -> bool:
         """Return whether a caller is waiting for a buffer."""
-        raise NotImplementedError
+        return bool(self._waiters)
+
+    def acquire(self, wait_s: float = 60.0, check: Check = lambda: None) -> memoryview:
+        """Like `acquire_many`, for one."""
+        return self.acquire_many(1, wait_s, check)[0]
 
     def try_acquire(self) -> memoryview | None:
         """Take a buffer without waiting. Returns None if all are in use or another caller is waiting."""
@@ -69,66 +89,56 @@ class Buffers:
         finally:
             self.release(view)
 
+    def raise_limit(self, limit: int) -> None:
+        """Allow more buffers."""
+        added, self.limit = limit - self.limit, limit
+        self._add_slots(added)
 
-class FifoBuffers(Buffers):
-    """A limited number of buffers, handed out in FIFO order."""
-
-    def __init__(self, limit: int) -> None:
-        self._available = limit
-        self._waiters: collections.OrderedDict[green.Event, float] = collections.OrderedDict()
-        """When each waiter began to wait."""
-        self._last_release = 0.0
-        """When a buffer was last released, on the monotonic clock."""
-
-    def is_contended(self) -> bool:
-        """See `Buffers.is_contended`."""
-        return bool(self._waiters)
-
-    def _acquire_slot(self, wait_s: float, check: Check) -> bool:
-        """Acquire a slot, waiting for one if necessary. Returns False on timeout."""
-        if self._available and not self._waiters:
-            self._available -= 1
+    def _acquire_slots(self, count: int, wait_s: float, check: Check) -> bool:
+        """Acquire slots, waiting for them if necessary. Returns False on timeout."""
+        if self._available >= count:  # which is 0 while others wait
+            self._available -= count
             return True
-        return wait_s > 0 and self._wait(wait_s, check)
+        return wait_s > 0 and self._wait(count, wait_s, check)
 
-    def _wait(self, wait_s: float, check: Check) -> bool:
-        waiter = green.Event()
-        start = self._waiters[waiter] = time.monotonic()
+    def _wait(self, count: int, wait_s: float, check: Check) -> bool:
+        waiter, self._available = _Waiter(count - self._available, time.monotonic()), 0
+        self._waiters[waiter] = None
+        is_served = False
         try:
-            while not waiter.is_set() and (left_s := max(start, self._last_release) + wait_s - time.monotonic()) > 0:
+            while waiter.missing and (left_s := max(waiter.since, self._last_release) + wait_s - time.monotonic()) > 0:
                 check()
-                waiter.wait(min(left_s, CHECK_S))
-            return waiter.is_set()
-        except BaseException:
-            if waiter.is_set():
-                self._release_slot()
-            raise
+                waiter.done.wait(min(left_s, CHECK_S))
+            is_served = not waiter.missing
+            return is_served
         finally:
             self._waiters.pop(waiter, None)
+            if not is_served:
+                self._add_slots(count - waiter.missing)
 
     def _release_slot(self) -> None:
-        # Hand the slot directly to the longest waiter. Otherwise the releasing greenlet could take it again before the
-        # waiter runs, and a slow reader could hold all buffers forever.
         self._last_release = time.monotonic()
-        if self._waiters:
-            self._waiters.popitem(last=False)[0].set()
-        else:
-            self._available += 1
+        self._add_slots(1)
 
     def _add_slots(self, count: int) -> None:
+        # Hand each slot directly to the longest waiter. Otherwise the releasing greenlet could take it again before the
+        # waiter runs, and a slow reader could hold all buffers forever.
         for _ in range(count):
-            self._release_slot()
+            if (waiter := next(iter(self._waiters), None)) is None:
+                self._available += 1
+                continue
+            waiter.missing -= 1
+            if not waiter.missing:
+                del self._waiters[waiter]
+                waiter.done.set()
 
 
-class BufferPool(FifoBuffers):
-    """At most `count` buffers of 2 MiB, each allocated on first use."""
+class BufferPool(Buffers):
+    """At most `limit` buffers of 2 MiB, each allocated on first use."""
 
     def __init__(self, name: str, total_bytes: int) -> None:
+        super().__init__(max(2, total_bytes // wire.MAX_BLOCK))
         self.name = name
-        self.count = max(2, total_bytes // wire.MAX_BLOCK)
-        super().__init__(self.count)
-        self.batched = 0
-        """The number of buffers in batches that wait for more leaves."""
         self._extra = 0
         self._free: list[mmap.mmap] = []
         self._shares: weakref.WeakValueDictionary[str, PoolShare] = weakref.WeakValueDictionary()
@@ -137,10 +147,9 @@ class BufferPool(FifoBuffers):
         """Allow `extra` more buffers than the pool was created with. It never shrinks."""
         added = max(0, extra - self._extra)
         self._extra += added
-        self.count += added
-        self._add_slots(added)
+        self.raise_limit(self.limit + added)
         for share in list(self._shares.values()):
-            share.raise_limit(self.count // 2)
+            share.raise_limit(self.limit // 2)
 
     def share_for(self, client_key: str | None) -> Buffers:
         """Return one client's or peer's share: at most half the pool over all its connections. None is unlimited."""
@@ -148,67 +157,68 @@ class BufferPool(FifoBuffers):
             return self
         share = self._shares.get(client_key)
         if share is None:
-            share = self._shares[client_key] = PoolShare(self, self.count // 2)
+            share = self._shares[client_key] = PoolShare(self, self.limit // 2)
         return share
 
-    def acquire(self, wait_s: float = 60.0, check: Check = lambda: None) -> memoryview:
-        """See `Buffers.acquire`."""
-        if not self._acquire_slot(wait_s, check):
-            raise errors.Busy(f"all {self.count} {self.name} buffers were in use for {wait_s:g} s; see [node] buffers")
+    def acquire_many(self, count: int, wait_s: float = 60.0, check: Check = lambda: None) -> list[memoryview]:
+        """See `Buffers.acquire_many`."""
+        if not self._acquire_slots(count, wait_s, check):
+            raise errors.Busy(f"all {self.limit} {self.name} buffers were in use for {wait_s:g} s; see [node] buffers")
         try:
-            # Only a node without `[storage] disks` uses these buffers for direct I/O, which needs huge pages.
-            return direct_io.buffer_in(self._free.pop()) if self._free else direct_io.new_buffer(not self._extra)
+            # Direct I/O needs huge pages. With `[storage] disks`, only runs use it here, and a lone block fills half.
+            return [self._take(is_huge=count > 1 or not self._extra) for _ in range(count)]
+        except errors.Busy:
+            self._add_slots(count)
+            raise
+
+    def _take(self, is_huge: bool) -> memoryview:
+        try:
+            return direct_io.buffer_in(self._free.pop()) if self._free else direct_io.new_buffer(is_huge)
         except OSError as error:
-            self._release_slot()
-            raise errors.Busy(f"no memory for one of {self.count} {self.name} buffers: {error.strerror}") from error
+            raise errors.Busy(f"no memory for one of {self.limit} {self.name} buffers: {error.strerror}") from error
 
     def refuse_overload(self) -> None:
         """Raise Busy if the queue is so long that a new request should not join it."""
-        if self._waiters and time.monotonic() - next(iter(self._waiters.values())) > OVERLOAD_S:
+        if self._waiters and time.monotonic() - next(iter(self._waiters)).since > OVERLOAD_S:
             raise errors.Busy(f"the node is overloaded: requests wait over {OVERLOAD_S:g} s for its buffers")
 
-    def release(self, view: memoryview) -> None:
+    def release(self, view: memoryview, is_reusable: bool = True) -> None:
         """See `Buffers.release`."""
         buffer = view.obj
         view.release()
-        self._free.append(buffer)  # type: ignore[arg-type]
+        if is_reusable:
+            self._free.append(buffer)  # type: ignore[arg-type]
         self._release_slot()
 
     @property
     def in_use(self) -> int:
         """The number of buffers currently held."""
-        return self.count - self._available
+        return self.limit - self._available
 
 
-class PoolShare(FifoBuffers):
+class PoolShare(Buffers):
     """One client's or peer's share of a pool. A caller at its limit waits until it has returned a buffer."""
 
     def __init__(self, pool: BufferPool, limit: int) -> None:
         super().__init__(limit)
         self._pool = pool
-        self._limit = limit
 
-    def raise_limit(self, limit: int) -> None:
-        """Follow a pool that has grown."""
-        self._add_slots(limit - self._limit)
-        self._limit = limit
-
-    def acquire(self, wait_s: float = 60.0, check: Check = lambda: None) -> memoryview:
-        """See `Buffers.acquire`."""
+    def acquire_many(self, count: int, wait_s: float = 60.0, check: Check = lambda: None) -> list[memoryview]:
+        """See `Buffers.acquire_many`."""
         deadline = time.monotonic() + wait_s
-        if not self._acquire_slot(wait_s, check):
+        if not self._acquire_slots(count, wait_s, check):
             raise errors.Busy(f"all {self._pool.name} buffers allowed for one client were in use for {wait_s:g} s")
         try:
-            return self._pool.acquire(max(0.0, deadline - time.monotonic()), check)
+            return self._pool.acquire_many(count, max(0.0, deadline - time.monotonic()), check)
         except BaseException:
-            self._release_slot()
+            self._add_slots(count)
             raise
 
     def is_contended(self) -> bool:
         """See `Buffers.is_contended`."""
         return super().is_contended() or self._pool.is_contended()
 
-    def release(self, view: memoryview) -> None:
+    def release(self, view: memoryview, is_reusable: bool = True) -> None:
         """See `Buffers.release`."""
-        self._pool.release(view)
+        self._pool.release(view, is_reusable)
         self._release_slot()

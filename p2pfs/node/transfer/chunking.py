@@ -12,7 +12,7 @@ from p2pfs.core.ipld.chunker import Chunker
 from p2pfs.core.ipld.directory import quote_name
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.local_tree import ReadFailed, has_unsized_content, is_unchanged, read_stable
-from p2pfs.node.transfer.buffers import Buffers
+from p2pfs.node.transfer.buffers import Buffers, PoolShare
 from p2pfs.node.transfer.intake import Intake, Source
 from p2pfs.node.transfer.leaf_ingest import FileIngest
 from p2pfs.pacing.spool import Backlog
@@ -161,6 +161,7 @@ class _StreamCutter:
         self._ingest = ingest = file.ingest
         self.chunker = Chunker(ingest.profile)
         # A batch takes its leaves in full buffers, so half of the pool holds as many as all of it otherwise would.
+        self._share = PoolShare(ingest.buffers, ingest.buffers.limit // 2)
         self._is_packed = ingest.buffers_per_batch > 1 and ingest.profile.is_fixed
         leaves = MAX_BLOCK // self.chunker.window_bytes if self._is_packed else 1
         self._window_bytes = leaves * self.chunker.window_bytes
@@ -193,9 +194,8 @@ class _StreamCutter:
         lengths = split(window, is_end) if ingest.profile.is_fixed else ingest.local.run(split, window, is_end)
         if self._is_packed and len(lengths) > 1 and sum(lengths) == filled:
             ingest.check()
-            share = ingest.buffers.share_for("packed")
-            full, self._view = self._view, share.acquire(check=ingest.check)  # the pools swap buffers
-            self._file.add_packed(share, full, lengths)
+            full, self._view = self._view, self._share.acquire(check=ingest.check)  # the pools swap buffers
+            self._file.add_packed(self._share, full, lengths)
             return 0
         done = 0
         for length in lengths:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import collections
+import contextlib
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from p2pfs import errors, green, metrics
 from p2pfs.core.ipld import multihash
@@ -26,8 +27,17 @@ BRANCH_BUFFERS = 4
 MAX_UNSPREAD_BLOCKS = 32
 """Up to this many small blocks, as few owners as possible are asked, to save messages. Larger batches are spread."""
 
-Holder = str | Stripe
-"""A member, or the stripe that has the pieces of a cut leaf."""
+
+class FromParity(NamedTuple):
+    """A leaf that follows from the other leaves of its stripe and a parity block on this node, by their positions."""
+
+    stripe: Stripe
+    leaf: int
+    parity: int
+
+
+Holder = str | Stripe | FromParity
+"""A member, the stripe that has the pieces of a cut leaf, or a way to spare a member's request."""
 
 
 class StripeSource(Protocol):
@@ -39,8 +49,16 @@ class StripeSource(Protocol):
     def holders(self, blocks: Sequence[multihash.Multihash]) -> dict[multihash.Multihash, Holder]:
         """Return who should have each block that is in a stripe and not on this node, in one job."""
 
-    def read_from(self, holder: Holder, block: multihash.Multihash, view: memoryview) -> int:
-        """Read a block, unverified, from where `holders` said. After a P2pfsError, try `read`."""
+    def read_from(self, member: str, slots: Sequence[tuple[CID, memoryview]]) -> list[int]:
+        """Like `PeerClient.get_run`, from a member that `holders` has named."""
+
+    def join(self, leaves: Sequence[tuple[Stripe, memoryview]]) -> list[int]:
+        """Like `read_from`, for cut leaves."""
+
+    def rebuild_into(
+        self, source: FromParity, leaves: Mapping[multihash.Multihash, memoryview], view: memoryview
+    ) -> int:
+        """Compute a leaf, unverified, and return its length, or 0 if a block is missing. It blocks."""
 
     def read_cut(
         self, leaves: Mapping[int, tuple[multihash.Multihash, memoryview]], use: Callable[[int, memoryview], None],
@@ -72,10 +90,8 @@ class Fetcher:
         self._cached_bytes = 0
         self.stripes: StripeSource | None = None
 
-    def block(
-        self, cid: CID, view: memoryview, read_local: Callable[[multihash.Multihash, memoryview], int] | None = None
-    ) -> int:
-        """Read a block into a 2 MiB buffer and return its length. `read_local` replaces `LocalStore.read`.
+    def block(self, cid: CID, view: memoryview) -> int:
+        """Read a block into a 2 MiB buffer and return its length.
 
         Raises NotFound (saying which members were asked), Corrupt (all replicas are damaged), DeadlinePassed, Unready.
         """
@@ -84,7 +100,7 @@ class Fetcher:
             view[: len(data)] = data
             return len(data)
         try:
-            return (read_local or self._local.read)(cid.multihash, view)
+            return self._local.read(cid.multihash, view)
         except errors.NotFound:
             return self._from_peers(cid, view, local_corrupt=False)
         except errors.Corrupt as error:
@@ -93,9 +109,22 @@ class Fetcher:
             self._store_locally(cid, view[:length])
             return length
 
+    def block_after_mismatch(self, cid: CID, view: memoryview, suspect: PeerClient | FromParity | None) -> int:
+        """Like `block`, but first have the copy verified that gave wrong bytes, so that it is quarantined."""
+        with contextlib.suppress(errors.P2pfsError):
+            if isinstance(suspect, FromParity):
+                self._local.read(suspect.stripe.blocks[suspect.parity], view)
+            elif suspect is not None:
+                return HedgedRead(self._local, self._cluster, self._buffers, self._replicas(), cid).ask(suspect, view)
+        return self.block(cid, view)
+
     def remote_block(self, cid: CID, view: memoryview) -> int:
         """Like `block`, but skips the local disk. `view` needs only as many bytes as the block has."""
         return self._from_peers(cid, view, local_corrupt=False)
+
+    def owners(self, cid: CID) -> list[PeerClient]:
+        """Return the other members that should have a replica of a block."""
+        return self._cluster.owner_peers(cid.shard, self._replicas())
 
     def branch(self, cid: CID) -> bytes:
         """Return a branch from the cache, or read it like `block`. A branch fetched from a peer is stored locally."""

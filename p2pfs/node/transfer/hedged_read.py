@@ -23,7 +23,8 @@ SEARCH_TIMEOUT_S = 20.0
 """The deadline for asking all members."""
 SEARCH_FANOUT = 16
 HEDGE_MIN_S = 0.2
-"""A hedged request starts once the first takes longer than this, and longer than 4 times the peer's usual latency."""
+SLOW_FACTOR = 4
+"""A hedged request starts once the first takes longer than HEDGE_MIN_S, and than this many of the peer's usual time."""
 HEDGE_MAX_S = 1.5
 """A hedged request starts after this time at the latest."""
 
@@ -112,7 +113,7 @@ class HedgedRead:
             if isinstance(self._queried.get(peer.member.id), errors.NotFound):
                 with contextlib.suppress(errors.P2pfsError):
                     if peer.have("check", [self._cid])[0]:
-                        return self._get(peer, view)
+                        return self.ask(peer, view)
         return None
 
     def _has_buffer(self) -> bool:
@@ -123,12 +124,12 @@ class HedgedRead:
         return bool(self._spare)
 
     def _hedge_s(self) -> float:
-        return min(HEDGE_MAX_S, max(HEDGE_MIN_S, 4 * self._latency_s))
+        return min(HEDGE_MAX_S, max(HEDGE_MIN_S, SLOW_FACTOR * self._latency_s))
 
     def _attempt(self, buffer: memoryview, peer: PeerClient | None) -> Attempt:
         """Fetch the block from `peer` or, without one, from the next holder that the search finds."""
         try:
-            return buffer, self._get(peer, buffer) if peer else self._get_from_holder(buffer)
+            return buffer, self.ask(peer, buffer) if peer else self._get_from_holder(buffer)
         except errors.P2pfsError as error:
             # One attempt's error, such as a timeout, is not the result of the read. `_final_error` builds that error.
             self._spare.append(buffer)
@@ -141,12 +142,13 @@ class HedgedRead:
         finally:
             self._is_waiting = False
         try:
-            return self._get(peer, buffer)
+            return self.ask(peer, buffer)
         except errors.NotFound:
             peer.avoid(f"claimed to have {self._cid}, and did not send it")
             raise
 
-    def _get(self, peer: PeerClient, buffer: memoryview) -> int:
+    def ask(self, peer: PeerClient, buffer: memoryview) -> int:
+        """Read the block from one peer, which verifies its own copy after a mismatch. Raises P2pfsError."""
         self._queried[peer.member.id] = None
         self._pending.setdefault(peer, time.monotonic())
         try:

@@ -48,6 +48,7 @@ class Ingest(Work):
         super().__init__()
         self.local = local
         self.buffers = buffers
+        self.uploads = replicator.uploads
         self.profile = profile
         self.bytes = 0
         self.blocks = 0

@@ -17,6 +17,7 @@ from p2pfs.core.ipld.multihash import hash_zeros
 from p2pfs.core.ipld.sha256 import sha256
 from p2pfs.local_tree import ReadFailed
 from p2pfs.node.transfer.buffers import Buffers
+from p2pfs.node.transfer.concurrent_uploads import Md5Queue
 from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.store.blocks.io_jobs import ZEROS, IngestedLeaf, LeafData, read_range
 
@@ -24,8 +25,8 @@ ZEROS_PER_YIELD = 256
 """The number of leaves of a hole to process before yielding to other greenlets."""
 HASH_BATCH_SIZE = 6
 """The most waiting leaves that one job adds to the file's SHA-256. Hashing is idle between jobs."""
-MAX_BATCH_WAIT_S = 0.05
-"""How long a batch waits for more leaves. It holds buffers meanwhile, which a slow client or other stores may need."""
+MAX_BATCH_WAIT_S = 2.0
+"""How long a batch waits for more leaves. An SDK's ten parts at a time fill theirs within this from 30 MB/s."""
 
 
 class _ChainLink:
@@ -34,6 +35,8 @@ class _ChainLink:
     def __init__(self) -> None:
         self.leaves: list[LeafData] = []
         self.buffers: list[tuple[Buffers, memoryview]] = []
+        self.end = 0
+        """The offset in the file after its leaves."""
         self.is_closed = green.Event()
         """Set once no more leaves are added."""
         self.done = green.Event()
@@ -58,11 +61,12 @@ class FileIngest:
     """Assembles one file from its leaves, in order, from any source."""
 
     def __init__(
-        self, ingest: Ingest, wants_sha256: bool, may_fail: bool = False, attributes: bytes = b""
+        self, ingest: Ingest, wants_sha256: bool, may_fail: bool = False, attributes: bytes = b"",
+        wants_md5: bool = False,
     ) -> None:
         """With `may_fail`, a read error in the source fails only this file, not the whole ingest.
 
-        `attributes` is the result of `unixfs.encode_attributes`, or empty.
+        `attributes` is the result of `unixfs.encode_attributes`, or empty. Only a stream without them `wants_md5`.
         """
         self.ingest = ingest
         self._attributes = attributes
@@ -74,6 +78,7 @@ class FileIngest:
         self._blocks = 0
         self._layout = BalancedLayout(ingest.profile, attributes)
         self._sha256 = sha256() if wants_sha256 else None
+        self._md5 = Md5Queue(ingest.local, ingest.uploads) if wants_md5 else None
         self._last = _ChainLink()
         self._close(self._last)
         self._last.done.set()
@@ -103,16 +108,16 @@ class FileIngest:
             self.ingest.spawn("leaves", self._store_batch, *self._extend_chain())
         self._last.leaves += leaves
         self._last.buffers.append((owner, view))
-        pool = self.ingest.buffers
-        pool.batched += 1
-        # If waiting batches could hold a whole share of the pool, no further leaf would arrive to fill them.
-        if len(self._last.buffers) >= self.ingest.buffers_per_batch or pool.batched >= pool.count // 2:
+        self._last.end = self.size
+        if self._md5 is not None:
+            self._md5.add(it.data for it in leaves)
+        if (count := len(self._last.buffers)) >= min(self.ingest.buffers_per_batch, owner.limit):
             self._close(self._last)
+        else:
+            self.ingest.uploads.keep_waiting(self._last.is_closed, count, self.ingest.buffers.limit)
 
     def _close(self, batch: _ChainLink) -> None:
-        if not batch.is_closed.is_set():
-            self.ingest.buffers.batched -= len(batch.buffers)
-            batch.is_closed.set()
+        self.ingest.uploads.close(batch.is_closed)
 
     def _extend_chain(self) -> tuple[green.Event, _ChainLink]:
         """Extend the chain. Returns the event that the new position waits for, and that position."""
@@ -149,8 +154,14 @@ class FileIngest:
                 return
             if self._sha256 is not None and (leaves := batch.take_unhashed()):
                 ingest.local.run(_hash_all, self._sha256.update, leaves)
+            if self._md5 is not None:
+                self._md5.advance(batch.end)
             for (data, _), it in zip(batch.leaves, hashed, strict=True):
                 self._add(DagLink(CID(RAW, it.block), len(data), len(data)))
+        except BaseException:
+            if self._md5 is not None:
+                self._md5.close()
+            raise
         finally:
             self._close(batch)
             batch.done.set()
@@ -230,6 +241,11 @@ class FileIngest:
             blocks = [block]
         self._add_branches(blocks)
         return link, self._sha256.digest().hex() if self._sha256 else None
+
+    @property
+    def checksums(self) -> dict[str, str]:
+        """After `finish`, the MD5 in hexadecimal by its name, if that was requested."""
+        return {"MD5": self._md5.digest(self.size).hex()} if self._md5 else {}
 
     def drop(self) -> None:
         """Remove this file from the ingest's totals. None of its leaves may still be in flight."""

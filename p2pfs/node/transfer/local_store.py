@@ -97,6 +97,14 @@ class LocalStore:
                 self._report_corrupt(block)
         return outcomes
 
+    def read_many(self, slots: Sequence[Block]) -> list[int | errors.P2pfsError]:
+        """See `BlockStore.read_many`. It takes one job."""
+        outcomes = self._disk.run(self.store.read_many, slots)
+        for (block, _), outcome in zip(slots, outcomes, strict=True):
+            if isinstance(outcome, errors.Corrupt):
+                self._report_corrupt(block)
+        return outcomes
+
     def read_each(
         self, blocks: Sequence[Multihash], scratch: memoryview, use: Callable[[int, memoryview], None]
     ) -> list[int]:

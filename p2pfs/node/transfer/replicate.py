@@ -25,6 +25,7 @@ from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.transfer.block_leases import LeaseRenewal
 from p2pfs.node.transfer.buffers import SMALL
+from p2pfs.node.transfer.concurrent_uploads import ConcurrentUploads
 from p2pfs.node.transfer.have_queries import query_have
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.uncommitted import Uncommitted
@@ -210,6 +211,7 @@ class Replicator:
         self._temp_dir = temp_dir
         self._renewals: weakref.WeakSet[LeaseRenewal] = weakref.WeakSet()
         self.uncommitted = Uncommitted()
+        self.uploads = ConcurrentUploads()
         self.bucket_predictor = DedupPredictor()
         """Shared by all writes to buckets, because each upload part is a separate store, too short to learn from."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import _socket
 import contextlib
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator
 
 from p2pfs import errors
 from p2pfs.core.checksums import HASHES, Hash
@@ -16,7 +16,7 @@ from p2pfs.pacing.receiving import WAKE_BYTES, Inflow
 class SocketSource:
     """A stream of known size, and its checksums. Threads read and hash what has arrived; only the hub waits."""
 
-    def __init__(self, ingest: Ingest, fd: int, head: bytes, size: int, algorithms: Sequence[str]) -> None:
+    def __init__(self, ingest: Ingest, fd: int, head: bytes, size: int, algorithms: Collection[str]) -> None:
         """The stream is `head`, and then what arrives at `fd`, which the caller closes. Raises ProtocolError."""
         if len(head) > size or not HASHES.keys() >= set(algorithms):
             raise errors.ProtocolError(f"SOCKET needs a size of at least its body's, and some of {', '.join(HASHES)}")

@@ -59,15 +59,26 @@ class BlockReader:
     def read_unchecked(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.read_unchecked`."""
         check_buffer(into)
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(errors.Refused):
+            return self.read_quickly(block, into)
+        return self.read(block, into)  # it diagnoses the problem
+
+    def read_quickly(self, block: Multihash, into: memoryview) -> int:
+        """Read a file that fits, unverified. Raises NotFound, and Refused for any other problem."""
+        try:
             fd = os.open(self._path(block), os.O_RDONLY | os.O_NONBLOCK)
             try:
-                length = self._read_file(block, fd, os.fstat(fd).st_size, into[:MAX_BLOCK])
+                size = os.fstat(fd).st_size
+                if 0 < size <= min(len(into), MAX_BLOCK) and self._read_file(block, fd, size, into[:size]) == size:
+                    return size
             finally:
                 close(fd)
-            if length:
-                return length
-        return self.read(block, into)  # `read` diagnoses the problem, if there is one
+        except NOT_FOUND_ERRORS:
+            self._listing.note(block, False)
+            raise not_found(block) from None
+        except OSError as error:
+            raise errors.Refused(f"block {layout.block_name(block)} cannot be read: {error.strerror}") from None
+        raise errors.Refused(f"block {layout.block_name(block)} does not have the expected size")
 
     def _read_file(self, block: Multihash, fd: int, size: int, into: memoryview) -> int | None:
         is_direct = self._is_direct and size >= direct_io.MIN_BYTES and not self._recent_reads.is_reread(block)
@@ -75,7 +86,7 @@ class BlockReader:
         # Each system call hands over the GIL, so do not read again only to see the end of the file.
         return length if length == size else blockfile.read(fd, into, length)
 
-    def reflink_into(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
+    def reflink_into(self, block: Multihash, fd: int, offset: int) -> bool:
         """See `BlockStore.reflink_into`."""
         try:
             source = os.open(self._path(block), os.O_RDONLY | os.O_NONBLOCK)
@@ -83,10 +94,7 @@ class BlockReader:
             return False
         try:
             size = os.fstat(source).st_size
-            is_valid = scratch is None or (
-                size == len(scratch) == self._read_file(block, source, size, scratch) and matches(block, scratch)
-            )
-            return is_valid and can_reflink(offset, size) and reflink_range(source, 0, size, fd, offset)
+            return can_reflink(offset, size) and reflink_range(source, 0, size, fd, offset)
         except OSError:  # `read` will report the problem
             return False
         finally:

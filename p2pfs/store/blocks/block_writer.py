@@ -14,7 +14,7 @@ import stat
 from collections.abc import Sequence
 
 from p2pfs import errors
-from p2pfs.core.ipld.multihash import Multihash, all_match_sha256, shard_of
+from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.store import layout
 from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.blocks import blockfile, shard_folders
@@ -27,7 +27,7 @@ from p2pfs.store.blocks.mount_check import MountCheck
 from p2pfs.store.blocks.quarantine import Quarantine
 from p2pfs.store.blocks.reflink import Clone, Reflinks
 from p2pfs.store.blocks.space_accounting import Space
-from p2pfs.store.blocks.store_interface import PutResult, invalid_put
+from p2pfs.store.blocks.store_interface import PutResult, invalid_puts
 from p2pfs.store.datadir import LIMIT_ADVICE
 from p2pfs.store.index.pack_index import PackIndex
 from p2pfs.store.index.places import MAX_PACKED_BYTES
@@ -71,8 +71,7 @@ class BlockWriter:
         mount_error = None if self._mount_check.is_mounted else errors.NoSpace(
             f"{self._data_dir} is not mounted any more"
         )
-        is_verified = is_verified or (len(blocks) > 1 and all_match_sha256(blocks))
-        outcomes: list[PutResult] = [invalid_put(block, data, is_verified) or mount_error for block, data in blocks]
+        outcomes: list[PutResult] = [it or mount_error for it in invalid_puts(blocks, is_verified)]
         pending = [index for index, failure in enumerate(outcomes) if failure is None]
         while pending:
             # A block that is listed twice has two writers. The second put finds and renews it, so that neither writer

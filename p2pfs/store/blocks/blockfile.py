@@ -177,7 +177,7 @@ def write_in_group(files: Sequence[NewFile], shards: ShardFolders, commit: Group
 def _write_group_batch(files: Sequence[NewFile], shards: ShardFolders, commit: GroupCommit) -> None:
     try:
         with commit.durably() as written:
-            _step(files, lambda file: file.write(is_buffered=True))
+            _step(files, lambda file: file.write(is_buffered=not commit.is_quick))
             _step(files, lambda file: written.append(file.fileno()))
         _step(files, NewFile.uncache)
         _step(files, NewFile.finish)

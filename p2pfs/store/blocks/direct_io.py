@@ -14,7 +14,7 @@ import errno
 import fcntl
 import mmap
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.protocol.wire import MAX_BLOCK
@@ -57,6 +57,32 @@ class SpareBuffers:
             buffer = new_buffer(self._is_huge)
         yield buffer
         self._spare.append(buffer)
+
+
+class AlignedCopies:
+    """Copies blocks into memory that allows direct I/O, and keeps some of it for reuse. Thread-safe."""
+
+    SLOT_BYTES = MAX_BLOCK // 2
+    """The size of a default leaf."""
+
+    def __init__(self, most: int) -> None:
+        self._spare: collections.deque[memoryview] = collections.deque(maxlen=most)
+
+    def copy(self, data: memoryview) -> memoryview:
+        """Return a copy of a block. One of another size than a default leaf gets ordinary memory."""
+        if len(data) != self.SLOT_BYTES:
+            return memoryview(bytes(data))
+        try:
+            slot = self._spare.pop()
+        except IndexError:
+            slot = (buffer := new_buffer())[: self.SLOT_BYTES]
+            self._spare.append(buffer[self.SLOT_BYTES :])
+        slot[:] = data
+        return slot
+
+    def recycle(self, copies: Iterable[memoryview]) -> None:
+        """Take back copies that nothing reads any more."""
+        self._spare.extend(it for it in copies if len(it) == self.SLOT_BYTES)
 
 
 def align(buffer: memoryview, used_bytes: int, blocks: list[memoryview]) -> list[memoryview]:

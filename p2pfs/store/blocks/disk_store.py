@@ -155,20 +155,33 @@ class DiskStore:
 
     def read(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.read`."""
+        check_buffer(into)
         return self._read(self._reader.read, block, into)
 
     def read_unchecked(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.read_unchecked`."""
+        check_buffer(into)
         return self._read(self._reader.read_unchecked, block, into)
 
+    def read_many(self, slots: Sequence[tuple[Multihash, memoryview]]) -> list[int | errors.P2pfsError]:
+        """See `BlockStore.read_many`."""
+        outcomes: list[int | errors.P2pfsError] = []
+        for block, into in slots:
+            try:
+                outcomes.append(self._read(self._reader.read_quickly, block, into))
+            except errors.P2pfsError as error:
+                outcomes.append(error.with_traceback(None))  # it would form a reference cycle with this frame
+        return outcomes
+
     def _read(self, read_file: Callable[[Multihash, memoryview], int], block: Multihash, into: memoryview) -> int:
-        check_buffer(into)
         if (data := self.packs.read(block)) is None:
             try:
                 return read_file(block, into)
             except errors.NotFound:
                 if (data := self.packs.read(block, is_final=True)) is None:
                     raise
+        if len(data) > len(into):
+            raise errors.TooBig(f"block {layout.block_name(block)} has over {len(into)} bytes")
         into[: len(data)] = data
         return len(data)
 
@@ -199,9 +212,9 @@ class DiskStore:
         shards = self.index.shards()
         return self._listing.shards() if is_listing or not self.index.is_complete else shards
 
-    def reflink_into(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
+    def reflink_into(self, block: Multihash, fd: int, offset: int) -> bool:
         """See `BlockStore.reflink_into`."""
-        return self._reader.reflink_into(block, fd, offset, scratch)
+        return self._reader.reflink_into(block, fd, offset)
 
     # --- writes --------------------------------------------------------------------------------------
 

@@ -13,6 +13,7 @@ with neither name. There, the writers share a second sync after their renames.
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import errno
 import os
@@ -35,6 +36,9 @@ MAX_EXPECTED_WAIT_S = 0.1
 """How long a sync waits for writers while its group is much smaller than recent ones. It never waits longer than four
 times the previous sync's duration.
 """
+QUICK_SYNC_S = 0.005
+"""A hard disk needs longer to commit the journal."""
+SYNC_SAMPLES = 16
 
 
 def is_supported(path: str) -> bool:
@@ -77,12 +81,21 @@ class GroupCommit:
         self._group = _Group()
         self._writers = 0
         self._linger_s = self._sync_s = 0.0
+        self._were_quick = collections.deque[bool](maxlen=SYNC_SAMPLES)
         self._expected = 0
         """Three quarters of the most writers that recently waited at one time. It is halved when they do not come."""
         make_folder(folder)
         self._has_journal = has_journal(folder)
         self.has_atomic_renames = self._has_journal or has_atomic_renames(folder)
         """If not, a rename out of `folder` must happen within `durably` too."""
+
+    @property
+    def is_quick(self) -> bool:
+        """Whether a quarter of the recent syncs were quick, so that files may be written at once with direct I/O.
+
+        On a hard disk, that would come between the writes of a running sync, and make the groups smaller.
+        """
+        return self._were_quick.count(True) >= SYNC_SAMPLES // 4
 
     @contextlib.contextmanager
     def durably(self) -> Iterator[list[int]]:
@@ -126,13 +139,15 @@ class GroupCommit:
         writers, self._sync_s = len(group.folders) + len(self._group.folders), time.monotonic() - begin
         self._linger_s = min(MAX_LINGER_S, self._sync_s / 2) if writers > 1 else 0.0
         self._expected = min(FULL_GROUP, max(self._expected, writers * 3 // 4))
+        self._were_quick.append(self._sync_s < QUICK_SYNC_S)
         self.syncs += 1
         group.is_done = True
 
     def _gather(self, group: _Group) -> None:
         """Send the group's files to the disk for as long as more writers arrive, then close the group.
 
-        Files wait in the page cache until now, so that their data does not come between the writes of the last sync.
+        Unless the disk `is_quick`, files wait in the page cache until now,
+        so that their data does not come between the writes of the last sync.
         """
         started = 0
         while group is self._group:

@@ -6,6 +6,7 @@ belong to the caller.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import os
 from collections.abc import Callable, Sequence
@@ -14,7 +15,7 @@ from typing import NamedTuple, Protocol
 from p2pfs import errors
 from p2pfs.core.ipld.chunker import Chunker
 from p2pfs.core.ipld.directory import quote_name
-from p2pfs.core.ipld.multihash import Multihash, hash_zeros, multihash, multihashes
+from p2pfs.core.ipld.multihash import Multihash, hash_zeros, match_each, multihash, multihashes
 from p2pfs.core.protocol.block_batch import weight
 from p2pfs.core.protocol.wire import MAX_BLOCK, MAX_MESSAGE, MAX_SMALL
 from p2pfs.sparse import is_hole
@@ -178,12 +179,16 @@ def read_each(
     return failures
 
 
-def file_has_leaf(fd: int, offset: int, view: memoryview, block: Multihash) -> bool:
-    """Return whether the file already holds this leaf at `offset`. Uses the view as scratch space."""
-    if is_hole(fd, offset, len(view)):
-        return hash_zeros(block[0], len(view)) == block
-    try:
-        read_range(fd, offset, view)
-    except errors.Refused:
-        return False
-    return multihash(block[0], view) == block
+def file_has_leaves(fd: int, leaves: Sequence[tuple[Multihash, int, memoryview]]) -> list[bool]:
+    """Return whether the file already holds each leaf at its offset. The views are scratch space of their sizes."""
+    found, read = [False] * len(leaves), {}
+    for index, (block, offset, view) in enumerate(leaves):
+        if is_hole(fd, offset, len(view)):
+            found[index] = hash_zeros(block[0], len(view)) == block
+            continue
+        with contextlib.suppress(errors.Refused):
+            read_range(fd, offset, view)
+            read[index] = block, view
+    for index, is_same in zip(read, match_each(list(read.values())), strict=True):
+        found[index] = is_same
+    return found

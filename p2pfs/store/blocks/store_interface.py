@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple, Protocol
 
 from p2pfs import errors
-from p2pfs.core.ipld.multihash import Multihash, digest_of, matches
+from p2pfs.core.ipld.multihash import Multihash, digest_of, match_each, matches
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.store import layout
 from p2pfs.store.blocks.reflink import Clone
@@ -78,14 +78,20 @@ class BlockStore(Protocol):
     def read_unchecked(self, block: Multihash, into: memoryview) -> int:
         """Like `read`, but may return wrong bytes. The receiver must verify them and use `read` on a mismatch."""
 
+    def read_many(self, slots: Sequence[tuple[Multihash, memoryview]]) -> list[int | errors.P2pfsError]:
+        """Like `read_unchecked` for each block, into a view of any size. Returns its length or its error.
+
+        After any error but NotFound, `read` finds the cause. A store of several disks raises DiskStalled if one of them
+        may still write to a view, whose memory must then never be used again.
+        """
+
     def verify(self, block: Multihash, into: memoryview) -> int:
         """Like `read`, but read every copy in the store, and raise Corrupt if any of them is."""
 
-    def reflink_into(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
+    def reflink_into(self, block: Multihash, fd: int, offset: int) -> bool:
         """Reflink the block into an open file at `offset`. If this returns False, the caller must write the bytes.
 
-        With a `scratch` buffer of the block's length, the block is verified first and any problem gives False. Omit
-        `scratch` only if the block has just been read.
+        Nothing is verified, so the caller must have just read the block from this store.
         """
 
     def clone_range(self, fd: int, offset: int, size: int) -> Clone | None:
@@ -199,7 +205,7 @@ def check_block(block: Multihash, data: memoryview, is_verified: bool) -> None:
     if len(data) > MAX_BLOCK:
         raise errors.TooBig(f"a block of {len(data)} bytes; at most {MAX_BLOCK} are allowed")
     if not is_verified and not matches(block, data):
-        raise errors.Corrupt(f"{len(data)} bytes received do not match the digest {digest_of(block).hex()}")
+        raise _mismatch(block, data)
 
 
 def invalid_put(block: Multihash, data: memoryview, is_verified: bool) -> errors.P2pfsError | None:
@@ -210,6 +216,19 @@ def invalid_put(block: Multihash, data: memoryview, is_verified: bool) -> errors
     except errors.P2pfsError as error:
         return error
     return None
+
+
+def invalid_puts(blocks: Sequence[tuple[Multihash, memoryview]], is_verified: bool) -> list[errors.P2pfsError | None]:
+    """Like `invalid_put` for each block, hashing them together."""
+    refusals = [invalid_put(*it, is_verified=True) for it in blocks]
+    unhashed = [] if is_verified else [index for index, it in enumerate(refusals) if it is None]
+    for index, is_valid in zip(unhashed, match_each([blocks[it] for it in unhashed]), strict=True):
+        refusals[index] = None if is_valid else _mismatch(*blocks[index])
+    return refusals
+
+
+def _mismatch(block: Multihash, data: memoryview) -> errors.Corrupt:
+    return errors.Corrupt(f"{len(data)} bytes received do not match the digest {digest_of(block).hex()}")
 
 
 def check_buffer(into: memoryview) -> None:

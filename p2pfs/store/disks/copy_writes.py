@@ -7,11 +7,15 @@ from collections.abc import Callable, Sequence
 
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.store.blocks.direct_io import AlignedCopies
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.store_interface import PutResult
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import Disk
+
+MAX_SPARE_COPIES = 48
+_spare = AlignedCopies(MAX_SPARE_COPIES)
 
 
 class CopyWrite:
@@ -25,6 +29,7 @@ class CopyWrite:
         self.created: list[Disk] = []
         self.existing: list[Disk] = []
         self.errors: list[errors.P2pfsError] = []
+        self.has_stalled = False
 
     @property
     def holders(self) -> list[Disk]:
@@ -45,10 +50,19 @@ def plan_write(disks: DiskSet, block: Multihash, data: memoryview, copies: int) 
     # Prefer the disks that already have the block: `Rebalancer` moves it if necessary.
     order = sorted(disks.preferred(shard, holders), key=lambda it: it not in holders)
     order += [it for it in disks.ranked(shard) if it not in order]  # a small block may still fit
-    return CopyWrite(block, memoryview(bytes(data)), order, copies or disks.copies(shard).target)
+    return CopyWrite(block, data, order, copies or disks.copies(shard).target)
 
 
-def write_round(writes: Sequence[CopyWrite], stamp: int) -> bool:
+def write_copies(writes: Sequence[CopyWrite], stamp: int) -> None:
+    """Try disks until each block has its copies, or no candidate is left."""
+    for write in writes:
+        write.data = _spare.copy(write.data)  # a stalled job must not read the caller's buffer later
+    while _write_round(writes, stamp):
+        pass
+    _spare.recycle(it.data for it in writes if not it.has_stalled)
+
+
+def _write_round(writes: Sequence[CopyWrite], stamp: int) -> bool:
     """Write the missing copies, each disk's in one job. Return False if there was nothing to try."""
     batches: dict[Disk, list[CopyWrite]] = collections.defaultdict(list)
     for write in writes:
@@ -62,6 +76,8 @@ def write_round(writes: Sequence[CopyWrite], stamp: int) -> bool:
         try:
             results = job.result()
         except DiskStalled:
+            for write in batches[disk]:
+                write.has_stalled = True
             continue
         except errors.P2pfsError as error:
             results = [error] * len(batches[disk])

@@ -1,7 +1,7 @@
 """A block store over the disks of a node, with each block on as many of them as `DiskSet.copies` says.
 
-A block is looked for where the indexes list it and where it belongs, and its file has the last word. Jobs on a disk
-never use the caller's buffer after the caller has stopped waiting: they write from a copy and read into their own.
+A block is looked for where the indexes list it and where it belongs, and its file has the last word. A job on a disk
+may go on after the caller has stopped waiting, so it writes from a copy and, except in `read_many`, reads into its own.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.blocks import direct_io
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.reflink import Clone
-from p2pfs.store.blocks.store_interface import BlockStat, PutResult, Usage, check_buffer, invalid_put
+from p2pfs.store.blocks.store_interface import BlockStat, PutResult, Usage, check_buffer, invalid_puts
 from p2pfs.store.dirty_blocks import DirtyBlocks
-from p2pfs.store.disks.copy_writes import CopyWrite, plan_write, write_round
-from p2pfs.store.disks.disk_queue import DiskStalled
+from p2pfs.store.disks.copy_writes import CopyWrite, plan_write, write_copies
+from p2pfs.store.disks.disk_queue import DiskStalled, Job
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import Disk
 from p2pfs.store.packs.pack_check import Checked
@@ -133,6 +133,32 @@ class MultiDiskStore:
         """See `BlockStore.read_unchecked`."""
         return self._read_any(DiskStore.read_unchecked, block, into)
 
+    def read_many(self, slots: Sequence[tuple[Multihash, memoryview]]) -> list[int | errors.P2pfsError]:
+        """See `BlockStore.read_many`. Each block has a job, so that a busy hard disk does not seem to hang."""
+        def begin(block: Multihash, into: memoryview) -> Job[list[int | errors.P2pfsError]] | errors.P2pfsError:
+            listed = self._in_reading_order(block, self._listed(block, readable))
+            if not listed or listed[0].queue.stalled_s:
+                return errors.Busy("a disk does not respond") if listed else _not_found(block)
+            return listed[0].submit(lambda store: store.read_many([(block, into)]))
+
+        readable = self._disks.readable()
+        for store in filter(None, (disk.store for disk in readable)) if len(slots) > 1 else ():
+            store.index.prefetch(block for block, _ in slots)
+        try:
+            jobs = [begin(*it) for it in slots]
+        except errors.Busy:  # no thread, while earlier jobs may be running
+            raise DiskStalled from None
+        outcomes = [it.result()[0] if isinstance(it, Job) else it for it in jobs]
+        # Another disk may have a block that its first one has lost.
+        return [
+            errors.Refused(str(it)) if isinstance(it, errors.NotFound) and it is not job else it
+            for job, it in zip(jobs, outcomes, strict=True)
+        ]
+
+    def _in_reading_order(self, block: Multihash, disks: list[Disk]) -> list[Disk]:
+        targets = self._targets(block) if len(disks) > 1 else []
+        return sorted(disks, key=lambda it: (not it.is_readable, targets.index(it) if it in targets else len(targets)))
+
     def _read_any(self, read: Read, block: Multihash, into: memoryview) -> int:
         check_buffer(into)
         layout.block_name(block)
@@ -142,8 +168,7 @@ class MultiDiskStore:
         raise _not_found(block)
 
     def _read_likely(self, read: Read, block: Multihash, into: memoryview) -> int | None:
-        listed, targets = self._listed(block, self._disks.disks), self._targets(block)
-        listed.sort(key=lambda disk: (not disk.is_readable, targets.index(disk) if disk in targets else len(targets)))
+        listed, targets = self._in_reading_order(block, self._listed(block, self._disks.disks)), self._targets(block)
         corrupt: errors.Corrupt | None = None
         for disk in listed + [it for it in targets if it not in listed]:
             try:
@@ -275,7 +300,7 @@ class MultiDiskStore:
         except (DiskStalled, errors.NoSpace, errors.Refused):
             return set(range(SHARDS))
 
-    def reflink_into(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
+    def reflink_into(self, block: Multihash, fd: int, offset: int) -> bool:
         """See `BlockStore.reflink_into`. Never, because a stalled job must not write to the caller's file later."""
         return False
 
@@ -303,11 +328,9 @@ class MultiDiskStore:
         """
         for store in filter(None, (disk.store for disk in self._disks.disks)) if len(blocks) > 1 else ():
             store.index.prefetch(block for block, _ in blocks)
-        plans = [invalid_put(*it, is_verified) or plan_write(self._disks, *it, copies) for it in blocks]
-        writes = [it for it in plans if isinstance(it, CopyWrite)]
-        stamp = stamp_ns()
-        while write_round(writes, stamp):
-            pass
+        refusals, stamp = invalid_puts(blocks, is_verified), stamp_ns()
+        plans = [refusal or plan_write(self._disks, *it, copies) for it, refusal in zip(blocks, refusals, strict=True)]
+        write_copies([it for it in plans if isinstance(it, CopyWrite)], stamp)
         return [self._outcome(it, stamp) if isinstance(it, CopyWrite) else it for it in plans]
 
     def _outcome(self, write: CopyWrite, stamp: int) -> PutResult:

@@ -19,7 +19,8 @@ from p2pfs.core.repair.removal import Proposal
 from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.blocks.direct_io import SpareBuffers
 from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.blocks.store_interface import check_block
+from p2pfs.store.blocks.store_interface import invalid_puts
+from p2pfs.store.disks.copy_writes import CopyWrite, write_copies
 from p2pfs.store.disks.disk_copies import Copy, copy_blocks, surplus_of
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import DiskSet
@@ -29,6 +30,14 @@ from p2pfs.store.disks.multi_store import MultiDiskStore
 LOOKUPS_PER_JOB = 64
 """File lookups per disk job: few enough that a hard disk finishes them within `disk_timeout`."""
 Holders = Mapping[Multihash, Collection[Disk]]
+
+
+class StripeBlock(NamedTuple):
+    """A block to store, and the earlier blocks of its stripe on the same member."""
+
+    block: Multihash
+    data: memoryview
+    earlier: Sequence[Multihash] = ()
 
 
 class Placed(NamedTuple):
@@ -97,33 +106,31 @@ class StripeDisks:
                 taken.append(disk)
                 yield disk, block
 
-    def put(self, block: Multihash, data: memoryview, others: Sequence[Multihash], is_verified: bool) -> Placed:
-        """Store one copy of a block, if possible on no disk that one of the `others` is on or on its way to.
+    def put_many(self, blocks: Sequence[StripeBlock], is_verified: bool) -> list[Placed | errors.P2pfsError]:
+        """Store one copy of each block, if possible on no disk that one of its earlier ones is on or on its way to.
 
-        Raises NoSpace, Corrupt, TooBig.
+        Returns each one's result, or NoSpace, Corrupt or TooBig. The disks work in parallel, each on one job.
         """
-        check_block(block, data, is_verified)
-        copy, stamp = memoryview(bytes(data)), stamp_ns()  # a stalled job must not read the caller's buffer later
-        reason: object = "every disk is full or unavailable; see `p2pfs-cli disk ls`"
-        taken: list[Disk] = []
-        for other in others:
-            taken += self._write_order(other, taken)[:1]
-        for disk in self._write_order(block, taken):
-            try:
-                (result,) = disk.submit(lambda it: it.put_many([(block, copy)], True, mtime_ns=stamp)).result()
-            except DiskStalled:
-                continue
-            except errors.P2pfsError as error:
-                result = error
-            if not isinstance(result, errors.P2pfsError):
-                return Placed(disk.id, None if result is None else stamp)
-            reason = result
-        raise errors.NoSpace(f"no disk took the block: {reason}")
+        def order(block: Multihash, earlier: Sequence[Multihash]) -> list[Disk]:
+            taken: list[Disk] = []
+            for other in earlier:
+                taken += sorted(unconstrained(other), key=taken.count)[:1]
+            return sorted(unconstrained(block), key=taken.count)
 
-    def _write_order(self, block: Multihash, taken: list[Disk]) -> list[Disk]:
+        unconstrained, stamp = functools.cache(self._write_order), stamp_ns()
+        refusals = invalid_puts([it[:2] for it in blocks], is_verified)
+        for store in filter(None, (disk.store for disk in self._disks.readable())) if not any(refusals) else ():
+            store.index.prefetch([other for it in blocks for other in (it.block, *it.earlier)])
+        plans = [
+            refusal or CopyWrite(it.block, it.data, order(it.block, it.earlier), 1)
+            for it, refusal in zip(blocks, refusals, strict=True)
+        ]
+        write_copies([it for it in plans if isinstance(it, CopyWrite)], stamp)
+        return [_placed(it, stamp) if isinstance(it, CopyWrite) else it for it in plans]
+
+    def _write_order(self, block: Multihash) -> list[Disk]:
         holders = self.holders(block)
-        disks = self._disks.preferred(shard_of(block), holders)
-        return sorted(disks, key=lambda disk: (taken.count(disk), disk not in holders))
+        return sorted(self._disks.preferred(shard_of(block), holders), key=lambda disk: disk not in holders)
 
     def _targets(self, group: Sequence[Multihash], holders: Holders, is_balanced: bool) -> dict[Multihash, Disk]:
         """Return where the blocks of a group belong. Unless `is_balanced`, only those move that gain safety by it."""
@@ -204,9 +211,16 @@ class StripeDisks:
                 keep[block].add(disk)
         for block in keep.keys() & copies.keys():
             # One that belongs on another node needs one copy, and only has to leave a draining disk.
-            more = [it for it in self._write_order(block, []) if it not in keep[block]]
+            more = [it for it in self._write_order(block) if it not in keep[block]]
             keep[block].update(more[: max(0, max(1, copies[block]) - len(keep[block]))])
         return keep
+
+
+def _placed(write: CopyWrite, stamp: int) -> Placed | errors.NoSpace:
+    if write.holders:
+        return Placed(write.holders[0].id, stamp if write.created else None)
+    reason = write.errors[-1] if write.errors else "every disk is full or unavailable; see `p2pfs-cli disk ls`"
+    return errors.NoSpace(f"no disk took the block: {reason}")
 
 
 def _can_match(slots: Sequence[Disk], blocks: Sequence[Multihash], holders: Holders) -> bool:

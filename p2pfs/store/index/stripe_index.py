@@ -57,6 +57,14 @@ FROM stripes
 """
 
 
+class ListedMap(NamedTuple):
+    """A block of a stripe map, and whether a live record has it."""
+
+    block: Multihash
+    stripes: Iterable[Stripe]
+    is_live: bool
+
+
 class IndexedStripe(NamedTuple):
     """A stripe in the index."""
 
@@ -152,20 +160,24 @@ class StripeIndex(SqliteCache):
 
     # --- changes -------------------------------------------------------------------------------------
 
-    def add_map(self, block: Multihash, stripes: Iterable[Stripe], is_live: bool, is_marked: bool = True) -> None:
-        """Add a map block with its stripes. A live block stays live. If the audit has marked it, it checks them."""
-        key = shard_of(block), block
+    def add_maps(self, maps: Iterable[ListedMap], is_marked: bool = True) -> None:
+        """Add map blocks with their stripes. A live block stays live. If the audit has marked them, it checks those."""
         with self._opened() as db, transaction(db):
-            for stripe in stripes:
-                id, record = _encode(stripe)
-                if is_marked:
-                    was_live = any(it for *_, it in db.execute(f"{_STRIPES} WHERE id = ?", (id,)))
-                    self._note_change(db, id, is_live and not was_live)
-                db.execute("INSERT OR IGNORE INTO listed VALUES (?, ?, ?)", (*key, id))
-                if db.execute("INSERT OR IGNORE INTO stripes VALUES (?, ?)", (id, record)).rowcount:
-                    db.executemany("INSERT INTO blocks VALUES (?, ?, ?)", _block_rows(stripe, id))
-            db.execute("INSERT OR IGNORE INTO maps VALUES (?, ?, 0)", key)
-            db.execute("UPDATE maps SET is_live = max(is_live, ?) WHERE shard = ? AND block = ?", (is_live, *key))
+            for it in maps:
+                self._add_map(db, it, is_marked)
+
+    def _add_map(self, db: sqlite3.Connection, map: ListedMap, is_marked: bool) -> None:
+        key = shard_of(map.block), map.block
+        for stripe in map.stripes:
+            id, record = _encode(stripe)
+            if is_marked:
+                was_live = any(it for *_, it in db.execute(f"{_STRIPES} WHERE id = ?", (id,)))
+                self._note_change(db, id, map.is_live and not was_live)
+            db.execute("INSERT OR IGNORE INTO listed VALUES (?, ?, ?)", (*key, id))
+            if db.execute("INSERT OR IGNORE INTO stripes VALUES (?, ?)", (id, record)).rowcount:
+                db.executemany("INSERT INTO blocks VALUES (?, ?, ?)", _block_rows(stripe, id))
+        db.execute("INSERT OR IGNORE INTO maps VALUES (?, ?, 0)", key)
+        db.execute("UPDATE maps SET is_live = max(is_live, ?) WHERE shard = ? AND block = ?", (map.is_live, *key))
 
     def sync_maps(self, shard: int, maps: Mapping[Multihash, bool]) -> list[Multihash]:
         """Make a shard's map blocks equal to `maps`, which says of each whether it is live.

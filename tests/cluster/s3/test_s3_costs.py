@@ -16,7 +16,8 @@ from p2pfs import Client
 PART_BYTES = 8 << 20
 PARTS = 16
 DATA_VERBS = {
-    "CHANGE", "GET", "GETS", "OBJECTS", "PLACE", "PLACES", "POURHEAD", "PUT", "PUTS", "READ", "ROWS", "STORE", "TAKE",
+    "CHANGE", "GET", "GETS", "OBJECTS", "PLACE", "POURHEAD", "PUT", "PUTS", "READ", "ROWS", "STORE", "STOW", "TAKE",
+    "TAKES",
 }
 
 
@@ -34,7 +35,6 @@ def costing_at_most(cluster: Cluster, **each: float):
     before = requests(cluster)
     yield
     cost = requests(cluster) - before
-    cost["PLACE"] += cost.pop("PLACES", 0)
     assert all(cost[verb] for verb in each) and cost <= collections.Counter({"ROWS": 4, **each}), cost
 
 
@@ -45,12 +45,12 @@ def test_requests_for_each_part_and_range(tmp_path) -> None:
         s3, listed = S3Client(ports[:1]), ""
         s3("PUT", "/bucket")
         upload = {"uploadId": s3("POST", "/bucket/key", query={"uploads": ""}).texts("UploadId")[0]}
-        with costing_at_most(cluster, STORE=1, CHANGE=1, PUTS=2, PLACE=8):
+        with costing_at_most(cluster, STORE=1, CHANGE=1, PUTS=2, STOW=2):
             for number, part in enumerate(parts, 1):
                 etag = s3("PUT", "/bucket/key", part, {**upload, "partNumber": str(number)}).headers["ETag"]
                 listed += f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
         s3("POST", "/bucket/key", f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode(), upload)
-        with costing_at_most(cluster, OBJECTS=1, POURHEAD=1, TAKE=8):
+        with costing_at_most(cluster, OBJECTS=1, POURHEAD=1, TAKES=2):
             for number, part in enumerate(parts):
                 span = f"bytes={number * PART_BYTES}-{(number + 1) * PART_BYTES - 1}"
                 assert s3("GET", "/bucket/key", headers={"range": span}).body == part

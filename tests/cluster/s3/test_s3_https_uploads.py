@@ -55,6 +55,18 @@ def test_checksums_and_pipelined_requests(node: Node, size: int) -> None:
 
 
 @pytest.mark.parametrize("size", SIZES)
+def test_a_wrong_content_md5_leaves_the_old_object(node: Node, size: int) -> None:
+    body = random.Random(f"md5 {size}").randbytes(size)
+    with connect(node) as client:
+        head = client.head("PUT", "md5", size, {"content-md5": checksum("MD5", body)})
+        client.sock.sendall(head + body)
+        assert client.response().headers["ETag"] == f'"{hashlib.md5(body).hexdigest()}"'
+        client.sock.sendall(head + body[:-1] + bytes([body[-1] ^ 1]))
+        assert client.response().outcome == (400, "BadDigest")
+        assert client.request("GET", "md5").body == body
+
+
+@pytest.mark.parametrize("size", SIZES)
 def test_more_paused_uploads_than_threads(node: Node, size: int) -> None:
     bodies = {f"paused-{number}": random.Random(number).randbytes(size) for number in range(THREADS + 2)}
     with contextlib.ExitStack() as stack, connect(node) as other:

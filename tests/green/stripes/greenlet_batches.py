@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import io
 import random
 from collections.abc import Iterator
@@ -13,14 +14,13 @@ from unittest import mock
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.core.features import Feature
 from p2pfs.core.ipld.chunker import Chunker
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.ipld.sha256 import sha256
 from p2pfs.core.protocol import block_batch, stripe_messages
 from p2pfs.core.redundancy import Redundancy
-from p2pfs.node.handlers.peers.blocks import place_batch
+from p2pfs.node.handlers.peers.blocks import place_batch, stow
 from p2pfs.node.stripes import block_exchange, codec, coded_ingest
 from p2pfs.node.stripes.coded_ingest import CodedIngest
 from p2pfs.node.transfer import chunking, leaf_ingest
@@ -42,8 +42,6 @@ class BatchSite(Site):
         super().__init__(folder, size)
         self.policy, self.profile = policy, FIXED
         self.buffers, self.paced = BufferPool("own", 32 * MIB), BufferPool("paced", 16 * MIB)
-        for peer in self.peers.values():
-            peer.note_support(Feature.BATCHES_OF_ANY_SIZE, True)
 
     def ingest(self) -> CodedIngest:
         return CodedIngest(
@@ -53,10 +51,11 @@ class BatchSite(Site):
 
     def upload(self, content: bytes) -> CodedIngest:
         with closing(self.ingest()) as ingest, green.deadline(LONG_S, "the upload"):
-            file = FileIngest(ingest, wants_sha256=True)
+            file = FileIngest(ingest, wants_sha256=True, wants_md5=True)
             try:
                 add_stream(file, BytesSource(content), self.intake())
                 assert file.finish()[1] == sha256(content).hexdigest()
+                assert file.checksums == {"MD5": hashlib.md5(content).hexdigest()}
                 ingest.renew(lambda cid: None)
             except errors.NoSpace:
                 ingest.roll_back()
@@ -79,7 +78,7 @@ class BatchSite(Site):
 
     def close(self) -> None:
         super().close()
-        assert self.buffers.batched == 0
+        assert not self.replicator.uploads.waiting_runs and not self.replicator.uploads.md5_queues
 
 
 def new_leaves(count: int, seed: int = 0) -> list[bytes]:
@@ -148,7 +147,7 @@ def test_batches_never_wait_for_buffers_that_only_batches_hold(three: BatchSite,
 
 def test_parity_buffers_are_reused_only_after_a_slow_member_has_read_them(three: BatchSite) -> None:
     slow, others_are_done = three.peers["n0"], green.Event()
-    place = slow.place_blocks
+    place = slow.place_run
 
     def place_first_late(blocks):
         monkeypatch.undo()
@@ -157,7 +156,7 @@ def test_parity_buffers_are_reused_only_after_a_slow_member_has_read_them(three:
         return place(blocks)
 
     with pytest.MonkeyPatch.context() as monkeypatch:
-        monkeypatch.setattr(slow, "place_blocks", place_first_late)
+        monkeypatch.setattr(slow, "place_run", place_first_late)
         ingest = three.upload(b"".join(new_leaves(8)))
     assert others_are_done.is_set()
     assert all(cid_of(data).multihash == block for block, data in slow.blocks.items())
@@ -165,70 +164,62 @@ def test_parity_buffers_are_reused_only_after_a_slow_member_has_read_them(three:
 
 
 @pytest.mark.trouble
-@pytest.mark.parametrize("failure", ["dies", "hangs", "is full", "wrong block", "has disks", "is older"])
+@pytest.mark.parametrize("failure", ["dies", "hangs", "is full", "wrong block", "is older"])
 def test_a_batch_that_fails_midway_is_written_block_by_block(tmp_path: Path, monkeypatch, failure: str) -> None:
     monkeypatch.setattr(block_exchange, "PATIENCE_S", 0.2 if failure == "hangs" else 60.0)
     with closing(BatchSite(tmp_path, 4, Redundancy(2, 1))) as site:
         peer, refused = site.peers["n1"], []
 
-        def place_blocks(blocks):
-            refused.extend(cid.multihash for cid, _ in blocks[1:])
-            if failure in ("has disks", "is older"):
-                raise errors.Refused("disks") if failure == "has disks" else errors.UnknownVerb("PLACES")
+        def place_run(blocks):
+            refused.extend(cid.multihash for cid, *_ in blocks[1:])
+            if failure == "is older":
+                raise errors.UnknownVerb("STOW")
             if failure == "hangs":
                 green.Event().wait(LONG_S)
             if failure == "dies":
                 raise errors.Unreachable("reset")
             error = errors.NoSpace("full") if failure == "is full" else errors.Corrupt("wrong")
-            return [peer.put_block(*blocks[0]), *[error] * (len(blocks) - 1)]
+            return [peer.place_block(*blocks[0]), *[error] * (len(blocks) - 1)]
 
-        monkeypatch.setattr(peer, "place_blocks", place_blocks)
+        monkeypatch.setattr(peer, "place_run", place_run)
         ingest = site.upload(b"".join(new_leaves(24)))
         assert refused
-        assert {block in peer.blocks for block in refused} == {failure in ("has disks", "is older")}
+        assert {block in peer.blocks for block in refused} == {failure == "is older"}
         for stripe in site.verified_stripes(ingest):
             assert len({id for block in stripe.blocks for id in site.holders(block)}) == 3
 
 
-def test_a_member_gets_one_request_for_a_batch_unless_it_has_disks_or_is_older(three: BatchSite, monkeypatch) -> None:
-    here, (one, other) = three.stripes.exchange, three.peers.values()
-    sizes, place = [], one.place_blocks
-    monkeypatch.setattr(one, "place_blocks", lambda blocks: sizes.append(len(blocks)) or place(blocks))
-    other.note_support(Feature.BATCHES_OF_ANY_SIZE, False)
-    three.upload(b"".join(new_leaves(8)))
-    assert (sizes, here.takes_batches("n1")) == ([4], False)
-    one.member = one.member._replace(disks=2)
-    monkeypatch.setattr(three.cluster, "peer", three.peers.get)
-    assert not here.takes_batches("n0")
+def test_a_member_gets_one_request_for_a_batch_unless_it_is_older(three: BatchSite, monkeypatch) -> None:
+    sizes = {id: [] for id in three.peers}
+    for id, peer in three.peers.items():
+        place = peer.place_run
+        monkeypatch.setattr(peer, "place_run", lambda it, id=id, place=place: sizes[id].append(len(it)) or place(it))
+    three.peers["n1"].has_runs = False
+    ingest = three.upload(b"".join(new_leaves(8)))
+    assert sizes == {"n0": [4], "n1": []}
+    assert all(len(three.peers["n1"].blocks.keys() & set(it.blocks)) == 1 for it in three.stripes_of(ingest))
 
 
 def test_a_batch_takes_one_thread_job_for_each_stage(three: BatchSite) -> None:
     three.upload(b"".join(new_leaves(2, seed=1)))  # the first stripe also upgrades the data directory
     with mock.patch.object(green.NativePool, "run", autospec=True, side_effect=green.NativePool.run) as run:
         three.upload(b"".join(new_leaves(8)))
-    # The leaves are hashed, looked up, encoded, written and added to the SHA-256. The map is indexed and written.
-    assert run.call_count == 7, run.call_args_list
+    # The leaves are hashed, looked up, encoded, written and added to two digests. The map is indexed and written.
+    assert run.call_count == 8, run.call_args_list
 
 
 def test_a_rollback_knows_the_blocks_before_and_after_one_that_found_no_space(three: BatchSite, monkeypatch) -> None:
     leaves, rolled_back = new_leaves(8), set()
     unwanted = cid_of(leaves[4])
     for peer in three.peers.values():
-        def place_blocks(blocks, peer=peer):
-            return [errors.NoSpace("full") if it[0] == unwanted else peer.put_block(*it) for it in blocks]
+        def place_run(blocks, peer=peer):
+            return [errors.NoSpace("full") if it[0] == unwanted else peer.place_block(*it) for it in blocks]
 
-        def place_block(cid, data, earlier, peer=peer):
-            if cid == unwanted:
-                raise errors.NoSpace("full")
-            return "disk", peer.put_block(cid, data)
-
-        monkeypatch.setattr(peer, "place_blocks", place_blocks)
-        monkeypatch.setattr(peer, "place_block", place_block)
+        monkeypatch.setattr(peer, "place_run", place_run)
 
     def refuse(*args, **kwargs):
         raise errors.NoSpace("full")
 
-    monkeypatch.setattr(three.stripes.here, "put", refuse)
     monkeypatch.setattr(three.stripes.here, "put_many", refuse)
     monkeypatch.setattr(three.replicator, "roll_back", lambda written: rolled_back.update(
         (id, cid.multihash) for id, blocks in written.items() if id != "me" for cid, _ in blocks
@@ -243,7 +234,7 @@ def test_an_upload_that_is_cancelled_returns_its_buffers(three: BatchSite, count
     three.peers["n0"].hangs = True
     three.peers["n0"].was_called.clear()
     with closing(three.ingest()) as ingest:
-        add_stream(FileIngest(ingest, True), BytesSource(b"".join(new_leaves(count))), three.intake())
+        add_stream(FileIngest(ingest, True, wants_md5=True), BytesSource(b"".join(new_leaves(count))), three.intake())
         assert count < 8 or three.peers["n0"].was_called.wait(LONG_S)
     assert three.buffers.in_use == 0
 
@@ -253,13 +244,33 @@ def test_places_stores_the_right_blocks_beside_a_wrong_one(three: BatchSite) -> 
     body, replies = first + bytes(LEAF_BYTES) + third, []
     listed = stripe_messages.format_blocks((cid_of(it), LEAF_BYTES) for it in (first, second, third))
     services = SimpleNamespace(local=three.local, serve_buffers=three.buffers, stripes=three.stripes)
-    session = SimpleNamespace(quota_key=None, body_into=BytesSource(body).read_arrived, reply=replies.append)
+    source = BytesSource(body)
+    session = SimpleNamespace(
+        quota_key=None, body_into=lambda *views: [*map(source.read_arrived, views)], reply=replies.append
+    )
     place_batch(services, session, SimpleNamespace(args=[listed], length=len(body)))
     assert [type(it) for it in block_batch.parse_outcomes(replies[0], 3)] == [int, errors.Corrupt, int]
     assert [three.local.store.has(cid_of(it).multihash) for it in (first, second, third)] == [True, False, True]
 
 
-@pytest.mark.parametrize("text", ["", "-", "X", "X:", "X:2", "X:1,", "X:-1", "X:1:1", "no:1", "X:0," * 16 + "X:1"])
+def test_stow_reports_the_blocks_that_it_stored_before_it_ran_out_of_buffers(three: BatchSite, monkeypatch) -> None:
+    blocks, replies, skipped = [bytes([it]) * MIB for it in range(4)], [], []
+    listed, source = stripe_messages.format_blocks((cid_of(it), MIB) for it in blocks), BytesSource(b"".join(blocks))
+    pool = BufferPool("serve", 4 * MIB)
+    monkeypatch.setattr(pool, "_take", mock.Mock(side_effect=[pool._take(True), *[errors.Busy("none")] * 2]))
+    session = SimpleNamespace(
+        quota_key="peer", body_into=lambda *views: [*map(source.read_arrived, views)], reply=replies.append,
+        skip_body=lambda: skipped.append(True),
+    )
+    services = SimpleNamespace(local=three.local, serve_buffers=pool, stripes=three.stripes)
+    stow(services, session, SimpleNamespace(args=[listed, "-/-/-/-"], length=4 * MIB))
+    assert [type(it) for it in stripe_messages.parse_stowed(replies[0], 4)] == [tuple, tuple, errors.Busy, errors.Busy]
+    assert (skipped, pool.in_use) == ([True], 0)
+
+
+@pytest.mark.parametrize("text", [
+    "", "-", "X", "X:", "X:2", "X:1,", "X:-1", "X:1:1", "bafkqaaa:1", "no:1", "X:0," * 16 + "X:1",
+])
 def test_malformed_lists_of_blocks(text: str) -> None:
     with pytest.raises(errors.ProtocolError):
         stripe_messages.parse_blocks(text.replace("X", str(cid_of(b"x"))), 1)

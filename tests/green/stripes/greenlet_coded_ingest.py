@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors, green, metrics
+from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CID, DAG_JSON, RAW
 from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
@@ -93,7 +94,7 @@ def test_a_stream_asks_each_holder_without_searching_for_its_leaf(site: Site, mo
     monkeypatch.setattr(site.fetcher, "block", lambda cid, *args: searched.append(cid) or search(cid, *args))
     site.local.put(cid_of(leaves[0]).multihash, memoryview(leaves[0]))
     assert site.stream(leaves) == leaves
-    assert searched == [cid for cid in map(cid_of, leaves) if site.local.store.has(cid.multihash)]
+    assert searched == [cid_of(leaves[0])], "the first run has only this local leaf"
 
 
 def test_a_stream_survives_holders_that_fail_or_lie(site: Site) -> None:
@@ -305,7 +306,7 @@ def test_scrub_finds_parity_that_was_computed_wrongly(
         if is_wrong:
             patch.setattr("p2pfs.node.stripes.codec.parity_factors", lambda policy, position: b"\x02\x03")
         root = site.store(new_leaves(4)).coding.map
-    site.stripes.loader.index_block(root, site.fetcher.branch(root), is_live=True)
+    site.stripes.loader.index_blocks({Block(root, site.fetcher.branch(root)): True})
     check = ParityCheck(site.stripes, lambda: 3600.0)
     check.check_sample()
     assert [(it.verdict, it.advice[0].action) for it in check.problems()] == [("at-risk", "inspect")] * is_wrong

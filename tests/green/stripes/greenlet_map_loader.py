@@ -70,6 +70,6 @@ def test_a_map_stays_unreadable_while_it_is_fetched_again(site):
 
 def test_a_map_that_a_store_has_indexed_is_no_longer_unreadable(site):
     site.loader.sync({MAP.cid.shard: LIVE})
-    site.loader.index_block(MAP.cid, MAP.data, True)
+    site.loader.index_blocks({MAP: True})
     site.loader.sync({MAP.cid.shard: LIVE})
     assert site.loader.unreadable == {}

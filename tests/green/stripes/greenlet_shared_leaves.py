@@ -111,7 +111,7 @@ def test_the_disks_are_planned_again_when_a_stripe_that_was_never_pinned_is_forg
     stripes = site.audit.stripes._stripes
     stripes.loader.changed_replicas.shards.clear()
     stripe = Stripe(POLICY, (*leaves, site.put("parity")), (1, 1))
-    stripes.add_unpinned_map(*stripe_map.encode(stripe_map.MapBlock([stripe])))
+    stripes.add_unpinned_maps([stripe_map.encode(stripe_map.MapBlock([stripe]))])
     site.audit.passes.run(AuditWork.WALK, is_dry=True, is_listing=True)
     assert not stripes.reader.stripes_of(leaves[0])
     assert stripes.loader.changed_replicas.shards.issuperset(map(shard_of, leaves))

@@ -11,8 +11,8 @@ from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.node.reading.reader import Reader
 from p2pfs.node.stripes.coded_ingest import CodedIngest
-from p2pfs.node.transfer.reader import Reader
 from tests.green.world import ScriptedCluster
 
 POLICY = Redundancy(4, 2)

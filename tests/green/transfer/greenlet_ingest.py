@@ -60,7 +60,7 @@ def test_folders_apply_backpressure_and_abort_is_prompt(
 
 
 def test_abort_wakes_buffer_waiter(world: ScriptedCluster, work: Ingest) -> None:
-    taken = [world.buffers.acquire() for _ in range(world.buffers.count)]
+    taken = [world.buffers.acquire() for _ in range(world.buffers.limit)]
     with contextlib.closing(green.Group("client")) as client:
         sender = client.spawn("sender", work.buffer)
         green.sleep(0)

@@ -21,13 +21,15 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.import_profile import Profile
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.node.content.ingest_setup import new_ingest
-from p2pfs.node.transfer import buffers, download_flusher
+from p2pfs.node.reading import download_flusher
+from p2pfs.node.reading.file_download import FileDownload
+from p2pfs.node.reading.reader import Reader
+from p2pfs.node.transfer import buffers
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.chunking import add_descriptor, add_stream
 from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.node.transfer.intake import BytesSource
 from p2pfs.node.transfer.leaf_ingest import FileIngest
-from p2pfs.node.transfer.reader import FileDownload, Reader
 from p2pfs.node.transfer.replicate import MAX_HAVE_MISSES
 from tests.green.trickle import Trickle
 from tests.green.world import ScriptedCluster, block_owned_by_others, ignore_token
@@ -344,10 +346,10 @@ def test_allocation_failure_leaks_no_slot(monkeypatch: pytest.MonkeyPatch) -> No
 
     with monkeypatch.context() as patch:
         patch.setattr(mmap, "mmap", refuse)
-        for _ in range(2 * pool.count):
+        for _ in range(2 * pool.limit):
             with pytest.raises(errors.Busy, match="no memory"):
                 pool.acquire(0.01)
-    views = [pool.acquire(0.01) for _ in range(pool.count)]
+    views = [pool.acquire(0.01) for _ in range(pool.limit)]
     for view in views:
         pool.release(view)
     assert pool.in_use == 0
@@ -410,8 +412,9 @@ def test_read_ahead_starts_small_and_can_be_stopped(shared: tuple[Reader, list[C
     assert (next(blocks)[0], reader._paced.in_use) == (cids[0], 1)
     assert (next(blocks)[0], reader._paced.in_use) == (cids[1], 3)
     assert [(ahead.stop(), next(blocks)[0]) for _ in range(2)] == [(True, cids[2]), (True, cids[3])]
-    assert (ahead.stop(), reader._paced.in_use) == (False, 1)
+    assert (ahead.stop(), reader._paced.in_use) == (False, 3), "a run keeps its buffers to its end"
     blocks.close()
+    assert reader._paced.in_use == 0
     assert [cid for cid, _ in reader.in_order(cids, ahead)] == cids
 
 
@@ -453,7 +456,7 @@ def test_failover_works_without_spare_buffer(world: ScriptedCluster) -> None:
     hanging = world.peers[world.owners(cid)[0]]
     hanging.mean_transfer_s = 0.0001
     hanging.refuses = errors.DeadlinePassed("it hangs")
-    taken = [world.buffers.acquire() for _ in range(world.buffers.count - 1)]
+    taken = [world.buffers.acquire() for _ in range(world.buffers.limit - 1)]
     assert world.fetch(cid) == data
     for view in taken:
         world.buffers.release(view)

@@ -270,7 +270,7 @@ def test_a_draining_disk_waits_for_the_stripes_of_earlier_pins(folder):
     (a,) = cluster = start(folder, [4], cluster__parity="2+1")
     store(a, leaves(2), "first")
     cluster.settle()
-    StripeStore.add_unpinned_map = lambda *_: None  # as if a comparison had dropped it
+    StripeStore.add_unpinned_maps = lambda *_: None  # as if a comparison had dropped it
     bay = str(next(iter(a.bays)))
     with Gate(LiveSet, "add_new_pins"):
         promise(cluster, store(a, leaves(12)).cid, nodes=0)

@@ -18,7 +18,7 @@ from devtools.sim.network import NETWORK
 from p2pfs import Client, errors
 from p2pfs.core.meta.ledger import RowKey, value_of
 from p2pfs.node.mirror import cluster_source, feed, promotion
-from p2pfs.node.transfer.reader import Reader
+from p2pfs.node.reading.reader import Reader
 from p2pfs.store.meta.ledger_writer import Ledger
 from tests.sim.nodes.buckets import change, rows
 from tests.sim.nodes.clusters import LEAF_BYTES, leaves, read, stop, store

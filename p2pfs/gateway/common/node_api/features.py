@@ -17,6 +17,7 @@ class NodeFeatures:
     def __init__(self, peers: Callable[[], list[Peer]], ledger: LedgerClient) -> None:
         self._peers, self._ledger = peers, ledger
         self._features: set[Feature] | None = None
+        self._computes_md5: bool | None = None
 
     def supports(self, feature: Feature) -> bool:
         """Return False if the node lacks a feature of this process, as between an upgrade and the node's restart."""
@@ -27,6 +28,12 @@ class NodeFeatures:
                 return feature in self._try_features("")
             self._features = {it for it in Feature if it.is_in(version)}.union(self._try_features(version))
         return feature in self._features
+
+    def computes_md5(self) -> bool:
+        """Return whether STORE has the option `md5`, which came with RUNS. Raises P2pfsError without a ledger."""
+        if self._computes_md5 is None:
+            self._computes_md5 = "STOW" in self._ledger.rows(verbs=True, allow_stale=True).get("verbs", ())
+        return self._computes_md5
 
     def _try_features(self, version: str) -> Iterator[Feature]:
         """Yield the features that a node shows although its version does not promise them."""

@@ -63,6 +63,12 @@ class Uploads:
         with self._open_object(bucket, options) as out:
             return _content(_send(out, source))
 
+    def store_with_md5(self, source: ChunkSource, bucket: str) -> tuple[ObjectContent, bytes]:
+        """Like `store_object`, and also return the content's MD5, if the node `computes_md5`."""
+        with self._open_object(bucket, {"md5": True}) as out:
+            receipt = _send(out, source)
+        return _content(receipt), bytes.fromhex(receipt["checksums"]["MD5"])
+
     def store_connection(
         self, body: RawBody, bucket: str, algorithms: list[str]
     ) -> tuple[ObjectContent, dict[str, bytes]]:

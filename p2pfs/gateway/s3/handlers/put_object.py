@@ -86,7 +86,12 @@ def store_body(request: S3Request, payload: Payload, template: Object, key: sse.
             content, digests = node.uploads.store_connection(raw, request.bucket, payload.algorithms)
         payload.verify(digests)
         return _with_checksums(template.replace(**content._asdict(), encryption={}), payload)
-    stored = sse.store(node, request.bucket, Upload(body, content=payload).chunks, template, key)
+    chunks = Upload(body, content=payload).chunks
+    if key is None and node.features.computes_md5():  # it hashes concurrent uploads together
+        with payload.md5_elsewhere() as digests:
+            content, digests["MD5"] = node.uploads.store_with_md5(chunks, request.bucket)
+        return _with_checksums(template.replace(**content._asdict(), encryption={}), payload)
+    stored = sse.store(node, request.bucket, chunks, template, key)
     return stored if isinstance(key, CustomerKey) else _with_checksums(stored, payload)
 
 

@@ -16,8 +16,8 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
 from p2pfs.node.buckets.listed_objects import listed_objects
 from p2pfs.node.handlers.responses import decode_head, send_rows
+from p2pfs.node.reading.send_leaves import LeafRange, send_leaves
 from p2pfs.node.services import Services
-from p2pfs.node.transfer.send_leaves import LeafRange, send_leaves
 
 MAX_OBJECTS = 32
 """Maximum number of objects in one response."""

@@ -17,7 +17,7 @@ from p2pfs.core.buckets.rows import Object
 from p2pfs.core.content_coding import redundancy_fields
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.import_profile import profile
-from p2pfs.core.ipld.multihash import multihash
+from p2pfs.core.ipld.multihash import multihashes
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, RowKey, Txn
 from p2pfs.core.protocol import object_batch, wire
 from p2pfs.core.protocol.wire import Line
@@ -29,7 +29,7 @@ from p2pfs.net.handler_session import Session
 from p2pfs.node.buckets.encryption import encrypt_small, new_metadata
 from p2pfs.node.content.bucket_parity import bucket_policies, bucket_policy
 from p2pfs.node.content.commit_uploads import await_row, commit_uploads, committing
-from p2pfs.node.content.ingest_setup import new_ingest, open_ingest, run_ingest
+from p2pfs.node.content.ingest_setup import new_batch_ingest, new_ingest, open_ingest, run_ingest
 from p2pfs.node.content.replicate_and_pin import ensure_replicated, renew_leases
 from p2pfs.node.handlers.requests import find_plain
 from p2pfs.node.handlers.responses import plaintext
@@ -125,30 +125,28 @@ def _store_by_policy(services: Services, contents: list[memoryview], policies: l
         for index, (cid, it) in zip(indexes, stored, strict=True):
             results[index] = {"cid": str(cid), "replicas": len(it.holders), **coded} if isinstance(it, Replicas) else it
 
-    def cut(index: int) -> None:
-        results[index] = _store_cut(services, contents[index], policies[index])
+    def cut(policy: Redundancy, indexes: list[int]) -> None:
+        results.update(zip(indexes, _store_cut(services, [contents[it] for it in indexes], policy), strict=True))
 
     results: dict[int, _Fields] = {}
-    batches: dict[Redundancy, list[int]] = collections.defaultdict(list)
-    calls = []
+    batches: dict[tuple[bool, Redundancy], list[int]] = collections.defaultdict(list)
     for index, policy in enumerate(policies):
-        if services.stripes.needs_map(policy, len(contents[index]), is_leaf=True):
-            calls.append(partial(cut, index))
-        else:
-            batches[policy].append(index)
-    green.run_all("write", [*(partial(replicate, *it) for it in batches.items()), *calls])
+        batches[services.stripes.needs_map(policy, len(contents[index]), is_leaf=True), policy].append(index)
+    calls = [partial(cut if is_cut else replicate, policy, it) for (is_cut, policy), it in batches.items()]
+    green.run_all("write", calls)
     return [results[index] for index in range(len(contents))]
 
 
-def _store_cut(services: Services, content: memoryview, policy: Redundancy) -> _Fields:
+def _store_cut(services: Services, contents: list[memoryview], policy: Redundancy) -> list[_Fields]:
     try:
-        with open_ingest(ingest := new_ingest(services, {"pinned": False}, policy)):
-            cid = CID(RAW, services.local.run(multihash, ingest.profile.hash_code, content))
-            ingest.add_block(cid, content)
+        with open_ingest(ingest := new_batch_ingest(services, policy)):
+            cids = ingest.add_objects(contents)
             renew_leases(services, ingest)
     except errors.P2pfsError as error:
-        return error
-    return {"cid": str(cid), **redundancy_fields(policy, ingest.coding)}
+        if len(contents) == 1 or not isinstance(error, errors.NoSpace):
+            return [error] * len(contents)
+        return [it for content in contents for it in _store_cut(services, [content], policy)]  # some may fit
+    return [{"cid": str(cid), **redundancy_fields(policy, ingest.codings[cid])} for cid in cids]
 
 
 def store_contents(services: Services, contents: list[memoryview], replicas: int) -> list[_Stored]:
@@ -157,7 +155,7 @@ def store_contents(services: Services, contents: list[memoryview], replicas: int
     hash_code = profile(config.storage.chunker, config.storage.hash).hash_code
 
     def identify() -> list[tuple[CID, memoryview]]:
-        return [(CID(RAW, multihash(hash_code, data)), data) for data in contents]
+        return [(CID(RAW, it), data) for it, data in zip(multihashes(hash_code, contents), contents, strict=True)]
 
     # Hashing a small block takes less than starting a job, and sending it less than asking whether it is needed.
     is_small = max(map(len, contents)) <= wire.MAX_SMALL

@@ -12,8 +12,8 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.responses import send_parts
 from p2pfs.node.mirror import feed
+from p2pfs.node.reading.read_ahead import ReadAhead
 from p2pfs.node.services import Services
-from p2pfs.node.transfer.read_ahead import ReadAhead
 from p2pfs.pacing.sending import Chunks
 
 

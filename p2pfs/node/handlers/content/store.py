@@ -32,7 +32,7 @@ from p2pfs.node.services import Services
 
 def store(services: Services, session: Session, line: Line) -> None:
     """STORE: build and replicate the DAG, then pin its root."""
-    options = read_options(session.body(), {**retention.OPTIONS, "bucket": str})
+    options = read_options(session.body(), {**retention.OPTIONS, "bucket": str, "md5": bool})
     retention.check(services, effective_rights(session, options), options)
     session.title = options.get("name", "")
     check_pin_name(services, session.title)
@@ -42,7 +42,7 @@ def store(services: Services, session: Session, line: Line) -> None:
     ingest = intake.ingest = new_ingest(services, options, policy)
     with _reading_own_blocks(), run_ingest(session, ingest):
         _preload_previous_version(services, options.get("name", ""))
-        parser = RecordParser(session, ingest, intake, options.get("sha256", True))
+        parser = RecordParser(session, ingest, intake, options.get("sha256", True), options.get("md5", False))
         link, sha256 = parser.read()
         ingest.join()
         renew_leases(services, ingest)

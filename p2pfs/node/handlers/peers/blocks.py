@@ -5,8 +5,10 @@ See docs/internals/PROTOCOL.md.
 
 from __future__ import annotations
 
-import itertools
+import contextlib
+from collections.abc import Sequence
 
+from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import block_batch, stripe_messages, wire
 from p2pfs.core.protocol.wire import Line
@@ -14,7 +16,9 @@ from p2pfs.core.redundancy import is_map_cid
 from p2pfs.core.stripes.stripe_map import MAX_STRIPES, MapBlock, cuts_in, encode
 from p2pfs.net.server import Session
 from p2pfs.node.services import Services
+from p2pfs.node.transfer.slots import Slots, read_local
 from p2pfs.store.blocks import direct_io
+from p2pfs.store.disks.stripe_disks import Placed, StripeBlock
 
 MAX_HAVE_CIDS = 4096
 """Maximum number of CIDs in one HAVE."""
@@ -56,6 +60,22 @@ def get(services: Services, session: Session, line: Line) -> None:
             session.reply(data)
 
 
+def get_run(services: Services, session: Session, line: Line) -> None:
+    """TAKES: like TAKE, for those of several blocks that are here and have at most the given sizes."""
+    sized = stripe_messages.parse_blocks(line.args[0])
+    with _slots_for(services, session, sized) as slots:
+        wanted = [(cid.multihash, view) for (cid, _), view in zip(sized, slots.views, strict=False)]
+        lengths = [it if isinstance(it, int) else 0 for it in read_local(services.local, wanted, [slots])]
+        lengths += [0] * (len(sized) - len(lengths))
+        blocks = [view[:length] for view, length in zip(slots.views, lengths, strict=False)]
+        session.reply(b"".join(map(stripe_messages.LENGTH.pack, lengths)), *blocks)
+
+
+def _slots_for(services: Services, session: Session, sized: Sequence[tuple[CID, int]]) -> contextlib.closing[Slots]:
+    share = services.serve_buffers.share_for(session.quota_key)
+    return contextlib.closing(Slots(share, [size for _, size in sized], BUFFER_WAIT_S))
+
+
 def put_batch(services: Services, session: Session, line: Line) -> None:
     """PUTS: like PUT, for a batch of blocks that are synced together."""
     services.local.await_recount(BUFFER_WAIT_S)
@@ -92,26 +112,51 @@ def discard(services: Services, session: Session, line: Line) -> None:
     session.reply(b"%d" % services.local.discard([(cid.multihash, token) for cid, token in blocks]))
 
 
+def stow(services: Services, session: Session, line: Line) -> None:
+    """STOW: like PUT for each block of some stripes, on one disk that has none of its stripe's earlier blocks."""
+    sized = stripe_messages.parse_blocks(line.args[0], line.length)
+    groups = stripe_messages.parse_groups(line.args[1], len(sized))
+    session.reply(stripe_messages.format_stowed(_place(services, session, sized, groups)))
+
+
 def place(services: Services, session: Session, line: Line) -> None:
-    """PLACE: like PUT, on one disk that has none of the stripe's earlier blocks."""
-    services.local.await_recount(BUFFER_WAIT_S)
-    with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view, view[: line.length] as data:
-        session.body_into(data)
-        earlier = [cid.multihash for cid in stripe_messages.parse_earlier(line.args[1])]
-        placed = services.stripes.here.put(line.args[0].multihash, data, earlier, is_verified=False)
+    """PLACE: like STOW, for one block."""
+    (placed,) = _place(services, session, [(line.args[0], line.length)], [stripe_messages.parse_earlier(line.args[1])])
+    if isinstance(placed, errors.P2pfsError):
+        raise placed
     session.reply(stripe_messages.format_placed(*placed))
 
 
 def place_batch(services: Services, session: Session, line: Line) -> None:
-    """PLACES: like PLACE, for several blocks that are hashed and synced together."""
+    """PLACES: like STOW, for older members. It names no earlier blocks, so only a node with one disk takes it."""
     sized = stripe_messages.parse_blocks(line.args[0], line.length)
+    if services.stripes.here.several_disks:
+        raise errors.Refused("this node has [storage] disks, and takes the blocks of stripes one at a time")
+    outcomes = _place(services, session, sized, [[]] * len(sized))
+    session.reply(block_batch.format_outcomes(it.token if isinstance(it, Placed) else it for it in outcomes))
+
+
+def _place(
+    services: Services, session: Session, sized: Sequence[tuple[CID, int]], groups: Sequence[Sequence[CID]]
+) -> list[Placed | errors.P2pfsError]:
+    """Read the blocks of the request's body and store them, as many at a time as fit into the buffers of a run."""
     services.local.await_recount(BUFFER_WAIT_S)
-    with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view:
-        session.body_into(view[: line.length])
-        ends = itertools.accumulate(size for _, size in sized)
-        blocks = [(cid.multihash, view[end - size : end]) for (cid, size), end in zip(sized, ends, strict=True)]
-        outcomes = services.stripes.here.put_many(blocks, is_verified=False)
-    session.reply(block_batch.format_outcomes(outcomes))
+    outcomes: list[Placed | errors.P2pfsError] = []
+    try:
+        while (done := len(outcomes)) < len(sized):
+            with _slots_for(services, session, sized[done:]) as slots:
+                session.body_into(*slots.views)
+                blocks = [
+                    StripeBlock(cid.multihash, view, [it.multihash for it in earlier])
+                    for (cid, _), earlier, view in zip(sized[done:], groups[done:], slots.views, strict=False)
+                ]
+                outcomes += services.stripes.here.put_many(blocks, is_verified=False)
+    except (errors.Busy, errors.NoSpace) as error:
+        if not outcomes:
+            raise
+        session.skip_body()  # the caller needs the tokens so far, to roll those blocks back
+        outcomes += [error] * (len(sized) - len(outcomes))
+    return outcomes
 
 
 def locate(services: Services, session: Session, line: Line) -> None:

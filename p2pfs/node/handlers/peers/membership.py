@@ -23,7 +23,7 @@ def hello(services: Services, session: Session, line: Line) -> None:
     caller = services.caller
     session.reply(wire.dump_json({
         "version": wire.VERSION, "id": caller.id, "instance": caller.instance,
-        "time_ms": int(time.time() * 1000), "name": caller.name, "batches_any_size": True,
+        "time_ms": int(time.time() * 1000), "name": caller.name, "batches_any_size": True, "runs": True,
     }))
 
 

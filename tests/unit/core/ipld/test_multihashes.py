@@ -7,9 +7,9 @@ import random
 
 import pytest
 
-from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, all_match_sha256, multihash, multihashes
+from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, match_each, multihash, multihashes
 
-BLOCKS = [random.Random(length).randbytes(length) for length in (70_001, 64, 0, 131_072, 63)]
+BLOCKS = [random.Random(length).randbytes(length) for length in (70_001, 64, 0, 131_072, 63, 131_072, 131_073)]
 
 
 @pytest.mark.parametrize("count", range(len(BLOCKS) + 1))
@@ -20,9 +20,11 @@ def test_any_number_of_uneven_blocks(count: int) -> None:
 
 
 @pytest.mark.parametrize("index", range(len(BLOCKS)))
-def test_one_wrong_block_or_other_hash_is_no_match(index: int) -> None:
+def test_only_the_wrong_block_is_no_match(index: int) -> None:
     named = [(multihash(SHA2_256, it), it) for it in BLOCKS]
-    assert all_match_sha256(named)
     name, data = named[index]
-    for other in (name, data + b"!"), (multihash(BLAKE3, data), data), (name[:-1], data):
-        assert not all_match_sha256([*named[:index], other, *named[index + 1 :]])
+    cases = [(name, data + b"!", False), (multihash(BLAKE3, data), data, True), (name[:-1], data, False),
+             (multihash(BLAKE3, data), data + b"!", False), (name, data, True)]
+    for *other, is_match in cases:
+        found = match_each([*named[:index], tuple(other), *named[index + 1 :]])
+        assert found == [is_match or it != index for it in range(len(BLOCKS))]

@@ -2,12 +2,14 @@
 
 import contextlib
 import errno
+import itertools
 import os
 import signal
 import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 
@@ -15,7 +17,7 @@ from devtools.harness import loop_disk
 from devtools.harness.cluster import wait_until
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.store.blocks import group_commit
+from p2pfs.store.blocks import direct_io, group_commit
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.layout import block_name
 
@@ -164,3 +166,15 @@ def test_a_file_that_cannot_be_recovered_does_not_keep_the_disk_closed(tmp_path,
     store = open_store(tmp_path)
     assert store.has(FIRST)
     store.close()
+
+
+@pytest.mark.parametrize(("sync_s", "is_direct"), [(0.001, True), (0.02, False)])
+def test_only_a_disk_with_quick_syncs_gets_direct_writes(tmp_path, monkeypatch, sync_s, is_direct):
+    store, written, clock = open_store(tmp_path), [], itertools.count(step=sync_s)
+    monkeypatch.setattr(group_commit, "time", SimpleNamespace(monotonic=lambda: next(clock)))
+    for block in OTHERS:
+        put(store, block)
+    monkeypatch.setattr(direct_io, "write", lambda fd, data: written.append(bytes(data)) or 0)
+    put(store, FIRST)
+    assert written == [BLOCKS[FIRST]] * is_direct
+    store.abandon()

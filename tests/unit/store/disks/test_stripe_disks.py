@@ -2,6 +2,7 @@
 
 import itertools
 import random
+import threading
 
 import pytest
 
@@ -9,7 +10,10 @@ from devtools.harness.block_copies import block_copies
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.core.repair.removal import Hold
-from p2pfs.store.disks.stripe_disks import StripeDisks
+from p2pfs.store.blocks.direct_io import AlignedCopies
+from p2pfs.store.disks import copy_writes
+from p2pfs.store.disks.disk_queue import DiskStalled
+from p2pfs.store.disks.stripe_disks import Placed, StripeBlock, StripeDisks
 from tests.unit.store.disks.machine import NOW_NS
 
 
@@ -66,8 +70,11 @@ def test_a_block_does_not_join_another_that_has_no_other_disk_with_space(start, 
 
 def put_group(disks, seed, count):
     blocks = {multihash(SHA2_256, data := b"%d %d" % (seed, number)): data for number in range(count)}
-    for number, (block, data) in enumerate(blocks.items()):
-        disks.put(block, memoryview(data), list(blocks)[:number], is_verified=True)
+    run = [StripeBlock(it, memoryview(blocks[it]), list(blocks)[:number]) for number, it in enumerate(blocks)]
+    for request in [run] if seed % 2 else [[it] for it in run]:
+        for outcome in disks.put_many(request, is_verified=False):
+            if not isinstance(outcome, Placed):
+                raise outcome
     return blocks
 
 
@@ -90,7 +97,7 @@ def test_a_lost_block_is_rebuilt_on_the_spare_disk_and_no_other_moves(start):
     machine.check()
     for blocks in groups:
         for block in [it for it in blocks if not disks.holders(it)]:
-            disks.put(block, memoryview(blocks[block]), [it for it in blocks if it != block], is_verified=True)
+            disks.put_many([StripeBlock(block, memoryview(blocks[block]), [it for it in blocks if it != block])], True)
         assert len({disk for it in blocks for disk in disks.holders(it)}) == 4
         assert disks.is_arranged(list(blocks), [])
 
@@ -164,3 +171,49 @@ def test_from_any_state_blocks_settle_on_no_fewer_disks(start, monkeypatch):
         assert used >= max(min(len(blocks), with_space), len({it[0] for it in before.values()})), seed
         if used >= len(blocks) <= with_space:
             assert sum(map(len, after.values())) == len(blocks), seed
+
+
+def test_a_wrong_block_fails_alone(start):
+    machine, contents = start(2), [b"block %d" % number for number in range(3)]
+    run = [StripeBlock(multihash(SHA2_256, it), memoryview(it.replace(b"1", b"x"))) for it in contents]
+    outcomes = StripeDisks(machine.disks, machine.store).put_many(run, is_verified=False)
+    assert [type(it) for it in outcomes] == [Placed, errors.Corrupt, Placed]
+    assert [machine.store.has(it.block) for it in run] == [True, False, True]
+
+
+def test_a_stalled_write_that_resumes_has_its_own_copy_of_the_block(start, monkeypatch):
+    def put_late(blocks, *args, **kwargs):
+        monkeypatch.setattr(slow.queue, "timeout_s", 0.0)
+        assert resumed.wait(60)
+        seen.extend(multihash(SHA2_256, data) == block for block, data in blocks)
+        ended.set()
+
+    machine, resumed, ended, seen = start(2), threading.Event(), threading.Event(), []
+    disks, buffer = StripeDisks(machine.disks, machine.store), memoryview(bytearray(1 << 20))
+    slow, other = machine.disks.ranked(shard_of(multihash(SHA2_256, buffer)))
+    monkeypatch.setattr(slow.store, "put_many", put_late)
+    monkeypatch.setattr(copy_writes, "_spare", AlignedCopies(2))
+    try:
+        for number in range(3):
+            buffer[0] = number
+            assert disks.put_many([StripeBlock(multihash(SHA2_256, buffer), buffer)], False)[0].disk == other.id
+    finally:
+        resumed.set()
+    assert ended.wait(60) and seen == [True]
+
+
+def test_a_run_that_is_read_says_so_if_a_disk_may_still_write_to_it(start, monkeypatch):
+    def read_late(slots):
+        monkeypatch.setattr(disk.queue, "timeout_s", 0.0)
+        assert resumed.wait(60)
+
+    machine, resumed = start(1), threading.Event()
+    slots = [(it, memoryview(bytearray(99))) for it in machine.put(1)]
+    (disk,) = machine.disks.ranked(0)
+    monkeypatch.setattr(disk.store, "read_many", read_late)
+    try:
+        with pytest.raises(DiskStalled):
+            machine.store.read_many(slots)
+        assert [type(it) for it in machine.store.read_many(slots)] == [errors.Busy], "no job was begun"
+    finally:
+        resumed.set()

@@ -12,8 +12,9 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import IDENTITY, SHA2_256, multihash
 from p2pfs.core.protocol import block_batch
 from p2pfs.core.protocol.wire import MAX_SMALL
-from p2pfs.node.transfer import fetch_block, small_reads
-from p2pfs.node.transfer.small_reads import SmallReader
+from p2pfs.node.reading import small_reads
+from p2pfs.node.reading.small_reads import SmallReader
+from p2pfs.node.transfer import fetch_block
 from tests.green.world import ScriptedCluster
 
 

@@ -11,8 +11,8 @@ import pytest
 from p2pfs import green
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.node.transfer import send_leaves
-from p2pfs.node.transfer.send_leaves import LeafRange
+from p2pfs.node.reading import send_leaves
+from p2pfs.node.reading.send_leaves import LeafRange
 from tests.green.world import ScriptedCluster
 
 SIZE = 100_000

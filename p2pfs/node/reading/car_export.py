@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from p2pfs.core.ipld import car
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol.wire import MAX_SMALL
-from p2pfs.node.transfer.read_ahead import ReadAhead
-from p2pfs.node.transfer.reader import Chunks, Reader
+from p2pfs.node.reading.read_ahead import ReadAhead
+from p2pfs.node.reading.reader import Chunks, Reader
 
 
 class CarExport:

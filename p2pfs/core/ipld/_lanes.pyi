@@ -1,0 +1,6 @@
+Buffer = bytes | bytearray | memoryview
+
+HAS_AVX512: bool
+
+def advance_sha256(states: bytearray, inputs: tuple[Buffer, ...], may_use_avx512: bool = True, /) -> None: ...
+def advance_md5(states: bytearray, inputs: tuple[Buffer, ...], may_use_avx512: bool = True, /) -> None: ...

@@ -1,0 +1,1 @@
+"""The read path: delivers verified files and blocks to clients, in order or into a file."""
