@@ -23,6 +23,8 @@ LOW_FILES = 1024
 LOW_FRACTION = 0.1
 LOW_INODES = 10_000
 LOW_MEMORY_BYTES = 128 * 1024 * 1024
+LARGE_STORE_BYTES = 10 * 1024**3
+"""With less on a node, the speed of its hash hardly matters."""
 VOLATILE_FS = {"tmpfs", "ramfs", "overlay"}
 NETWORK_FS = {"nfs", "nfs4", "cifs", "smb3", "9p", "fuse.sshfs", "ceph", "glusterfs", "fuse.glusterfs"}
 
@@ -54,7 +56,7 @@ def read_facts(line: bytes) -> Facts:
 def findings(nodes: Sequence[Facts]) -> list[Finding]:
     """Return all findings, problems first. `nodes` comes from `Client.facts`, with the connected node first."""
     results = [*_check_clocks(nodes), *_check_settings(nodes), *_check_connectivity(nodes), *_check_versions(nodes)]
-    results += [*_check_names(nodes), *_check_format(nodes)]
+    results += [*_check_names(nodes), *_check_format(nodes), *_check_hash(nodes)]
     for node in nodes:
         results += _check_node(node)
     return sorted(results, key=lambda one: not one.is_wrong)
@@ -65,6 +67,13 @@ def _check_format(nodes: Sequence[Facts]) -> Iterator[Finding]:
     if older and all(it.has_packs is not None for it in nodes):  # not in the middle of a rolling upgrade
         yield Finding("", f"each small block is a file on {', '.join(older)}, which costs time, space and inodes",
                       "once you no longer need a way back to the earlier version, run `p2pfs-cli disk upgrade`", False)
+
+
+def _check_hash(nodes: Sequence[Facts]) -> Iterator[Finding]:
+    if slow := [it.name for it in nodes if it.has_slow_hash and (it.stored_bytes or 0) >= LARGE_STORE_BYTES]:
+        yield Finding("", f"the processor of {', '.join(slow)} has no SHA instructions, so hashing takes much CPU time",
+                      "if that limits you, set [storage] hash = blake3 on all nodes; new content then gets other CIDs, "
+                      "and shares no blocks with older content", False)
 
 
 def _check_names(nodes: Sequence[Facts]) -> Iterator[Finding]:

@@ -578,6 +578,8 @@ class Facts(ExtraFields, _Facts):
     """False if the node could pack small blocks, but keeps the format of older versions until `upgrade_disks`."""
     disks: list[DiskReport] | None = None
     """Those of `[storage] disks`."""
+    has_slow_hash: bool | None = None
+    """Whether it names new blocks by SHA-256, for which its processor has no instructions."""
 
 
 class DiskUpgrade(NamedTuple):

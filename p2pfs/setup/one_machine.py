@@ -13,7 +13,7 @@ from typing import Any
 
 import docopt
 
-from p2pfs import errors
+from p2pfs import errors, linux
 from p2pfs.client.rpc.connection_pool import SYSTEM_SOCKET
 from p2pfs.config import ALL_OPTIONS, Config, is_loopback, load, value_types
 from p2pfs.core.redundancy import Redundancy
@@ -49,6 +49,10 @@ Example:
 CONFIG = f"{CONFIG_DIR}/node.ini"
 PORTS = {"node": 4801, "gateway": 4880, "s3": 4881}
 PACKAGED_UNIT = f"/lib/systemd/system/{UNIT}.service"
+BLAKE3_HINT = """\
+This processor has no SHA instructions. With `-o storage.hash=blake3`, large transfers take less CPU time, but files get
+other CIDs than IPFS tools give them.
+"""
 _CHOSEN = ("storage.disks", "cluster.parity", "cluster.replicas", "node.control")
 
 
@@ -132,6 +136,8 @@ def _create(arguments: dict[str, Any], options: list[str]) -> Iterator[str]:
         if address := getattr(draft, section).listen:
             listen_tcp(address, f"[{section}] listen")[0].close()
     steps = [] if arguments["--dry-run"] or os.path.exists(PACKAGED_UNIT) else list(installation(per_user=False))
+    if draft.storage.hash == "sha2-256" and linux.lacks_sha_instructions():
+        yield BLAKE3_HINT
     policy = yield from _choose(arguments, disks)
     chosen = [f"storage.disks={value_types.PATHS.show(tuple(it.folder for it in disks))}", *_policy_options(policy)]
     if arguments["--dry-run"]:
@@ -174,7 +180,7 @@ def _table(offered: list[Choice]) -> Iterator[str]:
         survives = {0: "NO lost disk", 1: "any disk"}.get(policy.parity, f"any {policy.parity} disks")
         repair = "by itself, if there is room" if has_spare else "when it is replaced" if policy.parity else "never"
         yield f"{number}  {policy.title:<13}{format_size(size):<12}{survives:<15}{repair}"
-    yield "None survives the loss of the machine. With parity, files up to 1 MiB take as much as replicas."
+    yield "None survives the loss of the machine. With parity, files under 256 KiB take as much as replicas."
 
 
 def _summary(config: Config, key: s3_quickstart.S3Credentials) -> Iterator[str]:

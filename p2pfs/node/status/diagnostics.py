@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from p2pfs import errors, green, metrics
+from p2pfs import errors, green, linux, metrics
 from p2pfs.config import ALL_OPTIONS, CLUSTER_WIDE
 from p2pfs.core.protocol import wire
 from p2pfs.node.disks.disk_monitor import find_shared_devices
@@ -111,6 +111,7 @@ def _collect_facts(services: Services) -> dict[str, Any]:
         "stored_bytes": services.local.usage().bytes, "disk_fault": me.fault,
         "console_url": gateway_url(services, services.http_gateway),
         "has_packs": not services.disk_manager.disks.without_packs(),
+        "has_slow_hash": config.storage.hash == "sha2-256" and linux.lacks_sha_instructions(),
         "disks": [it._asdict() for it in services.disk_reports.own()],
     }
     if services.disk_manager.disks.is_used:

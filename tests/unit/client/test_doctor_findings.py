@@ -80,3 +80,10 @@ def test_malformed_facts_affect_only_their_member() -> None:
     assert (facts.name, facts.settings) == ("b", None) and "is invalid" in (facts.error or "")
     with pytest.raises(errors.ProtocolError):
         read_facts(b'{"name":7}')
+
+
+def test_blake3_is_suggested_for_a_large_store_without_sha_instructions() -> None:
+    large = [healthy(name)._replace(stored_bytes=20 * GIB, free_bytes=90 * GIB) for name in NAMES]
+    assert findings([healthy("a")._replace(has_slow_hash=True), *large[1:]]) == []
+    (notice,) = findings([large[0], large[1]._replace(has_slow_hash=True), large[2]._replace(has_slow_hash=False)])
+    assert not notice.is_wrong and "processor of b has" in notice.what and "hash = blake3" in notice.do
