@@ -13,8 +13,8 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.dag import Span
 from p2pfs.core.protocol import block_batch, wire
 
-WINDOW_BYTES = 4 * 1024 * 1024
-"""A file's leaves are looked up, and fetched ahead, in ranges of this size."""
+WINDOW_BYTES = wire.MAX_RUN
+"""A file's leaves are looked up, and fetched ahead, in ranges of this size, which the node reads as one run."""
 WINDOWS_AHEAD = 2
 SEQUENTIAL_BYTES = 512 * 1024
 """A reader is sequential once it has read this much without a larger jump. The kernel's reads may arrive reordered."""
