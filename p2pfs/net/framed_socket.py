@@ -176,17 +176,16 @@ class Stream:
 
     def read_all(self, views: Sequence[memoryview], is_alone: bool = False) -> None:
         """Like `read_into` for each view, but they share a thread's job."""
-        missing = [it[self._take_buffered(it) :] for it in views]
-        done = 0
-        if bulk := self._bulk_for(sum(map(len, missing)), is_alone):
-            done = self._in_thread(bulk.receive_all, missing)
-        for index, view in enumerate(missing):
-            if done < len(view):
-                self._read_rest(view, done)
-                if missing[index + 1 :]:
-                    self.read_all(missing[index + 1 :], is_alone)
+        filled = [self._take_buffered(it) for it in views]
+        arrived = 0
+        if bulk := self._bulk_for(sum(map(len, views)) - sum(filled), is_alone):
+            arrived = self._in_thread(bulk.receive_all, [it[done:] for it, done in zip(views, filled, strict=True)])
+        for index, (view, done) in enumerate(zip(views, filled, strict=True)):
+            if done + arrived < len(view):
+                self._read_rest(view, done + arrived)
+                self.read_all(views[index + 1 :], is_alone)
                 return
-            done -= len(view)
+            arrived -= len(view) - done
 
     def _take_buffered(self, view: memoryview) -> int:
         if done := min(len(view), len(self._buffer)):

@@ -9,8 +9,7 @@ from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, digest_of, matches, shard_of
 from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.blocks.reflink import Clone
-from p2pfs.store.blocks.store_interface import BlockStat, PutResult, Usage, check_block, check_buffer
-from p2pfs.store.layout import block_name
+from p2pfs.store.blocks.store_interface import BlockStat, PutResult, Usage, check_buffer, invalid_puts
 
 
 class MemoryStore:
@@ -125,8 +124,8 @@ class MemoryStore:
         self, block: Multihash, data: memoryview, is_verified: bool = False, clone: Clone | None = None
     ) -> int | None:
         """See `BlockStore.put`."""
-        block_name(block)  # raises BadCid for the same hashes as the disk store
-        check_block(block, data, is_verified)
+        if (error := invalid_puts([(block, data)], is_verified)[0]) is not None:
+            raise error
         with self._lock:
             if block in self._blocks:
                 stored = self._blocks[block][0]

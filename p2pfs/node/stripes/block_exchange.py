@@ -169,10 +169,6 @@ class StripeExchange:
             raise outcome
         return outcome
 
-    def takes_runs(self, id: str) -> bool:
-        """Return whether `put_many` may be given several blocks for a member."""
-        return id == self.cluster.id or self.cluster.peer(id).has_runs
-
     def put_many(self, id: str, blocks: Sequence[StripeBlock], is_patient: bool) -> list[Placed | errors.P2pfsError]:
         """Like `put`, for as many blocks as a STOW can name and hold. Returns each one's result or error."""
         def send() -> list[tuple[str, int | None] | errors.P2pfsError]:

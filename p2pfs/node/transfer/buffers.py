@@ -208,8 +208,8 @@ class PoolShare(Buffers):
         deadline = time.monotonic() + wait_s
         if not self._acquire_slots(count, wait_s, check):
             raise errors.Busy(f"all {self._pool.name} buffers allowed for one client were in use for {wait_s:g} s")
-        try:
-            return self._pool.acquire_many(count, max(0.0, deadline - time.monotonic()), check)
+        try:  # the share's queue may have been moving, so the pool's gets some time in any case
+            return self._pool.acquire_many(count, max(min(wait_s, CHECK_S), deadline - time.monotonic()), check)
         except BaseException:
             self._add_slots(count)
             raise

@@ -103,6 +103,6 @@ class Md5Queue:
         return self._md5.digest()
 
     def close(self) -> None:
-        """Give up: the digest is not going to be used."""
+        """Give up. Another upload's job may still read the leaves, which can spoil only this unused digest."""
         self._leaves.clear()
         self._waiting.pop(self, None)

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple, Protocol
 
 from p2pfs import errors
-from p2pfs.core.ipld.multihash import Multihash, digest_of, match_each, matches
+from p2pfs.core.ipld.multihash import Multihash, digest_of, match_each
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.store import layout
 from p2pfs.store.blocks.reflink import Clone
@@ -200,35 +200,25 @@ class BlockStore(Protocol):
         """Close the store. No other call may be in progress or follow."""
 
 
-def check_block(block: Multihash, data: memoryview, is_verified: bool) -> None:
-    """Validate the arguments of `put`. Raises TooBig, Corrupt."""
-    if len(data) > MAX_BLOCK:
-        raise errors.TooBig(f"a block of {len(data)} bytes; at most {MAX_BLOCK} are allowed")
-    if not is_verified and not matches(block, data):
-        raise _mismatch(block, data)
-
-
-def invalid_put(block: Multihash, data: memoryview, is_verified: bool) -> errors.P2pfsError | None:
-    """Return the error for arguments that no store accepts: BadCid, TooBig or Corrupt."""
-    try:
-        layout.block_name(block)
-        check_block(block, data, is_verified)
-    except errors.P2pfsError as error:
-        return error
-    return None
-
-
 def invalid_puts(blocks: Sequence[tuple[Multihash, memoryview]], is_verified: bool) -> list[errors.P2pfsError | None]:
-    """Like `invalid_put` for each block, hashing them together."""
-    refusals = [invalid_put(*it, is_verified=True) for it in blocks]
-    unhashed = [] if is_verified else [index for index, it in enumerate(refusals) if it is None]
-    for index, is_valid in zip(unhashed, match_each([blocks[it] for it in unhashed]), strict=True):
-        refusals[index] = None if is_valid else _mismatch(*blocks[index])
+    """Return the error for each block that no store accepts: BadCid, TooBig or Corrupt. They are hashed together."""
+    refusals = [_unacceptable(*it) for it in blocks]
+    unhashed = {} if is_verified else {index: it for index, it in enumerate(blocks) if refusals[index] is None}
+    for (index, (block, data)), is_valid in zip(unhashed.items(), match_each(list(unhashed.values())), strict=True):
+        if not is_valid:
+            digest = digest_of(block).hex()
+            refusals[index] = errors.Corrupt(f"{len(data)} bytes received do not match the digest {digest}")
     return refusals
 
 
-def _mismatch(block: Multihash, data: memoryview) -> errors.Corrupt:
-    return errors.Corrupt(f"{len(data)} bytes received do not match the digest {digest_of(block).hex()}")
+def _unacceptable(block: Multihash, data: memoryview) -> errors.P2pfsError | None:
+    try:
+        layout.block_name(block)
+    except errors.P2pfsError as error:
+        return error
+    if len(data) > MAX_BLOCK:
+        return errors.TooBig(f"a block of {len(data)} bytes; at most {MAX_BLOCK} are allowed")
+    return None
 
 
 def check_buffer(into: memoryview) -> None:

@@ -8,6 +8,7 @@ from unittest import mock
 import pytest
 
 from p2pfs import errors, green
+from p2pfs.node.transfer import buffers
 from p2pfs.node.transfer import slots as slots_module
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.slots import Slots, read_local
@@ -87,3 +88,17 @@ def test_a_run_makes_do_with_one_buffer_while_the_others_are_stuck(monkeypatch: 
     pool = BufferPool("test", 8 * MIB)
     with pool.buffer(), closing(Slots(pool, [MIB] * 8, wait_s=30)) as slots:
         assert (len(slots.views), pool.in_use) == (2, 2)
+
+
+def test_the_wait_for_a_share_does_not_use_up_the_wait_for_the_pool(monkeypatch: pytest.MonkeyPatch) -> None:
+    pool, group, clock = BufferPool("test", 8 * MIB), green.Group("test"), mock.Mock(**{"monotonic.return_value": 0.0})
+    monkeypatch.setattr(buffers, "time", clock)
+    share = pool.share_for("peer")
+    own, others = share.acquire(), pool.acquire_many(3)
+    run = group.spawn("run", share.acquire_many, 2, 0.5)
+    green.sleep(0)
+    clock.monotonic.return_value = 0.6
+    share.release(own)
+    green.sleep(0.001)
+    pool.release(others.pop())
+    assert len(run.get()) == 2

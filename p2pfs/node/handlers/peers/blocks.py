@@ -26,6 +26,8 @@ QUICK_MAP_BYTES = 4096
 """Decoding this takes less time than starting a job."""
 BUFFER_WAIT_S = 10.0
 """How long a PUT or GET waits for a buffer: longer than a full disk queue takes, shorter than the caller's timeout."""
+LATER_WAIT_S = 2.0
+"""The same once some blocks of a request are stored, so that an impatient caller still learns of them."""
 
 
 def have(services: Services, session: Session, line: Line) -> None:
@@ -71,9 +73,11 @@ def get_run(services: Services, session: Session, line: Line) -> None:
         session.reply(b"".join(map(stripe_messages.LENGTH.pack, lengths)), *blocks)
 
 
-def _slots_for(services: Services, session: Session, sized: Sequence[tuple[CID, int]]) -> contextlib.closing[Slots]:
+def _slots_for(
+    services: Services, session: Session, sized: Sequence[tuple[CID, int]], wait_s: float = BUFFER_WAIT_S
+) -> contextlib.closing[Slots]:
     share = services.serve_buffers.share_for(session.quota_key)
-    return contextlib.closing(Slots(share, [size for _, size in sized], BUFFER_WAIT_S))
+    return contextlib.closing(Slots(share, [size for _, size in sized], wait_s))
 
 
 def put_batch(services: Services, session: Session, line: Line) -> None:
@@ -144,7 +148,7 @@ def _place(
     outcomes: list[Placed | errors.P2pfsError] = []
     try:
         while (done := len(outcomes)) < len(sized):
-            with _slots_for(services, session, sized[done:]) as slots:
+            with _slots_for(services, session, sized[done:], LATER_WAIT_S if done else BUFFER_WAIT_S) as slots:
                 session.body_into(*slots.views)
                 blocks = [
                     StripeBlock(cid.multihash, view, [it.multihash for it in earlier])
