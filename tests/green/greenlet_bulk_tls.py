@@ -294,3 +294,19 @@ def test_nothing_keeps_a_connection_or_a_buffer(link, threads):
     del transport
     assert sys.getrefcount(wrapper) == before
     buffer.clear()  # raises BufferError while it is exported
+
+
+@pytest.mark.parametrize("early_bytes", [100, 20_000, 40_000, 70_000])
+def test_several_views_are_filled_in_order_wherever_the_thread_stops(link, threads, monkeypatch, early_bytes):
+    monkeypatch.setattr(bulk_tls, "MAX_JOB_S", 0.01)
+    stream = Stream(link.sock, "peer", threads=threads)
+    link.feed(link.records(b"line\nahead"))
+    assert stream.read_line(LONG_S) == b"line\n"
+    sent = b"".join(link.records(BODY))
+    link.wire.sendall(sent[:early_bytes])
+    views = [memoryview(bytearray(it)) for it in (2, 0, 16_387, 30_000, len(BODY) - 46_384)]
+    received = link.group.spawn("read", stream.read_all, views, True)
+    assert threads.has_ended.wait(LONG_S)
+    link.feed([sent[early_bytes:]])
+    received.get(timeout=LONG_S)
+    assert b"".join(views) == b"ahead" + BODY
