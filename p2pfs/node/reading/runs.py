@@ -157,9 +157,9 @@ class RunReader:
     def _fetch(self, slot: Slot, suspect: PeerClient | FromParity | None) -> int:
         cid, into = slot.cid, slot.view
         if len(into) == MAX_BLOCK:
-            return self._fetcher.block_after_mismatch(cid, into, suspect)
+            return self._fetcher.retry(cid, into, suspect)
         with self._missed_buffers.share_for(slot.run.key).buffer() as view:
-            if (length := self._fetcher.block_after_mismatch(cid, view, suspect)) > len(into):
+            if (length := self._fetcher.retry(cid, view, suspect)) > len(into):
                 raise errors.Malformed(f"{cid} has {length} bytes of a file, but its parent declares {len(into)}")
             into[:length] = view[:length]
             return length
@@ -171,7 +171,7 @@ class _QuickRead:
     def __init__(self, local: LocalStore, fetcher: Fetcher) -> None:
         self._local, self._fetcher, self._stripes = local, fetcher, fetcher.stripes
         self.sources: dict[Slot, PeerClient | FromParity] = {}
-        """The replica or the parity that each block came from. The fetcher might pass over a corrupt one."""
+        """The replica or the parity that each block came from, or was late from. The fetcher might pass over it."""
         self._lengths: dict[Slot, int] = {}
         """Of the blocks that have arrived, unverified."""
 
@@ -225,9 +225,12 @@ class _QuickRead:
         """Ask one owner for each block, and give up when a hedged read would ask the next."""
         def ask(peer: PeerClient, own: list[Slot]) -> None:
             limit_s = max(HEDGE_MIN_S, (SLOW_FACTOR + len(own) - 1) * peer.mean_transfer_s)
-            with contextlib.suppress(errors.P2pfsError), green.deadline(limit_s, "a run"):
-                self._note(own, peer.get_run([(it.cid, it.view) for it in own]))
+            try:
+                with green.deadline(limit_s, "a run"):
+                    self._note(own, peer.get_run([(it.cid, it.view) for it in own]))
                 self.sources |= {it: peer for it in own if it in self._lengths}
+            except errors.P2pfsError:
+                self.sources |= dict.fromkeys([] if peer.is_avoided else own, peer)
 
         asked: dict[PeerClient, list[Slot]] = {}
         for slot in slots:

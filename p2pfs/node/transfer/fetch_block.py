@@ -90,8 +90,8 @@ class Fetcher:
         self._cached_bytes = 0
         self.stripes: StripeSource | None = None
 
-    def block(self, cid: CID, view: memoryview) -> int:
-        """Read a block into a 2 MiB buffer and return its length.
+    def block(self, cid: CID, view: memoryview, first: PeerClient | None = None) -> int:
+        """Read a block into a 2 MiB buffer and return its length. `first` is the owner to ask first.
 
         Raises NotFound (saying which members were asked), Corrupt (all replicas are damaged), DeadlinePassed, Unready.
         """
@@ -102,20 +102,19 @@ class Fetcher:
         try:
             return self._local.read(cid.multihash, view)
         except errors.NotFound:
-            return self._from_peers(cid, view, local_corrupt=False)
+            return self._from_peers(cid, view, local_corrupt=False, first=first)
         except errors.Corrupt as error:
             log.warning("%s", error)
             length = self._from_peers(cid, view, local_corrupt=True)
             self._store_locally(cid, view[:length])
             return length
 
-    def block_after_mismatch(self, cid: CID, view: memoryview, suspect: PeerClient | FromParity | None) -> int:
-        """Like `block`, but first have the copy verified that gave wrong bytes, so that it is quarantined."""
+    def retry(self, cid: CID, view: memoryview, suspect: PeerClient | FromParity | None) -> int:
+        """Like `block`, after a run had no luck with a source. It is tried first, so that its fault is found out."""
+        if not isinstance(suspect, FromParity):
+            return self.block(cid, view, suspect)
         with contextlib.suppress(errors.P2pfsError):
-            if isinstance(suspect, FromParity):
-                self._local.read(suspect.stripe.blocks[suspect.parity], view)
-            elif suspect is not None:
-                return HedgedRead(self._local, self._cluster, self._buffers, self._replicas(), cid).ask(suspect, view)
+            self._local.read(suspect.stripe.blocks[suspect.parity], view)
         return self.block(cid, view)
 
     def remote_block(self, cid: CID, view: memoryview) -> int:
@@ -161,7 +160,7 @@ class Fetcher:
         except errors.NoSpace as error:
             log.info("a fetched block was not stored locally: %s", error)
 
-    def _from_peers(self, cid: CID, view: memoryview, local_corrupt: bool) -> int:
+    def _from_peers(self, cid: CID, view: memoryview, local_corrupt: bool, first: PeerClient | None = None) -> int:
         stripes = self.stripes if cid.is_leaf else None
         stripe_error: errors.NotFound | None = None
         try:
@@ -170,7 +169,8 @@ class Fetcher:
         except errors.NotFound as error:
             stripe_error = error
         try:
-            return self._from_replicas(cid, view, local_corrupt)
+            read = HedgedRead(self._local, self._cluster, self._buffers, self._replicas(), cid, first)
+            return read.run(self._group, view, local_corrupt)
         except (errors.NotFound, errors.Corrupt) as error:
             if stripes is None:
                 raise
@@ -185,11 +185,6 @@ class Fetcher:
             if length is None:
                 raise
             return length
-
-    def _from_replicas(self, cid: CID, view: memoryview, local_corrupt: bool) -> int:
-        return HedgedRead(self._local, self._cluster, self._buffers, self._replicas(), cid).run(
-            self._group, view, local_corrupt
-        )
 
     def small_blocks(self, replicas: Mapping[CID, int], timeout_s: float) -> dict[CID, bytes]:
         """Ask one owner for each block, among as many as it has replicas. Return those that arrive intact in time."""

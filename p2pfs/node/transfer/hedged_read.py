@@ -39,7 +39,12 @@ class HedgedRead:
     skipped if none is free, so that a read never waits for memory while holding some.
     """
 
-    def __init__(self, local: LocalStore, cluster: Cluster, buffers: BufferPool, replicas: int, cid: CID) -> None:
+    def __init__(
+        self, local: LocalStore, cluster: Cluster, buffers: BufferPool, replicas: int, cid: CID,
+        first: PeerClient | None = None,
+    ) -> None:
+        """`first` is an owner to ask before the cheapest."""
+        self._first = first
         self._local = local
         self._cluster = cluster
         self._buffers = buffers
@@ -89,7 +94,7 @@ class HedgedRead:
         for number in range(len(owners)):
             while not self._has_buffer():
                 yield None
-            peer = min(owners, key=lambda peer: peer.cost)
+            peer = min(owners, key=lambda peer: (peer is not self._first, peer.cost))
             owners.remove(peer)
             if number:
                 metrics.HEDGES.inc()
@@ -113,7 +118,7 @@ class HedgedRead:
             if isinstance(self._queried.get(peer.member.id), errors.NotFound):
                 with contextlib.suppress(errors.P2pfsError):
                     if peer.have("check", [self._cid])[0]:
-                        return self.ask(peer, view)
+                        return self._get(peer, view)
         return None
 
     def _has_buffer(self) -> bool:
@@ -129,7 +134,7 @@ class HedgedRead:
     def _attempt(self, buffer: memoryview, peer: PeerClient | None) -> Attempt:
         """Fetch the block from `peer` or, without one, from the next holder that the search finds."""
         try:
-            return buffer, self.ask(peer, buffer) if peer else self._get_from_holder(buffer)
+            return buffer, self._get(peer, buffer) if peer else self._get_from_holder(buffer)
         except errors.P2pfsError as error:
             # One attempt's error, such as a timeout, is not the result of the read. `_final_error` builds that error.
             self._spare.append(buffer)
@@ -142,13 +147,12 @@ class HedgedRead:
         finally:
             self._is_waiting = False
         try:
-            return self.ask(peer, buffer)
+            return self._get(peer, buffer)
         except errors.NotFound:
             peer.avoid(f"claimed to have {self._cid}, and did not send it")
             raise
 
-    def ask(self, peer: PeerClient, buffer: memoryview) -> int:
-        """Read the block from one peer, which verifies its own copy after a mismatch. Raises P2pfsError."""
+    def _get(self, peer: PeerClient, buffer: memoryview) -> int:
         self._queried[peer.member.id] = None
         self._pending.setdefault(peer, time.monotonic())
         try:

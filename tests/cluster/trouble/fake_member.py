@@ -17,7 +17,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.json_records import encode
 from p2pfs.core.meta.pins import PARTITIONS
-from p2pfs.core.protocol import block_batch, wire
+from p2pfs.core.protocol import block_batch, stripe_messages, wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.swim.member import Member, gossip_from_wire, gossip_to_wire
 from p2pfs.net import tls
@@ -69,7 +69,7 @@ class FakeMember:
 
     def _handler(self, verb: str) -> Callable[[Session, Line], None]:
         def handle(session: Session, line: Line) -> None:
-            name = "GET" if verb == "TAKE" else verb  # TAKE shares the behaviour and the counter of GET
+            name = "GET" if verb in ("TAKE", "TAKES") else verb  # they share the behaviour and the counter of GET
             self.requests[name] += 1
             self.overrides.get(name, _HONEST[name])(self, session, line)
 
@@ -96,7 +96,7 @@ def stream_of(session: Session) -> Stream:
 def _hello(fake: FakeMember, session: Session, line: Line) -> None:
     session.reply(wire.dump_json({
         "version": wire.VERSION, "id": fake.member.id, "instance": "0" * 16, "time_ms": int(time.time() * 1000),
-        "name": "fake",
+        "name": "fake", "runs": True,
     }))
 
 
@@ -118,8 +118,16 @@ def _put(fake: FakeMember, session: Session, line: Line) -> None:
     session.reply(b"new 1" if is_new else b"old")
 
 
+def _content(fake: FakeMember, line: Line, change: Callable[[bytes], bytes] = bytes) -> bytes | None:
+    """Return the body of the response to GET, TAKE or TAKES, with each block changed."""
+    if line.verb.name != "TAKES":
+        return change(data) if (data := fake.blocks.get(line.args[0].multihash)) is not None else None
+    blocks = [change(fake.blocks.get(cid.multihash, b"")) for cid, _ in stripe_messages.parse_blocks(line.args[0])]
+    return b"".join([*(stripe_messages.LENGTH.pack(len(it)) for it in blocks), *blocks])
+
+
 def _get(fake: FakeMember, session: Session, line: Line) -> None:
-    data = fake.blocks.get(line.args[0].multihash)
+    data = _content(fake, line)
     if data is None:
         not_found(fake, session, line)
     else:
@@ -162,7 +170,7 @@ def _bucket(fake: FakeMember, session: Session, line: Line) -> None:
 
 _HONEST: dict[str, Behaviour] = {
     "HELLO": _hello, "PING": _gossip, "MEMBERS": _gossip, "PINGREQ": _text(b""), "HAVE": _have, "PUT": _put,
-    "GET": _get, "TAKE": _get,
+    "GET": _get, "TAKE": _get, "TAKES": _get,
     "PUTS": _puts, "GETS": _gets,
     "DISCARD": _text(b"0"), "PIN": _json({"changed": 0}), "DIGESTS": _text(b"\n".join([b"0" * 32] * PARTITIONS)),
     "BUCKET": _bucket, "HEALTH": _json({**encode(AuditCounts()), "is_current": True, "is_running": False,
@@ -197,16 +205,14 @@ def close_in_body(fake: FakeMember, session: Session, line: Line) -> None:
 
 
 def _send_half(fake: FakeMember, session: Session, line: Line) -> None:
-    data = fake.blocks[line.args[0].multihash]
+    data = _content(fake, line)
     session.has_replied = True
     stream_of(session).send(wire.format_ok(len(data)), data[: len(data) // 2])
 
 
 def wrong_bytes(fake: FakeMember, session: Session, line: Line) -> None:
     """Answer GET with a block of the right length, and one bit of it flipped."""
-    data = bytearray(fake.blocks[line.args[0].multihash])
-    data[len(data) // 2] ^= 1
-    session.reply(bytes(data))
+    session.reply(_content(fake, line, lambda data: data and data[:-1] + bytes([data[-1] ^ 1])))
 
 
 def wrong_small_bytes(fake: FakeMember, session: Session, line: Line) -> None:

@@ -38,7 +38,7 @@ class RunSite(Site):
         self.reader = Reader(self.local, self.fetcher, self.buffers, self.paced)
         self.missed: list[CID] = []
         block = self.fetcher.block
-        self.fetcher.block = lambda cid, view: self.missed.append(cid) or block(cid, view)
+        self.fetcher.block = lambda cid, *args: self.missed.append(cid) or block(cid, *args)
 
     def root_of(self, leaves: list[bytes], claims: dict[int, int] | None = None) -> CID:
         layout = BalancedLayout(profile())
@@ -110,14 +110,16 @@ def test_wrong_local_parity_is_quarantined(site: RunSite) -> None:
     assert site.local.store.quarantined() == len(site.missed) > 0
 
 
-def test_an_owner_that_lies_is_found_out_although_another_is_cheaper(site: RunSite) -> None:
+@pytest.mark.parametrize("fault", ["lies", "hangs"])
+def test_a_faulty_owner_is_found_out_although_another_is_cheaper(site: RunSite, monkeypatch, fault: str) -> None:
+    monkeypatch.setattr(runs, "HEDGE_MIN_S", 0.01 if fault == "hangs" else 30.0)
     root, (liar, honest) = site.with_replicas(), site.peers.values()
     for data in LEAVES:
         site.local.store.delete(cid_of(data).multihash)
         liar.blocks[cid_of(data).multihash] = honest.blocks[cid_of(data).multihash] = data
-    site.fetcher.owners = lambda cid: [liar, honest]
-    liar.lies, liar.mean_transfer_s, honest.mean_transfer_s = True, 0.02, 0.01
-    site.fetcher.block = lambda cid, view: honest.get_block(cid, view)
+    site.cluster.owner_peers = lambda *_: [liar, honest]
+    setattr(liar, fault, True)
+    liar.mean_transfer_s, honest.mean_transfer_s = 0.011, 0.01
     assert site.read(root) == CONTENT
     assert (liar.is_avoided, honest.is_avoided) == (True, False)
 

@@ -160,7 +160,7 @@ def test_a_member_may_be_asked_twice_at_once() -> None:
     peer.get_block = later  # type: ignore[method-assign]
     hedged = hedged_read.HedgedRead(world.local, world.cluster, BufferPool("test", MAX_BLOCK), 1, cid)
     group = green.Group("test")
-    both = [group.spawn("get", hedged.ask, peer, memoryview(bytearray(MAX_BLOCK))) for _ in range(2)]
+    both = [group.spawn("get", hedged._get, peer, memoryview(bytearray(MAX_BLOCK))) for _ in range(2)]
     assert group.join(30)
     assert [one.value for one in both] == [len(data)] * 2
     world.close()
