@@ -92,10 +92,18 @@ class FileWriter:
 
     def _fetch_and_write(self, run: Run, spans: dict[int, dag.Span]) -> int:
         """Return the bytes written, without those that were present or reflinked."""
+        def write_settled() -> None:
+            written.append(self._write_blocks(run, {it: spans.pop(it) for it in list(spans) if run.has_outcome(it)}))
+
         for index in self._present(run, spans):
             self._transfer.kept_bytes += spans[index].length
             self._transfer.bytes += spans.pop(index).length
-        self._runs.read([Slot(run, it) for it in spans])
+        written: list[int] = []
+        self._runs.read([Slot(run, it) for it in spans], write_settled)  # it does not wait for a member that hangs
+        write_settled()
+        return sum(written)
+
+    def _write_blocks(self, run: Run, spans: dict[int, dag.Span]) -> int:
         blocks, failure = [], None
         for index, span in spans.items():
             try:

@@ -11,7 +11,7 @@ import contextlib
 import functools
 import itertools
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors, green, metrics
@@ -65,6 +65,10 @@ class Run:
         """Record the length of a verified block or its error, unless it has one already."""
         self._outcomes.setdefault(index, outcome)
         self._changed.set()
+
+    def has_outcome(self, index: int) -> bool:
+        """Return whether `block` would not wait."""
+        return index in self._outcomes
 
     @property
     def is_settled(self) -> bool:
@@ -130,8 +134,11 @@ class RunReader:
             self._group.spawn("run", read, self._gathering)
         self._gathering += (Slot(run, it) for it in range(len(run.cids)))
 
-    def read(self, slots: Sequence[Slot]) -> None:
-        """Settle these blocks, also if it is killed. Raises no P2pfsError."""
+    def read(self, slots: Sequence[Slot], use_first: Callable[[], object] = bool) -> None:
+        """Settle these blocks, also if it is killed. It raises only the errors of `use_first`.
+
+        That is called once the quick read has ended, while the blocks that it missed are still being read.
+        """
         start, quick, lengths = time.monotonic(), _QuickRead(self._local, self._fetcher), {}
         try:
             with contextlib.suppress(errors.P2pfsError):
@@ -139,10 +146,9 @@ class RunReader:
             for (run, position), length in lengths.items():
                 run.settle(position, length)
                 count_read(start)
-            green.run_all("missed", [
-                functools.partial(self._read_missed, it, quick.sources.get(it), start)
-                for it in slots if it not in lengths
-            ])
+            missed = [it for it in slots if it not in lengths]
+            retries = [functools.partial(self._read_missed, it, quick.sources.get(it), start) for it in missed]
+            green.run_all("missed", [use_first, *retries])
         finally:
             for run, position in slots:
                 run.settle(position, errors.Interrupted("the read was cancelled"))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import threading
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -17,7 +18,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.protocol.wire import MAX_RUN
 from p2pfs.core.redundancy import Redundancy
-from p2pfs.node.reading import read_ahead, runs
+from p2pfs.node.reading import file_download, read_ahead, runs
 from p2pfs.node.reading.file_download import FileDownload
 from p2pfs.node.reading.read_ahead import ReadAhead
 from p2pfs.node.reading.reader import Reader
@@ -215,6 +216,22 @@ def test_a_file_keeps_its_right_leaves_and_gets_the_others(site: RunSite, root: 
     with open(path, "r+b") as file:
         site.reader.fetch_into(root, file.fileno(), transfer := FileDownload())
     assert (path.read_bytes(), transfer.kept_bytes, transfer.bytes) == (CONTENT, 6 * LEAF_BYTES, len(CONTENT))
+
+
+def test_local_leaves_reach_the_file_while_the_members_hang(site: RunSite, tmp_path: Path, monkeypatch) -> None:
+    def export(store, block, *args):
+        is_written.set()
+        return False
+
+    root, is_written = site.with_replicas(), threading.Event()
+    monkeypatch.setattr(runs, "HEDGE_MIN_S", 0.01)
+    monkeypatch.setattr(file_download, "export_block", export)
+    for peer in site.peers.values():
+        peer.hangs = True
+    with open(tmp_path / "out", "w+b") as file, closing(green.Group("get")) as group:
+        group.spawn("get", site.reader.fetch_into, root, file.fileno(), FileDownload())
+        assert green.run_once("wait", lambda: is_written.wait(10))
+        assert len(group) == 1
 
 
 def test_a_local_file_that_was_not_read_is_not_reflinked(site: RunSite, tmp_path: Path, monkeypatch) -> None:
