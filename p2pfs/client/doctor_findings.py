@@ -71,7 +71,7 @@ def _check_format(nodes: Sequence[Facts]) -> Iterator[Finding]:
 
 def _check_hash(nodes: Sequence[Facts]) -> Iterator[Finding]:
     if slow := [it.name for it in nodes if it.has_slow_hash and (it.stored_bytes or 0) >= LARGE_STORE_BYTES]:
-        yield Finding("", f"the processor of {', '.join(slow)} has no SHA instructions, so hashing takes much CPU time",
+        yield Finding("", f"the processor of {', '.join(slow)} has no SHA instructions, so uploads take more CPU time",
                       "if that limits you, set [storage] hash = blake3 on all nodes; new content then gets other CIDs, "
                       "and shares no blocks with older content", False)
 

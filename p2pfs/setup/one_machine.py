@@ -50,8 +50,8 @@ CONFIG = f"{CONFIG_DIR}/node.ini"
 PORTS = {"node": 4801, "gateway": 4880, "s3": 4881}
 PACKAGED_UNIT = f"/lib/systemd/system/{UNIT}.service"
 BLAKE3_HINT = """\
-This processor has no SHA instructions. With `-o storage.hash=blake3`, large transfers take less CPU time, but files get
-other CIDs than IPFS tools give them.
+This processor has no SHA instructions. With `-o storage.hash=blake3`, uploads take less CPU time, but files get other
+CIDs than IPFS tools give them.
 """
 _CHOSEN = ("storage.disks", "cluster.parity", "cluster.replicas", "node.control")
 
