@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from devtools.harness import forkserver
-from devtools.harness.cluster import CLI, Cluster, Node
+from devtools.harness.cluster import CLI, Cluster, Node, wait_until
 from p2pfs.core.ipld import car, unixfs
 from tests.unit.core.dags import file_node, raw
 from tests.unit.core.dags import node as dag_node
@@ -27,6 +27,7 @@ TIMEOUT_S = 60.0
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     """One node is shared by all cases, and must survive them."""
     with Cluster(tmp_path_factory.mktemp("cars"), 1) as cluster:
+        wait_until(lambda: is_alive(cluster[0]), TIMEOUT_S, "the first audit")  # `status` fails before it
         yield cluster[0]
 
 
