@@ -71,12 +71,18 @@ def let_days_pass(mirror: Site, days: int) -> None:
     restart(mirror)
 
 
-def await_lifecycle_pass(mirror: Site) -> None:
-    mirror.do("PUT", "/zzz")  # the last bucket of a pass
-    mirror.do("PUT", "/zzz/canary")
-    mirror.do("PUT", "/zzz", lifecycle(), "lifecycle")
-    restart(mirror)
-    wait_until(lambda: mirror.s3("HEAD", "/zzz/canary").status == 404, 60, "a lifecycle pass")
+def await_lifecycle_pass(site: Site) -> None:
+    site.do("PUT", "/zzz")  # the last bucket of a pass
+    site.do("PUT", "/zzz/canary")
+    site.do("PUT", "/zzz", lifecycle(), "lifecycle")
+    restart(site)
+    wait_until(lambda: site.s3("HEAD", "/zzz/canary").status == 404, 60, "a lifecycle pass")
+
+
+def postpone_expiry(site: Site) -> None:
+    """Let the pass that follows a start go by, so that what a test makes due stays for ten minutes."""
+    await_lifecycle_pass(site)
+    site.do("DELETE", "/zzz")
 
 
 def collect(mirror: Site) -> None:
@@ -144,6 +150,7 @@ def test_the_state_before_a_break_in_can_always_be_restored(source: Site, mirror
 
 
 def test_a_rule_that_expires_everything_alarms_is_named_and_destroys_nothing(source: Site, mirror: Site) -> None:
+    postpone_expiry(source)
     fill(source)
     mirror.follow(source, only=["s3://docs"])
     mirror.sync()
@@ -242,6 +249,7 @@ def test_a_harmless_change_does_not_disable_the_alarm(source: Site, mirror: Site
 
 @pytest.mark.parametrize("victims", ["objects", "pins"])
 def test_making_everything_due_is_a_mass_deletion(source: Site, mirror: Site, victims: str) -> None:
+    postpone_expiry(source)
     fill(source)
     source.do("PUT", "/docs", SETTINGS["BucketLifecycle"][1][1], "lifecycle")
     for path in KEYS:
@@ -389,6 +397,7 @@ def advised(site: Site) -> list[str]:
 
 
 def test_rules_in_several_buckets_add_up_and_the_advice_precedes_all_losses(source: Site, mirror: Site) -> None:
+    postpone_expiry(source)
     buckets = [f"docs{number}" for number in range(5)]
     for bucket in buckets:
         source.do("PUT", f"/{bucket}")
@@ -408,6 +417,7 @@ def test_rules_in_several_buckets_add_up_and_the_advice_precedes_all_losses(sour
 
 
 def test_lifted_locks_and_tags_under_an_old_rule_are_changes(source: Site, mirror: Site) -> None:
+    postpone_expiry(source)
     fill(source, x_amz_bucket_object_lock_enabled="true")
     source.do("PUT", "/docs", SETTINGS["BucketLifecycle"][1][1], "lifecycle")
     source.do("PUT", KEYS[0], b"<LegalHold><Status>ON</Status></LegalHold>", "legal-hold")
