@@ -1,8 +1,8 @@
 """`make bench-peers`: runs the same S3 jobs on p2pfs and its alternatives (docs/internals/FIGURES.md).
 
-Each round starts every system anew on this machine, with three nodes, or with one that has four disks. Writes go
-through the first node and reads through the last. The large object is sent by the AWS CLI, in one request by curl, and
-in parts by rclone.
+Each round starts every system anew on this machine for each size of object, with three nodes, or with one that has four
+disks. Writes go through the first node and reads through the last. The large object is sent by the AWS CLI, in one
+request by curl, and in parts by rclone.
 Small objects come from 32 connections of wrk, each PUT with a new key and new content. Figures are medians of the
 rounds. CPU time is that of all server processes, without the client.
 
@@ -12,14 +12,17 @@ Programs are taken from .peers or PATH. With any system but p2pfs, the run needs
 from __future__ import annotations
 
 import argparse
+import contextlib
+import functools
 import http.client
+import itertools
 import json
 import signal
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 
 from devtools.bench.machine import empty_big_files
@@ -67,36 +70,53 @@ def parse(arguments: list[str]) -> argparse.Namespace:
 
 
 def run_system(result: Result, jobs: Collection[str], this_round: Round, folder: Path) -> None:
-    """Start a system in a new directory, and add a sample or a failure for each job."""
-    def fail(what: str, error: Exception) -> None:
+    """Add a sample or a failure for each job.
+
+    Each size of object gets a new store. Otherwise the audit of the large objects, which comes many seconds after
+    them, would fall into the two seconds of whichever small job runs then.
+    """
+    begin, needed = time.monotonic(), {*jobs, *(JOBS[name].needs for name in jobs if name in JOBS)}
+    for _, names in itertools.groupby((it for it in JOBS if it in needed), lambda it: JOBS[it].object_bytes):
+        with_new_store(result, folder, functools.partial(run_jobs, result, [*names], jobs, this_round))
+    if footprint.JOB in jobs and not result.footprints:  # these are counts, so one round is enough
+        with_new_store(result, folder, functools.partial(count_footprints, result))
+    print(f"{result.system.name}: {time.monotonic() - begin:.0f} s", file=sys.stderr)
+
+
+def with_new_store(result: Result, folder: Path, work: Callable[[Competitor], None]) -> None:
+    """Start the system in a new directory, and stop it after `work`."""
+    run_dir = Path(tempfile.mkdtemp(dir=folder))
+    with noting_failure(result, "start"), result.system(run_dir) as system:
+        work(system)
+    empty_big_files(run_dir)
+
+
+def run_jobs(result: Result, names: list[str], shown: Collection[str], this_round: Round, system: Competitor) -> None:
+    """Run the jobs in order, except those that would read what a failed one should have written."""
+    done = {""}
+    for name in names:
+        if (job := JOBS[name]).needs in done:
+            with noting_failure(result, job.title):
+                sample = this_round.run(system, job)
+                done.add(name)
+                if name in shown:
+                    result.samples.setdefault(name, []).append(sample)
+
+
+def count_footprints(result: Result, system: Competitor) -> None:
+    """Add the space that objects of each size take."""
+    with noting_failure(result, footprint.JOB):
+        result.footprints.update(footprint.footprints(system))
+
+
+@contextlib.contextmanager
+def noting_failure(result: Result, what: str) -> Iterator[None]:
+    """Record a failure of the system or its client, and go on."""
+    try:
+        yield
+    except FAILURES as error:
         print(f"{result.system.name} failed: {what}: {error}", file=sys.stderr)
         result.failures.append(f"{what}: {str(error).partition(chr(10))[0]}")
-
-    run_dir, begin = Path(tempfile.mkdtemp(dir=folder)), time.monotonic()
-    needed, done = {*jobs, *(JOBS[name].needs for name in jobs if name in JOBS)}, {""}
-    try:
-        with result.system(run_dir) as system:
-            for name, job in JOBS.items():
-                if name not in needed or job.needs not in done:
-                    continue
-                try:
-                    sample = this_round.run(system, job)
-                except FAILURES as error:
-                    fail(job.title, error)
-                    continue
-                done.add(name)
-                if name in jobs:
-                    result.samples.setdefault(name, []).append(sample)
-            if footprint.JOB in jobs and not result.footprints:  # these are counts, so one round is enough
-                try:
-                    result.footprints.update(footprint.footprints(system))
-                except FAILURES as error:
-                    fail(footprint.JOB, error)
-    except FAILURES as error:
-        fail("start", error)
-    finally:
-        empty_big_files(run_dir)
-    print(f"{result.system.name}: {time.monotonic() - begin:.0f} s", file=sys.stderr)
 
 
 def compare(results: list[Result], args: argparse.Namespace, folder: Path) -> None:
