@@ -12,7 +12,8 @@ MAX_DISKS = 8
 """More disks add nothing: one process cannot keep more of them busy."""
 OWN_PER_DISK = 48
 SERVE_PER_DISK = 16
-PACED_PER_DISK = 16
+PACED_PER_DISK = 8
+"""Clients' streams go in runs, which put two default leaves into a buffer."""
 THREADS_PER_DISK = 56
 """A request holds one of the node's threads while it waits for a disk."""
 READS_PER_DISK = 8
