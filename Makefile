@@ -90,7 +90,7 @@ fuzz: $(READY)  ## an hour of inputs that nobody thought of, for every parser of
 deb: $(READY)  ## dist/p2pfs_VERSION_ARCH.deb for the Debian that this is: service, man pages, completion, own packages inside
 	conf/debian/build $(BIN)/pip dist
 
-# BASE: make image BASE=debian:bookworm-slim. Without it, debootstrap makes one, which needs root.
+# BASE: make image BASE=debian:trixie-slim. Without it, debootstrap makes one, which needs root.
 image:  ## dist/p2pfs_VERSION_ARCH.oci.tar and .docker.tar: the container image, built by buildah (docs/CONTAINERS.md)
 	conf/container/build dist $(BASE)
 

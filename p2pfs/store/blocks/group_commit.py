@@ -146,8 +146,8 @@ class GroupCommit:
     def _gather(self, group: _Group) -> None:
         """Send the group's files to the disk for as long as more writers arrive, then close the group.
 
-        Unless the disk `is_quick`, files wait in the page cache until now,
-        so that their data does not come between the writes of the last sync.
+        Unless the disk `is_quick`, files wait in the page cache until now, so that their data does not come between the
+        writes of the last sync.
         """
         started = 0
         while group is self._group:
