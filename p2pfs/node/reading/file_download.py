@@ -92,31 +92,31 @@ class FileWriter:
 
     def _fetch_and_write(self, run: Run, spans: dict[int, dag.Span]) -> int:
         """Return the bytes written, without those that were present or reflinked."""
-        def write_settled() -> None:
-            written.append(self._write_blocks(run, {it: spans.pop(it) for it in list(spans) if run.has_outcome(it)}))
+        def write_as_they_arrive() -> None:  # one leaf may wait for a member that hangs
+            while spans:
+                written.append(self._write_blocks(run, {it: spans.pop(it) for it in run.await_any(spans)}, failures))
 
         for index in self._present(run, spans):
             self._transfer.kept_bytes += spans[index].length
             self._transfer.bytes += spans.pop(index).length
-        written: list[int] = []
-        self._runs.read([Slot(run, it) for it in spans], write_settled)  # it does not wait for a member that hangs
-        write_settled()
+        written, failures = list[int](), list[errors.P2pfsError]()
+        self._runs.read([Slot(run, it) for it in spans], write_as_they_arrive)
+        if failures:  # only now, so that the next attempt finds the other leaves
+            raise failures[0]
         return sum(written)
 
-    def _write_blocks(self, run: Run, spans: dict[int, dag.Span]) -> int:
-        blocks, failure = [], None
+    def _write_blocks(self, run: Run, spans: dict[int, dag.Span], failures: list[errors.P2pfsError]) -> int:
+        blocks = []
         for index, span in spans.items():
             try:
                 data = dag.span_payload(span, block := run.block(index))
                 blocks.append((span, data, len(data) == len(block) and index not in run.skipped_disk))
-            except errors.P2pfsError as error:  # the others are written all the same, for the next attempt
-                failure = failure or error
+            except errors.P2pfsError as error:
+                failures.append(error)
         written = self._local.run(lambda: sum(itertools.starmap(self._write_span, blocks))) if blocks else 0
         for span, _, _ in blocks:
             self._transfer.bytes += span.length
             metrics.traffic("local", "FETCH").sent_bytes += span.length
-        if failure is not None:
-            raise failure
         return written
 
     def _present(self, run: Run, spans: dict[int, dag.Span]) -> list[int]:

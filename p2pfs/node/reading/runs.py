@@ -11,7 +11,7 @@ import contextlib
 import functools
 import itertools
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors, green, metrics
@@ -24,7 +24,7 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.transfer.buffers import SMALL, BufferPool, Buffers, Check
 from p2pfs.node.transfer.fetch_block import Fetcher, FromParity
-from p2pfs.node.transfer.hedged_read import HEDGE_MIN_S, SLOW_FACTOR
+from p2pfs.node.transfer.hedged_read import HEDGE_MIN_S, SLOW_FACTOR, Suspect
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.slots import Slots, read_local
 
@@ -66,9 +66,15 @@ class Run:
         self._outcomes.setdefault(index, outcome)
         self._changed.set()
 
-    def has_outcome(self, index: int) -> bool:
-        """Return whether `block` would not wait."""
-        return index in self._outcomes
+    def cancel(self, index: int) -> None:
+        """Settle a block that nothing will read any more."""
+        self.settle(index, errors.Interrupted("the read was cancelled"))
+
+    def await_any(self, indexes: Collection[int]) -> list[int]:
+        """Wait until some of these blocks have their outcomes, and return those."""
+        while not (settled := [it for it in indexes if it in self._outcomes]):
+            self._await_change()
+        return settled
 
     @property
     def is_settled(self) -> bool:
@@ -87,9 +93,8 @@ class Run:
 
     def block(self, index: int) -> memoryview:
         """Wait for a verified block. Raises as `Fetcher.block` does."""
-        while (outcome := self._outcomes.get(index)) is None:
-            self._await_change()
-        if isinstance(outcome, errors.P2pfsError):
+        self.await_any([index])
+        if isinstance(outcome := self._outcomes[index], errors.P2pfsError):
             raise outcome
         return self.slots.views[index][:outcome]
 
@@ -134,10 +139,10 @@ class RunReader:
             self._group.spawn("run", read, self._gathering)
         self._gathering += (Slot(run, it) for it in range(len(run.cids)))
 
-    def read(self, slots: Sequence[Slot], use_first: Callable[[], object] = bool) -> None:
-        """Settle these blocks, also if it is killed. It raises only the errors of `use_first`.
+    def read(self, slots: Sequence[Slot], consume: Callable[[], object] = bool) -> None:
+        """Settle these blocks, also if it is killed. It raises only the errors of `consume`.
 
-        That is called once the quick read has ended, while the blocks that it missed are still being read.
+        That is called once the quick read has ended, and runs while the blocks that it missed are being read.
         """
         start, quick, lengths = time.monotonic(), _QuickRead(self._local, self._fetcher), {}
         try:
@@ -148,19 +153,21 @@ class RunReader:
                 count_read(start)
             missed = [it for it in slots if it not in lengths]
             retries = [functools.partial(self._read_missed, it, quick.sources.get(it), start) for it in missed]
-            green.run_all("missed", [use_first, *retries])
+            green.run_all("missed", [consume, *retries])
         finally:
             for run, position in slots:
-                run.settle(position, errors.Interrupted("the read was cancelled"))
+                run.cancel(position)
 
-    def _read_missed(self, slot: Slot, suspect: PeerClient | FromParity | None, start: float) -> None:
+    def _read_missed(self, slot: Slot, suspect: Suspect | FromParity | None, start: float) -> None:
         try:
             slot.run.settle(slot.position, self._fetch(slot, suspect))
             count_read(start)
         except errors.P2pfsError as error:
             slot.run.settle(slot.position, error)
+        finally:  # a consumer waits for it
+            slot.run.cancel(slot.position)
 
-    def _fetch(self, slot: Slot, suspect: PeerClient | FromParity | None) -> int:
+    def _fetch(self, slot: Slot, suspect: Suspect | FromParity | None) -> int:
         cid, into = slot.cid, slot.view
         if len(into) == MAX_BLOCK:
             return self._fetcher.retry(cid, into, suspect)
@@ -176,8 +183,8 @@ class _QuickRead:
 
     def __init__(self, local: LocalStore, fetcher: Fetcher) -> None:
         self._local, self._fetcher, self._stripes = local, fetcher, fetcher.stripes
-        self.sources: dict[Slot, PeerClient | FromParity] = {}
-        """The replica or the parity that each block came from, or was late from. The fetcher might pass over it."""
+        self.sources: dict[Slot, Suspect | FromParity] = {}
+        """The replica or the parity that each block came from, or was late from."""
         self._lengths: dict[Slot, int] = {}
         """Of the blocks that have arrived, unverified."""
 
@@ -234,9 +241,9 @@ class _QuickRead:
             try:
                 with green.deadline(limit_s, "a run"):
                     self._note(own, peer.get_run([(it.cid, it.view) for it in own]))
-                self.sources |= {it: peer for it in own if it in self._lengths}
+                self.sources |= {it: Suspect(peer, is_late=False) for it in own if it in self._lengths}
             except errors.P2pfsError:
-                self.sources |= dict.fromkeys([] if peer.is_avoided else own, peer)
+                self.sources |= dict.fromkeys(own, Suspect(peer, is_late=True))
 
         asked: dict[PeerClient, list[Slot]] = {}
         for slot in slots:

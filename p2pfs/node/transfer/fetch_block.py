@@ -16,7 +16,7 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.transfer.buffers import BufferPool
-from p2pfs.node.transfer.hedged_read import SEARCH_FANOUT, HedgedRead
+from p2pfs.node.transfer.hedged_read import SEARCH_FANOUT, HedgedRead, Suspect
 from p2pfs.node.transfer.local_store import LocalStore
 
 log = logging.getLogger(__name__)
@@ -90,8 +90,8 @@ class Fetcher:
         self._cached_bytes = 0
         self.stripes: StripeSource | None = None
 
-    def block(self, cid: CID, view: memoryview, first: PeerClient | None = None) -> int:
-        """Read a block into a 2 MiB buffer and return its length. `first` is the owner to ask first.
+    def block(self, cid: CID, view: memoryview, suspect: Suspect | None = None) -> int:
+        """Read a block into a 2 MiB buffer and return its length.
 
         Raises NotFound (saying which members were asked), Corrupt (all replicas are damaged), DeadlinePassed, Unready.
         """
@@ -102,15 +102,15 @@ class Fetcher:
         try:
             return self._local.read(cid.multihash, view)
         except errors.NotFound:
-            return self._from_peers(cid, view, local_corrupt=False, first=first)
+            return self._from_peers(cid, view, local_corrupt=False, suspect=suspect)
         except errors.Corrupt as error:
             log.warning("%s", error)
             length = self._from_peers(cid, view, local_corrupt=True)
             self._store_locally(cid, view[:length])
             return length
 
-    def retry(self, cid: CID, view: memoryview, suspect: PeerClient | FromParity | None) -> int:
-        """Like `block`, after a run had no luck with a source. It is tried first, so that its fault is found out."""
+    def retry(self, cid: CID, view: memoryview, suspect: Suspect | FromParity | None) -> int:
+        """Like `block`, after a run had no luck with a source, whose fault is found out on the way."""
         if not isinstance(suspect, FromParity):
             return self.block(cid, view, suspect)
         with contextlib.suppress(errors.P2pfsError):
@@ -160,7 +160,7 @@ class Fetcher:
         except errors.NoSpace as error:
             log.info("a fetched block was not stored locally: %s", error)
 
-    def _from_peers(self, cid: CID, view: memoryview, local_corrupt: bool, first: PeerClient | None = None) -> int:
+    def _from_peers(self, cid: CID, view: memoryview, local_corrupt: bool, suspect: Suspect | None = None) -> int:
         stripes = self.stripes if cid.is_leaf else None
         stripe_error: errors.NotFound | None = None
         try:
@@ -169,7 +169,7 @@ class Fetcher:
         except errors.NotFound as error:
             stripe_error = error
         try:
-            read = HedgedRead(self._local, self._cluster, self._buffers, self._replicas(), cid, first)
+            read = HedgedRead(self._local, self._cluster, self._buffers, self._replicas(), cid, suspect)
             return read.run(self._group, view, local_corrupt)
         except (errors.NotFound, errors.Corrupt) as error:
             if stripes is None:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import math
 import time
 from collections.abc import Callable, Iterator
+from typing import NamedTuple
 
 from p2pfs import errors, green, metrics
 from p2pfs.core.ipld import multihash
@@ -32,6 +34,14 @@ Attempt = tuple[memoryview, int]
 """The buffer that an attempt used, and the length of the verified block in it."""
 
 
+class Suspect(NamedTuple):
+    """The owner that a run has asked for a block in vain."""
+
+    peer: PeerClient
+    is_late: bool
+    """If not, it sent wrong bytes."""
+
+
 class HedgedRead:
     """The read of one block, which tries peers until one delivers it.
 
@@ -41,10 +51,12 @@ class HedgedRead:
 
     def __init__(
         self, local: LocalStore, cluster: Cluster, buffers: BufferPool, replicas: int, cid: CID,
-        first: PeerClient | None = None,
+        suspect: Suspect | None = None,
     ) -> None:
-        """`first` is an owner to ask before the cheapest."""
-        self._first = first
+        """A late `suspect` is asked last, and has lost a hedge if another delivers. Any other is asked first, so that
+        it verifies its copy.
+        """
+        self._suspect = suspect
         self._local = local
         self._cluster = cluster
         self._buffers = buffers
@@ -57,6 +69,8 @@ class HedgedRead:
         self._latency_s = 0.0
         self._pending: dict[PeerClient, float] = {}
         """The start time of each request that has neither delivered the block nor failed."""
+        if suspect and suspect.is_late:
+            self._pending[suspect.peer] = -math.inf
         self._search: HolderSearch | None = None
         self._is_waiting = False
         """Whether an attempt is waiting for the search to find a holder."""
@@ -94,7 +108,7 @@ class HedgedRead:
         for number in range(len(owners)):
             while not self._has_buffer():
                 yield None
-            peer = min(owners, key=lambda peer: (peer is not self._first, peer.cost))
+            peer = min(owners, key=self._rank)
             owners.remove(peer)
             if number:
                 metrics.HEDGES.inc()
@@ -108,6 +122,11 @@ class HedgedRead:
             else:
                 self._is_waiting = True
                 yield functools.partial(self._attempt, self._spare.pop(), None)
+
+    def _rank(self, peer: PeerClient) -> tuple[int, float]:
+        if self._suspect is None or peer is not self._suspect.peer:
+            return 0, peer.cost
+        return 1 if self._suspect.is_late or peer.is_avoided else -1, peer.cost
 
     def _read_moved(self, view: memoryview, local_corrupt: bool) -> int | None:
         """Try the owners once more, since rebalancing may have moved the block to one that was already asked."""

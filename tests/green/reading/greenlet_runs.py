@@ -125,6 +125,21 @@ def test_a_faulty_owner_is_found_out_although_another_is_cheaper(site: RunSite, 
     assert (liar.is_avoided, honest.is_avoided) == (True, False)
 
 
+def test_an_owner_that_was_late_is_not_asked_again_while_another_has_the_block(site: RunSite, monkeypatch) -> None:
+    """With all buffers in use, no hedge could end that second wait."""
+    monkeypatch.setattr(runs, "HEDGE_MIN_S", 0.01)
+    root, (late, quick) = site.with_replicas(), site.peers.values()
+    for data in LEAVES:
+        site.local.store.delete(cid_of(data).multihash)
+        late.blocks[cid_of(data).multihash] = quick.blocks[cid_of(data).multihash] = data
+    site.cluster.owner_peers = lambda *_: [late, quick]
+    late.hangs, late.mean_transfer_s, quick.mean_transfer_s = True, 0.001, 0.002
+    late.get_block = mock.Mock(side_effect=errors.Unreachable("asked again"))
+    assert site.read(root) == CONTENT
+    assert site.missed
+    late.get_block.assert_not_called()
+
+
 def test_short_reads_that_start_together_share_their_requests(site: RunSite, root: CID) -> None:
     def read(data: bytes) -> bool:
         return [bytes(block) for _, block in site.reader.in_order([cid_of(data)])] == [data]
@@ -232,6 +247,25 @@ def test_local_leaves_reach_the_file_while_the_members_hang(site: RunSite, tmp_p
         group.spawn("get", site.reader.fetch_into, root, file.fileno(), FileDownload())
         assert green.run_once("wait", lambda: is_written.wait(10))
         assert len(group) == 1
+
+
+def test_a_leaf_that_was_missed_reaches_the_file_while_another_hangs(site: RunSite, tmp_path: Path) -> None:
+    def block(cid, view, suspect):
+        if cid == cid_of(LEAVES[0]):
+            green.Event().wait()
+        return read(cid, view, suspect)
+
+    root, read, transfer = site.with_replicas(), site.fetcher.block, FileDownload()
+    for peer in site.peers.values():
+        peer.has_runs = False
+    site.local.store.delete(cid_of(LEAVES[0]).multihash)
+    site.fetcher.block = block
+    with open(tmp_path / "out", "w+b") as file, closing(green.Group("get")) as group, green.deadline(10, "the rest"):
+        group.spawn("get", site.reader.fetch_into, root, file.fileno(), transfer)
+        while transfer.bytes < len(CONTENT) - LEAF_BYTES:
+            green.sleep(0)
+    assert site.missed
+    assert (tmp_path / "out").read_bytes()[LEAF_BYTES:] == CONTENT[LEAF_BYTES:]
 
 
 def test_a_local_file_that_was_not_read_is_not_reflinked(site: RunSite, tmp_path: Path, monkeypatch) -> None:
