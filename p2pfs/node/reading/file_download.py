@@ -44,7 +44,8 @@ class FileWriter:
         self._old_size = os.fstat(fd).st_size
         local.run(os.ftruncate, fd, size)
         self._flusher = WriteBehind(local, fd, size)
-        self._turns = green.Semaphore(read_window(CONCURRENT_BLOCKS, local.disks) // RUN_BLOCKS)
+        # A run keeps its turn until its slowest disk has answered, so only about half of its blocks are in flight.
+        self._turns = green.Semaphore(max(CONCURRENT_BLOCKS, 2 * read_window(0, local.disks)) // RUN_BLOCKS)
 
     def write(self, spans: Iterator[dag.Span], buffers: Buffers) -> None:
         """Write all spans. Raises the first error."""
