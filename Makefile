@@ -11,13 +11,14 @@ READY = .venv/.ready
 export PATH := $(CURDIR)/.peers/bin:$(PATH)
 SOURCES = p2pfs tests setup.py bin/p2pfs-node bin/p2pfs-cli devtools
 
-.PHONY: help venv bytecode demo test test-trouble check sim chaos fuzz bench bench-dedup bench-peers bench-scale deb image dist lint format reference clean
+.PHONY: help venv bytecode demo test test-trouble check sim chaos fuzz bench bench-dedup bench-peers bench-scale deb deb-tools image image-tools dist lint format reference clean
 
 help:  ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' Makefile
 
 $(READY): setup.cfg setup.py
 	@python="$(PYTHON)"; test -n "$$python" || { echo 'Python 3.11 or newer is needed; make PYTHON=/path/to/it' >&2; exit 1; }; \
+	$$python -c 'import ensurepip' 2>/dev/null || { echo "$$python cannot make a venv; on Debian, run: apt install python3-venv" >&2; exit 1; }; \
 	echo "making .venv with $$python"; $$python -m venv --clear .venv
 	$(BIN)/pip install --quiet --disable-pip-version-check --editable '.[test,lint]'
 	@touch $@
@@ -86,16 +87,24 @@ fuzz: $(READY)  ## an hour of inputs that nobody thought of, for every parser of
 		|| echo 'atheris cannot be installed here'
 	$(BIN)/python -m devtools.fuzz $(ARGS)
 
-# It needs debhelper, and Debian's own python3.
-deb: $(READY)  ## dist/p2pfs_VERSION_ARCH.deb for the Debian that this is: service, man pages, completion, own packages inside
+# Without the compiler and the headers, the package would silently lack the extensions.
+deb-tools:
+	@devtools/needs.sh deb debhelper gcc libssl-dev python3-dev
+
+deb: deb-tools $(READY)  ## dist/p2pfs_VERSION_ARCH.deb for the Debian that this is: service, man pages, completion, own packages inside
 	conf/debian/build $(BIN)/pip dist
 
+image-tools:
+	@command -v buildah >/dev/null || { echo 'make image needs buildah; on Debian, run: apt install buildah' >&2; exit 1; }
+	@test -n "$(BASE)" || test "$$(id -u)" = 0 || { echo 'make image needs root, or BASE=debian:trixie-slim' >&2; exit 1; }
+	@test -n "$(BASE)" || devtools/needs.sh image debootstrap
+
 # BASE: make image BASE=debian:trixie-slim. Without it, debootstrap makes one, which needs root.
-image:  ## dist/p2pfs_VERSION_ARCH.oci.tar and .docker.tar: the container image, built by buildah (docs/CONTAINERS.md)
+image: image-tools  ## dist/p2pfs_VERSION_ARCH.oci.tar and .docker.tar: the container image, built by buildah (docs/CONTAINERS.md)
 	conf/container/build dist $(BASE)
 
 # As root, with what `deb` and `image` need. The wheel is built from the sdist, which shows that that is complete.
-dist: $(READY)  ## a release in an emptied dist/: sdist, wheel, Debian package and image, with SHA256SUMS
+dist: deb-tools image-tools $(READY)  ## a release in an emptied dist/: sdist, wheel, Debian package and image, with SHA256SUMS
 	@test -z "$$(git status --porcelain)" || { echo 'commit or remove your changes: a release is a commit' >&2; exit 1; }
 	@grep -Eq "^## $$($(BIN)/p2pfs-cli --version | cut -d' ' -f2) \([0-9]{4}-" CHANGELOG.md || { \
 		echo 'give this version its date in CHANGELOG.md' >&2; exit 1; }
