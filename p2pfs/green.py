@@ -61,6 +61,8 @@ had nothing to do.
 """
 FAILURE_RESET_S = 300.0
 """After a worker has run for this long, its earlier failures no longer count."""
+THREAD_IDLE_S = 15.0
+"""A pool's thread ends after it has not been needed for once to twice this time."""
 
 
 def check_patched() -> None:
@@ -282,32 +284,35 @@ def run_all(name: str, calls: Sequence[Callable[[], object]]) -> None:
 
 
 class NativePool:
-    """A pool of native threads for disk and CPU work, with one whole block per job.
+    """A pool of up to `size` native threads for disk and CPU work, with one whole block per job.
 
-    It replaces gevent's pool, which creates a watcher for each job and so costs 35 us more. The constructor raises Busy
-    if it cannot start the threads.
+    It replaces gevent's pool, which creates a watcher for each job and so costs 35 us more. One thread lasts as long as
+    the pool, and the constructor raises Busy if it cannot start that. The others start on demand, and end when they
+    have not been needed for a while. Only the hub counts them, so no lock is needed.
     """
 
     def __init__(self, name: str, size: int) -> None:
         self.name = name
+        self._size = size
         self._jobs: _queue.SimpleQueue[_Job | None] = _queue.SimpleQueue()  # at most one entry per caller
         self._finished: collections.deque[_Job] = collections.deque()  # likewise
-        self._wakeup = gevent.get_hub().loop.async_()
-        self._wakeup.start(self._wake_callers)
         self._threads: list[threading.Thread] = []
-        self.grow(size)
+        self._serving = 0
+        """The threads that have not been told to end."""
+        self._callers = self._most_callers = 0
+        """Those that wait for a job now, and the most since the last `_shrink`."""
+        self._is_short = False
+        self._start_thread()
+        loop = gevent.get_hub().loop
+        self._wakeup, self._timer = loop.async_(), loop.timer(THREAD_IDLE_S, THREAD_IDLE_S, ref=False)
+        self._wakeup.start(self._wake_callers)
+        self._timer.start(self._shrink)
 
     def grow(self, size: int) -> None:
-        """Start threads until there are `size`. Raises Busy."""
-        name = self.name
-        try:
-            for number in range(len(self._threads), size):
-                thread = threading.Thread(target=self._work, name=f"{name}-{number}", daemon=True)
-                thread.start()
-                self._threads.append(thread)
-        except RuntimeError as error:
-            raise errors.Busy(f"{error}, and {name} needs {size}; raise the limit of threads or memory (ulimit -u, -v, "
-                              "TasksMax)") from None
+        """Allow up to `size` threads."""
+        self._size = max(self._size, size)
+        while self._serving < min(self._callers, self._size) and not self._is_short:
+            self._start_thread()
 
     def run(self, fn: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run `fn` in a native thread, blocking only the calling greenlet. Raises what `fn` raises.
@@ -317,8 +322,39 @@ class NativePool:
         """
         job = _Job(lambda: fn(*args, **kwargs))
         metrics.THREAD_JOBS.inc()
+        self._callers += 1
+        if self._callers > self._most_callers:
+            self._most_callers = self._callers
+            self.grow(self._size)
         self._jobs.put(job)
         return cast(T, job.result())
+
+    def _start_thread(self) -> None:
+        thread = threading.Thread(target=self._work, name=f"{self.name}-{self._serving}", daemon=True)
+        try:
+            thread.start()
+        except RuntimeError as error:
+            text = (f"{error}, and {self.name} needs {self._size}; raise the limit of threads or memory (ulimit -u, "
+                    "-v, TasksMax)")
+            if not self._serving:
+                raise errors.Busy(text) from None
+            log.warning("%s", text)
+            self._is_short = True  # until the next `_shrink`
+        else:
+            self._threads.append(thread)
+            self._serving += 1
+
+    def _shrink(self) -> None:
+        """End the threads that no caller has needed since the last call. Runs on the hub."""
+        self._end_threads(kept=max(1, self._most_callers))
+        self._threads = [it for it in self._threads if it.is_alive()]
+        self._most_callers, self._is_short = self._callers, False
+        self.grow(self._size)
+
+    def _end_threads(self, kept: int) -> None:
+        while self._serving > kept:
+            self._serving -= 1
+            self._jobs.put(None)
 
     def _work(self) -> None:
         while (job := self._jobs.get()) is not None:
@@ -330,12 +366,13 @@ class NativePool:
     def _wake_callers(self) -> None:
         """Wake the callers of finished jobs. Runs on the hub."""
         while self._finished:
+            self._callers -= 1
             self._finished.popleft().wake()
 
     def close(self) -> None:
         """Finish the submitted jobs and stop the threads. The pool must not be used afterwards."""
-        for _ in self._threads:
-            self._jobs.put(None)
+        self._timer.close()
+        self._end_threads(kept=0)
         while any(thread.is_alive() for thread in self._threads):
             sleep(0.001)
         self._wakeup.close()

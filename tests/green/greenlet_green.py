@@ -7,6 +7,8 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
+from unittest import mock
 
 import pytest
 
@@ -135,6 +137,43 @@ def test_thread_start_failure_names_the_limit(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(threading.Thread, "start", start)
     with pytest.raises(errors.Busy, match="can't start new thread, and disk needs 2; raise the limit"):
         green.NativePool("disk", 2)
+
+
+def threads_of(name: str) -> int:
+    return sum(thread.name.startswith(f"{name}-") for thread in threading.enumerate())
+
+
+def meet(pool: green.NativePool, callers: int) -> None:
+    """Run jobs that end only if each has a thread."""
+    barrier = threading.Barrier(callers)
+    green.run_all("meet", [lambda: pool.run(barrier.wait, 10)] * callers)
+
+
+def test_a_pool_has_the_threads_that_its_callers_have_recently_needed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(green, "THREAD_IDLE_S", 0.01)
+    with closing(green.NativePool("elastic", 50)) as pool, green.deadline(30, "the end of the threads"):
+        assert threads_of("elastic") == 1
+        for callers in (5, 20, 3):
+            meet(pool, callers)
+            while threads_of("elastic") > 1:
+                pool.run(int)  # a trickle of jobs keeps only one
+
+
+def test_a_pool_keeps_to_its_size_and_a_larger_one_serves_those_who_wait(group: green.Group) -> None:
+    with closing(green.NativePool("small", 2)) as pool:
+        met = group.spawn("meet", lambda: meet(pool, 4) or True)
+        assert not group.join(0.01)
+        assert threads_of("small") == 2
+        pool.grow(4)
+        assert met.get(timeout=30)
+
+
+def test_a_pool_that_gets_no_more_threads_works_with_its_first(pool, monkeypatch, caplog) -> None:
+    monkeypatch.setattr(threading.Thread, "start", mock.Mock(side_effect=RuntimeError("can't start new thread")))
+    done: list[int] = []
+    green.run_all("caller", [lambda: pool.run(done.append, 1)] * 5)
+    assert len(done) == 5
+    assert caplog.text.count("raise the limit of threads") == 1
 
 
 def test_each_of_many_callers_gets_the_result_of_its_own_job(pool: green.NativePool, group: green.Group) -> None:

@@ -52,7 +52,7 @@ class LocalStore:
         return self._disk.run(job, *args, **kwargs)
 
     def grow(self, threads: int) -> None:
-        """Raise the number of threads. Raises Busy."""
+        """Allow more threads."""
         self._disk.grow(threads)
 
     def read(self, block: Multihash, into: memoryview, skip_verify: bool = False) -> int:

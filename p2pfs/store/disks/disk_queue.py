@@ -15,6 +15,8 @@ T = TypeVar("T")
 MAX_THREADS = 72
 """Enough for a group that is being synced, the next one, and some reads. Threads start on demand."""
 IDLE_S = 30.0
+SPARE_THREADS = 2
+"""Enough for a check of the disk. Other threads end when they have not been needed for IDLE_S."""
 POLL_S = 0.1
 BUSY_TIMEOUTS = 4
 """A job that waits behind others, which do finish, may take this many timeouts."""
@@ -80,6 +82,8 @@ class DiskQueue:
         self._advanced_at = 0.0
         """When a job last ended that was the oldest. Younger ones prove nothing: the page cache may answer them."""
         self._threads = self._idle = 0
+        self._crowded_at = 0.0
+        """When a job last needed more than the spare threads."""
 
     @property
     def stalled_s(self) -> float:
@@ -108,6 +112,8 @@ class DiskQueue:
             if len(self._pending) >= self._idle and self._threads < MAX_THREADS:
                 self._start_thread()
             self._pending.append(job)
+            if self._threads - self._idle + len(self._pending) > SPARE_THREADS:
+                self._crowded_at = time.monotonic()
             self._changed.notify()
         return job
 
@@ -131,9 +137,11 @@ class DiskQueue:
 
     def _next(self) -> Job[Any] | None:
         with self._changed:
-            self._idle += 1
-            self._changed.wait_for(lambda: self._pending, IDLE_S)
-            self._idle -= 1
+            # The threads take turns, so the regular checks alone would keep dozens from ever timing out.
+            if self._threads <= SPARE_THREADS or time.monotonic() - self._crowded_at < IDLE_S:
+                self._idle += 1
+                self._changed.wait_for(lambda: self._pending, IDLE_S)
+                self._idle -= 1
             if not self._pending:
                 self._threads -= 1
                 return None

@@ -40,6 +40,24 @@ def test_a_stalled_disk_takes_no_jobs_and_no_more_threads_until_it_resumes(resum
     assert calls == ["ran", "ran"]
 
 
+def test_regular_checks_keep_only_the_spare_threads(monkeypatch):
+    def threads():
+        return sum(thread.name == "checked" for thread in threading.enumerate())
+
+    now, barrier = [100.0], threading.Barrier(10)
+    monkeypatch.setattr(disk_queue, "time", types.SimpleNamespace(monotonic=lambda: now[0]))
+    monkeypatch.setattr(disk_queue, "IDLE_S", 3600)
+    queue = DiskQueue("checked", 60)
+    assert all(job.wait(60) for job in [queue.submit(lambda: barrier.wait(60)) for _ in range(10)])
+    assert queue.submit(int).result() == 0 and threads() >= 10
+
+    def check():
+        now[0] += 3601
+        return queue.submit(int).result() == 0 and threads() <= disk_queue.SPARE_THREADS
+
+    wait_until(check, 60, "the other threads have ended")
+
+
 def test_a_long_job_is_no_stall(resumed):
     queue, started = DiskQueue("test", 0), threading.Event()
     job = queue.submit(lambda: (started.set(), resumed.wait(60))[1], is_long=True)
