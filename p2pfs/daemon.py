@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 
 import docopt
 
-from p2pfs import errors, green, ini, logs, terminal
+from p2pfs import errors, green, ini, linux, logs, spare_memory, terminal
 from p2pfs.config import Config, absent_disks, load, merge_reloadable, new_secret, override_warnings, to_ini
 from p2pfs.config.loading import PROVISION_VARIABLES
 from p2pfs.core import abbreviations
@@ -314,6 +314,12 @@ def _raise_fd_limit(connections: int) -> None:
                     "lower [node] max_connections", limit, needed)
 
 
+def _release_memory() -> float:
+    if spare_memory.release_unused():  # the load has fallen, so the heap has free parts too
+        linux.trim_heap()
+    return spare_memory.RELEASE_S
+
+
 class Daemon:
     """Runs a node in this process: startup, systemd notifications, watchdog, reload and shutdown.
 
@@ -353,6 +359,7 @@ class Daemon:
             green.on_signal(signal.SIGHUP, self._reload)
             green.on_signal(signal.SIGUSR1, self._dump)
             self._feed_watchdog()
+            self._group.loop("memory", _release_memory, delay_s=spare_memory.RELEASE_S)
             log.info("node ready", extra={
                 "address": self._node.address, "control": self._node.control_path, "id": self._node.identity.id,
             })

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 
@@ -24,6 +25,12 @@ def copy_file_range(source: int, target: int, count: int, offset: int) -> int:
 
     read_at, write_at = (ctypes.byref(ctypes.c_int64(offset)) for _ in range(2))
     return _call("copy_file_range", source, read_at, target, write_at, ctypes.c_size_t(min(count, 1 << 30)), 0)
+
+
+def trim_heap() -> None:
+    """Give the free memory of the C library's heap back to the system, if that library is glibc."""
+    with contextlib.suppress(OSError):
+        _call("malloc_trim", 0)
 
 
 def _call(name: str, *args: object) -> int:

@@ -18,7 +18,10 @@ import pytest
 PACKAGE = Path(__file__).parents[1] / "p2pfs"
 MAX_MODULES = 25
 
-LEAVES = {"errors", "units", "ini", "sparse", "config", "metrics", "secret_files", "terminal", "version", "linux"}
+LEAVES = {
+    "errors", "units", "ini", "sparse", "spare_memory", "config", "metrics", "secret_files", "terminal", "version",
+    "linux",
+}
 IMPURE = {
     "asyncio", "concurrent", "datetime", "fcntl", "io", "logging", "mmap", "multiprocessing", "os", "pathlib", "random",
     "secrets", "select", "selectors", "shutil", "signal", "socket", "socketserver", "ssl", "subprocess", "tempfile",
@@ -40,6 +43,7 @@ LAYERS = {
     "terminal": Layer(set(), "terminal is a leaf"),
     "units": Layer({"errors"}, "units is a leaf: it may only raise our errors"),
     "linux": Layer(set(), "linux is a leaf"),
+    "spare_memory": Layer(set(), "spare_memory is a leaf"),
     "sparse": Layer(set(), "sparse is a leaf"),
     "ini": Layer({"errors"}, "ini is a leaf: it may only raise our errors"),
     "secret_files": Layer({"errors"}, "secret_files is a leaf: it may only raise our errors"),

@@ -38,6 +38,7 @@ from devtools.bench.mirror_s3 import mirror_s3
 from devtools.bench.mount import mount
 from devtools.bench.one_node import one
 from devtools.bench.parity import parity, parity_repair, parity_space
+from devtools.bench.quiet import quiet
 from devtools.bench.raft_leader import raft_leader
 from devtools.bench.references import ids, loopback
 from devtools.bench.reflink import shared
@@ -62,7 +63,7 @@ SLOW: dict[str, Callable[[Bench], None]] = {
     for row in (
         heal, audit, doubling, sparse, holes, attack, delay, workers, http, inside, s3, sse, lists, aws, shared,
         daily, failover, hdds, hdds_slow, hdd_nodes, hang, parity, parity_space, parity_repair, large_get, events,
-        hdd_repair, hdd_small, cut_leaves,
+        hdd_repair, hdd_small, cut_leaves, quiet,
         slow_clients, raft_leader, mirror, mirror_far, mirror_idle, mirror_s3, sessions, mount, jobs,
     )
 }

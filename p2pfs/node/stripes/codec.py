@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import collections
 import ctypes
 import threading
 from collections.abc import Mapping, Sequence
@@ -15,18 +14,18 @@ from p2pfs.core.stripes import pieces
 from p2pfs.core.stripes.reed_solomon import parity_factors, rebuild_factors
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.stripes.isal import fastest_multiply_add
+from p2pfs.spare_memory import Spares
 from p2pfs.store.blocks.direct_io import new_buffer
 
 MAX_SPARE_BUFFERS = 12
-_spare: collections.deque[tuple[memoryview, int]] = collections.deque(maxlen=MAX_SPARE_BUFFERS)
-"""Parity buffers to use again, with their used lengths. A new mapping costs more than the parity itself."""
+_spare = Spares[tuple[memoryview, int]](MAX_SPARE_BUFFERS)
+"""Parity buffers to use again, with their used lengths."""
 
 
 def _zeroed_buffer() -> memoryview:
-    try:
-        buffer, used = _spare.pop()
-    except IndexError:
+    if (spare := _spare.take()) is None:
         return new_buffer(is_huge=False)  # most blocks fill only half of it
+    buffer, used = spare
     _clear(buffer[:used])
     return buffer
 
@@ -64,7 +63,8 @@ class ParityAccumulator:
 
     def recycle(self) -> None:
         """Let other stripes use the buffers. Nothing may read the blocks any more."""
-        _spare.extend((buffer, self._length) for buffer in self._buffers)
+        for buffer in self._buffers:
+            _spare.add((buffer, self._length))
         self._buffers = []
 
 

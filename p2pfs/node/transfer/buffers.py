@@ -23,6 +23,7 @@ from dataclasses import dataclass, field
 
 from p2pfs import errors, green
 from p2pfs.core.protocol import wire
+from p2pfs.spare_memory import Spares
 from p2pfs.store.blocks import direct_io
 
 SMALL = wire.MAX_SMALL
@@ -134,13 +135,13 @@ class Buffers:
 
 
 class BufferPool(Buffers):
-    """At most `limit` buffers of 2 MiB, each allocated on first use."""
+    """At most `limit` buffers of 2 MiB, each allocated on first use, and freed when it is no longer needed."""
 
     def __init__(self, name: str, total_bytes: int) -> None:
         super().__init__(max(2, total_bytes // wire.MAX_BLOCK))
         self.name = name
         self._extra = 0
-        self._free: list[mmap.mmap] = []
+        self._free = Spares[mmap.mmap]()
         self._shares: weakref.WeakValueDictionary[str, PoolShare] = weakref.WeakValueDictionary()
 
     def grow(self, extra: int) -> None:
@@ -173,7 +174,7 @@ class BufferPool(Buffers):
 
     def _take(self, is_huge: bool) -> memoryview:
         try:
-            return direct_io.buffer_in(self._free.pop()) if self._free else direct_io.new_buffer(is_huge)
+            return direct_io.buffer_in(free) if (free := self._free.take()) else direct_io.new_buffer(is_huge)
         except OSError as error:
             raise errors.Busy(f"no memory for one of {self.limit} {self.name} buffers: {error.strerror}") from error
 
@@ -187,7 +188,7 @@ class BufferPool(Buffers):
         buffer = view.obj
         view.release()
         if is_reusable:
-            self._free.append(buffer)  # type: ignore[arg-type]
+            self._free.add(buffer)  # type: ignore[arg-type]
         self._release_slot()
 
     @property

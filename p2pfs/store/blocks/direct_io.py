@@ -7,7 +7,6 @@ two to six times as long on a virtual disk.
 
 from __future__ import annotations
 
-import collections
 import contextlib
 import ctypes
 import errno
@@ -18,6 +17,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.protocol.wire import MAX_BLOCK
+from p2pfs.spare_memory import Spares
 
 MIN_BYTES = 256 * 1024
 SECTOR_BYTES = 4096
@@ -42,21 +42,18 @@ def buffer_in(mapped: mmap.mmap) -> memoryview:
 
 
 class SpareBuffers:
-    """Keeps a few buffers for reuse, since a new mapping costs more than a read. Thread-safe."""
+    """Lends buffers, and keeps a few for reuse. Thread-safe."""
 
     def __init__(self, most: int, is_huge: bool = True) -> None:
-        self._spare: collections.deque[memoryview] = collections.deque(maxlen=most)
+        self._spare = Spares[memoryview](most)
         self._is_huge = is_huge
 
     @contextlib.contextmanager
     def borrowed(self) -> Iterator[memoryview]:
         """Yield a buffer. After an error it is not used again: a stalled job may still write to it."""
-        try:
-            buffer = self._spare.pop()
-        except IndexError:
-            buffer = new_buffer(self._is_huge)
+        buffer = self._spare.take() or new_buffer(self._is_huge)
         yield buffer
-        self._spare.append(buffer)
+        self._spare.add(buffer)
 
 
 class AlignedCopies:
@@ -66,23 +63,23 @@ class AlignedCopies:
     """The size of a default leaf."""
 
     def __init__(self, most: int) -> None:
-        self._spare: collections.deque[memoryview] = collections.deque(maxlen=most)
+        self._spare = Spares[memoryview](most)
 
     def copy(self, data: memoryview) -> memoryview:
         """Return a copy of a block. One of another size than a default leaf gets ordinary memory."""
         if len(data) != self.SLOT_BYTES:
             return memoryview(bytes(data))
-        try:
-            slot = self._spare.pop()
-        except IndexError:
+        if (slot := self._spare.take()) is None:
             slot = (buffer := new_buffer())[: self.SLOT_BYTES]
-            self._spare.append(buffer[self.SLOT_BYTES :])
+            self._spare.add(buffer[self.SLOT_BYTES :])
         slot[:] = data
         return slot
 
     def recycle(self, copies: Iterable[memoryview]) -> None:
         """Take back copies that nothing reads any more."""
-        self._spare.extend(it for it in copies if len(it) == self.SLOT_BYTES)
+        for copy in copies:
+            if len(copy) == self.SLOT_BYTES:
+                self._spare.add(copy)
 
 
 def align(buffer: memoryview, used_bytes: int, blocks: list[memoryview]) -> list[memoryview]:

@@ -223,7 +223,7 @@ def test_memory_that_a_stalled_disk_may_write_to_is_never_used_again(site: RunSi
         for view in stalled:
             view[:] = bytes(len(view))
         assert chunk == leaf
-    assert stalled and not {it.obj for it in stalled} & set(site.paced._free)
+    assert stalled and not {it.obj for it in stalled} & set(iter(site.paced._free.take, None))
 
 
 def test_a_file_keeps_its_right_leaves_and_gets_the_others(site: RunSite, root: CID, tmp_path: Path) -> None:

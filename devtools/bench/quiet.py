@@ -1,0 +1,45 @@
+"""Measures what one machine with four disks uses while no client does anything."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterable
+from pathlib import Path
+
+from devtools.bench.bench import Bench, cli, pids
+from devtools.bench.table import BenchRow, Goal
+from devtools.harness.cluster import Cluster, free_port
+from devtools.harness.processes import cpu_s, process_tree
+
+SETTLE_S = 120
+"""Until the audit of the stored file has ended, and unneeded threads have."""
+WATCH_S = 120
+
+
+def quiet(bench: Bench) -> None:
+    """Store a file with parity 3+1, and then watch the node and its gateways."""
+    cores, threads, memory = zip(*(_watch(bench) for _ in range(bench.runs)), strict=True)
+    bench.add(BenchRow("idle with four disks: CPU", "% of a core", cores, Goal("<=", 0.2)))
+    bench.add(BenchRow("  threads", "", threads, Goal("<", 30)))
+    bench.add(BenchRow("  memory of the node and its gateways", "MiB", memory, Goal("<=", 100)))
+
+
+def _watch(bench: Bench) -> tuple[float, float, float]:
+    with bench.run_dir() as folder:
+        for disk in (disks := [folder / name for name in "abcd"]):
+            disk.mkdir()
+        options = {"storage__disks": ",".join(map(str, disks)), "s3__listen": f"127.0.0.1:{free_port()}"}
+        with Cluster(folder, 1, cluster__parity="3+1", **options) as cluster:
+            cli(cluster, 0, "store", str(bench.file(folder)))
+            time.sleep(SETTLE_S)
+            before_s = cpu_s(pids(cluster))
+            time.sleep(WATCH_S)
+            used_s, processes = cpu_s(pids(cluster)) - before_s, process_tree(pids(cluster)[0])
+            threads, memory_kib = _total(processes, "Threads"), _total(processes, "VmRSS")
+    return 100 * used_s / WATCH_S, threads, memory_kib / 1024
+
+
+def _total(processes: Iterable[int], field: str) -> int:
+    texts = (Path(f"/proc/{pid}/status").read_text() for pid in processes)
+    return sum(int(it) for text in texts for it in re.findall(rf"^{field}:\s*(\d+)", text, re.MULTILINE))
