@@ -372,6 +372,7 @@ class NativePool:
     def close(self) -> None:
         """Finish the submitted jobs and stop the threads. The pool must not be used afterwards."""
         self._timer.close()
+        self._size = 0  # a late caller must not start a thread that nothing ends
         self._end_threads(kept=0)
         while any(thread.is_alive() for thread in self._threads):
             sleep(0.001)
