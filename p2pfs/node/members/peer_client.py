@@ -336,6 +336,10 @@ class PeerClient:
             self._avoid_s = min(MAX_AVOID_S, 2 * self._avoid_s)
         self._record_error(reason)
 
+    def record_transfer_time(self, seconds: float) -> None:
+        """Update `mean_transfer_s`."""
+        self.mean_transfer_s += (seconds - self.mean_transfer_s) / 8
+
     def record_lost_hedge(self) -> None:
         """Record that the peer was tried first but lost a hedged read. Only repeated losses make it avoided."""
         self._lost_hedges += 1
@@ -373,7 +377,7 @@ class PeerClient:
             raise
         finally:
             self.in_flight -= 1
-        self.mean_transfer_s += (time.monotonic() - begin - self.mean_transfer_s) / 8
+        self.record_transfer_time(time.monotonic() - begin)
         self._avoid_s = AVOID_S
         self._lost_hedges = 0
         counter.labels("OK").inc(blocks)

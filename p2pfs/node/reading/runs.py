@@ -242,7 +242,9 @@ class _QuickRead:
                 with green.deadline(limit_s, "a run"):
                     self._note(own, peer.get_run([(it.cid, it.view) for it in own]))
                 self.sources |= {it: Suspect(peer, is_late=False) for it in own if it in self._lengths}
-            except errors.P2pfsError:
+            except errors.P2pfsError as error:
+                if isinstance(error, errors.DeadlinePassed):  # a guess, so that a slow owner gets more time
+                    peer.record_transfer_time(2 * limit_s)
                 self.sources |= dict.fromkeys(own, Suspect(peer, is_late=True))
 
         asked: dict[PeerClient, list[Slot]] = {}

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import math
 import time
 from collections.abc import Callable, Iterator
-from typing import NamedTuple
+from dataclasses import dataclass
 
 from p2pfs import errors, green, metrics
 from p2pfs.core.ipld import multihash
@@ -34,12 +33,20 @@ Attempt = tuple[memoryview, int]
 """The buffer that an attempt used, and the length of the verified block in it."""
 
 
-class Suspect(NamedTuple):
-    """The owner that a run has asked for a block in vain."""
+@dataclass
+class Suspect:
+    """The owner that a run has asked in vain. The blocks of that request share it."""
 
     peer: PeerClient
     is_late: bool
     """If not, it sent wrong bytes."""
+    _has_lost: bool = False
+
+    def record_delivery(self, by: PeerClient | None) -> None:
+        """Count a late request as one lost hedge, once another member has delivered one of its blocks."""
+        if self.is_late and by is not self.peer and not self._has_lost:
+            self._has_lost = True
+            self.peer.record_lost_hedge()
 
 
 class HedgedRead:
@@ -53,9 +60,7 @@ class HedgedRead:
         self, local: LocalStore, cluster: Cluster, buffers: BufferPool, replicas: int, cid: CID,
         suspect: Suspect | None = None,
     ) -> None:
-        """A late `suspect` is asked last, and has lost a hedge if another delivers. Any other is asked first, so that
-        it verifies its copy.
-        """
+        """A late `suspect` is asked after the other owners. Any other is asked first, so that it verifies its copy."""
         self._suspect = suspect
         self._local = local
         self._cluster = cluster
@@ -69,8 +74,6 @@ class HedgedRead:
         self._latency_s = 0.0
         self._pending: dict[PeerClient, float] = {}
         """The start time of each request that has neither delivered the block nor failed."""
-        if suspect and suspect.is_late:
-            self._pending[suspect.peer] = -math.inf
         self._search: HolderSearch | None = None
         self._is_waiting = False
         """Whether an attempt is waiting for the search to find a holder."""
@@ -123,10 +126,9 @@ class HedgedRead:
                 self._is_waiting = True
                 yield functools.partial(self._attempt, self._spare.pop(), None)
 
-    def _rank(self, peer: PeerClient) -> tuple[int, float]:
-        if self._suspect is None or peer is not self._suspect.peer:
-            return 0, peer.cost
-        return 1 if self._suspect.is_late or peer.is_avoided else -1, peer.cost
+    def _rank(self, peer: PeerClient) -> tuple[bool, int, float]:
+        turn = 0 if self._suspect is None or peer is not self._suspect.peer else 1 if self._suspect.is_late else -1
+        return peer.is_avoided, turn, peer.cost
 
     def _read_moved(self, view: memoryview, local_corrupt: bool) -> int | None:
         """Try the owners once more, since rebalancing may have moved the block to one that was already asked."""
@@ -153,11 +155,14 @@ class HedgedRead:
     def _attempt(self, buffer: memoryview, peer: PeerClient | None) -> Attempt:
         """Fetch the block from `peer` or, without one, from the next holder that the search finds."""
         try:
-            return buffer, self._get(peer, buffer) if peer else self._get_from_holder(buffer)
+            length = self._get(peer, buffer) if peer else self._get_from_holder(buffer)
         except errors.P2pfsError as error:
             # One attempt's error, such as a timeout, is not the result of the read. `_final_error` builds that error.
             self._spare.append(buffer)
             raise errors.NotFound(str(error)) from None
+        if self._suspect is not None:
+            self._suspect.record_delivery(by=peer)
+        return buffer, length
 
     def _get_from_holder(self, buffer: memoryview) -> int:
         assert self._search is not None

@@ -18,10 +18,12 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.protocol.wire import MAX_RUN
 from p2pfs.core.redundancy import Redundancy
+from p2pfs.node.members.peer_client import MAX_LOST_HEDGES
 from p2pfs.node.reading import file_download, read_ahead, runs
 from p2pfs.node.reading.file_download import FileDownload
 from p2pfs.node.reading.read_ahead import ReadAhead
 from p2pfs.node.reading.reader import Reader
+from p2pfs.node.transfer import hedged_read
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.pacing.spool import Spool, SpoolLimits
 from p2pfs.store.disks.disk_queue import DiskStalled
@@ -111,33 +113,55 @@ def test_wrong_local_parity_is_quarantined(site: RunSite) -> None:
     assert site.local.store.quarantined() == len(site.missed) > 0
 
 
-@pytest.mark.parametrize("fault", ["lies", "hangs"])
-def test_a_faulty_owner_is_found_out_although_another_is_cheaper(site: RunSite, monkeypatch, fault: str) -> None:
-    monkeypatch.setattr(runs, "HEDGE_MIN_S", 0.01 if fault == "hangs" else 30.0)
-    root, (liar, honest) = site.with_replicas(), site.peers.values()
-    for data in LEAVES:
-        site.local.store.delete(cid_of(data).multihash)
-        liar.blocks[cid_of(data).multihash] = honest.blocks[cid_of(data).multihash] = data
-    site.cluster.owner_peers = lambda *_: [liar, honest]
-    setattr(liar, fault, True)
-    liar.mean_transfer_s, honest.mean_transfer_s = 0.011, 0.01
+def with_two_owners(site: RunSite) -> CID:
+    """Leave all leaves on both members, and on them alone."""
+    root = site.root_of(LEAVES)
+    for peer in site.peers.values():
+        peer.blocks |= {cid_of(it).multihash: it for it in LEAVES}
+        peer.mean_transfer_s = 0.001
+    site.cluster.owner_peers = lambda *_: list(site.peers.values())
+    return root
+
+
+def give_up_only_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(runs, "HEDGE_MIN_S", 0.01)
+    monkeypatch.setattr(hedged_read, "HEDGE_MIN_S", 30.0)
+    monkeypatch.setattr(hedged_read, "HEDGE_MAX_S", 30.0)
+
+
+def test_an_owner_that_lies_is_found_out_although_another_is_cheaper(site: RunSite, monkeypatch) -> None:
+    monkeypatch.setattr(runs, "HEDGE_MIN_S", 30.0)
+    root, (liar, honest) = with_two_owners(site), site.peers.values()
+    liar.lies, liar.mean_transfer_s = True, 0.0011
     assert site.read(root) == CONTENT
     assert (liar.is_avoided, honest.is_avoided) == (True, False)
 
 
-def test_an_owner_that_was_late_is_not_asked_again_while_another_has_the_block(site: RunSite, monkeypatch) -> None:
-    """With all buffers in use, no hedge could end that second wait."""
-    monkeypatch.setattr(runs, "HEDGE_MIN_S", 0.01)
-    root, (late, quick) = site.with_replicas(), site.peers.values()
-    for data in LEAVES:
-        site.local.store.delete(cid_of(data).multihash)
-        late.blocks[cid_of(data).multihash] = quick.blocks[cid_of(data).multihash] = data
-    site.cluster.owner_peers = lambda *_: [late, quick]
-    late.hangs, late.mean_transfer_s, quick.mean_transfer_s = True, 0.001, 0.002
-    late.get_block = mock.Mock(side_effect=errors.Unreachable("asked again"))
+@pytest.mark.parametrize("late_runs", [1, MAX_LOST_HEDGES])
+def test_an_owner_loses_one_hedge_for_each_late_run(site: RunSite, monkeypatch, late_runs: int) -> None:
+    give_up_only_runs(monkeypatch)
+    root, (late, quick) = with_two_owners(site), site.peers.values()
+    site.fetcher.owners, late.hangs = lambda cid: [late], True
+    for _ in range(late_runs):
+        late.mean_transfer_s = 0.001
+        assert site.read(root) == CONTENT
+        assert late.mean_transfer_s > 0.001
+    assert (late.is_avoided, quick.is_avoided) == (late_runs == MAX_LOST_HEDGES, False)
+
+
+@pytest.mark.parametrize("is_other_avoided", [False, True])
+def test_a_late_owner_is_asked_again_only_before_an_avoided_one(site: RunSite, monkeypatch, is_other_avoided) -> None:
+    """With all buffers in use, no hedge could end the wait for the wrong one."""
+    give_up_only_runs(monkeypatch)
+    root, (late, other) = with_two_owners(site), site.peers.values()
+    site.fetcher.owners, late.get_run = lambda cid: [late], lambda slots: green.Event().wait()
+    late.mean_transfer_s = 0.0001
+    if is_other_avoided:
+        other.avoid("it hangs")
+    (spared := other if is_other_avoided else late).get_block = mock.Mock(side_effect=errors.Unreachable("asked"))
     assert site.read(root) == CONTENT
     assert site.missed
-    late.get_block.assert_not_called()
+    spared.get_block.assert_not_called()
 
 
 def test_short_reads_that_start_together_share_their_requests(site: RunSite, root: CID) -> None:
