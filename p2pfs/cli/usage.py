@@ -55,7 +55,7 @@ Usage:
   p2pfs-cli [options] share revoke [--] LINK...
   p2pfs-cli [options] share [--expires=TIME] [--] REF
   p2pfs-cli [options] peers
-  p2pfs-cli [options] status [--workers]
+  p2pfs-cli [options] status [--verbose] [--workers]
   p2pfs-cli [options] top
   p2pfs-cli [options] doctor
   p2pfs-cli [options] test-alert
@@ -151,8 +151,8 @@ Verbs for content:
 
 Verbs for the cluster (work that they start continues on the node if you do not wait):
   peers     list the members of the cluster
-  status    show how much data is lost, at risk or under-replicated, and the progress of repair;
-            exits with 0 only if the cluster is healthy
+  status    say whether the data is safe, what has failed and what to do about it; exits with 0
+            only if the cluster is healthy
   top       show health, nodes, repair, scrub, throughput and latency live; q quits. Without a
             terminal, print one frame
   doctor    check the nodes' clocks, disks, limits, connectivity, versions and settings, and suggest
@@ -306,6 +306,7 @@ Options of some verbs:
   --keep-last=N      keep the N newest versions
   --older-than=TIME  only versions older than TIME, such as 30d
   --wait             wait for completion, showing progress and the result; Ctrl-C only stops waiting
+  --verbose          also show blocks, stripes, pins, the ledger and the audit
   --workers          also list the node's background work, with its progress and errors
   --cancel           stop draining, and use the node or disk again
   --once             let only one machine join with the token

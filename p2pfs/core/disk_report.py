@@ -28,6 +28,7 @@ def printable_text(text: str) -> str:
 
 
 _Text = Annotated[str, printable_text, REQUIRED]
+_Name = Annotated[str, printable_text] | None
 
 
 class Inodes(NamedTuple):
@@ -71,6 +72,10 @@ class DiskReport(ExtraFields, _DiskReport):
     free_inodes: Count | None = None
     reclaimable_bytes: Count | None = None
     """What removed blocks still take in its packs. It is neither used nor free, until compaction frees it."""
+    device: _Name = None
+    """The block device that its file system is on, or last was: `/dev/sdc`. None, like the next two, if unknown."""
+    model: _Name = None
+    serial: _Name = None
 
     @property
     def is_unreadable(self) -> bool:
@@ -81,6 +86,11 @@ class DiskReport(ExtraFields, _DiskReport):
     def is_working(self) -> bool:
         """Whether new blocks belong on it."""
         return self.state in ("ok", "full")
+
+    @property
+    def hardware(self) -> str:
+        """What a person needs to find it in the machine: "/dev/sdc, WDC WD80EFZZ, serial number X". May be empty."""
+        return ", ".join(filter(None, (self.device, self.model, self.serial and f"serial number {self.serial}")))
 
     @property
     def title(self) -> str:
