@@ -57,11 +57,11 @@ from p2pfs.node.mirror.s3.server import UNREADABLE
 from p2pfs.node.status.health import NodeHealth
 from p2pfs.s3_formats.error_codes import S3Error
 from p2pfs.setup.join_request import parse_join_response
-from p2pfs.store.capacity_file import parse_samples
 from p2pfs.store.disks.metadata_position import parse_starts
 from p2pfs.store.disks.settings_file import parse_settings
 from p2pfs.store.json_checksum import add_checksum
 from p2pfs.store.meta.clock_file import parse_checkpoint
+from p2pfs.store.record_file import CAPACITY, HISTORY
 
 _VERBS = tuple(wire.VERBS) + tuple(wire.RECORDS) + (" ", "\r\n", "%", "%0a", "-", "check", "renew")
 _REPLIES = ("OK ", "PART ", "ERR ", *errors.BY_TOKEN)
@@ -453,7 +453,8 @@ TARGETS: dict[str, Target] = {
         Target("starts", lambda data: parse_starts(add_checksum(data)), (), words=("sequence", "stamp", *_JSON)),
         Target("settings", lambda data: parse_settings(add_checksum(data)), (), words=("settings", *_JSON)),
         Target("pack", files.parse_pack, (), files.check_pack, ("\xf7pk1", "\x12 ", "\x13@", "\x1e "), 16384),
-        Target("capacity", parse_samples, ()),
+        Target("capacity", CAPACITY.parse, ()),
+        Target("history", HISTORY.parse, ()),
         Target("clock", parse_checkpoint, (), max_bytes=64),
         Target("master-keys", key_text.parse, (), encrypted.check_master_keys, ("p2pfs master keys 1 ", " ", "\n")),
         Target(

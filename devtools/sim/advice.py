@@ -32,7 +32,6 @@ MAX_DRIVES, MAX_STARTS = 17, 3
 
 _SENTENCES = (
     (r"; empty the directory to use it here", "erase", ""),
-    (r"mount it at a path", "bring-back-disk", ""),
     (r"^dead: |^it is dead", "bring-back-node", ""),
     (r"`(p2pfs-cli disk forget \w+)`", "run", "gone"),
     (r"`(p2pfs-cli recovery-kit FILE)`", "run", ""),

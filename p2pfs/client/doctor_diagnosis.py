@@ -9,6 +9,8 @@ from p2pfs import errors
 from p2pfs.client.client import Client
 from p2pfs.client.doctor_findings import Finding, findings
 from p2pfs.client.reports import Facts, Status
+from p2pfs.core.json_records import encode
+from p2pfs.core.status.digest import digest
 
 _SUMMARY = "stored data is"
 _IN_STATUS = {
@@ -64,6 +66,14 @@ def _health_findings(status: Status) -> list[Finding]:
     if status.verdict == "healthy":
         return others
     texts = [problem.text for problem in status.problems or []]
+    issues = digest(encode(status)).issues
+    if causes := [it for it in issues if it.is_absence and not it.what.endswith(" is dead")]:  # that is in the facts
+        apart = tuple(it.what for it in issues if not it.is_absence)
+        return [
+            *(Finding("", f"{_SUMMARY} {status.verdict}: {it.what}", it.do) for it in causes),
+            *(Finding("", text, "") for text in texts if text.startswith(apart)),
+            *(it for it in others if it.node or not it.is_wrong),
+        ]
     results = [Finding("", text, "") for text in texts]
     if not status.reasons or status.reasons[0] not in texts:
         reason = f": {status.reasons[0]}" if status.reasons else ""

@@ -61,6 +61,7 @@ from p2pfs.node.scrub.scrub import Scrub
 from p2pfs.node.services import Services
 from p2pfs.node.status.drain import DRAINING, await_drained
 from p2pfs.node.status.health_monitor import HealthMonitor
+from p2pfs.node.status.history_recorder import HistoryRecorder
 from p2pfs.node.status.usage import CapacityRecorder
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.block_leases import lease_s
@@ -326,7 +327,7 @@ class Node:
             ListenerWatcher(self._server, local, lambda: self.config),
             self._server.close, local.store.stop_recount, self._connections.close,
             MirrorWorker(services), ConversionWorker(services), BindingWatcher(services), CapacityRecorder(services),
-            services.audit, services.scrub, services.traffic,
+            HistoryRecorder(services), services.audit, services.scrub, services.traffic,
             DiskMonitor(local, cluster.membership, lambda: self.config, self._fail, self._disks),
             MasterKeyWorker(services.master_keys, clock.confirmed_ms),
             self._parity_check, PackWorker(local, self._disks, services.audit, services.caller.name),

@@ -10,6 +10,7 @@ from p2pfs.config import Config
 from p2pfs.config.value_types import is_wildcard
 from p2pfs.core.status.alerts import TargetState
 from p2pfs.core.status.capacity_trend import SpaceSample
+from p2pfs.core.status.history import History
 from p2pfs.net.bulk_tls import BodyThreads
 from p2pfs.net.client_connection import split_address
 from p2pfs.net.handler_session import Session
@@ -113,6 +114,7 @@ class Services:
     """The transfers in progress, for TRANSFERS."""
     space_samples: list[SpaceSample] = field(default_factory=list)
     """The history of the cluster's space, in the order of recording."""
+    history: History = field(default_factory=History)
     alerts: dict[str, TargetState] = field(default_factory=dict)
     """What this node knows about each of its targets for alerts."""
     reloading: green.Semaphore = field(default_factory=green.Semaphore)

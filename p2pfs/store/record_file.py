@@ -1,47 +1,63 @@
-"""Persists the history of the cluster's space in `capacity.jsonl`: one sample per line, each with a checksum."""
+"""The files behind the console's chart and history: one record per line, each with a checksum.
+
+Nothing else depends on them, so damage costs the lines that it hits and is no error.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import logging
 from collections.abc import Iterable
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Generic, TypeVar
 
 from p2pfs import errors
+from p2pfs.core.json_records import encode
 from p2pfs.core.protocol import wire
 from p2pfs.core.status.capacity_trend import SpaceSample
+from p2pfs.core.status.history import Event
 from p2pfs.store.datadir import is_data_dir, write_atomically
 from p2pfs.store.json_checksum import add_checksum, has_valid_checksum
 
 log = logging.getLogger(__name__)
 
-FILE = "capacity.jsonl"
-MAX_BYTES = 128 * 1024
+T = TypeVar("T")
 
 
-def parse_samples(data: bytes) -> list[SpaceSample]:
-    """Decode the intact lines of the file."""
-    samples = []
-    for line in filter(has_valid_checksum, data.splitlines()):
-        with contextlib.suppress(errors.ProtocolError):  # a later version's line
-            samples.append(wire.decode_body(SpaceSample, line))
-    return samples
+@dataclass(frozen=True)
+class RecordFile(Generic[T]):
+    """A file in the data directory."""
+
+    name: str
+    record: type[T]
+    max_bytes: int
+
+    def parse(self, data: bytes) -> list[T]:
+        """Decode the intact lines."""
+        records = []
+        for line in filter(has_valid_checksum, data.splitlines()):
+            with contextlib.suppress(errors.ProtocolError):  # a later version's line
+                records.append(wire.decode_body(self.record, line))
+        return records
+
+    def load(self, data_dir: Path) -> list[T]:
+        """Return the records that can be read."""
+        try:
+            with (data_dir / self.name).open("rb") as file:
+                return self.parse(file.read(self.max_bytes))
+        except FileNotFoundError:
+            return []
+        except OSError as error:
+            log.warning("cannot read %s: %s; it starts anew", data_dir / self.name, error.strerror)
+            return []
+
+    def save(self, data_dir: Path, records: Iterable[T]) -> None:
+        """Replace the file, unless the directory is an empty mount point. Raises NoSpace, Busy, Refused."""
+        if is_data_dir(data_dir):
+            lines = (add_checksum(wire.dump_json(encode(it))) + b"\n" for it in records)
+            write_atomically(data_dir / self.name, b"".join(lines))
 
 
-def load_samples(data_dir: Path) -> list[SpaceSample]:
-    """Return the samples that can be read. Only a chart depends on them, so no fault is an error."""
-    try:
-        with (data_dir / FILE).open("rb") as file:
-            return parse_samples(file.read(MAX_BYTES))
-    except FileNotFoundError:
-        return []
-    except OSError as error:
-        log.warning("cannot read %s: %s; the capacity trend starts anew", data_dir / FILE, error.strerror)
-        return []
-
-
-def save_samples(data_dir: Path, samples: Iterable[SpaceSample]) -> None:
-    """Replace the file, unless the directory is an empty mount point. Raises NoSpace, Busy, Refused."""
-    if is_data_dir(data_dir):
-        lines = (add_checksum(wire.dump_json(it._asdict())) + b"\n" for it in samples)
-        write_atomically(data_dir / FILE, b"".join(lines))
+CAPACITY = RecordFile("capacity.jsonl", SpaceSample, 128 * 1024)
+HISTORY = RecordFile("history.jsonl", Event, 1024 * 1024)

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 MAX_LISTED_PINS = 20
 """Maximum number of pins in text output. --json lists more."""
-STATUS_HINT = "p2pfs-cli status shows its progress"
+STATUS_HINT = "p2pfs-cli status --verbose shows its progress"
 
 
 def audit(call: Invocation) -> int:

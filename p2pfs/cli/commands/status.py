@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import collections
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from p2pfs.cli.commands.disk import disk_lines
@@ -37,7 +38,8 @@ def peers(call: Invocation) -> int:
 def status(call: Invocation) -> int:
     """Print the cluster's health. Exits with 0 only if it is healthy."""
     report = call.client.status()
-    lines = [*status_lines(report, time.time()), *(_worker_lines(report) if call.options["--workers"] else ())]
+    lines = [*status_lines(report, time.time())] if call.options["--verbose"] else [*summary_lines(report)]
+    lines += _worker_lines(report) if call.options["--workers"] else ()
     call.output.result(jsonable(report), "\n".join(lines))
     return 0 if report.verdict == "healthy" else 1
 
@@ -50,19 +52,72 @@ def send_test_alert(call: Invocation) -> int:
     return int(any(results.values()))
 
 
+def summary_lines(report: Status) -> Iterator[str]:
+    """Format what a person needs: the verdict, each cause with its remedy, and a few titled lines."""
+    from p2pfs.core.status.digest import digest
+
+    yield report.verdict
+    yield from (f"  {line}" for line in digest(jsonable(report)).lines())
+    yield from _titled([*_main_topics(report), *_mirror_topics(report)])
+
+
 def status_lines(report: Status, now: float) -> Iterator[str]:
-    """Format a status as text: the verdict, its reasons, then a titled line for each relevant topic."""
+    """Format a status in full: the verdict, all reasons, then a titled line for each relevant topic."""
     yield report.verdict
     yield from (f"  {reason}" for reason in report.reasons)
-    for title, text in _topics(report, now):
-        yield f"{title:<12}{text}"
+    yield from _titled([*_topics(report, now), *_mirror_topics(report)])
+
+
+def _titled(topics: Iterable[tuple[str, str]]) -> Iterator[str]:
+    return (f"{title:<12}{text}" for title, text in topics)
+
+
+def _main_topics(report: Status) -> Iterator[tuple[str, str]]:
+    disks = report.disks or []
+    if not any(it.is_unreadable for it in disks):
+        yield from _lost_topics(report)
+    elif report.lost_pins:
+        yield "unreadable", "`p2pfs-cli status --verbose` lists the files"
+    if not disks or not all(it.is_unreadable for it in disks):
+        yield from _work_topics(report)
+    if sum(report.members.values()) > 1:
+        yield "nodes", ", ".join(f"{count} {state}" for state, count in report.members.items())
+    if disks:
+        states = collections.Counter(it.state for it in disks).most_common()
+        yield "disks", ", ".join(f"{count} {state}" for state, count in states)
+    counting = "" if report.is_counted else "; still counting"
+    yield "space", f"{size(report.stored_bytes)} used and {size(report.free_bytes)} free on {report.node}{counting}"
+    if report.scrub is not None:
+        bad = f"; {report.scrub.bad_blocks} bad" if report.scrub.bad_blocks else ""
+        yield "scrub", f"{_verified_text(report.scrub)}{bad}"
+
+
+def _work_topics(report: Status) -> Iterator[tuple[str, str]]:
+    if report.left_bytes:
+        eta = (
+            "time remaining unknown" if report.time_to_go_s is None else f"{format_seconds(report.time_to_go_s)} to go"
+        )
+        yield "left", f"{size(report.left_bytes)} to copy or move, {eta}"
+    if report.is_draining:
+        yield "drain", "in progress; p2pfs-cli drain --wait returns when this node can be stopped"
+
+
+def _lost_topics(report: Status) -> Iterator[tuple[str, str]]:
+    lost = report.lost_pins or []
+    for pin in lost[:MAX_LOST]:
+        yield "lost", f"{pin.cid}  {pin.name or '(no name)'}: {format_blocks(pin.blocks, pin.bytes)}"
+    if len(lost) > MAX_LOST:
+        yield "lost", f"and {len(lost) - MAX_LOST} more pins; --json lists them"
+
+
+def _mirror_topics(report: Status) -> Iterator[tuple[str, str]]:
     if report.mirrors or report.mirrored_by:
         from p2pfs.cli.commands.mirror import completeness
 
         for it in report.mirrors or ():
-            yield f"mirror      {it.name}: {completeness(it.complete) if it.state == 'following' else it.state}"
+            yield "mirror", f"{it.name}: {completeness(it.complete) if it.state == 'following' else it.state}"
         for name, complete in report.mirrored_by or ():
-            yield f"mirrored    by {name}: {completeness(complete)}"
+            yield "mirrored", f"by {name}: {completeness(complete)}"
 
 
 def _worker_lines(report: Status) -> Iterator[str]:
@@ -80,16 +135,8 @@ def _topics(report: Status, now: float) -> Iterator[tuple[str, str]]:
         summary = _replication_summary(report.health, may_be_short=bool(report.shortage) or has_disk_problem)
         yield "blocks", f"outside stripes, {summary}" if report.stripes and report.stripes.stripes else summary
     yield from _parity_topics(report)
-    if report.left_bytes:
-        eta = (
-            "time remaining unknown" if report.time_to_go_s is None else f"{format_seconds(report.time_to_go_s)} to go"
-        )
-        yield "left", f"{size(report.left_bytes)} to copy or move, {eta}"
-    lost = report.lost_pins or []
-    for pin in lost[:MAX_LOST]:
-        yield "lost", f"{pin.cid}  {pin.name or '(no name)'}: {format_blocks(pin.blocks, pin.bytes)}"
-    if len(lost) > MAX_LOST:
-        yield "lost", f"and {len(lost) - MAX_LOST} more pins; --json lists them"
+    yield from _work_topics(report)
+    yield from _lost_topics(report)
     yield "replicas", (
         f"{report.replicas} wanted, {report.replicas_possible} possible, write quorum {report.write_quorum}"
         + ("" if report.parity is None else "; for content stored without parity")
@@ -109,8 +156,6 @@ def _topics(report: Status, now: float) -> Iterator[tuple[str, str]]:
             yield "unreadable", f"{cid}: a branch block below it is unreadable; p2pfs-cli explain {cid}"
     if report.scrub is not None:
         yield "scrub", _scrub_summary(report.scrub)
-    if report.is_draining:
-        yield "drain", "in progress; p2pfs-cli drain --wait returns when this node can be stopped"
     yield "space", (
         f"{format_blocks(report.blocks, report.stored_bytes)} here, {size(report.free_bytes)} free"
         + ("" if report.is_counted else "; still counting")
@@ -178,12 +223,15 @@ def _audit_summary(state: AuditState, now: float) -> str:
     return "; ".join(parts)
 
 
+def _verified_text(state: ScrubState) -> str:
+    if state.oldest_s is None:
+        return "not every block has been verified yet"
+    return f"every block verified within {format_seconds(state.oldest_s)}"
+
+
 def _scrub_summary(state: ScrubState) -> str:
-    oldest = "not every block has been verified yet"
-    if state.oldest_s is not None:
-        oldest = f"every block verified within {format_seconds(state.oldest_s)}"
     bad = f", {state.bad_blocks} bad" if state.bad_blocks else ""
     return (
-        f"{oldest} (target: {format_seconds(state.period_s)}); {'running' if state.is_running else 'idle'}, "
-        f"{format_blocks(state.blocks, state.bytes)} since the start{bad}"
+        f"{_verified_text(state)} (target: {format_seconds(state.period_s)}); "
+        f"{'running' if state.is_running else 'idle'}, {format_blocks(state.blocks, state.bytes)} since the start{bad}"
     )

@@ -135,6 +135,7 @@ VERBS: dict[str, Verb] = table(
     Verb("METRICS", (), READ, "all metrics as Prometheus text"),
     Verb("SHARDS", (("scope", TEXT),), READ, "replica state of the shards, a character each", is_control=True),
     Verb("TRAFFIC", (("scope", TEXT),), READ, "what clients stored and read in the last hour", is_control=True),
+    Verb("HISTORY", (), READ, "this node's last failures, repairs, scrubs and alerts", is_control=True),
     Verb("ROOM", (("scope", TEXT),), READ, "how much is used and free, and the space that removed files occupy",
          is_control=True),
     Verb("DISKS", (("scope", TEXT),), READ, "the state and space of each disk", is_control=True, streams_out=True),

@@ -140,6 +140,8 @@ class Alert(NamedTuple):
     node: str
     """The sender's name."""
     reasons: list[str]
+    summary: tuple[str, ...] = ()
+    """The lines in which `status` shows them."""
 
     @property
     def title(self) -> str:
@@ -154,6 +156,6 @@ class Alert(NamedTuple):
         """The problems with their remedies."""
         if self.is_fine:
             return "Nothing needs attention."
-        data = "\n".join(f"- {it}" for it in self.reasons).encode(errors="replace")
+        data = "\n".join(self.summary or self.reasons).encode(errors="replace")
         rest = "…\n`p2pfs-cli status` shows the rest." * (len(data) > MAX_TEXT_BYTES)
         return data[:MAX_TEXT_BYTES].decode(errors="ignore") + rest

@@ -1,105 +1,186 @@
-"""Arranges a status for the console's first page: what the data survives, each problem once, and the work in hand.
+"""Arranges a status for people: each cause once, with its remedy, what the data survives, and the work in hand.
 
-Reasons arrive as text, also from other versions. One that is not recognized here is shown whole, as a problem.
+The command line, the alerts and the console all show this. Reasons arrive as text, also from other versions. One that
+is not recognized here is shown whole, as a problem.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
-from typing import NamedTuple
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
 
-from p2pfs.client.reports import Status
-from p2pfs.core.redundancy import Redundancy
-from p2pfs.core.stripes.survival import Survival
+from p2pfs.core.disk_report import DiskReport
+from p2pfs.core.json_records import decode
+from p2pfs.core.status.disk_health import has_wrong_owner, unmounted_nodes
+from p2pfs.core.status.safety import Safety, safety_sentences
 
 _AUDITING = (
-    r"the audit has not caught up"
+    r"the audit has not caught up|.* is still indexing its stripes;|some content was unreadable during the last audit"
     r"|.* (is still checking that each of its blocks is on enough disks|the first audit is still running)$"
 )
-_UNAUDITED = re.compile(rf"no answer from |{_AUDITING}")
+_UNCOUNTED = re.compile(rf"no answer from |{_AUDITING}")
 _ACTIVITY = re.compile(rf"rebalancing(:| the disks of )|being restored:|converting [^;]*$|{_AUDITING}")
+_COUNT = r"[\d,]+ (block|stripe)s? "
+_LAST_COPY = r"only one replica left|on only one disk of |would not survive the loss"
+_FEW_COPIES = r"under-replicated|on too few disks of "
+_REDUNDANCY = re.compile(rf"{_COUNT}[^;]*({_LAST_COPY}|{_FEW_COPIES}|would survive fewer losses)")
+_LOSS = re.compile(rf"{_COUNT}[^;]*(on no (available disk|member)|cannot be rebuilt);")
 _EFFECT = re.compile(
-    r"[\d,]+ (block|stripe)s? |\d+ of \d+ replicas|\d+ replicas are configured|too few disks or nodes are up"
-    r"|parity \S+ needs \d"
+    rf"{_COUNT}|\d+ of \d+ replicas|\d+ replicas are configured|too few disks or nodes are up"
+    r"|parity \S+ needs \d|garbage collection is paused on \S+(?=: \d+ roots cannot be read)|\S+ cannot read \d+ block"
 )
 """What follows from an absent node or disk, and has no remedy of its own then."""
+_WITHOUT_DISKS = re.compile(r"on \S+, no disk in |\S+ cannot copy its metadata to any of its disks")
 _FIRST_CLAUSE = re.compile(r"(?:\([^()]*\)|[^;]|;(?! ))*")
 _NO_SPACE = re.compile(r"\S+ is nearly full|the disks are \d+ % full|stores need \d+ \w+ with free space")
+_BLOCK_FILE = re.compile(r"\S*[0-9a-f]{40}[\w.]*")
 _DEAD = "dead: "
+_DISK_STATES = {"failed": "has failed", "missing": "is missing", "stalled": "does not respond"}
 
 
 class Issue(NamedTuple):
-    """A problem and its remedy."""
+    """A problem and its remedy. Commands stand between backticks."""
 
     what: str
     do: str
     is_absence: bool
     """Whether it is about a node or a disk that is away."""
+    detail: str = ""
+    """The error of the disk, or what happens to the shards of the node."""
 
 
 class Digest(NamedTuple):
-    """Each reason of a status is in exactly one of `issues`, `effects` and `activity`."""
+    """The reasons of a status as `issues`, `effects` and `activity`. Absences are the first issues."""
 
     survival: list[str]
     issues: list[Issue]
     effects: list[str]
     activity: list[str]
 
+    def lines(self) -> Iterator[str]:
+        """Yield it as plain text. A phone shows only the beginning, so the cause and the verdict come first."""
+        absences = [it for it in self.issues if it.is_absence]
+        yield from (f"{it.what}." for it in absences)
+        yield from self.survival
+        yield from dict.fromkeys(f"{_sentence(it.do)}." for it in absences if it.do)
+        yield from (f"  - {it}" for it in dict.fromkeys([*(it.detail for it in absences if it.detail), *self.effects]))
+        yield from (f"{it.what}; {it.do}" if it.do else it.what for it in self.issues if not it.is_absence)
+        yield from self.activity
 
-def digest(status: Status) -> Digest:
-    """Sort the reasons, with the causes first."""
-    advice = status.advice or []
-    absences = {it.reason for it in advice if it.action == "bring-back-disk" or it.reason.startswith(_DEAD)}
-    losses = {it.reason for it in advice if it.action == "store-again"}
-    result = Digest(list(_survival(status)), [], [], [])
-    no_space = []
-    for reason in sorted(dict.fromkeys(status.reasons), key=lambda it: it not in absences):
-        issue = _issue(reason, reason in absences)
+
+class _Advice(NamedTuple):
+    reason: str
+    action: str
+
+
+class _Status(NamedTuple):
+    verdict: str
+    reasons: list[str]
+    advice: list[_Advice] | None = None
+    disks: list[DiskReport] | None = None
+
+
+def digest(fields: Mapping[str, Any]) -> Digest:
+    """Arrange a response to STATUS, as parsed JSON."""
+    status, safety = decode(_Status, fields), decode(Safety, fields)
+    reasons = list(dict.fromkeys(status.reasons))
+    absences = dict(_disk_issues(status, reasons, safety)) | {
+        it: _dead_node(it) for it in reasons if it.startswith(_DEAD)
+    }
+    result, no_space = Digest([], list(dict.fromkeys(absences.values())), [], []), []
+    for reason in (it for it in reasons if it not in absences):
+        issue = _issue(reason)
         if _ACTIVITY.match(reason):
-            result.activity.append(reason)
-        elif absences and reason not in losses and _EFFECT.match(reason):
-            result.effects.append(issue.what)
+            result.activity.append(issue.what)
+        elif _is_effect(reason, status, bool(absences)):
+            result.effects.append(issue.what.partition(": ")[0])
         elif _NO_SPACE.match(reason):
-            no_space.append(issue.what.partition(": ")[0])  # without its raw bytes: the page shows what fits
+            no_space.append(issue.what.partition(": ")[0])  # without its raw bytes, which are not what fits
         else:
             result.issues.append(issue)
     if no_space:
         remedy = "add a disk or a node, remove something, or raise `[storage] max_size` if it is set"
         result.issues.append(Issue("; ".join(no_space), remedy, False))
+    if safety.nodes == 1 and unmounted_nodes(status.disks or ()):  # without any disk, they all say the same
+        result = result._replace(effects=[], activity=[])
+    lacks = "\n".join(filter(lacks_redundancy, reasons))
+    result.survival.extend(safety_sentences(
+        safety, status.verdict, is_counted=not any(map(_UNCOUNTED.match, reasons)),
+        has_last_copies=bool(re.search(_LAST_COPY, lacks)), has_few_copies=bool(re.search(_FEW_COPIES, lacks)),
+        has_absent_disks=any(it.is_unreadable for it in status.disks or ()),
+    ))
     return result
 
 
-def _issue(reason: str, is_absence: bool) -> Issue:
+def lacks_redundancy(reason: str) -> bool:
+    """Return whether a reason counts blocks or stripes that can be read, but survive fewer losses than they should."""
+    return bool(_REDUNDANCY.match(reason))
+
+
+def doubts_redundancy(reason: str) -> bool:
+    """Return whether a reason counts data that lacks anything, or says that the counts are incomplete."""
+    return bool(re.match(_COUNT, reason) or _UNCOUNTED.match(reason))
+
+
+def cause_of(reason: str) -> str:
+    """Return what a reason reports, without its remedy. The result is empty for work in hand and harmless effects."""
+    if not _LOSS.match(reason) and any(it.match(reason) for it in (_ACTIVITY, _EFFECT, _WITHOUT_DISKS)):
+        return ""
+    return _BLOCK_FILE.sub("a block", (_dead_node if reason.startswith(_DEAD) else _issue)(reason).what)
+
+
+def _is_effect(reason: str, status: _Status, has_absence: bool) -> bool:
+    actions, disks = {it.action for it in status.advice or () if it.reason == reason}, status.disks or ()
+    if _LOSS.match(reason) or "store-again" in actions:  # a loss, unless an absent disk has the blocks
+        return any(it.is_unreadable for it in disks) and has_absence
+    if _WITHOUT_DISKS.match(reason):
+        return bool(unmounted_nodes(disks))
+    return bool(_EFFECT.match(reason)) if has_absence else lacks_redundancy(reason) and actions <= {"wait"}
+
+
+def _issue(reason: str) -> Issue:
     what = next(_FIRST_CLAUSE.finditer(reason))[0]
-    do = reason[len(what) + 2 :]
-    if what.startswith(_DEAD):
-        what = f"{what.removeprefix(_DEAD)} is dead" + (f"; {do.partition('; ')[0]}" if do else "")
-        do = "bring it back (`p2pfs-cli doctor` on its machine shows the cause), or forget it if it is gone for good"
-    return Issue(what, do, is_absence)
+    return Issue(what, reason[len(what) + 2 :], False)
 
 
-def _survival(status: Status) -> Iterator[str]:
-    nodes = sum(count for state, count in status.members.items() if state != "left")
-    audited = Survival(*status.stripes.survival) if status.stripes and status.stripes.survival else None
+def _dead_node(reason: str) -> Issue:
+    what, takeover, *_ = *reason.removeprefix(_DEAD).split("; "), ""
+    do = "bring it back; `p2pfs-cli doctor` on its machine shows the cause. If it is gone, forget it and add another"
+    return Issue(f"{what} is dead", do, True, takeover)
 
-    def survives(it: Survival) -> str:
-        text = f"survives {it.text}" if it.disks > 0 else "does not survive the loss of a disk"
-        return text.replace("a whole node", "this machine") if nodes == 1 else text
 
-    if status.verdict != "healthy":  # the policy then promises more than may be true, and so does an audit that lags
-        is_known = status.stripes and status.stripes.degraded and not any(map(_UNAUDITED.match, status.reasons))
-        if status.verdict == "degraded" and audited and is_known:
-            yield f"Data with parity still {survives(audited)}."
-        return
-    policy = Redundancy.parse(status.parity.code) if status.parity else Redundancy.of_replicas(status.replicas)
-    if status.parity and status.parity.survives:
-        survival = Survival(*status.parity.survives)
-    else:
-        policy = Redundancy.of_replicas(max(1, min(policy.replicas, status.replicas_possible)))
-        survival = Survival(policy.parity, min(policy.parity, nodes - 1), 0)
-    yield f"Data with {policy.title} {survives(survival)}."
-    if audited and not audited.covers(survival):
-        yield f"Some data has less redundancy: it {survives(audited)}."
-    if count := status.scarce_pins:
-        yield f"{count:,} {'pin has' if count == 1 else 'pins have'} fewer replicas; `p2pfs-cli raise` adds them."
+def _disk_issues(status: _Status, reasons: list[str], safety: Safety) -> Iterator[tuple[str, Issue]]:
+    """Yield the reason of each absent disk with its issue. Disks with a common cause have the same one."""
+    disks = [it for it in status.disks or () if it.id and it.state in _DISK_STATES]
+    unmounted = unmounted_nodes(status.disks or ())
+    for disk in disks:
+        start = f"{disk.title} is {disk.state} ("
+        if (reason := next((it for it in reasons if it.startswith(start)), None)) is None:
+            continue
+        of_node, on_node = (f" of {disk.node}", f" on {disk.node}") if safety.nodes > 1 else ("", "")
+        do = reason.partition(f"({disk.reason}); ")[2] or _issue(reason).do
+        if disk.node_id in unmounted:
+            yield reason, _all_disks([it for it in disks if it.node_id == disk.node_id], of_node, on_node)
+            continue
+        if status.verdict == "lost" and not has_wrong_owner(disk):
+            do = (
+                "do not erase or forget any disk: look at its cables and at `dmesg`, and mount it again. If that "
+                "fails, see `p2pfs-cli manual recovery`"
+            )
+        elif do.endswith("`"):
+            do += on_node
+        what = f"Disk {disk.path}{of_node}{disk.hardware and f' ({disk.hardware})'} {_DISK_STATES[disk.state]}"
+        yield reason, Issue(what, do, True, _BLOCK_FILE.sub("a block", disk.reason))
+
+
+def _all_disks(disks: list[DiskReport], of_node: str, on_node: str) -> Issue:
+    if commands := [it for disk in filter(has_wrong_owner, disks) for it in re.findall(r"`(.+?)`", disk.reason)[:1]]:
+        do = f"run `{' && '.join(dict.fromkeys(commands))}`{on_node}"
+        return Issue(f"The disks{of_node} belong to another user", do, True)
+    do = f"mount the disks that hold {', '.join(it.path for it in disks)}; the node then uses them by itself"
+    return Issue(f"None of the {len(disks)} disks{of_node} is mounted", do, True)
+
+
+def _sentence(text: str) -> str:
+    return text[:1].upper() + text[1:]

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import collections
+import shlex
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from p2pfs.core.advice import Advice, run
 from p2pfs.core.disk_report import DiskReport
 from p2pfs.core.problems import Problem
+
+WRONG_OWNER = "owned by user "
+"""How the reason of a disk begins that the node may not open. The command that corrects it follows."""
 
 
 class DiskCopies(NamedTuple):
@@ -25,37 +29,58 @@ class DiskCopies(NamedTuple):
 
 def disk_problems(disks: Iterable[DiskReport], foreign: Container[str] = ()) -> Iterator[Problem]:
     """Yield a problem for each disk that does not work. `foreign_problems` reports those at the `foreign` paths."""
+    disks = list(disks)
+    unmounted = unmounted_nodes(disks)
     for disk in disks:
         if disk.path in foreign:
             if disk.id:  # one of this node's disks was there
                 yield from disk_problems([disk._replace(state="missing", reason="another node's disk is in its place")])
-        elif remedy := _remedy(disk):
+        elif remedy := _remedy(disk, disk.node_id in unmounted):
             yield Problem("degraded", f"{disk.title} is {disk.state} ({disk.reason}); {remedy}", _advice(disk))
+
+
+def has_wrong_owner(disk: DiskReport) -> bool:
+    """Return whether the node may not open it, as after a move to a machine where its user has another ID."""
+    return disk.reason.startswith(WRONG_OWNER)
+
+
+def unmounted_nodes(disks: Iterable[DiskReport]) -> set[str]:
+    """Return the IDs of the nodes with several disks, of which none is mounted for the node's user.
+
+    Disks do not all die at once, so their blocks are out of reach rather than lost.
+    """
+    by_node: dict[str, list[bool]] = collections.defaultdict(list)
+    for disk in disks:
+        if disk.id not in ("", "data_dir"):
+            by_node[disk.node_id].append(disk.state == "missing" or has_wrong_owner(disk))
+    return {id for id, are_away in by_node.items() if len(are_away) > 1 and all(are_away)}
 
 
 def _advice(disk: DiskReport) -> tuple[Advice, ...]:
     if disk.state == "starting":
         return (Advice("wait"),)
-    if disk.id in ("", "data_dir") or disk.state in ("unused", "read-only"):
+    if disk.id in ("", "data_dir") or disk.state in ("unused", "read-only") or has_wrong_owner(disk):
         return (Advice("inspect", disk.node, disk.path),)
     forget = run("disk", "forget", disk.id, node=disk.node, subject=disk.path, only_if="gone")
     return Advice("bring-back-disk", disk.node, disk.path), forget
 
 
-def _remedy(disk: DiskReport) -> str:
-    forget = f"run `p2pfs-cli disk forget {disk.id}` there"
+def _remedy(disk: DiskReport, are_all_unmounted: bool) -> str:
     if disk.state == "starting":
         return "wait for it"
+    if has_wrong_owner(disk):
+        return "correct its owner"
     if disk.state == "unused" or (not disk.id and disk.state == "stalled"):
         return "correct that or [storage] disks, and run `systemctl reload p2pfs-node` there"
     if disk.id == "data_dir" and disk.state in ("failed", "stalled", "read-only"):
         return "look at `dmesg` there, and repair it"
+    command = f"sudo p2pfs-cli disk replace {shlex.quote(disk.path)} NEW"
+    replace = f"replace it: mount a new disk at a directory NEW, and run `{command}`"
     return {
-        "missing": f"mount it at a path in [storage] disks, or, if it is gone, {forget}",
-        "failed": f"look at `dmesg` and repair it, or {forget}",
-        "stalled": f"look at `dmesg`; if it does not recover, disconnect it and {forget}",
-        "read-only": "look at `dmesg` and mount it writable, or let rebalancing end, remove it from [storage] disks, "
-        f"reload and {forget}",
+        "missing": "mount it" if are_all_unmounted else f"mount it again. If it is gone, {replace}",
+        "failed": replace,
+        "stalled": f"look at `dmesg`. If it does not recover, disconnect and {replace}",
+        "read-only": f"look at `dmesg`, and mount it writable. Or {replace}",
     }.get(disk.state, "")
 
 

@@ -11,6 +11,7 @@ from p2pfs.client.reports import Audited, Drained, Scrubbed, Status
 from p2pfs.config import is_loopback
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.status.capacity_trend import ClusterUsage
+from p2pfs.core.status.history import Events
 from p2pfs.gateway.api.cluster_overview import ClusterOverview, Diagnosis, doctor, overview
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
 from p2pfs.units import format_size
@@ -140,6 +141,8 @@ ROUTES = (
     Route("GET", "cluster", READ, overview, "the nodes with their disks, and the Raft leader", ClusterOverview),
     Route("GET", "usage", READ, lambda call: call.ctx.node.dashboard.cluster_usage(),
           "totals, the used space over time, and when the cluster will be full", ClusterUsage),
+    Route("GET", "history", READ, lambda call: call.ctx.node.dashboard.history(),
+          "this node's last failures, repairs, scrubs and alerts", Events),
     Route("GET", "doctor", READ, doctor, "check all nodes, and list the findings with advice", Diagnosis),
     Route("POST", "audit", ADMINISTER, _audit, "start an audit: compare the node's disk with the live set", Audited,
           (NODE,), status=202),

@@ -14,9 +14,9 @@ from p2pfs import errors, green
 from p2pfs.client.parity_text import parity_text, stripes_text
 from p2pfs.core.json_records import encode
 from p2pfs.core.status.dashboard_stats import STEP_S, traffic_to_json
+from p2pfs.core.status.digest import digest
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
-from p2pfs.gateway.web.status_digest import digest
 
 log = logging.getLogger(__name__)
 
@@ -35,10 +35,10 @@ OMITTED_FIELDS = {"uptime_s", "buffers_in_use", "memory_bytes"}
 
 
 def _status(node: NodeClient) -> Any:
-    status = node.status()
-    return {key: value for key, value in encode(status).items() if key not in OMITTED_FIELDS} | {
+    fields = encode(status := node.status())
+    return {key: value for key, value in fields.items() if key not in OMITTED_FIELDS} | {
         "stripes_text": stripes_text(status.stripes), "parity_text": status.parity and parity_text(status.parity),
-        "digest": encode(digest(status)),
+        "digest": encode(digest(fields)),
     }
 
 

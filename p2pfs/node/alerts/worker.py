@@ -16,6 +16,7 @@ from p2pfs import errors, green
 from p2pfs.core.features import Feature
 from p2pfs.core.protocol import wire
 from p2pfs.core.status.alerts import Alert, Condition, Notice, Schedule, TargetState, senders, to_wire
+from p2pfs.core.status.digest import digest
 from p2pfs.node.alerts.delivery import COMMAND, Targets
 from p2pfs.node.services import Services
 from p2pfs.node.status.report import status_report
@@ -33,8 +34,9 @@ SAVED_KEY = "alerts"
 def make_alert(event: str, status: dict[str, Any]) -> Alert:
     """Return the message for a response to STATUS."""
     absences = {it["reason"] for it in status["advice"] if it["action"].startswith("bring-back-")}
-    reasons = sorted(status["reasons"], key=lambda it: it not in absences)  # a phone shows only the beginning
-    return Alert(event, status["verdict"], Condition.of(status).is_fine, status["node"], reasons)
+    reasons = sorted(status["reasons"], key=lambda it: it not in absences)  # the cause first
+    summary = tuple(digest(wire.parse_json(wire.dump_json(status), dict)).lines())
+    return Alert(event, status["verdict"], Condition.of(status).is_fine, status["node"], reasons, summary)
 
 
 class AlertWorker(Worker):
@@ -112,10 +114,12 @@ class AlertWorker(Worker):
             schedule.note_failure(time.monotonic())
             if error != old_error:
                 log.warning("cannot send an alert to %s: %s", target, error)
+                self._services.history.note_alert(time.time(), target, alert.title, is_sent=False)
         else:
             self._set(target, Notice(last.number + 1, time.time(), condition))
             schedule.note_sent(time.monotonic(), event)
             log.info("sent an alert to %s: %s", target, alert.title)
+            self._services.history.note_alert(time.time(), target, alert.title, is_sent=True)
 
     def _current_status(self) -> dict[str, Any]:
         """A report that hangs or fails, as on a dead system disk, is an alert too."""

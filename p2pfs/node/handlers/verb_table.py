@@ -99,6 +99,7 @@ HANDLERS: dict[str, Handler] = {
     "METRICS": status.metrics_text,
     "SHARDS": status.shards,
     "TRAFFIC": status.traffic,
+    "HISTORY": status.history,
     "ROOM": status.capacity,
     "DISKS": disks.list_disks,
     "FACTS": status.facts,

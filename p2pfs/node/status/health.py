@@ -17,6 +17,7 @@ from p2pfs.core.placement import SHARDS
 from p2pfs.core.problems import DownMember, Problem, ReportedProblems, worst_first
 from p2pfs.core.protocol import wire
 from p2pfs.core.raft.group_view import LedgerReport, LedgerView, ledger_view
+from p2pfs.core.status.disk_health import unmounted_nodes
 from p2pfs.core.status.duplicate_members import shared_names
 from p2pfs.core.status.health import Health, OneWayLink, block_problems, evaluate
 from p2pfs.core.status.node_shortage import Shortage, find_shortage
@@ -73,9 +74,9 @@ class NodeHealth(NamedTuple):
 def node_health(services: Services) -> NodeHealth:
     """Return this node's health report."""
     audit = services.audit
-    lost = [PinLoss.of(it) for it in audit.lost_pins[:MAX_LOST_PINS]]
+    lost = [] if _is_unmounted(services) else [PinLoss.of(it) for it in audit.lost_pins[:MAX_LOST_PINS]]
     is_failing = any(worker.name.startswith("ledger") for worker in green.failing_workers())
-    blocks, stripes = audit.diff.counts, audit.stripes.counts
+    blocks, stripes = _own_counts(services)
     left_s = max(audit.time_left_s(blocks, stripes), services.disk_manager.time_left_s or 0)
     return NodeHealth(
         blocks, audit.is_current, audit.has_compared and audit.stripes.has_checked,
@@ -85,6 +86,21 @@ def node_health(services: Services) -> NodeHealth:
         services.conversions.backlog, lacks_isal=lacks_isal(services), temporary_bytes=audit.stripes.temporary_bytes,
         time_left_s=round(left_s),
     )
+
+
+def _is_unmounted(services: Services) -> bool:
+    return bool(unmounted_nodes(services.disk_reports.own()))
+
+
+def _own_counts(services: Services) -> tuple[AuditCounts, StripeCounts]:
+    """Return the audit's counts. While no disk is mounted, nothing is known to be lost."""
+    blocks, stripes = services.audit.diff.counts, services.audit.stripes.counts
+    if not _is_unmounted(services):
+        return blocks, stripes
+    return blocks._replace(
+        silent_blocks=blocks.silent_blocks + blocks.lost_blocks, silent_bytes=blocks.silent_bytes + blocks.lost_bytes,
+        lost_blocks=0, lost_bytes=0,
+    ), stripes._replace(unreachable=stripes.unreachable + stripes.lost, lost=0)
 
 
 class ClusterHealth(NamedTuple):
@@ -187,8 +203,9 @@ def _add_work(health: Health, left_bytes: int, eta_s: float | None) -> Health:
 def local_faults(services: Services) -> list[str]:
     """Return the reasons for an unhealthy verdict that this node knows without querying its peers."""
     unreadable = [it.title for it in services.disk_reports.own() if it.is_unreadable]
-    problems = [*own_problems(services), *block_problems(services.audit.diff.counts, (), unreadable)]
-    problems += stripe_problems(services.audit.stripes.counts, (), unreadable)
+    blocks, stripes = _own_counts(services)
+    problems = [*own_problems(services), *block_problems(blocks, (), unreadable)]
+    problems += stripe_problems(stripes, (), unreadable)
     no_seed = ["no seed has answered yet; check [cluster] seeds"] if services.cluster.is_undiscovered else []
     shortage = policy_shortage(services, ())
     short = [] if shortage is None else [shortage.text]

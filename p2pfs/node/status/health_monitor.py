@@ -42,6 +42,8 @@ class HealthMonitor(Worker):
     def _step(self) -> float:
         before = self._seen
         self.log_changes(local_faults(self._services))
+        is_counted = self._services.audit.is_current and self._seen <= self._logged.keys()
+        self._services.history.note_faults(time.time(), [*self._logged.values()], is_counted)
         if before and not self._seen and self._services.audit.report.gc_blocker:
             self._services.audit.retry_collection()  # otherwise `status` shows the stale reason for up to an hour
         self._recheck_catalog(time.monotonic())

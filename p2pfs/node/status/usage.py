@@ -18,8 +18,8 @@ from p2pfs.node.status.capacity import cluster_capacity
 from p2pfs.node.status.health import cluster_health
 from p2pfs.node.status.parity import default_policy
 from p2pfs.node.worker import Worker
-from p2pfs.store.capacity_file import load_samples, save_samples
 from p2pfs.store.meta.ledger_reader import LedgerReader
+from p2pfs.store.record_file import CAPACITY
 
 log = logging.getLogger(__name__)
 
@@ -46,7 +46,7 @@ class CapacityRecorder(Worker):
     def __init__(self, services: Services) -> None:
         super().__init__("capacity")
         self._services = services
-        services.space_samples = services.local.run(load_samples, services.config.node.data_dir)
+        services.space_samples = services.local.run(CAPACITY.load, services.config.node.data_dir)
         self._add_loop("record", self.record, delay_s=FIRST_SAMPLE_S)
 
     def record(self) -> float:
@@ -61,7 +61,7 @@ class CapacityRecorder(Worker):
             if (space := _measure(services, now_s)).is_complete:
                 sample = space.sample._replace(layout=MOVING) if _is_moving(services, space.sample) else space.sample
                 services.space_samples = capacity_trend.with_sample(samples, sample)
-                services.local.run(save_samples, services.config.node.data_dir, services.space_samples)
+                services.local.run(CAPACITY.save, services.config.node.data_dir, services.space_samples)
         except errors.P2pfsError as error:
             log.warning("cannot record the capacity trend; trying again in an hour: %s", error)
         return HOUR_S

@@ -349,11 +349,11 @@ def test_a_dead_node_is_shown(driver: Browser, tmp_path: Path) -> None:
         page.open("", "read")
         page.wait_text("#headline", "Healthy")
         cluster[2].kill()
-        page.wait_text("#headline", "Degraded: 2 of 3 replicas")
-        page.wait_text("#problems", "node-c is dead")
+        page.wait_text("#headline", "node-c is dead")
+        page.wait_text("#problems", "2 of 3 replicas")
         page.wait_text("#forecast", "while a node or a disk is away")
         page.wait(lambda: "Checking" not in page.text("#problems"), "doctor has answered")
-        assert page.text("main").count("dead") == 1
+        assert page.text("#safety").count("dead") == 1
         page.press("Nodes and disks")
         page.wait_text("#node-list", "dead")
         page.wait_text("#legend", "2 of 3 replicas, no node for more")

@@ -15,7 +15,7 @@ from devtools.harness import browser
 from devtools.harness.browser import Browser
 from devtools.harness.s3 import S3Client, send
 from p2pfs.core.status.capacity_trend import ALL_INODES, DAY_S, SpaceSample
-from p2pfs.store.capacity_file import save_samples
+from p2pfs.store.record_file import CAPACITY
 from tests.cluster import buckets
 from tests.cluster.console.console_page import DIALOG, Page, s3_port
 from tests.cluster.http.api_client import Api
@@ -85,7 +85,7 @@ def test_objects_alone_fill_a_node(page: Page) -> None:
 def test_the_forecast_comes_from_the_saved_history(page: Page) -> None:
     page.node.stop()
     now = int(time.time())
-    save_samples(page.node.data_dir, [SpaceSample(now - (9 - it) * DAY_S, it * MIB, 90 * MIB, 1) for it in range(10)])
+    CAPACITY.save(page.node.data_dir, [SpaceSample(now - (9 - it) * DAY_S, it * MIB, 90 * MIB, 1) for it in range(10)])
     page.node.start()
     page.open("")
     page.wait_text("#forecast", "Full in about 3 months at 341 KiB a day")
@@ -103,7 +103,7 @@ def test_the_forecast_warns_if_inodes_run_out_first(page: Page) -> None:
     page.node.stop()
     now, step = int(time.time()), ALL_INODES // 10
     samples = [SpaceSample(now - (9 - it) * DAY_S, it * MIB, 90 * MIB, 1, 1 + it * step) for it in range(10)]
-    save_samples(page.node.data_dir, samples)
+    CAPACITY.save(page.node.data_dir, samples)
     page.node.start()
     page.open("")
     page.wait_text("#forecast.soon", "a disk runs out of inodes before space")
@@ -133,10 +133,12 @@ def test_a_dead_disk_stands_once_and_is_forgotten(page: Page, disks: list[Path])
     fill(page, 5, 100)
     disks[1].rename(disks[1].with_name("away"))
     page.open("")
-    page.wait_text("#problems", "p2pfs-cli disk forget")
+    page.wait_text("#problems", "p2pfs-cli disk replace")
+    assert page.text("#headline").startswith(f"Disk {disks[1]} ")
+    page.wait_text("#history", f"The disk {disks[1]} of")
     page.wait_text("#forecast", "a disk is away")
     page.wait_text("#problems", "suggestion")
-    assert page.text("main").count("is missing") == 1 and "Disks 3 of 4" in page.text("#totals")
+    assert page.text("#safety").count("is missing") == 1 and "Disks 3 of 4" in page.text("#totals")
     page.press("Nodes and disks")
     page.press(f"Forget: {disks[1]}")
     page.confirm("No loss is to be expected")

@@ -311,6 +311,6 @@ def test_a_first_day_without_a_terminal(driver: Browser, tmp_path: Path) -> None
         page.wait_text(".stage", "tent and stove")
         page.type(Keys.ESCAPE)
         page.press("Details")
-        page.wait_text("#problems", "node-c is dead")
+        page.wait_text("#headline", "node-c is dead")
         cluster[0].kill()
         page.wait_text("#health", "No answer")

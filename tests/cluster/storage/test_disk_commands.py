@@ -84,7 +84,7 @@ def test_one_machine_drains_loses_and_replaces_a_disk(tmp_path: Path) -> None:
         unmount(c)
         id = node.json("disk", "ls")[1]["id"]
         unmount(b)
-        texts = f"25 blocks are on only one disk of {node.name}", f"p2pfs-cli disk forget {id}"
+        texts = f"25 blocks are on only one disk of {node.name}", "p2pfs-cli disk replace "
         assert str(c) not in " ".join(wait_for(node, "at-risk", *texts)["reasons"])
         with Client(node.control) as client:
             sample = f'p2pfs_disk_state{{disk="{id}",path="{b}",state="missing"}} 1'

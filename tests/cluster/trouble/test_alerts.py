@@ -42,7 +42,7 @@ def test_one_message_for_the_cluster_also_when_the_sender_dies(tmp_path, receive
         first, second, _ = by_age(cluster)
         first.kill()
         told(receiver, 1)
-        assert receiver.messages[0]["message"].startswith(f"- dead: {first.name}")
+        assert receiver.messages[0]["message"].startswith(f"{first.name} is dead.")
         first.start()
         assert told(receiver, 2) == [("changed", "degraded"), ("changed", "healthy")]
         assert [it["node"] for it in receiver.messages] == [second.name] * 2

@@ -33,7 +33,8 @@ def test_only_replica_blocks_can_stop_until_raised(folder):
     assert "1 block (16 B) is on no other member" in refusal and f"{receipt.cid}  precious" in refusal
     assert [it.cli("can-stop").out for it in others] == ["this node can be switched off\n"] * 2
     assert a.ask("status").scarce_pins == 1
-    assert "1 of the pins have a replica count below 2" in a.cli("status", code=None).out
+    assert "1 of the pins have a replica count below 2" in a.cli("status", "--verbose", code=None).out
+    assert "1 pin has fewer replicas" in a.cli("status", code=None).out
     assert others[0].cli("--json", "raise").json == {"pins": 1, "replicas": 2}
     until(lambda: not holder.cli("can-stop", code=None).code, "another member has it, too")
     assert [it.ask("status").scarce_pins for it in cluster] == [0, 0, 0]
@@ -59,7 +60,8 @@ def assert_shortage_reported(machine):
     with NodeClient(str(machine.control)) as client:
         assert client.room().copies == 2 and client.room().fits > 1_000_000
         assert dashboard_stats.HEALTHY not in client.dashboard.shards()
-    for words in ["status"], ["top"], ["df"], ["explain", "file"]:
+    assert "2 of 3 replicas, and no node for a third" in machine.cli("status", code=1).out
+    for words in ["status", "--verbose"], ["top"], ["df"], ["explain", "file"]:
         text = machine.cli(*words, code=None).out
         assert SHORTAGE in text and not re.search("to go|taken over|all fully replicated|nothing to do", text), text
 
@@ -101,8 +103,8 @@ def test_voters_are_shown_counted_and_drained(folder):
     ledger = await_voters(cluster[1])
     roles = {it.name: it.role for it in ledger.nodes}
     leader, learner, voter, _ = sorted(cluster, key=lambda it: roles[it.name])
-    for verb in "status", "top":
-        assert f"leader {leader}; voters {', '.join(ledger.voters)}" in voter.cli(verb, code=None).out
+    for words in ["status", "--verbose"], ["top"]:
+        assert f"leader {leader}; voters {', '.join(ledger.voters)}" in voter.cli(*words, code=None).out
     for machine, expected in (leader, [1, 1, 3, 0]), (voter, [0, 1, 3, 0]), (learner, [0, 0, 3, 0]):
         assert [gauge(machine, f"raft_{it}") for it in ("is_leader", "is_voter", "voters", "lag_entries")] == expected
 

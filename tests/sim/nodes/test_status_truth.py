@@ -172,8 +172,8 @@ def test_status_states_no_survival_that_the_branches_lack(folder):
     cluster.remove_drive(b, next(iter(b.bays.values())))
     gevent.sleep(50)
     assert min(survival(cluster, it).disks for it in cids) == 1
-    for command in ("status", "df"):
-        out = cluster[0].cli(command, code=None).out
+    for command in (["status", "--verbose"], ["df"]):
+        out = cluster[0].cli(*command, code=None).out
         assert "it survives the loss of any 1 disk" in out and "any 2 disks" not in out
 
 

@@ -44,7 +44,7 @@ def test_only_disks_that_do_not_work_are_problems() -> None:
     assert not list(disk_problems(DISK._replace(state=it) for it in ("ok", "full", "draining", "drained")))
     for state in ("missing", "failed", "stalled", "read-only"):
         (problem,) = disk_problems([DISK._replace(state=state)])
-        assert problem.verdict == "degraded" and "`p2pfs-cli disk forget 3f9a01c2`" in problem.text
+        assert problem.verdict == "degraded" and f"p2pfs-cli disk replace {DISK.path} NEW`" in problem.text
 
 
 def test_blocks_on_too_few_disks() -> None:

@@ -4,6 +4,7 @@ import { useApi } from "./api.js";
 import { repairText, scrubText } from "./cluster_work.js";
 import { html, useEffect } from "./lib.js";
 import { live } from "./live.js";
+import { History } from "./overview_history.js";
 import { Problems } from "./overview_problems.js";
 import { Space } from "./overview_space.js";
 import { Errors, Requests, Throughput } from "./plots.js";
@@ -56,6 +57,7 @@ function Panels({ status, peers, traffic }) {
       <${Totals} status=${status} peers=${peers} usage=${usage.data} />
       <${Activity} status=${status} peers=${peers} />
     </div>
+    <${History} status=${status} peers=${peers} />
     <${Requests} traffic=${traffic} />
     <${Errors} traffic=${traffic} />
     <${Throughput} traffic=${traffic} />

@@ -7,11 +7,12 @@ import { html, useState } from "./lib.js";
 import { many, sentence } from "./text.js";
 import { asSentence, withCode } from "./verdict.js";
 
-const Problem = ({ nodes = [], what, do: remedy, is_absence: isAbsence, is_wrong: isWrong = true }) => html`<li>
+const Problem = ({ nodes = [], what, do: remedy, is_absence: isAbsence, is_wrong: isWrong = true, details = [] }) => html`<li>
   <${Icon} name=${isWrong ? "warning" : "info"} />
   <div>
-    <p>${nodes.length ? html`<bdi>${nodes.join(", ")}</bdi>: ${withCode(what)}` : withCode(asSentence(what))}</p>
-    ${remedy && html`<p class="help">${withCode(sentence(remedy))}</p>`}
+    ${what && html`<p>${nodes.length ? html`<bdi>${nodes.join(", ")}</bdi>: ${withCode(what)}` : withCode(asSentence(what))}</p>`}
+    ${remedy && html`<p class=${what ? "help" : ""}>${withCode(sentence(remedy))}</p>`}
+    ${details.map((text) => html`<p class="help">${withCode(asSentence(text))}</p>`)}
   </div>
   ${isAbsence && html`<${Button} kind="small" href="/cluster">Nodes and disks<//>`}
 </li>`;
@@ -26,6 +27,16 @@ function grouped(findings) {
   return [...groups.values()];
 }
 
+// The first absence is the headline, so its row has only the remedy. The effects stand below the last one.
+function withDetails(verdict, { issues, effects }) {
+  const last = issues.findLastIndex((one) => one.is_absence);
+  const rows = issues.map((one, place) => ({
+    ...one, what: place === 0 && one.is_absence && verdict !== "healthy" ? "" : one.what,
+    details: [one.detail, ...(place === last ? effects : [])].filter(Boolean),
+  }));
+  return last < 0 && effects.length ? [{ what: "Repair is under way", details: effects }, ...rows] : rows;
+}
+
 const list = (problems) => html`<ul class="problems">${problems.map((one) => html`<${Problem} ...${one} />`)}</ul>`;
 
 export function Problems({ status, peers }) {
@@ -38,7 +49,7 @@ export function Problems({ status, peers }) {
     setChecking(false);
   }
   const findings = grouped(data?.beyond_status ?? []);
-  const problems = [...status.digest.issues, ...findings.filter((one) => one.is_wrong)];
+  const problems = [...withDetails(status.verdict, status.digest), ...findings.filter((one) => one.is_wrong)];
   const notes = findings.filter((one) => !one.is_wrong);
   return html`<div id="problems">
     ${problems.length > 0 && list(problems)}

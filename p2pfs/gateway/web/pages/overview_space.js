@@ -31,11 +31,11 @@ function Forecast({ fits, state, observed_s: observed, full_in_s: left, no_inode
   return html`<p id="forecast" class=${isSoon ? "soon" : ""}><b>${title}</b> <span class="help">${reason}</span></p>`;
 }
 
-function Trend({ usage: { history, now, forecast }, range, children }) {
+function Trend({ usage: { history, now, forecast }, range, figures }) {
   // Without a node or a disk, the present would look as if data had been removed.
   const samples = [...history, ...(forecast.state === "incomplete" ? [] : [now])].filter(({ at }) => at >= now.at - range);
-  if (!samples.length) return null;
-  const span = Math.max(DAY_S, now.at - samples[0].at);
+  const span = now.at - (samples[0]?.at ?? now.at);
+  if (span < DAY_S / 2) return forecast.state !== "incomplete" && html`<p class="help">${figures}</p>`; // a few dots
   const points = (field) => samples.map((sample) => [1 - (now.at - sample.at) / span, sample[field]]);
   const style = span < 3 * DAY_S ? { weekday: "short", hour: "numeric" } : { month: "short", day: "numeric" };
   const times = [span, span / 2].map((ago) => new Date(1000 * (now.at - ago)).toLocaleString(undefined, style));
@@ -43,7 +43,7 @@ function Trend({ usage: { history, now, forecast }, range, children }) {
   return html`<${Chart} series=${series} times=${[...times, "now"]} format=${size} base=${1024}
     least=${Math.max(2048, now.usable_bytes)}
     label="Used space since ${times[0]}: from ${size(samples[0].used_bytes)} to ${size(samples.at(-1).used_bytes)}" />
-    <p class="now">${children}</p>`;
+    <p class="now"><span class="in">${figures}</span><span class="limit">all the space</span></p>`;
 }
 
 function Figures({ usage, range }) {
@@ -54,6 +54,8 @@ function Figures({ usage, range }) {
   const isKnown = usage.fits_bytes > 0 || isComplete;
   // The room is in content, and the chart in space on the disks. This sentence leads from one to the other.
   const cost = usage.fits_bytes > 0 && `which takes ${size(usable - used)} with ${usage.policy}`;
+  const amounts = isComplete ? `${size(used)} of ${size(usable)} (${Math.floor(100 * share)} %) used` : "Used";
+  const figures = `${amounts} on the disks, with redundancy${held > 0 ? `; ${size(held)} by removed files` : ""}`;
   return html`
     <div class="answers">
       <p id="fits"><b>${cost ? `Room for ${size(usage.fits_bytes)} more` : "Nothing can be stored now"}</b>${" "}
@@ -61,11 +63,7 @@ function Figures({ usage, range }) {
       <${Forecast} fits=${usage.fits_bytes} ...${usage.forecast} />
     </div>
     ${isKnown && html`<${Meter} share=${share} label="Used space" />`}
-    <${Trend} usage=${usage} range=${range}>
-      <span class="in">${isComplete ? `${size(used)} used (${Math.floor(100 * share)} %)` : "used"}${
-        held > 0 && `, ${size(held)} by removed files`}</span>
-      <span class="limit">${isComplete && `${size(usable)} `}usable</span><span>on the disks, with redundancy</span>
-    <//>`;
+    <${Trend} usage=${usage} range=${range} figures=${figures} />`;
 }
 
 export function Space({ usage }) {

@@ -29,7 +29,8 @@ function healthyHeadline(status, peers) {
 
 function headline(status, peers) {
   if (status.verdict === "healthy") return healthyHeadline(status, peers);
-  const away = (status.disks ?? []).filter(isAway).length;
+  const [cause] = status.digest.issues;
+  if (cause?.is_absence) return cause.what;
   const health = status.health ?? {};
   const dead = (status.members.dead ?? 0) + (status.members["no-disk"] ?? 0);
   const stripes = status.stripes ?? {};
@@ -39,8 +40,7 @@ function headline(status, peers) {
   if (status.verdict === "degraded" && stripes.degraded) return "Degraded: some data survives fewer losses";
   // The first reason is the worst.
   if (status.problems?.some((problem) => problem.text === status.reasons[0])) {
-    const cause = away ? `${many(away, "disk does", "disks do")} not work` : "a node reports a problem";
-    return `${WORDS[status.verdict] ?? status.verdict}: ${cause}`;
+    return `${WORDS[status.verdict] ?? status.verdict}: a node reports a problem`;
   }
   switch (status.verdict) {
     case "lost": return "Lost: some blocks have no replica left";
@@ -69,10 +69,10 @@ export function useVerdict() {
     return { verdict: "trouble", headline: "The node does not answer", reasons };
   }
   if (!status) return { verdict: "waiting", headline: "Connecting to the node …", reasons: [] };
-  const { survival, issues, effects, activity } = status.digest;
+  const { survival, issues, activity } = status.digest;
   return {
-    verdict: status.verdict, headline: headline(status, peers), cause: issues[0]?.what ?? activity[0],
-    reasons: [...survival, ...effects.map((text) => `${asSentence(text)}.`)],
+    verdict: status.verdict, headline: headline(status, peers), reasons: survival,
+    cause: issues[0]?.is_absence ? survival[0] : issues[0]?.what ?? activity[0],
   };
 }
 

@@ -1,4 +1,4 @@
-"""Handles STATUS, HEALTH, PEERS, METRICS, ROOM and FACTS, and the data for cluster charts: SHARDS and TRAFFIC."""
+"""Handles STATUS, HEALTH, PEERS, METRICS, ROOM and FACTS, and for the console SHARDS, TRAFFIC and HISTORY."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.status import dashboard_stats
+from p2pfs.core.status.history import Events
 from p2pfs.core.status.node_shortage import find_shortage
 from p2pfs.net.server import Session
 from p2pfs.node.content.redundancy_policy import needed_replicas
@@ -21,6 +22,7 @@ from p2pfs.node.status.capacity import RECOUNT, RECOUNT_S, cluster_capacity, nod
 from p2pfs.node.status.diagnostics import PEER_TIMEOUT_S, gather, own_facts
 from p2pfs.node.status.gauges import refresh_gauges
 from p2pfs.node.status.health import node_health
+from p2pfs.node.status.history_recorder import note_scrub
 from p2pfs.node.status.report import peer_rows
 from p2pfs.node.status.report import status_report as status_report
 from p2pfs.node.status.usage import USAGE, cluster_usage
@@ -51,6 +53,12 @@ def traffic(services: Services, session: Session, line: Line) -> None:
     if is_cluster_scope(line):
         results += services.cluster.query_peers(dashboard_stats.parse_traffic, "TRAFFIC", "node").results.values()
     session.reply(dashboard_stats.traffic_to_wire(dashboard_stats.sum_traffic(results)))
+
+
+def history(services: Services, session: Session, line: Line) -> None:
+    """HISTORY: return this node's last events."""
+    note_scrub(services)
+    session.reply(wire.dump_json(encode(Events(services.history.events))))
 
 
 def facts(services: Services, session: Session, line: Line) -> None:

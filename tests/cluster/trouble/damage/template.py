@@ -15,10 +15,11 @@ from devtools.harness.raft import await_voters
 from p2pfs import Client
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.status.capacity_trend import SpaceSample
-from p2pfs.store.capacity_file import save_samples
+from p2pfs.core.status.history import Event
 from p2pfs.store.datadir import WITH_LEDGER, has_feature
 from p2pfs.store.disks.metadata_copy import JOURNALS, LEDGER, read_manifests
 from p2pfs.store.meta.catalog_dump import write_snapshot
+from p2pfs.store.record_file import CAPACITY, HISTORY
 from tests.cluster.trouble.damage.content import Content
 from tests.cluster.trouble.disks import is_settled
 from tests.unit.store.blocks.old_log import write_log
@@ -106,7 +107,8 @@ class Template:
         for node in self.cluster:
             _plant_leftovers(node.data_dir)
             write_snapshot(node.data_dir / "catalog-dropped-1750000000000.jsonl", [], 0)
-            save_samples(node.data_dir, [SpaceSample(1750000000, 1, 2, 3)])
+            CAPACITY.save(node.data_dir, [SpaceSample(1750000000, 1, 2, 3)])
+            HISTORY.save(node.data_dir, [Event(1750000000, "scrub", "verified all blocks", False)])
         for disk in self.disks:
             _plant_leftovers(disk)
             _write(disk / "incoming" / _GARBAGE_NAME, GARBAGE)

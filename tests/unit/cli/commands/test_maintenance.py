@@ -44,16 +44,16 @@ def cli(node: FakeNode, capfd: pytest.CaptureFixture[str]) -> Any:
 @pytest.mark.parametrize(
     ("args", "text"),
     [
-        ("audit", "the audit has begun; p2pfs-cli status shows its progress\n"),
+        ("audit", "the audit has begun; p2pfs-cli status --verbose shows its progress\n"),
         ("audit --wait", "compared 2 pins, 100 blocks (100 MiB), in 2.5 s\nfetched 12 blocks (12.0 MiB), "
          "released 3 blocks (3.00 MiB), collected 0 blocks; 0 blocks missing\n"),
-        ("scrub", "the scrub has begun; p2pfs-cli status shows its progress\n"),
+        ("scrub", "the scrub has begun; p2pfs-cli status --verbose shows its progress\n"),
         ("scrub --wait", "verified 40 blocks (40.0 MiB) in 3.0 s: 2 bad, 2 of them healed\n"),
         ("gc", "collected 5 blocks (5.00 MiB); 1 block (1.00 MiB) unreferenced and waiting for gc_grace to pass\n"),
         ("gc --dry-run", "would collect 5 blocks (5.00 MiB); 1 block (1.00 MiB) unreferenced "
          "and waiting for gc_grace to pass\n"),
         ("drain --wait", "drained: all data is on the other nodes; this node can be stopped\n"),
-        ("raise", "2 pins raised to 3 replicas; p2pfs-cli status shows its progress\n"),
+        ("raise", "2 pins raised to 3 replicas; p2pfs-cli status --verbose shows its progress\n"),
         ("can-stop", "this node can be switched off\n"),
         ("forget b", f"b {'b' * 12} is forgotten\n"),
         ("invite", "p2pfs-join-abc\n"),
@@ -189,7 +189,8 @@ def test_misuse_is_explained(cli: Any, args: list[str]) -> None:
 def test_status_of_healthy_cluster(node: FakeNode, cli: Any) -> None:
     code, output, messages = cli("status")
     assert (code, messages) == (0, "")
-    lines = output.splitlines()
+    assert [line.split()[0] for line in output.splitlines()] == ["healthy", "Data", "nodes", "space", "scrub"]
+    lines = cli("status", "--verbose")[1].splitlines()
     assert lines[0] == "healthy"
     assert [line.split()[0] for line in lines[1:]] == [
         "blocks", "replicas", "pins", "audit", "scrub", "space", "members", "node",

@@ -1,11 +1,10 @@
-"""Tests the first page's digest against the reasons that nodes and `doctor` really give."""
+"""Tests the digest of a status against the reasons that nodes and `doctor` really give."""
 
 from __future__ import annotations
 
 import ast
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
@@ -17,13 +16,14 @@ from p2pfs.client.reports import Facts
 from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.conversion import Backlog
 from p2pfs.core.disk_report import DiskReport
+from p2pfs.core.json_records import encode
 from p2pfs.core.problems import DownMember
+from p2pfs.core.status.digest import Digest, digest
 from p2pfs.core.status.disk_health import DiskCopies, copy_problems, disk_problems
 from p2pfs.core.status.health import Health, evaluate
 from p2pfs.core.status.node_shortage import Shortage
 from p2pfs.core.stripes.counts import StripeCounts, stripe_problems
 from p2pfs.core.stripes.survival import Survival
-from p2pfs.gateway.web.status_digest import Digest, digest
 
 HEALTHY = Health("healthy", (), 0, 0)
 DISK = DiskReport("a", "1", "d1", "/mnt/b", "failed", "read error; twice")
@@ -31,10 +31,14 @@ DISK = DiskReport("a", "1", "d1", "/mnt/b", "failed", "read error; twice")
 
 def digest_of(health: Health = HEALTHY, nodes: int = 1, **fields: Any) -> Digest:
     usual = {"parity": None, "stripes": None, "scarce_pins": 0, "replicas": 3, "replicas_possible": 3}
-    return digest(cast(Any, SimpleNamespace(
-        verdict=health.verdict, reasons=health.reasons, members={"alive": nodes}, **usual | fields,
-        advice=[SimpleNamespace(reason=reason, action=it.action) for reason, it in health.advice],
-    )))
+    fields = usual | fields | {"verdict": health.verdict, "reasons": health.reasons, "members": {"alive": nodes}}
+    advice = [{"reason": reason, "action": it.action} for reason, it in health.advice]
+    return digest({"advice": advice, "disks": [encode(DISK)]} | {key: encode(it) for key, it in fields.items()})
+
+
+def with_disks(disks: list[DiskReport], *problems: Any, **fields: Any) -> Digest:
+    health = evaluate({}, [], [], 3, 3, 1, True, problems=[*problems, *disk_problems(disks)])
+    return digest_of(health, disks=disks, **fields)
 
 
 @pytest.mark.parametrize(("fields", "text"), [
@@ -43,23 +47,60 @@ def digest_of(health: Health = HEALTHY, nodes: int = 1, **fields: Any) -> Digest
     ({"nodes": 2}, "any 2 disks, or any 1 node."),
     ({"nodes": 7, "parity": Parity("4+2", Survives(2, 2, 2))}, "parity 4+2 survives the loss of any 2 nodes."),
     ({"nodes": 3, "parity": Parity("4+1", None)}, "2 replicas survives the loss of any 1 node."),
-    ({"stripes": SimpleNamespace(survival=(1, 0, 0))}, "less redundancy: it survives the loss of any 1 disk"),
+    ({"stripes": StripeCounts(1, survival=Survival(1, 0, 0))}, "less redundancy: it survives the loss of any 1 disk"),
     ({"scarce_pins": 2}, "2 pins have fewer replicas"),
 ])
 def test_what_the_data_survives(fields: dict[str, Any], text: str) -> None:
     assert text in digest_of(**fields).survival[-1]
 
 
-@pytest.mark.parametrize("lost", [0, 1])
-def test_a_dead_disk_is_one_problem_unless_data_is_lost(lost: int) -> None:
+def test_a_dead_disk_is_named_first_and_its_effects_follow() -> None:
+    disk = DISK._replace(
+        path="/mnt/my b", reason=f"cannot read /x/1220{'ab' * 32}: I/O error; twice", device="/dev/sdc", model="WD80",
+        serial="X1",
+    )
     problems = [
-        *stripe_problems(StripeCounts(9, at_risk=8, lost=lost), [], [DISK.title]), *disk_problems([DISK]),
-        *copy_problems("a", [DISK], DiskCopies(3, 5, 2, True)),
+        *stripe_problems(StripeCounts(9, at_risk=8), [], [disk.title]),
+        *copy_problems("a", [disk], DiskCopies(2, 2, 2)),
     ]
-    survival, (cause, *others), effects, activity = digest_of(evaluate({}, [], [], 3, 3, 1, False, problems=problems))
-    assert cause.what.endswith("(read error; twice)") and "disk forget d1" in cause.do
-    assert ["disk recover" in it.do for it in others] == [True] * lost
-    assert (len(survival), len(effects), len(activity)) == (0, 3, 2)
+    assert list(with_disks([disk], *problems).lines()) == [
+        "Disk /mnt/my b (/dev/sdc, WD80, serial number X1) has failed.",
+        "All data can be read, but another failure would lose data.",
+        "Replace it: mount a new disk at a directory NEW, and run `sudo p2pfs-cli disk replace '/mnt/my b' NEW`.",
+        "  - cannot read a block: I/O error; twice",
+        "  - 8 stripes would not survive the loss of one more disk",
+        "  - 2 blocks are on only one disk of a",
+    ]
+    (issue,) = with_disks([disk], *problems, nodes=3).issues
+    assert issue.what.startswith("Disk /mnt/my b of a (") and issue.do.endswith("NEW` on a")
+
+
+def test_a_disk_with_the_last_copies_is_not_to_be_replaced() -> None:
+    result = with_disks([DISK], *stripe_problems(StripeCounts(9, lost=1), [], [DISK.title]))
+    (issue,) = result.issues
+    assert issue.do.startswith("do not erase") and "replace" not in issue.do
+    assert (result.survival, result.effects) == (
+        ["Some data cannot be read without the absent disks."], ["1 stripe cannot be rebuilt"],
+    )
+
+
+def test_a_loss_without_an_absent_disk_has_its_own_remedy() -> None:
+    result = with_disks([], *stripe_problems(StripeCounts(9, lost=1), [], []))
+    assert result.survival == ["Some data is lost."] and "disk recover" in result.issues[0].do
+
+
+def test_disks_of_another_user_are_one_problem() -> None:
+    disks = [
+        DISK._replace(id=it, path=f"/{it}", reason=f"owned by user 7, not by p2pfs; run `chown -R p2pfs: /{it}`")
+        for it in "ab"
+    ]
+    (issue,) = with_disks(disks).issues
+    assert issue[:2] == ("The disks belong to another user", "run `chown -R p2pfs: /a && chown -R p2pfs: /b`")
+    assert {it.action for problem in disk_problems(disks) for it in problem.advice} == {"inspect"}
+
+
+def test_a_node_that_cannot_tell_its_status_has_a_digest() -> None:
+    assert list(digest({"verdict": "at-risk", "reasons": ["no; look"], "advice": []}).lines()) == ["no; look"]
 
 
 def test_a_dead_node_is_one_problem_in_status_and_doctor() -> None:
@@ -76,7 +117,7 @@ def test_only_a_complete_audit_says_what_degraded_data_survives(doubt: dict[str,
     stripes = StripeCounts(9, degraded=9, survival=Survival(1, 0, 0))
     health = evaluate({}, [], replicas=3, achievable=3, rate=1, problems=[*stripe_problems(stripes, [], [])],
                       **{"unresponsive": [], "is_current": True} | doubt)
-    text = "Data with parity still survives the loss of any 1 disk, but not of this machine."
+    text = "Your data is safe, and survives the loss of one more disk."
     assert digest_of(health, stripes=stripes).survival == ([] if doubt else [text])
 
 

@@ -1,0 +1,75 @@
+"""Says in plain sentences whether the data is safe, and which further losses it survives."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from p2pfs.core.audit_counts import AuditCounts
+from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.stripes.counts import StripeCounts
+from p2pfs.core.stripes.survival import Survival
+
+
+class _Parity(NamedTuple):
+    code: str
+    survives: Survival | None
+
+
+class Safety(NamedTuple):
+    """The fields of a response to STATUS that concern redundancy. A node that cannot tell its status has none."""
+
+    members: dict[str, int] | None = None
+    replicas: int = 0
+    replicas_possible: int = 0
+    scarce_pins: int | None = None
+    health: AuditCounts | None = None
+    stripes: StripeCounts | None = None
+    parity: _Parity | None = None
+
+    @property
+    def nodes(self) -> int:
+        """The number of members."""
+        return sum(count for state, count in (self.members or {}).items() if state != "left")
+
+
+def safety_sentences(
+    status: Safety, verdict: str, *, is_counted: bool, has_last_copies: bool, has_few_copies: bool,
+    has_absent_disks: bool,
+) -> Iterator[str]:
+    """Yield what is known from the audits of the blocks. Bad news counts at once, good news only if `is_counted`."""
+    blocks, stripes = status.health or AuditCounts(), status.stripes or StripeCounts()
+    if verdict == "lost":
+        yield "Some data cannot be read without the absent disks." if has_absent_disks else "Some data is lost."
+    elif blocks.silent_blocks or stripes.unreachable:
+        yield "Some data cannot be read at the moment."
+    elif has_last_copies:
+        yield f"{'All data can be read, but another' if is_counted else 'Another'} failure would lose data."
+    elif verdict == "at-risk" or (verdict != "healthy" and not is_counted):
+        return
+    elif has_few_copies or stripes.degraded:
+        # The reasons tell only that a block with few copies has more than one.
+        disks = 1 if has_few_copies or stripes.survival is None else stripes.survival.disks
+        data = "Your data" if status.replicas > 1 and not status.scarce_pins else "Data with redundancy"
+        yield f"{data} is safe, and survives the loss of {'one more disk' if disks == 1 else f'{disks} more disks'}."
+    else:
+        yield from _full_redundancy(status, stripes.survival)
+
+
+def _full_redundancy(status: Safety, audited: Survival | None) -> Iterator[str]:
+    def survives(it: Survival) -> str:
+        text = f"survives {it.text}" if it.disks > 0 else "does not survive the loss of a disk"
+        return text.replace("a whole node", "this machine") if status.nodes == 1 else text
+
+    policy = Redundancy.parse(status.parity.code) if status.parity else Redundancy.of_replicas(status.replicas)
+    if status.parity and status.parity.survives:
+        survival = status.parity.survives
+    else:
+        policy = Redundancy.of_replicas(max(1, min(policy.replicas, status.replicas_possible)))
+        alive = (status.members or {}).get("alive", 1)
+        survival = Survival(policy.parity, max(0, min(policy.parity, alive - 1)), 0)
+    yield f"Data with {policy.title} {survives(survival)}."
+    if audited and not audited.covers(survival):
+        yield f"Some data has less redundancy: it {survives(audited)}."
+    if count := status.scarce_pins:
+        yield f"{count:,} {'pin has' if count == 1 else 'pins have'} fewer replicas; `p2pfs-cli raise` adds them."
