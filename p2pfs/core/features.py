@@ -60,6 +60,7 @@ class Feature(enum.Enum):
     PROMOTED_HISTORY = "keeping a mirror's history after its promotion", (0, 9), ""
     DEFERRED_HEADS = "sending headers with the content", (0, 9), "POURHEAD"
     HISTORY = "the history of a node", (0, 9), "HISTORY"
+    """Early builds of 0.9 lack it. Only a node's own gateway asks for it."""
     RUNS = "runs of blocks", (0, 9), "STOW TAKES"
     """Early builds of 0.9 lack it, so nodes go by HELLO, and gateways by the verbs of their node."""
 

@@ -14,6 +14,7 @@ from p2pfs.node.services import Services
 from p2pfs.node.status import capacity, usage
 from p2pfs.node.status.health import node_health
 from p2pfs.node.transfer.traffic_samples import TrafficLog
+from p2pfs.store import record_file
 from tests.green.own_node import new_node, until
 
 
@@ -52,7 +53,7 @@ def test_a_full_disk_keeps_the_sample_in_memory(services: Services, monkeypatch:
     def refuse(*_: object) -> None:
         raise errors.NoSpace("the disk is full")
 
-    monkeypatch.setattr(usage, "save_samples", refuse)
+    monkeypatch.setattr(record_file, "write_atomically", refuse)
     assert record(services) == HOUR_S and len(services.space_samples) == 1
 
 

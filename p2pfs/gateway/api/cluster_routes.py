@@ -141,7 +141,7 @@ ROUTES = (
     Route("GET", "cluster", READ, overview, "the nodes with their disks, and the Raft leader", ClusterOverview),
     Route("GET", "usage", READ, lambda call: call.ctx.node.dashboard.cluster_usage(),
           "totals, the used space over time, and when the cluster will be full", ClusterUsage),
-    Route("GET", "history", READ, lambda call: call.ctx.node.dashboard.history(),
+    Route("GET", "activity", READ, lambda call: call.ctx.node.dashboard.history(),
           "this node's last failures, repairs, scrubs and alerts", Events),
     Route("GET", "doctor", READ, doctor, "check all nodes, and list the findings with advice", Diagnosis),
     Route("POST", "audit", ADMINISTER, _audit, "start an audit: compare the node's disk with the live set", Audited,

@@ -195,6 +195,7 @@ def test_a_transfer_is_seen_while_it_runs(api: Api) -> None:
 def test_role_permissions(api: Api) -> None:
     for method, path, min_role in (
         ("GET", "status", "read"), ("PUT", "files/role", "store"), ("POST", "restore/none", "store"),
+        ("GET", "activity", "read"),
         ("DELETE", "files/none", "admin"), ("POST", "audit", "admin"),
     ):
         roles = ["read", "store", "admin"]

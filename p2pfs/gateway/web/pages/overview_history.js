@@ -17,7 +17,7 @@ const Event = ({ at, kind, text, is_bad: isBad }) => html`<li>
 </li>`;
 
 export function History({ status, peers }) {
-  const history = useApi("history", {}, { everyMs: REFRESH_MS });
+  const history = useApi("activity", {}, { everyMs: REFRESH_MS });
   const [isWhole, setWhole] = useState(false);
   return html`<section class="card" id="history" aria-labelledby="history-title">
     <div class="card-head">
