@@ -59,6 +59,7 @@ class Feature(enum.Enum):
     ADMINISTRATION = "alerts, apply or the role restic", (0, 8), "ALERTS APPLY"
     PROMOTED_HISTORY = "keeping a mirror's history after its promotion", (0, 9), ""
     DEFERRED_HEADS = "sending headers with the content", (0, 9), "POURHEAD"
+    ACCEPTANCE = "accepting a restored state", (0, 9), "ACCEPT"
     RUNS = "runs of blocks", (0, 9), "STOW TAKES"
     """Early builds of 0.9 lack it, so nodes go by HELLO, and gateways by the verbs of their node."""
 

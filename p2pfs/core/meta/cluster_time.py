@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from p2pfs.core.advice import Advice
 from p2pfs.core.problems import Problem
-from p2pfs.units import format_duration
+from p2pfs.units import format_duration, format_time
 
 PRECISION_MS = 2000
 """Reading another clock over the network may be off by this much."""
@@ -93,6 +93,22 @@ class ClusterTime:
     def _wait_left_ms(self) -> int:
         return min(MAX_WAIT_MS, abs(self._jump_ms) // JUMP_PER_WAIT) - self._waited_ms
 
+    def jump_consequence(self, wall_ms: int) -> str:
+        """Return what `accept_jump` would mean, or "" if this is no single node that waits after a jump."""
+        if not self._is_alone or not self._jump_ms:
+            return ""
+        return (
+            f"The clock says {format_time(wall_ms // 1000)}, which is {_format_skew(self._jump_ms)} the last time "
+            "that the node trusted. Whatever has expired by that date is deleted, and the locks that end before it "
+            "no longer protect anything."
+        )
+
+    def accept_jump(self) -> None:
+        """End a single node's wait at the next observation, because its operator has confirmed the date."""
+        if self._is_alone and self._jump_ms:
+            self._offset += self._jump_ms  # only this jump: if the clock has been set again, a new wait begins
+            self._jump_ms = self._waited_ms = 0
+
     def confirmed_ms(self, uptime_ms: int, wall_ms: int) -> int | None:
         """Return the confirmed time, by which data may be deleted, or None if there is none."""
         return prefer_own(wall_ms, self._offset + uptime_ms) if self.is_confirmed else None
@@ -138,7 +154,8 @@ class ClusterTime:
         if not self._jump_ms:
             return []
         until = (
-            f"for another {_duration(self._wait_left_ms())}; correct the date if it is wrong, else just wait"
+            f"for another {_duration(self._wait_left_ms())}; correct the date if it is wrong, else wait, or end the "
+            "wait with `p2pfs-node accept --clock`"
             if self._is_alone else "there until a majority confirms the time; correct the date if it is wrong"
         )
         return [

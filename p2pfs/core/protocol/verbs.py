@@ -201,6 +201,7 @@ VERBS: dict[str, Verb] = table(
          streams_out=True),
     Verb("LEADER", (), ADMINISTER, "transfer the leadership of the ledger", MAX_MESSAGE),
     Verb("ACCEPTLOSS", (), ADMINISTER, "give up metadata that is lost, and open the buckets again"),
+    Verb("ACCEPT", (), ADMINISTER, "list or accept what a restore or a clock jump has left in doubt", MAX_MESSAGE),
     Verb("INVITE", (), ADMINISTER, "open an invitation for a machine that is to join", MAX_MESSAGE),
     Verb("JOIN", (("version", TEXT), ("name", TEXT)), Right.JOIN, "what a machine needs to be a member"),
     Verb("MIRRORS", (), ADMINISTER, "manage this cluster's copies of others", MAX_MESSAGE, streams_out=True),

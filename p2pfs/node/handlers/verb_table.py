@@ -9,6 +9,7 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.access import access_keys, client_certificates, http_tokens, join, master_keys, share_links
 from p2pfs.node.handlers.admin import (
+    accept,
     alerts,
     audit_scrub_gc,
     backup,
@@ -147,6 +148,7 @@ HANDLERS: dict[str, Handler] = {
     "CONFLICTS": ledger.handle_conflicts,
     "LEADER": ledger.transfer_leader,
     "ACCEPTLOSS": ledger.accept_loss,
+    "ACCEPT": accept.accept,
     "INVITE": join.invite,
     "JOIN": join.join,
 }

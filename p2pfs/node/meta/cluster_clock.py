@@ -35,7 +35,7 @@ SAVE_S = 1800.0
 
 
 class ClusterClock(Worker):
-    """A node's view of the cluster time. Only `refresh`, `require_ms`, `object_stamp_ms` and `stop` block."""
+    """A node's view of the cluster time. Only `stop` and the methods that poll the members block."""
 
     def __init__(self, cluster: Cluster, saved: Checkpoint | None, save: Callable[[Checkpoint], None]) -> None:
         """`saved` is None for a new node. `save` may raise P2pfsError."""
@@ -100,6 +100,18 @@ class ClusterClock(Worker):
             with self._polling:
                 if self._is_in_doubt():
                     self._poll()
+
+    def jump_consequence(self) -> str:
+        """Poll if necessary, and return what `accept_jump` would mean, or "" if there is nothing to accept."""
+        self.refresh()
+        return self._time.jump_consequence(_wall_ms())
+
+    def accept_jump(self) -> None:
+        """Trust a single node's clock without the rest of the wait, and poll."""
+        with self._polling:
+            self._time.accept_jump()
+            self._poll()
+        self._checkpoint()
 
     # --- reading the clocks --------------------------------------------------------------------------
 

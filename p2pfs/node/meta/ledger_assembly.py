@@ -191,6 +191,15 @@ class ReplicatedLedger(Worker):
         finally:
             self.raft_cluster.may_start_over = False
 
+    def find_loss(self) -> bool:
+        """Return whether `accept_loss` has anything to accept. That shows only after an election, so wait for one."""
+        if not self.raft_node.raft.voters:
+            return False
+        with contextlib.suppress(errors.Unready, errors.Unreachable, errors.DeadlinePassed):
+            self.proposer.refresh()
+        is_closed = self.proposer.loss_reason or (self._no_leader_reason() and not self.raft_cluster.outage_reason)
+        return bool(is_closed or self.gap_reason)
+
     def accept_loss(self) -> bool:
         """Reopen the buckets with the surviving rows and unblock garbage collection. Returns False without a loss."""
         if not self.raft_node.raft.voters:
