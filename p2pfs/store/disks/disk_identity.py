@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import logging
 import os
+import pwd
 import secrets
+import shlex
+from collections.abc import Iterator
 from pathlib import Path
 
 from p2pfs import errors
@@ -19,6 +23,8 @@ log = logging.getLogger(__name__)
 _STORE_FOLDERS = (
     layout.BLOCKS, layout.PACKS, layout.TEMP, layout.INCOMING, layout.INDEX, layout.QUARANTINE, layout.WAL,
 )
+_OVERFLOW_UID = 65534
+"""Inside the service's user namespace (PrivateUsers=), every user but root and its own has this number."""
 
 
 class ForeignDisk(errors.Refused):
@@ -79,6 +85,43 @@ class Directory:
             registry.write_marker(self._pinned_path, marker)
         except errors.P2pfsError as error:
             raise type(error)(str(error).replace(self._pinned_path, self.path)) from error
+
+
+def user_name(uid: int) -> str:
+    """Return a user's name, or the number if it has none."""
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)
+
+
+@contextlib.contextmanager
+def explaining_owner(path: str) -> Iterator[None]:
+    """Raise Refused with the remedy if the block is denied access to a disk that belongs to another user.
+
+    That happens when disks move to a system that numbers its users differently. `status` knows the first words.
+    """
+    try:
+        yield
+    except (OSError, errors.P2pfsError) as error:
+        cause: BaseException | None = error
+        while cause is not None and not isinstance(cause, PermissionError):
+            cause = cause.__cause__
+        if cause is None or (uid := _other_owner(path)) is None:
+            raise
+        user = user_name(os.geteuid())
+        command = shlex.join(["chown", "-R", f"{user}:{os.getegid() if user.isdigit() else ''}", path])
+        owner = "unknown" if uid == _OVERFLOW_UID else user_name(uid)
+        raise errors.Refused(f"owned by user {owner}, not by {user}; run `{command}` as root") from error
+
+
+def _other_owner(path: str) -> int | None:
+    """The directory alone may be right, after a chown without -R."""
+    for name in ("", *registry.MARKER_FILES, *_STORE_FOLDERS):
+        with contextlib.suppress(OSError):
+            if (uid := os.stat(os.path.join(path, name)).st_uid) != os.geteuid():
+                return uid
+    return None
 
 
 def accept_marker(marker: DiskList, known: Registry) -> str:

@@ -17,7 +17,7 @@ from p2pfs import errors
 from p2pfs.store import datadir, layout
 from p2pfs.store.blocks import scrub_state
 from p2pfs.store.disks import registry
-from p2pfs.store.disks.disk_identity import Directory
+from p2pfs.store.disks.disk_identity import Directory, explaining_owner
 from p2pfs.store.disks.disk_queue import DiskQueue
 from p2pfs.store.disks.metadata_copy import (
     CATALOG,
@@ -153,6 +153,8 @@ def find_copies(paths: Sequence[str], node_id: str, timeout_s: float) -> list[tu
 def _inspect(path: str) -> list[Manifest]:
     manifests = list(read_manifests(path).values())
     if not manifests and not has_marker(path):
+        with explaining_owner(path), contextlib.suppress(FileNotFoundError, NotADirectoryError):
+            os.listdir(path)
         raise errors.Refused("it is not mounted, or is not a disk of a node")
     with contextlib.closing(Directory(path)) as directory:
         try:

@@ -18,7 +18,14 @@ from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.mount_check import MountCheck
 from p2pfs.store.datadir import RESOURCE_ERRNOS, WITH_DISKS, has_feature, make_folder
 from p2pfs.store.disks import registry
-from p2pfs.store.disks.disk_identity import Directory, ForeignDisk, accept_marker, adopt, check_adoptable
+from p2pfs.store.disks.disk_identity import (
+    Directory,
+    ForeignDisk,
+    accept_marker,
+    adopt,
+    check_adoptable,
+    explaining_owner,
+)
 from p2pfs.store.disks.disk_queue import DiskQueue, DiskStalled, Job
 from p2pfs.store.disks.registry import ACTIVE, FORGOTTEN, Registry
 
@@ -194,7 +201,8 @@ class Disk:
                     self._opening_since, self.fault = time.monotonic(), _STARTING
                     self._release(is_clean=self._is_retired or self.mode == FORGOTTEN)
                 if not self._is_retired:
-                    self._open(may_adopt)
+                    with explaining_owner(self.path):
+                        self._open(may_adopt)
                     self._step(self._probe)
             except (DiskStalled, errors.Busy):  # the process is short of descriptors or threads: no fault of the disk
                 pass
