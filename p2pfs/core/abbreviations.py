@@ -11,8 +11,8 @@ CLI = {
     **dict.fromkeys(("--v", "--ve", "--ver", "--vers", "--versi", "--versio"), "--version"),
 }
 NODE = {
-    "--d": "--data", "--h": "--help", "--p": "--print-config", "--pa": "--passphrase-file", "--r": "--remove",
-    "--re": "--remove",
+    "--d": "--data", "--h": "--help", "--n": "--new-secret", "--p": "--print-config", "--pa": "--passphrase-file",
+    "--r": "--remove", "--re": "--remove",
 }
 
 

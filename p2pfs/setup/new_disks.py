@@ -69,8 +69,8 @@ def check_separate(disks: list[NewDisk]) -> None:
 def check_empty(disks: list[NewDisk]) -> None:
     """Raise Refused if a folder has any content."""
     if used := used_disks([str(it.folder) for it in disks], SPIN_UP_S):
-        command = shlex.join(["p2pfs-node", "restore", f"--data={DATA_DIR}", "--kit=FILE", *used])
-        raise errors.Refused(f"{used[0]} holds the data of a node. To bring that node back: {command}")
+        command = shlex.join(["p2pfs-node", "restore", *used])
+        raise errors.Refused(f"{used[0]} holds the data of a node. To bring that node back, run `{command}`")
     for folder in (it.folder for it in disks):
         with disk_errors(f"cannot use {folder}"):
             if folder.is_symlink() or (folder.exists() and any(folder.iterdir())):

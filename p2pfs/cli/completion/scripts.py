@@ -89,7 +89,7 @@ complete -c p2pfs-node -s o -x -a '@OPTIONS@'
 """
 
 SCRIPTS = {"bash": BASH, "zsh": ZSH, "fish": FISH}
-NODE_VERBS = "init join s3 install"
+NODE_VERBS = "setup init join s3 restore accept install"
 NODE_FLAGS = "--config= --listen= --data= --check-config --print-config --new-secret --help --version"
 
 

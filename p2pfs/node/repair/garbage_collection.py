@@ -28,7 +28,7 @@ log = logging.getLogger(__name__)
 
 MAX_BLOCKS_PER_PASS = 50_000
 """The most blocks to collect at once. They stay in memory, about 10 MB, until all safety checks have passed."""
-CATALOG_RESET_REASON = "the catalog was reset or restored, and may lack pins; `p2pfs-cli status` says what to do"
+CATALOG_RESET_REASON = "the catalog was reset or restored, and may lack pins; see `p2pfs-node accept`"
 MAX_CLOCK_SKEW_S = 60.0
 """A member with a larger clock skew blocks garbage collection, because block ages cannot be trusted."""
 
