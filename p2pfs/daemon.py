@@ -17,7 +17,7 @@ import random
 import resource
 import signal
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 import docopt
@@ -57,8 +57,10 @@ Usage:
   p2pfs-node init [-c FILE] [--listen=ADDR] [-o OPTION]...
   p2pfs-node join [-c FILE] [--listen=ADDR] [-o OPTION]... [--] TOKEN
   p2pfs-node s3 --data=DIR [--listen=ADDR] [-o OPTION]...
-  p2pfs-node restore -c FILE [-o OPTION]...
-  p2pfs-node restore --data=DIR [--kit=FILE] [--passphrase-file=FILE] [--listen=ADDR] [-o OPTION]... [DISK...]
+  p2pfs-node restore [--data=DIR] [--kit=FILE] [--passphrase-file=FILE] [--host=ADDR] [--listen=ADDR] [--yes]
+      [-o OPTION]... [DISK...]
+  p2pfs-node restore -c FILE [--yes] [-o OPTION]...
+  p2pfs-node accept [--clock] [--yes] [--node=SOCKET]
   p2pfs-node install [--user] [--dry-run] [--remove]
   p2pfs-node (-h | --help)
   p2pfs-node --version
@@ -71,8 +73,11 @@ Usage:
          clients (p2pfs-cli manual s3). Variables can set them: P2PFS_S3_ACCESS_KEY, P2PFS_S3_SECRET_KEY (or MinIO's
          MINIO_ROOT_USER, MINIO_ROOT_PASSWORD), and P2PFS_S3_BUCKETS, a comma-separated list of buckets to create.
          P2PFS_S3_APPLY names a file for `p2pfs-cli apply`. For MinIO's others: p2pfs-cli manual migration
-  restore  bring a node back from the metadata on its disks, if its data_dir is lost or outdated; prints what to do
-         next. With --data, it also writes the configuration, and DISKs are the directories of [storage] disks
+  restore  bring a node back from its DISKs, after the loss of its system disk or data_dir: asks for the recovery
+         kit, corrects owners, writes the configuration, starts the service, and offers accept. With --data or -c,
+         it asks and starts only on a terminal or with --yes, and otherwise prints what to do next
+  accept  confirm that a running node's restored or damaged metadata is all that there is, so that it frees space
+         again: lists the consequences and asks. It refuses while a disk or member is absent
   install  install the service, man pages and shell completion; see install --help
 
 Options:
@@ -84,6 +89,10 @@ Options:
   --data=DIR               directory of the node: its data, node.ini and secret
   --kit=FILE               what `p2pfs-cli recovery-kit` wrote; without it, the secret and the master keys stay lost
   --passphrase-file=FILE   file with the kit's passphrase; defaults to $P2PFS_PASSPHRASE, then to a prompt
+  --host=ADDR              this machine's address in your network; restore needs it only if it has changed
+  --yes                    ask nothing, and agree to what is proposed
+  --clock                  confirm the date instead, which a single node distrusts after days without power
+  --node=SOCKET            the node's control socket; the default is the same as for p2pfs-cli
   --check-config           read and check the configuration, start nothing
   --print-config           print every option with its meaning and its value, as a file for -c
   --new-secret             print a new cluster secret
@@ -95,6 +104,9 @@ Options:
 
 One machine, as a service:
   sudo p2pfs-node setup /mnt/a /mnt/b /mnt/c /mnt/d
+
+After the loss of its system disk:
+  sudo p2pfs-node restore /mnt/a /mnt/b /mnt/c /mnt/d
 
 One node, for a try:
   p2pfs-node --print-config > node.ini && p2pfs-node -c node.ini
@@ -165,14 +177,13 @@ def _command(arguments: dict[str, Any]) -> int:
     if arguments["s3"]:
         _run_for_s3(arguments["--data"], overrides)
     elif arguments["init"] or arguments["join"]:
-        _write_stdout("\n".join(_create_node(arguments, path or "node.ini", overrides)) + "\n")
+        _write_lines(_create_node(arguments, path or "node.ini", overrides))
     elif arguments["restore"]:
-        from p2pfs.setup.restore import restore, restore_machine
+        _write_lines(_restore(arguments, overrides))
+    elif arguments["accept"]:
+        from p2pfs.setup.accept import accept
 
-        lines = restore(path, overrides) if path is not None else restore_machine(
-            arguments["--data"], arguments["DISK"], arguments["--kit"], arguments["--passphrase-file"], overrides
-        )
-        _write_stdout("\n".join(lines) + "\n")
+        _write_lines(accept(arguments["--node"], arguments["--clock"], arguments["--yes"]))
     elif arguments["--new-secret"]:
         _write_stdout(new_secret() + "\n")
         print(
@@ -229,6 +240,23 @@ def _write_stdout(text: str) -> None:
             sys.exit(128 + signal.SIGPIPE)  # the reader (`| head`) has exited
         kind = errors.NoSpace if error.errno == errno.ENOSPC else errors.Refused
         raise kind(f"standard output: {(error.strerror or str(error)).lower()}") from None
+
+
+def _write_lines(lines: Iterable[str]) -> None:
+    """Write each line as it comes, since a question may follow it."""
+    for line in lines:
+        _write_stdout(f"{line}\n")
+
+
+def _restore(arguments: dict[str, Any], options: list[str]) -> Iterable[str]:
+    from p2pfs.setup.restore import RestoreRequest, restore, restore_machine
+
+    if arguments["--config"] is not None:
+        return restore(arguments["--config"], options, arguments["--yes"])
+    return restore_machine(RestoreRequest(
+        arguments["--data"], arguments["DISK"], arguments["--kit"], arguments["--passphrase-file"], options,
+        arguments["--host"], arguments["--yes"],
+    ))
 
 
 def _create_node(arguments: dict[str, Any], path: str, options: list[str]) -> list[str]:

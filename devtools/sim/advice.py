@@ -38,7 +38,7 @@ _SENTENCES = (
     (r"`(p2pfs-cli recovery-kit FILE)`", "run", ""),
     (r"free (?:up|some) space|add (?:a disk|disks|one|space)|remove something", "add-space", ""),
     (r"`(p2pfs-cli ledger accept-loss)`", "run", "accept-loss"),
-    (r"create the file `catalog\.accept-loss`", "accept-catalog", "accept-loss"),
+    (r"run `p2pfs-node accept`", "accept-catalog", "accept-loss"),
 )
 """A pattern, the action that it asks for, and its condition. A group in the pattern is a command."""
 
@@ -147,8 +147,8 @@ class Operator:
             "add-disk": (len(cluster.drives) < MAX_DRIVES, lambda: self._add_disk(named)),
             "add-space": (True, lambda: self._add_space(named, bay)),
             "erase": (bay in machine.mounted, lambda: (drive.wipe(), reload(machine))),
-            "accept-catalog": (True, lambda: (
-                (machine.system.path / "catalog.accept-loss").touch(), self.start(machine)
+            "accept-catalog": (machine.is_running, lambda: machine.node_command(
+                "accept", "--yes", f"--node={machine.control}", code=None
             )),
         }
         is_possible, remedy = remedies.get(advice.action, (False, bool))

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from p2pfs import errors, terminal
 
-VERBS = ("init", "join", "s3", "restore")
+VERBS = ("init", "join", "s3", "restore", "accept")
 
 
 def main(argv: list[str], usage: str, run: Callable[[list[str]], int]) -> int:
@@ -45,7 +45,7 @@ def _write_stdout(text: str) -> int:
 
 def page(usage: str, verb: str) -> str:
     """Extract one subcommand's help from the usage text: its synopsis, description, options and examples."""
-    lines = [line for line in usage.splitlines() if line.startswith(f"  p2pfs-node {verb} ")]
+    lines = re.findall(rf"^  (?:sudo )?p2pfs-node {verb} .*(?:\n      \S.*)?", usage, re.MULTILINE)
     forms = 2 if verb == "restore" else 1
     synopsis, examples = "\n".join(lines[:forms]), lines[forms:]
     description = re.search(rf"^  {verb} .*\n(?:    .*\n)*", usage, re.MULTILINE)

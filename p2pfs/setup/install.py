@@ -40,6 +40,8 @@ NEXT_STEPS = {
     False: f"""
 For a single machine, name the mount points of its disks:
   p2pfs-node setup /mnt/a /mnt/b
+If they hold a node whose system disk was lost:
+  p2pfs-node restore /mnt/a /mnt/b
 For a cluster, create the node, and start it:
   p2pfs-node init -c {CONFIG_DIR}/node.ini --listen=HOST:4801       or: join -c {CONFIG_DIR}/node.ini TOKEN
   systemctl enable --now {UNIT}
@@ -128,11 +130,11 @@ def _systemctl(per_user: bool, *args: str) -> Iterator[InstallStep]:
         yield command_step("systemctl", *["--user"] * per_user, *args)
 
 
-def command_step(*args: str) -> InstallStep:
+def command_step(*args: str, timeout_s: float = COMMAND_TIMEOUT_S) -> InstallStep:
     """Return the step that runs a program, and raises Refused with its message if it fails."""
     def run() -> None:
         try:
-            subprocess.run(args, check=True, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S)  # noqa: S603 - no shell
+            subprocess.run(args, check=True, capture_output=True, text=True, timeout=timeout_s)  # noqa: S603 - no shell
         except (OSError, subprocess.SubprocessError) as error:
             stderr = getattr(error, "stderr", "") or str(error)
             raise errors.Refused(f"{shlex.join(args)}: {stderr.strip()}") from None

@@ -15,7 +15,8 @@ from pathlib import Path
 from p2pfs import errors, ini
 from p2pfs.config import ALL_OPTIONS, Config, load, new_secret, to_ini
 from p2pfs.node.members.identity import CLUSTER_FILE, Identity, check_disks_unused
-from p2pfs.setup.service_user import KEYS_FOLDER, UNIT, is_service_config, switch_to_service_user
+from p2pfs.setup.service_user import KEYS_FOLDER, is_service_config, switch_to_service_user
+from p2pfs.setup.system_service import start_command
 from p2pfs.store import master_key_file
 from p2pfs.store.datadir import disk_errors, lock_data_dir, make_folder, prepare_data_dir, sync_folder, write_atomically
 
@@ -122,10 +123,8 @@ class NodeFiles:
         ]
         if os.geteuid() == 0:
             lines += ["These files belong to root: give them to the user that the node will run as (chown -R)."]
-        start = f"p2pfs-node -c {shlex.quote(self.path)}"
-        return [
-            *lines, "", "Start it:", f"  {f'systemctl enable --now {UNIT}' if is_service_config(self.file) else start}"
-        ]
+        start = start_command() if is_service_config(self.file) else f"p2pfs-node -c {shlex.quote(self.path)}"
+        return [*lines, "", "Start it:", f"  {start}"]
 
 
 def path_exists(path: Path) -> bool:

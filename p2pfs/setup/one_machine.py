@@ -19,15 +19,20 @@ from p2pfs.config import ALL_OPTIONS, Config, is_loopback, load, value_types
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.status.redundancy_choices import Choice, choices
 from p2pfs.net.listen import listen_tcp
-from p2pfs.setup import new_disks, s3_quickstart
-from p2pfs.setup.install import InstallStep, command_step, installation
+from p2pfs.node.members.identity import check_disks_unused
+from p2pfs.setup import new_disks, s3_quickstart, system_service
+from p2pfs.setup.addresses import with_port
+from p2pfs.setup.install import InstallStep, command_step
 from p2pfs.setup.new_disks import NewDisk
-from p2pfs.setup.service_user import CONFIG_DIR, UNIT, USER, has_systemd
+from p2pfs.setup.service_user import UNIT, USER, has_systemd
+from p2pfs.setup.system_service import CONFIG
+from p2pfs.store.datadir import LOCK_FILE
 from p2pfs.units import format_size
 
 USAGE = """\
 p2pfs-node setup: make this machine a server. It proposes a redundancy for the disks, creates the node, installs and
-starts the service, and prints an S3 key and the console's address. Run it as root.
+starts the service, and prints an S3 key and the console's address. Run it as root. Without systemd, it prints the
+command that starts the node.
 
 Usage:
   p2pfs-node setup [--parity=CODE | --replicas=N] [--host=ADDR] [--yes | --dry-run] [-o OPTION]... DISK...
@@ -46,9 +51,7 @@ Options:
 Example:
   p2pfs-node setup --host=10.0.0.1 /mnt/a /mnt/b /mnt/c /mnt/d
 """
-CONFIG = f"{CONFIG_DIR}/node.ini"
 PORTS = {"node": 4801, "gateway": 4880, "s3": 4881}
-PACKAGED_UNIT = f"/lib/systemd/system/{UNIT}.service"
 BLAKE3_HINT = """\
 This processor has no SHA instructions. With `-o storage.hash=blake3`, uploads take less CPU time, but files get other
 CIDs than IPFS tools give them.
@@ -65,8 +68,8 @@ def setup(argv: list[str]) -> Iterator[str]:
         arguments = docopt.docopt(USAGE, ["setup", *argv])
     except docopt.DocoptExit as error:
         raise errors.UsageError(f"invalid arguments\n{error.usage.strip()}") from None
-    if not arguments["--dry-run"]:
-        _check_machine()
+    if not arguments["--dry-run"] and os.geteuid() != 0:
+        raise errors.Refused("this requires root; with --dry-run, it only shows the choices")
     options = _options(arguments)
     if os.path.exists(CONFIG):
         _check_same(arguments, options)
@@ -74,18 +77,7 @@ def setup(argv: list[str]) -> Iterator[str]:
     else:
         yield from _create(arguments, options)
     if not arguments["--dry-run"]:
-        command_step("systemctl", "enable", "--now", UNIT).action()
-        config = load(CONFIG, [f"node.control={SYSTEM_SOCKET}"])
-        yield from _summary(config, s3_quickstart.provision(config, s3_quickstart.S3Settings()))
-
-
-def _check_machine() -> None:
-    if os.geteuid() != 0:
-        raise errors.Refused("this requires root; with --dry-run, it only shows the choices")
-    if not has_systemd():
-        raise errors.Refused(
-            "this needs systemd; without it, run `p2pfs-node s3 --data=DIR` with the options that --dry-run prints"
-        )
+        yield from _start(system_service.load_config([f"node.control={SYSTEM_SOCKET}"]))
 
 
 def _options(arguments: dict[str, Any]) -> list[str]:
@@ -94,12 +86,8 @@ def _options(arguments: dict[str, Any]) -> list[str]:
             raise errors.UsageError(f"-o {name}: setup sets that itself; see setup --help")
     if (host := arguments["--host"]) is None:
         return list(arguments["-o"])
-    host = f"[{host}]" if host.count(":") > 1 and not host.startswith("[") else host
-    try:
-        is_wildcard = value_types.is_wildcard(value_types.ADDRESS.parse(f"{host}:1"))
-    except errors.UsageError:
-        raise errors.UsageError("--host takes an IP address or a name of this machine, without a port") from None
-    listens = [f"{it}.listen={host}:{port}" for it, port in PORTS.items() if not (is_wildcard and it == "node")]
+    is_wildcard = value_types.is_wildcard(with_port(host, 1))
+    listens = [f"{it}.listen={with_port(host, n)}" for it, n in PORTS.items() if not (is_wildcard and it == "node")]
     return [*listens, *arguments["-o"]]
 
 
@@ -135,7 +123,7 @@ def _create(arguments: dict[str, Any], options: list[str]) -> Iterator[str]:
     for section in PORTS:
         if address := getattr(draft, section).listen:
             listen_tcp(address, f"[{section}] listen")[0].close()
-    steps = [] if arguments["--dry-run"] or os.path.exists(PACKAGED_UNIT) else list(installation(per_user=False))
+    steps = [] if arguments["--dry-run"] else system_service.missing_steps()
     if draft.storage.hash == "sha2-256" and linux.lacks_sha_instructions():
         yield BLAKE3_HINT
     policy = yield from _choose(arguments, disks)
@@ -183,27 +171,37 @@ def _table(offered: list[Choice]) -> Iterator[str]:
     yield "None survives the loss of the machine. With parity, files under 256 KiB take as much as replicas."
 
 
-def _summary(config: Config, key: s3_quickstart.S3Credentials) -> Iterator[str]:
+def _start(config: Config) -> Iterator[str]:
+    check_disks_unused(config)  # the service would only log that its data directory is lost
+    yield from system_service.start()
+    yield from _summary(config, s3_quickstart.provision(config, s3_quickstart.S3Settings()) if has_systemd() else None)
+
+
+def _summary(config: Config, key: s3_quickstart.S3Credentials | None) -> Iterator[str]:
     def url(address: str) -> str:
         if value_types.is_wildcard(address):
             address = f"{os.uname().nodename}:{value_types.split_address(address)[1]}"
         return f"{'https' if config.gateway.tls_cert else 'http'}://{address}"
 
-    yield f"The service {UNIT} runs, and starts at boot."
     if address := config.s3.listen:
-        yield "\nFor S3 clients; this key may do everything:"
-        lines = s3_quickstart.format_credentials(url(address), key, is_terminal=True).splitlines()
-        yield from (f"  export {it}" for it in lines)
+        if key is None:
+            yield f"\nS3 is then at {url(address)}. Make a key that may do everything:"
+            yield "  p2pfs-cli s3 key new --role=admin"
+        else:
+            yield "\nFor S3 clients; this key may do everything:"
+            lines = s3_quickstart.format_credentials(url(address), key, is_terminal=True).splitlines()
+            yield from (f"  export {it}" for it in lines)
         if is_loopback(address):
             yield f"Only this machine can connect. For others, change `listen` under [gateway] and [s3] in {CONFIG}."
         elif not config.gateway.tls_cert:
             yield "This is plain HTTP, for a network that you trust. For HTTPS: p2pfs-cli manual security"
     if config.gateway.listen:
         yield f"\nThe console is at {url(config.gateway.listen)}/; log in with that key, or run `p2pfs-cli web`."
+    reload = f"systemctl reload {UNIT}" if has_systemd() else f"kill -HUP $(cat {config.node.data_dir / LOCK_FILE})"
     yield f"""
 Next, as root (`p2pfs-cli manual start` has the details):
   1. Hear of a dead disk: set [alerts] webhooks in {CONFIG}, then
-       systemctl reload {UNIT} && p2pfs-cli test-alert
+       {reload} && p2pfs-cli test-alert
   2. Make a recovery kit, and keep it on another machine. Without it, the keys die with the system disk.
        p2pfs-cli recovery-kit --passphrase node.kit
   3. For backups with restic, make a key that cannot destroy them:

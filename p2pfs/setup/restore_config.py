@@ -20,6 +20,7 @@ from p2pfs.net.certificates import derive_authority, read_pem
 from p2pfs.net.pem import read_file
 from p2pfs.node.members import fallback_secret
 from p2pfs.node.members.identity import CLUSTER_FILE, KEY_FILE
+from p2pfs.setup.addresses import has_host, with_port
 from p2pfs.setup.node_files import SECRET_FILE
 from p2pfs.setup.s3_quickstart import CONFIG, unsaved_options
 from p2pfs.store import master_key_file
@@ -206,6 +207,17 @@ class RestoredConfig:
         spellings = value_types.spellings(value_types.Secret(secret))
         return any(derive_authority(it.reveal()).fingerprint == self._cluster for it in spellings)
 
+    def lost_hosts(self) -> list[str]:
+        """Return the hosts in the node's addresses that this machine does not have."""
+        addresses = filter(None, map(self._settings.get, {"node.listen", *_LISTENERS} - self._given))
+        return sorted(host for host in {split_address(it)[0] for it in addresses} if not has_host(host))
+
+    def move(self, old_hosts: list[str], host: str) -> None:
+        """Put `host` in place of the old ones."""
+        for name in ("node.listen", "node.advertise", *_LISTENERS):
+            if (address := self._settings.get(name)) and split_address(address)[0] in old_hosts:
+                self._settings[name] = with_port(host, split_address(address)[1])
+
     def write(self) -> Config:
         """Write the files, and keep those that they replace under other names. Raises ConfigError, NoSpace, Refused."""
         for path, data in self._files.items():
@@ -228,6 +240,11 @@ class RestoredConfig:
                 write_atomically(kept, old)
                 self.remarks.append(f"The previous {path.name} is kept as {kept}.")
         write_atomically(path, data)
+
+    def copy_to(self, path: Path) -> None:
+        """Copy the written configuration, and keep the one that it replaces. Raises NoSpace, Refused."""
+        with disk_errors(f"cannot read {self._data_dir / CONFIG}"):
+            self._replace(path, (self._data_dir / CONFIG).read_bytes())
 
     def release_cluster(self) -> None:
         """Once the metadata is restored, let the node start with whichever secret it is then given."""

@@ -134,7 +134,7 @@ def unrecovered(data_dir: Path, key_file: Path | None, has_secret: bool = True) 
     if has_had_ledger(data_dir) and not (data_dir / LEDGER).exists():
         lines.append(
             "Not recovered: the buckets, as the disks have no ledger. They are closed until another member supplies "
-            "it, or you run `p2pfs-cli ledger accept-loss`."
+            "it, or you run `p2pfs-node accept`."
         )
     if not has_secret and (names := sorted(row.row_key.key for row in rows if row.row_key.kind in KEY_KINDS)):
         lines.append(

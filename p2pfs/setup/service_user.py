@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import pwd
-from collections.abc import Iterable
+from collections.abc import Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 UNIT = "p2pfs-node"
 USER = "p2pfs"
@@ -13,6 +15,8 @@ CONFIG_DIR = "/etc/p2pfs"
 KEYS_FOLDER = "keys"
 """The folder for master keys, beside a configuration file. The service can write nothing else in CONFIG_DIR."""
 DATA_DIR = "/var/lib/p2pfs"
+ENVIRONMENT = {"HOME": DATA_DIR, "XDG_DATA_HOME": os.path.dirname(DATA_DIR)}
+"""As in the unit file. The default of `[node] data_dir` depends on it."""
 
 
 def has_systemd() -> bool:
@@ -34,25 +38,44 @@ def is_service_config(file: Path) -> bool:
     return str(file.parent) == CONFIG_DIR
 
 
-def switch_to_owner(owned: Path, given: Iterable[Path]) -> str:
-    """If root works for the user who owns a directory, give that user the `given` paths that exist, and switch.
+class Account(NamedTuple):
+    """The user and group that a node runs as."""
 
-    Returns the user's name, or "" if there was no switch. Raises OSError.
-    """
-    info = owned.stat()
-    if os.geteuid() != 0 or info.st_uid == 0:
-        return ""
-    for path in filter(os.path.lexists, given):
-        os.chown(path, info.st_uid, info.st_gid, follow_symlinks=False)
+    uid: int
+    gid: int
+
+    @classmethod
+    def of_service(cls) -> Account:
+        """Return the service's. Raises KeyError unless `has_user`."""
+        user = pwd.getpwnam(USER)
+        return cls(user.pw_uid, user.pw_gid)
+
+    @classmethod
+    def owning(cls, path: Path) -> Account:
+        """Return the owner of a file. Raises OSError."""
+        info = path.stat()
+        return cls(info.st_uid, info.st_gid)
+
+
+@contextlib.contextmanager
+def acting_as(account: Account | None) -> Iterator[None]:
+    """Let root create files as that user, and be root again afterwards, to start the service."""
+    if account is None:
+        yield
+        return
+    gid, groups = os.getegid(), os.getgroups()
     try:
-        name = pwd.getpwuid(info.st_uid).pw_name
-        os.initgroups(name, info.st_gid)
+        os.initgroups(pwd.getpwuid(account.uid).pw_name, account.gid)
     except KeyError:
-        name = str(info.st_uid)
         os.setgroups([])
-    os.setgid(info.st_gid)
-    os.setuid(info.st_uid)
-    return name
+    os.setegid(account.gid)
+    os.seteuid(account.uid)
+    try:
+        yield
+    finally:
+        os.seteuid(0)
+        os.setegid(gid)
+        os.setgroups(groups)
 
 
 def switch_to_service_user(file: Path) -> None:
@@ -63,4 +86,4 @@ def switch_to_service_user(file: Path) -> None:
     os.initgroups(USER, user.pw_gid)
     os.setgid(user.pw_gid)
     os.setuid(user.pw_uid)
-    os.environ |= {"HOME": DATA_DIR, "XDG_DATA_HOME": os.path.dirname(DATA_DIR)}  # as in the unit file
+    os.environ |= ENVIRONMENT

@@ -35,11 +35,11 @@ def is_catalog_incomplete(services: Services) -> bool:
 def _catalog_problems(services: Services) -> list[Problem]:
     if not is_catalog_incomplete(services):
         return []
+    members = "it recovers from any member with a complete catalog. Otherwise, " * (services.cluster.size > 1)
     return [Problem("at-risk", (
-        f"the catalog of {services.caller.name} was damaged or restored and may lack pins, so it collects no garbage; "
-        "it recovers from any member with a complete catalog. Otherwise, if `p2pfs-cli ls` lacks no pin that you need, "
-        "create the file `catalog.accept-loss` in its data directory, and restart it; if it does, put catalog.jsonl "
-        "back from a backup (p2pfs-cli manual recovery)"
+        f"the catalog of {services.caller.name} was damaged or restored and may lack the last changes, so it frees no "
+        f"space; {members}if `p2pfs-cli ls` lacks nothing that you need, run `p2pfs-node accept` on its machine; if it "
+        "does, put catalog.jsonl back from a backup (p2pfs-cli manual recovery)"
     ), (*[Advice("wait")] * (services.cluster.size > 1), Advice("inspect", services.caller.name)))]
 
 

@@ -114,7 +114,8 @@ def test_the_service_has_to_see_its_python(home: Path, monkeypatch: pytest.Monke
 def test_help_after_a_verb_is_about_that_verb(verb: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert command.main([verb, "--help"], daemon.USAGE, lambda argv: pytest.fail("it was run")) == 0
     text = capsys.readouterr().out
-    assert text.startswith(f"Usage:\n  p2pfs-node {verb} ") and f"\n  {verb} " in text and "  --listen=ADDR " in text
+    assert text.startswith(f"Usage:\n  p2pfs-node {verb} ") and f"\n  {verb} " in text
+    assert ("  --listen=ADDR " in text) == (verb != "accept") == ("  --clock " not in text)
     assert len(text) < len(daemon.USAGE) / 2
     assert command.main([verb, "--", "--help"], daemon.USAGE, len) == 3, "behind -- it is no option"
 

@@ -1,0 +1,24 @@
+"""Asks the operator on standard input."""
+
+from __future__ import annotations
+
+import sys
+
+
+def is_terminal() -> bool:
+    """Return whether a person sees the output and can answer."""
+    return all(it is not None and it.isatty() for it in (sys.stdin, sys.stdout))
+
+
+def ask(question: str) -> str | None:
+    """Return the answer without its padding, or None if the input has ended or is closed."""
+    try:
+        return input(question).strip() if sys.stdin is not None else None
+    except (EOFError, OSError):
+        print()
+        return None
+
+
+def confirm(question: str) -> bool:
+    """Return whether the answer is yes. Enter alone is no."""
+    return (ask(f"{question} [y/N] ") or "").lower() in ("y", "yes")
