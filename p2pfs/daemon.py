@@ -55,7 +55,7 @@ Usage:
   p2pfs-node --new-secret
   p2pfs-node setup [--parity=CODE | --replicas=N] [--host=ADDR] [--yes | --dry-run] [-o OPTION]... DISK...
   p2pfs-node init [-c FILE] [--listen=ADDR] [-o OPTION]...
-  p2pfs-node join [-c FILE] [--listen=ADDR] [-o OPTION]... [--] TOKEN
+  p2pfs-node join [-c FILE] [--listen=ADDR] [--yes] [-o OPTION]... [--] TOKEN
   p2pfs-node s3 --data=DIR [--listen=ADDR] [-o OPTION]...
   p2pfs-node restore [--data=DIR] [--kit=FILE] [--passphrase-file=FILE] [--host=ADDR] [--listen=ADDR] [--yes]
       [-o OPTION]... [DISK...]
@@ -68,7 +68,8 @@ Usage:
   setup  make this machine a server with these disks, from the redundancy to the S3 key; see setup --help
   init   create the secret, identity and configuration of a cluster's first node; prints what to do next
   join   add a node to an existing cluster: TOKEN is what `p2pfs-cli invite` printed on one of its nodes, or `-`
-         for standard input, which keeps it out of the process list (ps); prints what to do next
+         for standard input, which keeps it out of the process list (ps); proposes to serve S3 and the console
+         as that node does, and prints what to do next
   s3     start the node in DIR, and create it first if there is none; prints endpoint, access key and secret for S3
          clients (p2pfs-cli manual s3). Variables can set them: P2PFS_S3_ACCESS_KEY, P2PFS_S3_SECRET_KEY (or MinIO's
          MINIO_ROOT_USER, MINIO_ROOT_PASSWORD), and P2PFS_S3_BUCKETS, a comma-separated list of buckets to create.
@@ -267,7 +268,7 @@ def _create_node(arguments: dict[str, Any], path: str, options: list[str]) -> li
     from p2pfs.setup.join import join
 
     token = arguments["TOKEN"]
-    return join(sys.stdin.read(MAX_TEXT) if token == "-" else token, path, options)
+    return join(sys.stdin.read(MAX_TEXT) if token == "-" else token, path, options, is_confirmed=arguments["--yes"])
 
 
 def _run_for_s3(folder: str, overrides: list[str]) -> None:

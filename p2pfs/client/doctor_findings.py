@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import collections
+import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.reports import Facts
+from p2pfs.config import is_loopback
 from p2pfs.core.advice import KIT_ADVICE
 from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
@@ -56,7 +58,7 @@ def read_facts(line: bytes) -> Facts:
 def findings(nodes: Sequence[Facts]) -> list[Finding]:
     """Return all findings, problems first. `nodes` comes from `Client.facts`, with the connected node first."""
     results = [*_check_clocks(nodes), *_check_settings(nodes), *_check_connectivity(nodes), *_check_versions(nodes)]
-    results += [*_check_names(nodes), *_check_format(nodes), *_check_hash(nodes)]
+    results += [*_check_names(nodes), *_check_format(nodes), *_check_hash(nodes), *_check_s3(nodes)]
     for node in nodes:
         results += _check_node(node)
     return sorted(results, key=lambda one: not one.is_wrong)
@@ -74,6 +76,15 @@ def _check_hash(nodes: Sequence[Facts]) -> Iterator[Finding]:
         yield Finding("", f"the processor of {', '.join(slow)} has no SHA instructions, so uploads take more CPU time",
                       "if that limits you, set [storage] hash = blake3 on all nodes; new content then gets other CIDs, "
                       "and shares no blocks with older content", False)
+
+
+def _check_s3(nodes: Sequence[Facts]) -> Iterator[Finding]:
+    addresses = [(it.name, it.s3_listen) for it in nodes if it.s3_listen and re.search(r":\d{1,5}\Z", it.s3_listen)]
+    if serving := [name for name, address in addresses if not is_loopback(address)]:
+        for name, address in addresses:
+            if is_loopback(address):
+                yield Finding(name, f"it serves S3 only to its own machine ({address}), unlike {', '.join(serving)}",
+                              "unless that is intended, set [s3] listen there to its address, and reload", False)
 
 
 def _check_names(nodes: Sequence[Facts]) -> Iterator[Finding]:

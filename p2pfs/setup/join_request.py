@@ -21,6 +21,7 @@ from p2pfs.net.client_connection import connect
 CONNECT_TIMEOUT_S = 10.0
 GUEST = "guest"
 """Common name of a guest's certificate."""
+LISTENERS = {"s3.listen": "S3", "gateway.listen": "the console"}
 
 
 class JoinResponse(NamedTuple):
@@ -33,6 +34,9 @@ class JoinResponse(NamedTuple):
     """The parsed cluster-wide options, by `section.key`."""
     is_name_taken: bool = False
     """Whether a member has the new node's name already."""
+    listeners: dict[str, str] = {}
+    """Where the inviting node serves clients, by the options in LISTENERS. Older nodes do not say."""
+    has_https: bool = False
 
     def __repr__(self) -> str:
         return f"Welcome(from {self.seeds})"
@@ -84,6 +88,8 @@ def parse_join_response(body: bytes) -> JoinResponse:
             [value_types.ADDRESS.parse(seed) for seed in sent.seeds],
             {it: ALL_OPTIONS[it].kind.parse(str(sent.options[it])) for it in CLUSTER_WIDE if it in sent.options},
             sent.is_name_taken,
+            {it: value_types.ADDRESS.parse(sent.listeners[it]) for it in LISTENERS if sent.listeners.get(it)},
+            sent.has_https,
         )
     except errors.UsageError as error:
         raise errors.ProtocolError(f"invalid JOIN response: {error}") from None

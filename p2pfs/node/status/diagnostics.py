@@ -110,6 +110,7 @@ def _collect_facts(services: Services) -> dict[str, Any]:
         "available_bytes": _proc_bytes("/proc/meminfo", "MemAvailable"),
         "stored_bytes": services.local.usage().bytes, "disk_fault": me.fault,
         "console_url": gateway_url(services, services.http_gateway),
+        "s3_listen": config.s3.listen or "",
         "has_packs": not services.disk_manager.disks.without_packs(),
         "has_slow_hash": config.storage.hash == "sha2-256" and linux.lacks_sha_instructions(),
         "disks": [it._asdict() for it in services.disk_reports.own()],

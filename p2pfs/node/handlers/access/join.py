@@ -70,7 +70,7 @@ def join(services: Services, session: Session, line: Line) -> None:
 
 
 def join_config(services: Services) -> dict[str, object]:
-    """Return what a new node needs: the cluster secrets, seed addresses, and the options shared by all nodes."""
+    """Return what a new node needs: the secrets, seed addresses, shared options, and how this one serves."""
     config, membership = services.config, services.cluster.membership
     others = [row.addresses[0] for row in services.cluster.members()
               if row.state == "alive" and row.id != membership.me.id and row.addresses]
@@ -78,4 +78,6 @@ def join_config(services: Services) -> dict[str, object]:
         "secrets": [secret.reveal() for secret in config.secrets],
         "seeds": [membership.me.addresses[0], *others][:MAX_SEEDS],
         "options": {name: ALL_OPTIONS[name].kind.show(config.value(ALL_OPTIONS[name])) for name in CLUSTER_WIDE},
+        "listeners": {"s3.listen": config.s3.listen or "", "gateway.listen": config.gateway.listen or ""},
+        "has_https": config.gateway.tls_cert is not None,
     }
