@@ -14,7 +14,7 @@ def recovery_kit(call: Invocation) -> int:
     kit = call.client.write_recovery_kit(call.options["FILE"], encrypt=encrypt)
     form = "under your passphrase" if encrypt else "not encrypted"
     call.output.result(jsonable(kit), f"{kit.path}: {', '.join(['the configuration', *kit.contents])}; {form}")
-    call.output.remark("keep it on another machine; after the loss of this one, `p2pfs-node restore DISK...` asks for it")
+    call.output.remark("keep it on another machine; `p2pfs-node restore DISK...` asks for it")
     if kit.missing:
         call.output.finding(f"the kit lacks the master key {', '.join(kit.missing)}, which no reachable member has")
     return int(bool(kit.missing))
