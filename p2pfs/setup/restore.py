@@ -184,7 +184,8 @@ class _MachineRestore:
             f"The disk {it} is absent: mount it, or once the node runs, `p2pfs-cli disk replace {shlex.quote(it)} NEW`."
             for it in self._absent
         ]
-        lines += [*config.remarks, *unrecovered(data_dir, written.s3.master_key_file, config.has_secret)]
+        lines += config.remarks
+        lines += unrecovered(data_dir, written.s3.master_key_file, config.has_secret, has_kit=self._kit is not None)
         return lines, str(written.control_path)
 
     def _run_without_disks(self) -> Iterator[str]:

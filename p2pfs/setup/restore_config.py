@@ -186,22 +186,41 @@ class RestoredConfig:
             return  # it has its own secret, which is on the disks
         is_member = members_file.lists_other_members(stored_file(self._copies, members_file.FILE))
         in_kit = kit.secrets if kit else []
-        if is_member and self._cluster and in_kit and not any(map(self._is_cluster_secret, in_kit)):
+        is_outdated = bool(self._cluster and in_kit) and not any(map(self._is_cluster_secret, in_kit))
+        outdated = "the kit is outdated: the node has had another cluster secret since it was made"
+        if is_outdated:
+            self.remarks.append(f"Note that {outdated}.{' Its secret is left out.' * is_member}")
+        if is_outdated and is_member:
             in_kit = []  # it may have been retired because it leaked
-            self.remarks.append("The kit's secret is left out, since the cluster has had another since.")
         known = dict.fromkeys([*in_kit, *_secrets_in(own_file), *_secrets_in(old_file)])
         if not known and is_member:
             raise errors.Refused(
-                f"the node is a member of a cluster, and needs its secret: give any member's current kit with --kit, "
-                f"or copy a member's secret to {own_file}. If all have lost it, put the same new one there on each "
-                "(`p2pfs-node --new-secret`)"
+                f"{f'{outdated}; ' * is_outdated}the node is a member of a cluster, and needs its secret: give any "
+                f"member's current kit with --kit, or copy a member's secret to {own_file}. If all have lost it, put "
+                "the same new one there on each (`p2pfs-node --new-secret`)"
             )
         secrets = sorted(known, key=lambda it: not self._is_cluster_secret(it)) or [new_secret()]
         if set(_secrets_in(old_file)) != set(secrets):
             self._files[old_file := own_file] = "".join(f"{it}\n" for it in secrets).encode()
         settings[SECRET_OPTION] = str(old_file)
-        if len(secrets) > 1:
-            self.remarks.append(f"It accepts {len(secrets)} cluster secrets. Delete any retired one from {old_file}.")
+        if is_outdated and not self._is_cluster_secret(secrets[0]):
+            self.remarks.append(
+                f"It uses the kit's retired secret, which is in {old_file}. If you have a newer kit, stop the node and "
+                "restore again with that. If this secret had leaked, replace it (`p2pfs-cli manual security`)."
+            )
+        elif len(secrets) > 1:
+            self.remarks.append(self._name_secrets(old_file, secrets))
+
+    def _name_secrets(self, path: Path, secrets: list[str]) -> str:
+        """Tell them apart by their places in the file, since the output must not show any part of a secret."""
+        in_file = secrets if path in self._files else list(_secrets_in(path))
+        current = next((n for n, it in enumerate(in_file, 1) if self._is_cluster_secret(it)), 1)
+        others = " and ".join(str(n) for n in range(1, len(in_file) + 1) if n != current)
+        return (
+            f"It accepts {len(secrets)} cluster secrets. In {path}, number {current} from the top is current, and "
+            f"number {others} retired, unless you were just introducing it. Access keys that were made under a "
+            "retired secret need it: replace them, then delete its line, and reload."
+        )
 
     def _is_cluster_secret(self, secret: str) -> bool:
         spellings = value_types.spellings(value_types.Secret(secret))

@@ -126,7 +126,7 @@ def _rows(data_dir: Path) -> Iterator[Row]:
     return (it for it in LedgerJournal(data_dir / LEDGER_DATABASE).records() if isinstance(it, Row))
 
 
-def unrecovered(data_dir: Path, key_file: Path | None, has_secret: bool = True) -> list[str]:
+def unrecovered(data_dir: Path, key_file: Path | None, has_secret: bool = True, has_kit: bool = False) -> list[str]:
     """Return what the restored node lacks or cannot decrypt, and what to do. `key_file` is `[s3] master_key_file`."""
     latest = {row.row_key: row for row in _rows(data_dir) if row.row_key.kind in (*KEY_KINDS, VERSION_KIND)}
     rows = [row for row in latest.values() if row.value is not None]
@@ -138,16 +138,18 @@ def unrecovered(data_dir: Path, key_file: Path | None, has_secret: bool = True) 
         )
     if not has_secret and (names := sorted(row.row_key.key for row in rows if row.row_key.kind in KEY_KINDS)):
         lines.append(
-            f"Not recovered: the access keys {_some(names)}, which need the old secret. `p2pfs-node s3` makes a new "
-            "one at its start, and so does `p2pfs-cli s3 key new`."
+            f"Not recovered: the access keys {_some(names)}, which need the old secret. If you find a current kit, "
+            "stop the node and restore again with --kit=FILE. Otherwise remove each with `p2pfs-cli s3 key rm KEY`, "
+            "and make new ones with `p2pfs-cli s3 key new`."
         )
     own = data_dir / master_key_file.FILE
     held = master_key_file.load(own) | master_key_file.load(key_file or own)
     versions = Registry(versions=[row for row in rows if row.row_key.kind == VERSION_KIND]).in_use()
     if labels := [it.label for it in versions if it.fingerprint not in held]:
         lines.append(
-            f"Not recovered: the master keys {_some(labels)}. Their objects are kept, but cannot be read until another "
-            "member, a kit or `p2pfs-cli s3 kms import FILE` supplies them."
+            f"Not recovered: the master keys {_some(labels)}{', since the kit is outdated' * has_kit}. Their objects "
+            "are kept, but cannot be read until another member, a current kit or `p2pfs-cli s3 kms import FILE` "
+            "supplies them."
         )
     return lines
 

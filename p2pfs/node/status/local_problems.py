@@ -76,7 +76,8 @@ def _key_problems(services: Services) -> list[Problem]:
         return []
     return [Problem("degraded", (
         f"{services.caller.name} cannot decrypt the access keys {', '.join(keys[:5])}{' and more' * (len(keys) > 5)}: "
-        "put back the secret that they were made with, or replace them (`p2pfs-cli s3 key`)"
+        "put back the secret that they were made with, as `p2pfs-node restore` does with a recovery kit; or replace "
+        f"them (`p2pfs-cli s3 key rm {keys[0]}`, `p2pfs-cli s3 key new`)"
     ), (Advice("inspect", services.caller.name),))]
 
 
