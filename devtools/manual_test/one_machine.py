@@ -24,9 +24,11 @@ HTTPServer(("127.0.0.1", 8099), Handler).serve_forever()
 """
 NO_MKFS = "mkfs.ext4() { :; }\n"
 """A container has no block devices. Its disks are tmpfs, which is empty whenever it is mounted."""
+NO_SUDO = 'sudo() { "$@"; }\n'
 NO_CERTBOT = 'certbot() { RENEWED_LINEAGE=~/issued sh -ec "${@: -1}"; }\n'
 """Runs only the hook, which is the last argument."""
 PASSWORDS = "export P2PFS_PASSPHRASE=words RESTIC_PASSWORD=words\n"
+RESTORE_ANSWERS = "printf 'node.kit\\ny\\n' | "
 ALERT_S = 300
 
 
@@ -60,8 +62,7 @@ def data_disk(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
     a.root("umount --lazy /mnt/b")
     a.until("grep /mnt/b/p2pfs /run/received", ALERT_S)
     _restore_backup(page, b)
-    a.root(page("if grep -q ' /mnt/b"))
-    a.root(NO_MKFS + page("mkfs.ext4 -L p2pfs-b"))
+    a.root(NO_MKFS + NO_SUDO + page("umount --lazy --quiet /mnt/b"))
     a.until("p2pfs-cli status && find /mnt/b/p2pfs/blocks -type f | grep .")
 
 
@@ -70,10 +71,10 @@ def system_disk(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
     a.root("dpkg --purge p2pfs; rm -r /etc/p2pfs /var/lib/p2pfs /run/received; chown -R 4321:4321 /mnt/?/p2pfs")
     a.root(page("apt install ./"))
     a.root(page("python3 /usr/share/doc/p2pfs/docs/recover.py") + "test -s recovered/config")
-    a.root(PASSWORDS + page("chown -R p2pfs"))
-    a.until(page("p2pfs-cli ls s3://") + " | grep backups")
-    a.root(page("touch /var/lib/p2pfs/catalog"))
-    a.until("p2pfs-cli status")
+    a.root("! p2pfs-node setup /mnt/? 2> said; grep -F '`p2pfs-node restore /mnt/a/p2pfs' said")
+    a.root(PASSWORDS + RESTORE_ANSWERS + page("p2pfs-node restore /mnt/a").strip() + " > said; grep Accepted said")
+    a.until(page("p2pfs-cli ls s3://") + " | grep backups && p2pfs-cli status")
+    a.root(page("p2pfs-node accept --clock") + " | grep 'trusts its clock'")
     a.root(page("p2pfs-cli test-alert") + "; grep -F '(test)' /run/received")
     _restore_backup(page, b)
 

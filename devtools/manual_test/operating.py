@@ -214,7 +214,7 @@ def restore_data_dir(page: Pages, a: Machine, *_: Machine) -> None:
     a.root("systemctl stop p2pfs-node; " + page("p2pfs-node restore -c"))
     a.root(f"systemctl start p2pfs-node; {CHECK_MOVIE}")
     a.root(page("p2pfs-cli ledger accept-loss") + " | grep 'open again'")
-    a.root(f"touch {DATA_DIR}/{page('catalog.accept-loss')}; systemctl restart p2pfs-node")
+    a.root("echo y | " + page("p2pfs-node accept\n"))
     a.until(CHECK_OBJECT)
 
 
@@ -222,7 +222,8 @@ def restore_machine(page: Pages, a: Machine, *_: Machine) -> None:
     """RECOVERY: the last node loses its configuration too, and comes back with its recovery kit."""
     a.root("export P2PFS_PASSPHRASE=words; " + page("p2pfs-cli recovery-kit"))
     a.root(f"systemctl stop p2pfs-node; find {DATA_DIR} /etc/p2pfs -mindepth 1 -delete")
-    a.root("export P2PFS_PASSPHRASE=words; " + page("chown -R p2pfs") + CHECK_MOVIE)
+    restore = page("p2pfs-node restore /mnt/a").replace("/mnt/c", "/mnt/e")
+    a.root("export P2PFS_PASSPHRASE=words; printf 'node.kit\\ny\\n' | " + restore + CHECK_MOVIE)
     a.until(CHECK_OBJECT)
     a.root(f"cp -p {DATA_DIR}/secret /etc/p2pfs")  # the next step backs it up from there
 
