@@ -580,8 +580,8 @@ class Facts(ExtraFields, _Facts):
     """Those of `[storage] disks`."""
     has_slow_hash: bool | None = None
     """Whether it names new blocks by SHA-256, for which its processor has no instructions."""
-    s3_listen: str | None = None
-    """Its `[s3] listen`, which is empty if it does not serve S3."""
+    is_s3_local: bool | None = None
+    """Whether it serves S3 only to its own machine. Also None if it does not serve S3."""
 
 
 class DiskUpgrade(NamedTuple):
