@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import collections
-import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.reports import Facts
-from p2pfs.config import is_loopback
 from p2pfs.core.advice import KIT_ADVICE
 from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
@@ -79,12 +77,10 @@ def _check_hash(nodes: Sequence[Facts]) -> Iterator[Finding]:
 
 
 def _check_s3(nodes: Sequence[Facts]) -> Iterator[Finding]:
-    addresses = [(it.name, it.s3_listen) for it in nodes if it.s3_listen and re.search(r":\d{1,5}\Z", it.s3_listen)]
-    if serving := [name for name, address in addresses if not is_loopback(address)]:
-        for name, address in addresses:
-            if is_loopback(address):
-                yield Finding(name, f"it serves S3 only to its own machine ({address}), unlike {', '.join(serving)}",
-                              "unless that is intended, set [s3] listen there to its address, and reload", False)
+    if serving := [it.name for it in nodes if it.is_s3_local is False]:
+        for node in (it for it in nodes if it.is_s3_local):
+            yield Finding(node.name, f"it serves S3 only to its own machine, unlike {', '.join(serving)}",
+                          "unless that is intended, set [s3] listen there to its address, and reload", False)
 
 
 def _check_names(nodes: Sequence[Facts]) -> Iterator[Finding]:

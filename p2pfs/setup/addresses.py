@@ -11,9 +11,10 @@ def with_port(host: str, port: int) -> str:
     """Return HOST:PORT for the value of `--host`. Raises UsageError."""
     host = f"[{host}]" if host.count(":") > 1 and not host.startswith("[") else host
     try:
-        return value_types.ADDRESS.parse(f"{host}:{port}")
+        value_types.ADDRESS.parse(f"{host}:1")
     except errors.UsageError:
         raise errors.UsageError("--host takes an IP address or a name of this machine, without a port") from None
+    return f"{host}:{port}"
 
 
 def has_host(host: str) -> bool:

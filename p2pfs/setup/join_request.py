@@ -34,7 +34,7 @@ class JoinResponse(NamedTuple):
     """The parsed cluster-wide options, by `section.key`."""
     is_name_taken: bool = False
     """Whether a member has the new node's name already."""
-    listeners: dict[str, str] = {}
+    listeners: dict[str, str] = {}  # noqa: RUF012 - never changed
     """Where the inviting node serves clients, by the options in LISTENERS. Older nodes do not say."""
     has_https: bool = False
 

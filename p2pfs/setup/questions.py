@@ -15,7 +15,7 @@ def ask(question: str) -> str | None:
     try:
         return input(question).strip() if sys.stdin is not None else None
     except (EOFError, OSError):
-        print()
+        sys.stdout.write("\n")
         return None
 
 

@@ -30,8 +30,8 @@ def start_service(data_dir: Path, disks: list[str], are_buckets_open: bool, is_c
         return
     if not has_other_members(data_dir):  # otherwise they confirm its state
         yield from _offer(is_confirmed)
+    yield "\nRepeat any backup that the failure has interrupted, and make a new kit with `p2pfs-cli recovery-kit FILE`."
     yield from _health()
-    yield "Run any backup again that the failure has interrupted, and make a new kit with `p2pfs-cli recovery-kit`."
 
 
 def _check_fstab(paths: list[str]) -> Iterator[str]:
@@ -57,7 +57,7 @@ def _health() -> Iterator[str]:
     with Client(SYSTEM_SOCKET) as client:
         while (status := client.status()).verdict != "healthy" and time.monotonic() < end:
             time.sleep(POLL_S)
-    yield f"\n`p2pfs-cli status` says: {status.verdict}"
+    yield f"p2pfs-cli status says: {status.verdict}"
     yield from (f"  - {it}" for it in status.reasons)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import datetime
 import json
 import time
@@ -306,9 +307,7 @@ def test_token_holder_cannot_impersonate_cluster(tmp_path: Path) -> None:
 def test_join_during_secret_rotation(host: InvitingNode) -> None:
     token = parse_token(host.invite())
     both = (config.Secret("c" * 64), config.Secret(SECRET))
-    host.services.config = types.SimpleNamespace(
-        secrets=both, value=config.load(None, [], {}).value,
-    )
+    host.services.config = dataclasses.replace(host.services.config, secrets=both)
     assert request_join(token, "b").secrets == ["c" * 64, SECRET]
 
 
@@ -339,5 +338,5 @@ def test_a_token_of_a_node_that_is_gone_is_unreachable() -> None:
 def test_the_answer_is_json_with_these_fields(host: InvitingNode) -> None:
     with contextlib.closing(connect_guest(host.invite())) as connection:
         assert sorted(json.loads(connection.request("JOIN", wire.VERSION, "b"))) == [
-            "is_name_taken", "options", "secrets", "seeds",
+            "has_https", "is_name_taken", "listeners", "options", "secrets", "seeds",
         ]

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from p2pfs import errors, green, linux, metrics
-from p2pfs.config import ALL_OPTIONS, CLUSTER_WIDE
+from p2pfs.config import ALL_OPTIONS, CLUSTER_WIDE, is_loopback
 from p2pfs.core.protocol import wire
 from p2pfs.node.disks.disk_monitor import find_shared_devices
 from p2pfs.node.keys.master_key_status import cluster_warnings
@@ -110,7 +110,7 @@ def _collect_facts(services: Services) -> dict[str, Any]:
         "available_bytes": _proc_bytes("/proc/meminfo", "MemAvailable"),
         "stored_bytes": services.local.usage().bytes, "disk_fault": me.fault,
         "console_url": gateway_url(services, services.http_gateway),
-        "s3_listen": config.s3.listen or "",
+        "is_s3_local": is_loopback(config.s3.listen) if config.s3.listen else None,
         "has_packs": not services.disk_manager.disks.without_packs(),
         "has_slow_hash": config.storage.hash == "sha2-256" and linux.lacks_sha_instructions(),
         "disks": [it._asdict() for it in services.disk_reports.own()],

@@ -55,6 +55,21 @@ def altered(token: str) -> str:
     return token[:60] + ("a" if token[60] != "a" else "b") + token[61:]
 
 
+def test_join_and_doctor_know_that_the_inviter_serves_other_machines(tmp_path: Path) -> None:
+    a, b, address = new_node(tmp_path, "a"), new_node(tmp_path, "b"), f"0.0.0.0:{free_port()}"
+    a.options["s3.listen"] = address
+    assert succeeded(a.make("init"))
+    try:
+        del b.options["s3.listen"]
+        assert f"[s3] listen = {address}" in succeeded(b.make("join", invite(a.start())))
+        b.options["s3.listen"] = f"127.0.0.1:{free_port()}"
+        b.start()
+        wait_until(lambda: "b: it serves S3 only" in a.cli("doctor", check=False).stdout, 60, "doctor notices")
+    finally:
+        a.kill()
+        b.kill()
+
+
 def test_a_cluster_from_nothing(tmp_path: Path) -> None:
     a, b, c = (new_node(tmp_path, name) for name in "abc")
     a.options |= {"cluster.replicas": "2", "storage.chunker": "fixed-256KiB"}

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import os
 import re
 import shlex
 import shutil
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
@@ -17,6 +19,7 @@ from botocore.exceptions import ClientError
 from devtools.harness.cluster import NODE, Cluster, Node, clean_environment, free_port, run, short_path, wait_until
 from p2pfs import errors
 from p2pfs.config import ALL_OPTIONS, load, new_secret
+from p2pfs.core.recovery_kit import Kit
 from p2pfs.net import certificates
 from p2pfs.store.datadir import write_atomically
 from tests.cluster.trouble.kit_machine import Machine
@@ -61,6 +64,35 @@ def test_kit_brings_back_everything(machine: Machine) -> None:
         assert (machine.read("plain"), machine.read("sealed")) == (b"plain", b"sealed")
         machine.s3().put_object(Bucket="bucket", Key="new", Body=b"new", ServerSideEncryption="AES256")
         assert machine.cli("disk", "ls").stdout.count("ok") == 2
+
+
+def test_on_a_terminal_it_asks_for_the_kit_and_notices_an_outdated_one(machine: Machine) -> None:
+    kit = str(machine.folder / "kit")
+    with machine.running(machine.first_start):
+        assert machine.cli("recovery-kit", kit).returncode == 0
+        machine.fill()
+    shutil.rmtree(machine.data)
+    keyboard, terminal = os.openpty()
+    os.write(keyboard, f"{kit}\n".encode())
+    argv = [sys.executable, NODE, "restore", f"--data={machine.data}", *machine.disks]
+    subprocess.run(argv, stdin=terminal, stdout=terminal, env=clean_environment(), timeout=WAIT_S, check=True)
+    os.close(terminal)
+    said = b""
+    with contextlib.suppress(OSError), open(keyboard, "rb", buffering=0) as screen:  # it ends with EIO
+        while text := screen.read(4096):
+            said += text
+    assert b"since the kit is outdated" in said and b"the access keys" not in said
+
+
+def test_a_machine_with_another_address_must_name_it(machine: Machine) -> None:
+    settings = {"node.listen": "192.0.2.1:4801", "s3.listen": "192.0.2.1:4881", "gateway.listen": "127.0.0.2:4880"}
+    write_atomically(kit := machine.folder / "kit", Kit("", settings, [new_secret()], "", {}, []).encode())
+    assert "--host=ADDR" in machine.restore(f"--kit={kit}", "--yes").stderr
+    assert "does not have" in machine.restore(f"--kit={kit}", "--host=192.0.2.2").stderr and not machine.data.exists()
+    assert machine.restore(f"--kit={kit}", "--host=127.0.0.3").returncode == 0
+    config = load(machine.data / "node.ini", environ={})
+    assert (config.node.listen, config.s3.listen) == ("127.0.0.3:4801", "127.0.0.3:4881")
+    assert config.gateway.listen == "127.0.0.2:4880"
 
 
 def test_a_container_is_restored_with_its_variables(machine: Machine) -> None:
@@ -110,7 +142,8 @@ def test_without_a_kit_it_says_what_is_lost_and_takes_the_kit_later(machine: Mac
     assert machine.restore(*machine.disks).returncode == errors.Refused.exit_code
 
     done = machine.restore(f"--kit={kit}", *machine.disks)
-    assert "accepts 2 cluster secrets" in done.stdout
+    assert "accepts 2 cluster secrets" in done.stdout and "number 2 retired" in done.stdout
+    assert (machine.data / "secret").read_text().split()[1] in Path(kit).read_text()
     new_client = machine.s3()
     with machine.running(start_command(done)):
         for client in (old_client, new_client):
@@ -213,13 +246,15 @@ def test_member_refuses_a_kit_whose_secret_was_retired(tmp_path: Path) -> None:
         lose_data_dir(node)
         refused = run(NODE, *argv, env=clean_environment())
         assert refused.returncode == errors.Refused.exit_code and "needs its secret" in refused.stderr
+        assert "the kit is outdated" in refused.stderr
         write_atomically(node.data_dir / "secret", f"{secret}\n".encode())
         start_command(run(NODE, *argv, env=clean_environment()))
         assert (node.data_dir / "secret").read_text().split() == [secret]
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
-def test_root_restores_for_the_owner_of_the_disks(machine: Machine) -> None:
+@pytest.mark.parametrize("is_renumbered", [False, True])
+def test_root_restores_for_the_nodes_user(machine: Machine, is_renumbered: bool) -> None:
     with machine.running(machine.first_start):
         secret = (machine.data / "secret").read_bytes()
     with tempfile.TemporaryDirectory() as name:  # other users cannot enter pytest's
@@ -229,12 +264,17 @@ def test_root_restores_for_the_owner_of_the_disks(machine: Machine) -> None:
         machine.data = Path(name, "data")
         machine.data.mkdir()
         write_atomically(machine.data / "secret", secret)
-        os.chown(machine.data, 54322, 54322)  # a new installation has given its user another number
-        assert "chown -R 54322:54322" in machine.restore(*disks).stderr
-        os.chown(machine.data, 0, 0)
-        done = machine.restore(*disks)
-        assert done.returncode == 0 and "as the user 54321" in done.stdout, done.stderr
-        assert {it.stat().st_uid for it in Path(name).rglob("*")} == {54321}
+        if is_renumbered:  # a new installation has given its user another number
+            os.chown(machine.data, 54322, 54322)
+        (others := Path(disks[0], "another user's")).touch()
+        (outside := machine.folder / "outside").touch()
+        (link := Path(disks[0], "link")).symlink_to(outside)
+        for path in (link, outside):
+            os.lchown(path, 54321, 54321)
+        done, uid = machine.restore(*disks), 54321 + is_renumbered
+        assert done.returncode == 0 and f"as the user {uid}" in done.stdout, done.stderr
+        assert {it.lstat().st_uid for it in Path(name).rglob("*") if it != others} == {uid}
+        assert (others.stat().st_uid, outside.stat().st_uid) == (0, 54321)
 
 
 def test_damaged_identity_comes_back_from_a_disk(tmp_path: Path) -> None:

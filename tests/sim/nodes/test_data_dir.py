@@ -219,7 +219,7 @@ def test_single_machine_gets_back_files_buckets_and_keys(folder):
     assert (folder / "early").read_bytes() == b"early" * 1000 and (folder / "out" / "key").read_bytes() == b"content"
 
     said = a.node_command("restore", "-c", "FILE").out
-    assert f"from {second.path}" in said and "accept-loss" in said
+    assert f"from {second.path}" in said and "p2pfs-node accept" in said
     assert (a.system.path / "identity.pem").read_bytes() == identity
     a.start()
     assert pins(a) == {"early", "late"}
@@ -267,7 +267,7 @@ def test_member_rejoins_and_catches_up(folder):
     put(a, "key")
     a.crash()
     a.system.wipe()
-    assert "accept-loss" not in a.node_command("restore", "-c", "FILE").out
+    assert "p2pfs-node accept" not in a.node_command("restore", "-c", "FILE").out
     a.start()
     await_healthy(*cluster, voters=3)
     assert len(a.ask("peers")) == 3 and pins(a) == {"early", "late"} and get(a, "key") == b"content"

@@ -133,3 +133,25 @@ def test_a_clock_that_is_an_hour_off_is_named_and_the_newest_pin_still_wins(fold
     second = store(a, leaves(1)).cid
     until(lambda: all(it.ask("stat", "file").cid == second for it in cluster), "the later one wins")
     await_problem(a, "the clock of c is 1 h ahead of the majority; set up NTP")
+
+
+def test_the_date_is_accepted_only_by_name(folder):
+    def accept(*words):
+        return a.node_command("accept", f"--node={a.control}", *words).out
+
+    (a,) = with_buckets(folder, 1)
+    data = ExpiringData(a, "data")
+    a.stop()
+    a.host.skew_s = 42 * DAY_S
+    a.start()
+    await_problem(a, "`p2pfs-node accept --clock`")
+    assert "accept --clock" in accept("--yes")
+    data.assert_kept(a)
+    assert "42 d ahead" in accept("--clock", "--yes")
+    until(lambda: verdict(a) == "healthy", "it is healthy")
+    assert data.unlock(a)[0] == 204
+    a.crash()
+    a.start()
+    assert "trusts its clock" in accept("--clock")
+    a.host.skew_s *= 2
+    await_problem(a, "42 d ahead of the last time it trusted")

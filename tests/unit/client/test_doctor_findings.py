@@ -32,6 +32,14 @@ def test_nothing_is_wrong_with_a_healthy_cluster() -> None:
     assert findings([healthy(name) for name in NAMES]) == []
 
 
+@pytest.mark.parametrize(("are_local", "named"), [
+    ((False, True, True), ["b", "c"]), ((True, True, None), []), ((False, None, False), []),
+])
+def test_a_member_that_alone_serves_s3_on_loopback(are_local: tuple[bool | None, ...], named: list[str]) -> None:
+    found = findings([healthy(name)._replace(is_s3_local=it) for name, it in zip(NAMES, are_local, strict=True)])
+    assert [it.node for it in found if "serves S3 only to its own machine" in it.what] == named
+
+
 @pytest.mark.parametrize(("changes", "said"), [
     ({"clock_ahead_s": -3600.0}, "behind the majority's"),
     ({"write_s": 3.0}, "takes 3.0 s to sync 4 KiB"),

@@ -282,3 +282,25 @@ def test_secret_is_shown_only_if_new_or_on_terminal() -> None:
         )
         assert text.startswith("AWS_ENDPOINT_URL=http://h:1\nAWS_ACCESS_KEY_ID=a\n")
         assert ("hidden" in text) is (is_new or is_terminal)
+
+
+@pytest.mark.parametrize(("theirs", "options", "has_https", "is_confirmed", "expected", "said"), [
+    ("10.0.0.1:9000", [], False, True, "10.0.0.2:9000", "it serves S3 at 10.0.0.2:9000"),
+    ("0.0.0.0:9000", [], False, True, "0.0.0.0:9000", "it serves S3 at 0.0.0.0:9000"),
+    ("10.0.0.1:9000", [], False, False, None, "[s3] listen = 10.0.0.2:9000"),
+    ("10.0.0.1:9000", [], True, True, None, "tls_cert and tls_key"),
+    ("10.0.0.1:9000", ["s3.listen=127.0.0.1:1"], False, True, "127.0.0.1:1", ""),
+    ("127.0.0.1:9000", [], False, True, None, ""),
+])
+def test_join_proposes_to_serve_like_the_inviter(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, theirs: str, options: list[str], has_https: bool,
+    is_confirmed: bool, expected: str | None, said: str,
+) -> None:
+    sent = json.dumps(GOOD | {"listeners": {"s3.listen": theirs, "gateway.listen": ""}, "has_https": has_https})
+    monkeypatch.setattr("p2pfs.setup.join.request_join", lambda *_: parse_join_response(sent.encode()))
+    monkeypatch.setattr("p2pfs.setup.join.is_terminal", lambda: False)
+    monkeypatch.setenv("P2PFS_NODE_LISTEN", "10.0.0.2:4801")
+    path, options = str(tmp_path / "node.ini"), [f"node.data_dir={tmp_path / 'data'}", *options]
+    text = "\n".join(join(format_token(TOKEN), path, options, lambda: 0.0, is_confirmed))
+    assert said in text and ("inviting node" in text) == bool(said)
+    assert config.load(path, environ={}).s3.listen == (expected or config.load(None, environ={}).s3.listen)

@@ -34,6 +34,25 @@ def test_nothing_is_written_under_an_empty_mount_point(start):
     machine.assert_readable(blocks)
 
 
+@pytest.mark.parametrize("is_others", [True, False])
+def test_a_disk_of_another_user_names_the_chown_command(start, monkeypatch, is_others):
+    def deny(path):
+        raise PermissionError(errno.EACCES, "Permission denied")
+
+    machine = start(1)
+    blocks, aside = machine.put(4), machine.pull(path := machine.paths[0])
+    machine.check()
+    with monkeypatch.context() as patch:  # root could read it, and others cannot give it away
+        patch.setattr(registry, "read_marker", deny)
+        patch.setattr(os, "geteuid", lambda: 54321 if is_others else os.getuid())
+        aside.rename(path)
+        machine.check()
+        is_named = f"`chown -R 54321:{os.getegid()} {path}`" in reasons(machine)
+        assert reasons(machine).startswith("owned by user ") == is_named == is_others
+    machine.check()
+    machine.assert_readable(blocks)
+
+
 def test_an_unmount_during_a_check_leaves_no_marker_under_the_mount_point(start, monkeypatch):
     machine = start(2)
     store = machine.disk(machine.paths[0]).store

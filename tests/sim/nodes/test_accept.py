@@ -1,0 +1,76 @@
+"""`p2pfs-node accept` gives up only what was confirmed, and only while nothing else could bring it back."""
+
+import io
+import sys
+
+import pytest
+
+from devtools.sim.cluster import until
+from p2pfs import errors
+from tests.sim.nodes.buckets import get, put, with_bucket
+from tests.sim.nodes.clusters import await_healthy, await_problem, collect, pin, pins, restart, stop, verdict
+
+REFUSED = errors.Refused.exit_code
+
+
+def accept(machine, *words, code=0):
+    return machine.node_command("accept", f"--node={machine.control}", *words, code=code)
+
+
+def lose_data_dir(machine):
+    pin(machine, "file")
+    put(machine, "key")
+    stop(machine)
+    machine.system.wipe()
+
+
+def restored(folder, is_by_config):
+    (a,) = with_bucket(folder, [3])
+    lose_data_dir(a)
+    words = ["-c", "FILE"] if is_by_config else [f"--data={a.system.path}", *a.bays]
+    assert f"p2pfs-node accept --node={a.control}" in a.node_command("restore", *words).out
+    return a
+
+
+@pytest.mark.parametrize("is_by_config", [True, False])
+def test_one_command_makes_a_restored_machine_healthy(folder, is_by_config):
+    a = restored(folder, is_by_config)
+    a.start()
+    for typed in ("", "\n", "no\n"):
+        sys.stdin = io.StringIO(typed)
+        done = accept(a, code=REFUSED)
+        assert "is given up" in done.out and ("buckets are closed" in done.out) == is_by_config
+    assert "trusts its clock" in accept(a, "--clock", "--yes").out
+    await_problem(a, "run `p2pfs-node accept`")
+    assert collect(a)
+
+    sys.stdin = io.StringIO("y\n")
+    assert "Accepted" in accept(a).out
+    await_healthy(a)
+    assert pins(a) == {"file"} and get(a, "key") == b"content" and not collect(a)
+    restart(a)
+    assert "nothing was changed" in accept(a).out
+
+
+def test_it_refuses_while_a_disk_is_absent(folder):
+    a = restored(folder, True)
+    bay, drive = next(iter(a.bays.items()))
+    a.pull(drive)
+    a.start()
+    assert f"disk replace {bay} NEW" in accept(a, "--yes", code=REFUSED).err
+    with a.client() as client, pytest.raises(errors.Refused, match="may have newer metadata"):
+        client._calls.query(client._deadline(), "ACCEPT", {"kinds": ["catalog", "ledger"]})
+    assert verdict(a) == "at-risk" and a.s3("GET", "/bkt/key").status == 503
+    a.insert(drive)
+    until(lambda: accept(a, "--yes", code=None).code == 0, "the disk is back")
+    await_healthy(a)
+
+
+def test_it_refuses_while_a_member_is_down(folder):
+    a, b = with_bucket(folder, [2, 0])
+    lose_data_dir(a)
+    b.crash()
+    a.node_command("restore", "-c", "FILE")
+    a.start()
+    until(lambda: a.ask("status").members.get("dead"), "b is dead")
+    assert "b is down" in accept(a, "--yes", code=REFUSED).err
