@@ -10,6 +10,7 @@ from collections.abc import Callable
 from p2pfs import errors, terminal
 
 VERBS = ("init", "join", "s3", "restore", "accept")
+_FLAG = re.compile("--?[a-z-]+")
 
 
 def main(argv: list[str], usage: str, run: Callable[[list[str]], int]) -> int:
@@ -50,9 +51,8 @@ def page(usage: str, verb: str) -> str:
     synopsis, examples = "\n".join(lines[:forms]), lines[forms:]
     description = re.search(rf"^  {verb} .*\n(?:    .*\n)*", usage, re.MULTILINE)
     options = re.findall(r"^  -.*\n(?:     .*\n)*", usage, re.MULTILINE)
-    verb_options = [
-        text for text in options if any(name in synopsis for name in re.findall("--?[a-z-]+", text.split("  ")[1]))
-    ]
+    flags = set(_FLAG.findall(synopsis))
+    verb_options = [text for text in options if flags & set(_FLAG.findall(text.split("  ")[1]))]
     parts = [
         "Usage:\n" + synopsis,
         description[0].rstrip() if description else "",

@@ -15,7 +15,7 @@ def ask(question: str) -> str | None:
     try:
         return input(question).strip() if sys.stdin is not None else None
     except (EOFError, OSError):
-        sys.stdout.write("\n")
+        sys.stderr.write("\n")  # in place of the Enter that was not typed
         return None
 
 

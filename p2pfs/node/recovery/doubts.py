@@ -64,4 +64,5 @@ def accept_doubts(services: Services, kinds: Collection[str]) -> Doubts:
         services.clock.accept_jump()
     if accepted:
         log.warning("the operator has accepted the state of the %s", " and the ".join(sorted(accepted)))
+        services.audit.retry_collection()  # or `status` would go on saying that it waits for this
     return found

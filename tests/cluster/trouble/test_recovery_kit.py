@@ -85,10 +85,12 @@ def test_on_a_terminal_it_asks_for_the_kit_and_notices_an_outdated_one(machine: 
 
 
 def test_a_machine_with_another_address_must_name_it(machine: Machine) -> None:
-    settings = {"node.listen": "192.0.2.1:4801", "s3.listen": "192.0.2.1:4881", "gateway.listen": "127.0.0.2:4880"}
+    old = "203.0.113.77"  # reserved for documentation; restore only tries to bind it
+    settings = {"node.listen": f"{old}:4801", "s3.listen": f"{old}:4881", "gateway.listen": "127.0.0.2:4880"}
     write_atomically(kit := machine.folder / "kit", Kit("", settings, [new_secret()], "", {}, []).encode())
     assert "--host=ADDR" in machine.restore(f"--kit={kit}", "--yes").stderr
-    assert "does not have" in machine.restore(f"--kit={kit}", "--host=192.0.2.2").stderr and not machine.data.exists()
+    assert "does not have" in machine.restore(f"--kit={kit}", "--host=203.0.113.78").stderr
+    assert not machine.data.exists()
     assert machine.restore(f"--kit={kit}", "--host=127.0.0.3").returncode == 0
     config = load(machine.data / "node.ini", environ={})
     assert (config.node.listen, config.s3.listen) == ("127.0.0.3:4801", "127.0.0.3:4881")
