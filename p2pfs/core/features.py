@@ -59,9 +59,10 @@ class Feature(enum.Enum):
     ADMINISTRATION = "alerts, apply or the role restic", (0, 8), "ALERTS APPLY"
     PROMOTED_HISTORY = "keeping a mirror's history after its promotion", (0, 9), ""
     DEFERRED_HEADS = "sending headers with the content", (0, 9), "POURHEAD"
-    ACCEPTANCE = "accepting a restored state", (0, 9), "ACCEPT"
     RUNS = "runs of blocks", (0, 9), "STOW TAKES"
     """Early builds of 0.9 lack it, so nodes go by HELLO, and gateways by the verbs of their node."""
+    ACCEPTANCE = "accepting a restored state", (0, 9), "ACCEPT"
+    """Early builds of 0.9 lack it too. Only `p2pfs-node accept` sends it, and goes by its own node's response."""
 
     def __init__(self, title: str, since: tuple[int, int], adds: str) -> None:
         self.title, self.since, self.adds = title, since, adds.split()

@@ -40,7 +40,7 @@ def test_every_later_verb_and_bucket_setting_has_one_row():
 
 def test_the_version_rises_with_each_feature():
     assert all(it.is_in(VERSION) for it in Feature)
-    by_version = [it for it in Feature if it is not Feature.RUNS]  # HELLO tells who has that
+    by_version = [it for it in Feature if it not in (Feature.RUNS, Feature.ACCEPTANCE)]  # the node itself tells
     later = [it.since for it in by_version if it.since > (0, 3)]
     assert len(later) == len(set(later)) + 2, "only 0.5 and 0.9 brought two features at once"
     assert len(by_version) - len(later) == 23, "a released version cannot get another feature"
