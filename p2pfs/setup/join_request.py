@@ -88,7 +88,7 @@ def parse_join_response(body: bytes) -> JoinResponse:
             [value_types.ADDRESS.parse(seed) for seed in sent.seeds],
             {it: ALL_OPTIONS[it].kind.parse(str(sent.options[it])) for it in CLUSTER_WIDE if it in sent.options},
             sent.is_name_taken,
-            {it: value_types.ADDRESS.parse(sent.listeners[it]) for it in LISTENERS if sent.listeners.get(it)},
+            {it: address for it in LISTENERS if (address := ALL_OPTIONS[it].kind.parse(sent.listeners.get(it, "")))},
             sent.has_https,
         )
     except errors.UsageError as error:

@@ -290,7 +290,7 @@ def test_secret_is_shown_only_if_new_or_on_terminal() -> None:
     ("10.0.0.1:9000", [], False, False, None, "[s3] listen = 10.0.0.2:9000"),
     ("10.0.0.1:9000", [], True, True, None, "tls_cert and tls_key"),
     ("10.0.0.1:9000", ["s3.listen=127.0.0.1:1"], False, True, "127.0.0.1:1", ""),
-    ("127.0.0.1:9000", [], False, True, None, ""),
+    ("127.0.0.1:0", [], False, True, None, ""),
 ])
 def test_join_proposes_to_serve_like_the_inviter(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, theirs: str, options: list[str], has_https: bool,
