@@ -56,7 +56,7 @@ def read_facts(line: bytes) -> Facts:
 def findings(nodes: Sequence[Facts]) -> list[Finding]:
     """Return all findings, problems first. `nodes` comes from `Client.facts`, with the connected node first."""
     results = [*_check_clocks(nodes), *_check_settings(nodes), *_check_connectivity(nodes), *_check_versions(nodes)]
-    results += [*_check_names(nodes), *_check_format(nodes), *_check_hash(nodes)]
+    results += [*_check_names(nodes), *_check_format(nodes), *_check_hash(nodes), *_check_s3(nodes)]
     for node in nodes:
         results += _check_node(node)
     return sorted(results, key=lambda one: not one.is_wrong)
@@ -74,6 +74,13 @@ def _check_hash(nodes: Sequence[Facts]) -> Iterator[Finding]:
         yield Finding("", f"the processor of {', '.join(slow)} has no SHA instructions, so uploads take more CPU time",
                       "if that limits you, set [storage] hash = blake3 on all nodes; new content then gets other CIDs, "
                       "and shares no blocks with older content", False)
+
+
+def _check_s3(nodes: Sequence[Facts]) -> Iterator[Finding]:
+    if serving := [it.name for it in nodes if it.is_s3_local is False]:
+        for node in (it for it in nodes if it.is_s3_local):
+            yield Finding(node.name, f"it serves S3 only to its own machine, unlike {', '.join(serving)}",
+                          "unless that is intended, set [s3] listen there to its address, and reload", False)
 
 
 def _check_names(nodes: Sequence[Facts]) -> Iterator[Finding]:

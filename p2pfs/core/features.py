@@ -63,6 +63,8 @@ class Feature(enum.Enum):
     """Early builds of 0.9 lack it. Only a node's own gateway asks for it."""
     RUNS = "runs of blocks", (0, 9), "STOW TAKES"
     """Early builds of 0.9 lack it, so nodes go by HELLO, and gateways by the verbs of their node."""
+    ACCEPTANCE = "accepting a restored state", (0, 9), "ACCEPT"
+    """Early builds of 0.9 lack it too. Only `p2pfs-node accept` sends it, and goes by its own node's response."""
 
     def __init__(self, title: str, since: tuple[int, int], adds: str) -> None:
         self.title, self.since, self.adds = title, since, adds.split()
