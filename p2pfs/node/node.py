@@ -304,6 +304,7 @@ class Node:
             disk_reports=disk_manager.reports,
             scrub=Scrub(local, self._data_dir, lambda: self.config, scrub_checks),
             traffic=TrafficLog(),
+            rollback_guard=self._guard,
             invitations=self._invitations,
             http_gateway=self._gateways[0],
             s3_gateway=self._gateways[1],

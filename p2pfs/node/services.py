@@ -47,6 +47,7 @@ from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.transfer.traffic_samples import TrafficLog
 from p2pfs.node.worker import Worker
 from p2pfs.pacing.spool import Spool
+from p2pfs.store.disks.rollback_guard import RollbackGuard
 
 
 class ActiveTransfer(NamedTuple):
@@ -104,6 +105,7 @@ class Services:
     disk_reports: DiskReports
     scrub: Scrub
     traffic: TrafficLog
+    rollback_guard: RollbackGuard
     invitations: Invitations
     http_gateway: GatewaySupervisor
     s3_gateway: GatewaySupervisor

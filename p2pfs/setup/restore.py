@@ -137,7 +137,7 @@ class _MachineRestore:
             return True
         if self._surviving and self._surviving.node.id in ("", data.copies[0][1].node):
             return self._surviving.node.data_dir != self._data_dir
-        return not data.is_same_node or (self._starts and not os.path.exists(system_service.CONFIG))
+        return not data.is_same_node or (self._starts and not self._surviving)
 
     def _plan_config(self, data: DataRestore | None) -> RestoredConfig:
         request = self._request
@@ -160,7 +160,8 @@ class _MachineRestore:
             system_service.end_retries()
         with disk_errors(f"cannot make {self._data_dir}"):
             self._data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if owner := Account.of_service() if self._starts else usual_owner(self._data_dir, owned):
+        may_give = self._request.is_confirmed
+        if owner := Account.of_service() if self._starts else usual_owner(self._data_dir, owned, may_give):
             yield from hand_over(owner, self._data_dir, self._paths)
         return owner
 

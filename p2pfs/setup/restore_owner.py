@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
+from p2pfs import errors
 from p2pfs.setup.node_files import SECRET_FILE
 from p2pfs.setup.service_user import Account
 from p2pfs.store.datadir import FORMAT_FILE, LOCK_FILE, disk_errors
@@ -14,13 +15,20 @@ from p2pfs.store.disks.metadata_restore import is_unused
 from p2pfs.store.disks.registry import MARKER_FILES
 
 
-def usual_owner(data_dir: Path, fallback: Path) -> Account | None:
-    """Return for whom root restores: the owner of `data_dir`, or if that is new, of `fallback`. None means no switch.
+def usual_owner(data_dir: Path, owned: Path, may_give: bool) -> Account | None:
+    """Return for whom root restores: the user who has `owned`, a file of the node. None means no switch.
+
+    If `data_dir` is another user's, that user gets the disks. Unless `may_give`, this raises Refused instead.
     """
     with disk_errors(f"cannot use {data_dir}"):
-        owner = Account.owning(data_dir)
+        owner, previous = Account.owning(data_dir), Account.owning(owned)
+        if owner.uid not in (0, previous.uid) and not may_give:
+            raise errors.Refused(
+                f"{data_dir} and the disks belong to different users. To give the disks to {user_name(owner.uid)}, "
+                "run this as root with --yes; or name another directory"
+            )
         if owner.uid == 0 and is_unused(data_dir):  # otherwise its node has run as root
-            owner = Account.owning(fallback)
+            owner = previous
     return owner if os.geteuid() == 0 and owner.uid != 0 else None
 
 

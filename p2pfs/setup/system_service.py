@@ -21,7 +21,13 @@ START_TIMEOUT_S = 15 * 60.0
 
 def load_config(options: Iterable[str] = (), path: str = CONFIG) -> Config:
     """Load the configuration with the service's defaults. Raises ConfigError."""
-    return load(path, options, os.environ | ENVIRONMENT)
+    own = dict(os.environ)
+    os.environ.update(ENVIRONMENT)  # `~` is expanded by the process's HOME
+    try:
+        return load(path, options)
+    finally:
+        os.environ.clear()
+        os.environ.update(own)
 
 
 def missing_steps() -> list[InstallStep]:

@@ -85,9 +85,12 @@ def digest(fields: Mapping[str, Any]) -> Digest:
     """Arrange a response to STATUS, as parsed JSON."""
     status, safety = decode(_Status, fields), decode(Safety, fields)
     reasons = list(dict.fromkeys(status.reasons))
-    absences = dict(_disk_issues(status, reasons, safety)) | {
-        it: _dead_node(it) for it in reasons if it.startswith(_DEAD)
-    }
+    is_counted = not any(map(_UNCOUNTED.match, reasons))
+    dead = [it for it in reasons if it.startswith(_DEAD)]
+    away = len(dead) + sum(it.is_unreadable for it in status.disks or ())
+    # Nothing may be given up while it has, or may have, the last copies of something.
+    is_needed = status.verdict == "lost" or safety.has_unreachable or (away > 1 and not is_counted)
+    absences = dict(_disk_issues(status, reasons, safety, is_needed)) | {it: _dead_node(it, is_needed) for it in dead}
     result, no_space = Digest([], list(dict.fromkeys(absences.values())), [], []), []
     for reason in (it for it in reasons if it not in absences):
         issue = _issue(reason)
@@ -106,7 +109,8 @@ def digest(fields: Mapping[str, Any]) -> Digest:
         result = result._replace(effects=[], activity=[])
     lacks = "\n".join(filter(lacks_redundancy, reasons))
     result.survival.extend(safety_sentences(
-        safety, status.verdict, is_counted=not any(map(_UNCOUNTED.match, reasons)),
+        safety, status.verdict, is_counted=is_counted,
+        has_other_problems=not all(it.is_absence for it in result.issues),
         has_last_copies=bool(re.search(_LAST_COPY, lacks)), has_few_copies=bool(re.search(_FEW_COPIES, lacks)),
         has_absent_disks=any(it.is_unreadable for it in status.disks or ()),
     ))
@@ -127,7 +131,7 @@ def cause_of(reason: str) -> str:
     """Return what a reason reports, without its remedy. The result is empty for work in hand and harmless effects."""
     if not _LOSS.match(reason) and any(it.match(reason) for it in (_ACTIVITY, _EFFECT, _WITHOUT_DISKS)):
         return ""
-    return _BLOCK_FILE.sub("a block", (_dead_node if reason.startswith(_DEAD) else _issue)(reason).what)
+    return _BLOCK_FILE.sub("a block", (_dead_node(reason, False) if reason.startswith(_DEAD) else _issue(reason)).what)
 
 
 def _is_effect(reason: str, status: _Status, has_absence: bool) -> bool:
@@ -144,13 +148,14 @@ def _issue(reason: str) -> Issue:
     return Issue(what, reason[len(what) + 2 :], False)
 
 
-def _dead_node(reason: str) -> Issue:
+def _dead_node(reason: str, is_needed: bool) -> Issue:
     what, takeover, *_ = *reason.removeprefix(_DEAD).split("; "), ""
-    do = "bring it back; `p2pfs-cli doctor` on its machine shows the cause. If it is gone, forget it and add another"
+    do = "bring it back; `p2pfs-cli doctor` on its machine shows the cause. If it is gone, "
+    do += "see `p2pfs-cli manual recovery` first" if is_needed else "forget it and add another"
     return Issue(f"{what} is dead", do, True, takeover)
 
 
-def _disk_issues(status: _Status, reasons: list[str], safety: Safety) -> Iterator[tuple[str, Issue]]:
+def _disk_issues(status: _Status, reasons: list[str], safety: Safety, is_needed: bool) -> Iterator[tuple[str, Issue]]:
     """Yield the reason of each absent disk with its issue. Disks with a common cause have the same one."""
     disks = [it for it in status.disks or () if it.id and it.state in _DISK_STATES]
     unmounted = unmounted_nodes(status.disks or ())
@@ -160,10 +165,11 @@ def _disk_issues(status: _Status, reasons: list[str], safety: Safety) -> Iterato
             continue
         of_node, on_node = (f" of {disk.node}", f" on {disk.node}") if safety.nodes > 1 else ("", "")
         do = reason.partition(f"({disk.reason}); ")[2] or _issue(reason).do
-        if disk.node_id in unmounted:
-            yield reason, _all_disks([it for it in disks if it.node_id == disk.node_id], of_node, on_node)
+        own = [it for it in disks if it.node_id == disk.node_id]
+        if disk.node_id in unmounted and (has_wrong_owner(disk) or not any(map(has_wrong_owner, own))):
+            yield reason, _all_disks(own, of_node, on_node)
             continue
-        if status.verdict == "lost" and not has_wrong_owner(disk):
+        if is_needed and not has_wrong_owner(disk):
             do = (
                 "do not erase or forget any disk: look at its cables and at `dmesg`, and mount it again. If that "
                 "fails, see `p2pfs-cli manual recovery`"

@@ -57,8 +57,11 @@ class History:
     def note_faults(self, now: float, faults: Sequence[str], is_counted: bool) -> None:
         """Take the node's current reasons. A repair is over only if `is_counted`, since an audit starts from zero."""
         causes = {without_amounts(text): text for text in map(cause_of, faults) if text}
-        for key in [it for it in self._causes if it not in causes]:
-            text, since = self._causes.pop(key)
+        is_doubtful = not is_counted or any(map(doubts_redundancy, faults))
+        for key, (text, since) in list(self._causes.items()):
+            if key in causes or (is_doubtful and doubts_redundancy(text)):  # a loss may only have changed its words
+                continue
+            del self._causes[key]
             self._add(now, "failure", f"over after {_duration(now - since)}: {text}", False)
         for key, text in causes.items():
             if key not in self._causes:
@@ -68,11 +71,13 @@ class History:
             if self._short_since is None:
                 self._short_since = now
                 self._add(now, "repair", "some data has less redundancy than it should", True)
-        elif self._short_since is not None and is_counted and not any(map(doubts_redundancy, faults)):
-            self._add(now, "repair", f"the redundancy is restored, after {_duration(now - self._short_since)}", False)
+        elif self._short_since is not None and not is_doubtful:
+            self._add(now, "repair", f"nothing is left to repair, after {_duration(now - self._short_since)}", False)
             self._short_since = None
 
-    def note_scrub(self, now: float, steady_s: float, oldest_s: float | None, bad_blocks: int) -> None:
+    def note_scrub(
+        self, now: float, steady_s: float, oldest_s: float | None, bad_blocks: int, has_absent_disks: bool = False
+    ) -> None:
         """Take the age of the oldest verification, and the count of corrupt blocks since the node's start.
 
         `steady_s` is a clock that nobody sets: a jump of the other must not look like a finished round.
@@ -89,7 +94,8 @@ class History:
             self._round_from = steady_s
             is_clean = self._watched_from <= now - oldest_s and not any(it.is_bad for it in scrubs[:1])
             result = ", and none was corrupt" * is_clean
-            self._add(now, "scrub", f"verified all blocks within {_duration(oldest_s)}{result}", False)
+            blocks = "the blocks on the disks that work" if has_absent_disks else "all blocks"
+            self._add(now, "scrub", f"verified {blocks} within {_duration(oldest_s)}{result}", False)
 
     def note_alert(self, now: float, target: str, title: str, *, is_sent: bool) -> None:
         """Record a delivery. The error of a failed one is left out, since it may quote a secret."""

@@ -32,26 +32,31 @@ class Safety(NamedTuple):
         """The number of members."""
         return sum(count for state, count in (self.members or {}).items() if state != "left")
 
+    @property
+    def has_unreachable(self) -> bool:
+        """Whether some data is only on nodes or disks that are away."""
+        return bool((self.health and self.health.silent_blocks) or (self.stripes and self.stripes.unreachable))
+
 
 def safety_sentences(
     status: Safety, verdict: str, *, is_counted: bool, has_last_copies: bool, has_few_copies: bool,
-    has_absent_disks: bool,
+    has_absent_disks: bool, has_other_problems: bool,
 ) -> Iterator[str]:
     """Yield what is known from the audits of the blocks. Bad news counts at once, good news only if `is_counted`."""
-    blocks, stripes = status.health or AuditCounts(), status.stripes or StripeCounts()
+    stripes = status.stripes or StripeCounts()
     if verdict == "lost":
         yield "Some data cannot be read without the absent disks." if has_absent_disks else "Some data is lost."
-    elif blocks.silent_blocks or stripes.unreachable:
+    elif status.has_unreachable:
         yield "Some data cannot be read at the moment."
     elif has_last_copies:
-        yield f"{'All data can be read, but another' if is_counted else 'Another'} failure would lose data."
+        is_readable = is_counted and not has_other_problems  # such as a ledger without a majority
+        yield f"{'All data can be read, but another' if is_readable else 'Another'} failure would lose data."
     elif verdict == "at-risk" or (verdict != "healthy" and not is_counted):
         return
     elif has_few_copies or stripes.degraded:
-        # The reasons tell only that a block with few copies has more than one.
-        disks = 1 if has_few_copies or stripes.survival is None else stripes.survival.disks
+        # Only this much is known: the audits do not count how many copies the short blocks have, if it is not one.
         data = "Your data" if status.replicas > 1 and not status.scarce_pins else "Data with redundancy"
-        yield f"{data} is safe, and survives the loss of {'one more disk' if disks == 1 else f'{disks} more disks'}."
+        yield f"{data} is safe, and survives the loss of one more disk."
     else:
         yield from _full_redundancy(status, stripes.survival)
 

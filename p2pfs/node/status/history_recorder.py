@@ -45,4 +45,5 @@ class HistoryRecorder(Worker):
 def note_scrub(services: Services) -> None:
     """Bring the scrub's events up to date."""
     state = services.scrub.state()
-    services.history.note_scrub(time.time(), since_boot_s(), state["oldest_s"], state["bad_blocks"])
+    has_absent_disks = bool(services.disk_manager.disks.unavailable())
+    services.history.note_scrub(time.time(), since_boot_s(), state["oldest_s"], state["bad_blocks"], has_absent_disks)

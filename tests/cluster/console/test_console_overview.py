@@ -134,6 +134,7 @@ def test_a_dead_disk_stands_once_and_is_forgotten(page: Page, disks: list[Path])
     disks[1].rename(disks[1].with_name("away"))
     page.open("")
     page.wait_text("#problems", "p2pfs-cli disk replace")
+    page.wait_text("#headline", "is missing")  # the check that finds it gone first calls it failed
     assert page.text("#headline").startswith(f"Disk {disks[1]} ")
     page.wait_text("#history", f"The disk {disks[1]} of")
     page.wait_text("#forecast", "a disk is away")

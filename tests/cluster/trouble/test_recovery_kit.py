@@ -273,7 +273,7 @@ def test_root_restores_for_the_nodes_user(machine: Machine, is_renumbered: bool)
         (link := Path(disks[0], "link")).symlink_to(outside)
         for path in (link, outside):
             os.lchown(path, 54321, 54321)
-        done, uid = machine.restore(*disks), 54321 + is_renumbered
+        done, uid = machine.restore(*["--yes"] * is_renumbered, *disks), 54321 + is_renumbered
         assert done.returncode == 0 and f"as the user {uid}" in done.stdout, done.stderr
         assert {it.lstat().st_uid for it in Path(name).rglob("*") if it != others} == {uid}
         assert (others.stat().st_uid, outside.stat().st_uid) == (0, 54321)

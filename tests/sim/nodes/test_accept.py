@@ -3,12 +3,24 @@
 import io
 import sys
 
+import gevent
 import pytest
 
 from devtools.sim.cluster import until
 from p2pfs import errors
 from tests.sim.nodes.buckets import get, put, with_bucket
-from tests.sim.nodes.clusters import await_healthy, await_problem, collect, pin, pins, restart, stop, verdict
+from tests.sim.nodes.clusters import (
+    await_healthy,
+    await_problem,
+    boot,
+    collect,
+    pin,
+    pins,
+    restart,
+    start,
+    stop,
+    verdict,
+)
 
 REFUSED = errors.Refused.exit_code
 
@@ -74,3 +86,45 @@ def test_it_refuses_while_a_member_is_down(folder):
     a.start()
     until(lambda: a.ask("status").members.get("dead"), "b is dead")
     assert "b is down" in accept(a, "--yes", code=REFUSED).err
+
+
+def test_it_refuses_before_it_has_noticed_that_a_member_is_down(folder):
+    a, b = start(folder, [2, 0])
+    pin(a, "old")
+    stop(a)
+    a.system.wipe()
+    b.crash()
+    a.node_command("restore", "-c", "FILE")
+    a.start()
+    assert "b is down" in accept(a, "--yes", code=REFUSED).err
+
+
+def test_it_refuses_while_the_disks_of_another_member_are_absent(folder):
+    a, b = with_bucket(folder, [2, 2])
+    lose_data_dir(a)
+    stop(b)
+    b.system.wipe()
+    for machine in (a, b):
+        machine.node_command("restore", "-c", "FILE")
+    for drive in b.bays.values():
+        b.pull(drive)
+    boot(a, b)
+    gevent.sleep(30)
+    assert "of b cannot be read" in accept(a, "--yes", code=REFUSED).err
+
+
+def test_it_refuses_once_a_disk_with_newer_metadata_is_back(folder):
+    (a,) = with_bucket(folder, [3])
+    stop(a)
+    *older, newest = a.bays.values()
+    put_back = [it.back_up() for it in older]
+    a.start()
+    lose_data_dir(a)
+    for it in put_back:
+        it()
+    a.pull(newest)
+    a.node_command("restore", f"--data={a.system.path}", *list(a.bays)[:2])
+    a.start()
+    a.insert(newest)
+    gevent.sleep(60)
+    assert "has newer metadata than this node" in accept(a, "--yes", code=REFUSED).err

@@ -6,12 +6,10 @@ import gevent
 import pytest
 
 from devtools.sim.cluster import MINUTE_S, pass_time, until
-from tests.sim.nodes.clusters import await_healthy, kill, leaves, restart, start, stop, store, survival
+from tests.sim.nodes.buckets import put, with_bucket
+from tests.sim.nodes.clusters import ONE_COPY, await_healthy, kill, leaves, restart, start, stop, store, survival
 
-CLAIMS = {
-    "nother failure would lose data": 0, "one more disk.": 1, "2 more disks.": 2, "the loss of any 1 ": 1,
-    "the loss of any 2 ": 2,
-}
+CLAIMS = {"nother failure would lose data": 0, "one more disk.": 1, "the loss of any 1 ": 1, "the loss of any 2 ": 2}
 
 
 def shown(machine):
@@ -77,6 +75,36 @@ def test_no_claim_is_too_good_after_a_node_has_died(folder, options, in_the_end)
     assert claimed == [in_the_end] and out.splitlines()[1] == "  d is dead.", out
 
 
+def test_nothing_is_to_be_given_up_while_data_is_out_of_reach(folder):
+    cluster, _ = filled(folder, [2, 2, 2], cluster__parity="2+1")
+    a, _, c = cluster
+    kill(cluster, c)
+    a.pull(next(iter(a.bays.values())))
+    gevent.sleep(90)
+    out = shown(a)
+    assert "Some data cannot be read" in out and "disk replace" not in out and "forget it" not in out, out
+
+
+def test_data_is_not_called_readable_while_the_buckets_are_closed(folder):
+    a, b, c = cluster = with_bucket(folder, [0, 0, 0], cluster__replicas="3")
+    put(a, "key", leaves(3))
+    cluster.settle()
+    kill(cluster, b, c)
+    gevent.sleep(60)
+    assert a.s3("GET", "/bkt/key").status == 503 and "\n  Another failure would lose data." in shown(a)
+
+
+def test_the_history_calls_no_loss_over_or_verified(folder):
+    (a,), _ = filled(folder, [2], **ONE_COPY)
+    for drive in list(a.bays.values()):
+        a.pull(drive)
+        gevent.sleep(90)
+        a.cli("scrub", "--wait", code=None)
+    texts = [text for _, text in events(a)]
+    assert any("on no available disk" in it for it in texts) and any("on the disks that work" in it for it in texts)
+    assert not any(it.startswith(("over", "verified all")) for it in texts), texts
+
+
 def test_disks_that_are_not_mounted_lose_nothing_and_get_no_destructive_advice(folder):
     (a,), _ = filled(folder, [4], cluster__parity="3+1")
     stop(a)
@@ -110,7 +138,7 @@ def test_the_history_has_a_failure_its_repair_and_a_scrub_also_after_a_restart(f
     recorded = events(a)
     assert [kind for kind, _ in recorded] == ["failure", "repair", "failure", "repair", "scrub"], recorded
     failure, _, over, restored, scrub = (text for _, text in recorded)
-    assert f"{bay} of a is missing" in failure and over.startswith("over after 2 m") and "is restored" in restored
+    assert f"{bay} of a is missing" in failure and over.startswith("over after 2 m") and "nothing is left" in restored
     assert scrub.endswith("none was corrupt")
     restart(a)
     await_healthy(a)

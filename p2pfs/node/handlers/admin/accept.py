@@ -6,8 +6,8 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.doubts import AcceptRequest
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
-from p2pfs.node.recovery.doubts import accept_doubts
 from p2pfs.node.services import Services
+from p2pfs.node.status.doubts import accept_doubts
 
 
 def accept(services: Services, session: Session, line: Line) -> None:

@@ -96,6 +96,7 @@ def test_disks_of_another_user_are_one_problem() -> None:
     ]
     (issue,) = with_disks(disks).issues
     assert issue[:2] == ("The disks belong to another user", "run `chown -R p2pfs: /a && chown -R p2pfs: /b`")
+    assert [it.what[:7] for it in with_disks([*disks, DISK._replace(state="missing")]).issues] == ["The dis", "Disk /m"]
     assert {it.action for problem in disk_problems(disks) for it in problem.advice} == {"inspect"}
 
 
@@ -106,7 +107,7 @@ def test_a_node_that_cannot_tell_its_status_has_a_digest() -> None:
 def test_a_dead_node_is_one_problem_in_status_and_doctor() -> None:
     counts = {"a": AuditCounts(below_blocks=1200)}
     health = evaluate(counts, [DownMember("n10", 5)], ["n3"], 3, 3, 1, True, shortage=Shortage(2, 3, ("n10",)))
-    dead, _silent = digest_of(health).issues
+    dead, _silent = digest_of(health, disks=[]).issues
     assert dead.what == "n10 is dead" and "forget" in dead.do
     nodes = [Facts(name, name, "1", state="dead") for name in ("n1", "n10")] + [Facts("n3", "3", "1", error="late")]
     assert [it.node for it in beyond_status(findings(nodes), health.reasons)] == ["n1"]

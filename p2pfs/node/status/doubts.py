@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterator
 from p2pfs import errors
 from p2pfs.core.protocol.doubts import CATALOG, CLOCK, LEDGER, Doubt, Doubts
 from p2pfs.node.services import Services
+from p2pfs.node.status.health import query_health
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY
 
 log = logging.getLogger(__name__)
@@ -41,9 +42,16 @@ def _obstacle(services: Services) -> str:
             f"{', '.join(absent)} cannot be read, and may have newer metadata. Mount it; if it is dead, run "
             f"`p2pfs-cli disk replace {absent[0]} NEW`, or without a new disk `p2pfs-cli disk forget {absent[0]}`"
         )
-    if dead := services.cluster.dead_members():
-        names = ", ".join(it.name for it in dead)
+    try:
+        services.local.run(services.rollback_guard.check_collectable)
+    except errors.Unready as error:
+        return str(error)
+    cluster, reports = services.cluster, query_health(services.cluster)
+    # Just after a start, a member that is down still counts as alive.
+    if names := ", ".join(it.name for it in cluster.members() if it.id != cluster.id and it.id not in reports):
         return f"{names} is down, and may have newer metadata. Start it; if it is gone, `p2pfs-cli forget` it"
+    if disk := next((it for report in reports.values() for it in report.disks if it.is_unreadable), None):
+        return f"{disk.title} cannot be read, and may have newer metadata. Mount or replace it"
     if services.cluster.is_undiscovered:
         return "no other member has been reached yet, and they may have newer metadata. Start one of [cluster] seeds"
     return ""
