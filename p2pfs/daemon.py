@@ -386,6 +386,7 @@ class Daemon:
             for signum in (signal.SIGTERM, signal.SIGINT):
                 green.on_signal(signum, self._request_stop)
             green.on_signal(signal.SIGHUP, self._reload)
+            self._node.services.reload = self._reload
             green.on_signal(signal.SIGUSR1, self._dump)
             self._feed_watchdog()
             self._group.loop("memory", _release_memory, delay_s=spare_memory.RELEASE_S)
@@ -459,18 +460,18 @@ class Daemon:
         log.error("shutdown took over %g s: exiting now; acknowledged writes are on disk", STOP_TIMEOUT_S)
         os._exit(1)
 
-    def _reload(self) -> None:
+    def _reload(self) -> str:
         with self._node.services.reloading:
-            if not self._stop_requests:
-                self._apply_config()
+            return "the node is stopping" if self._stop_requests else self._apply_config()
 
-    def _apply_config(self) -> None:
+    def _apply_config(self) -> str:
         self._notifier.reloading()
         try:
             config, applied, need_restart = merge_reloadable(self._config, green.run_once("reload", self._read_config))
             self._node.reload(config)
         except errors.P2pfsError as error:
             log.error("configuration not reloaded, the old one stays: %s", error)
+            return str(error)
         else:
             self._config = config
             logs.set_up(config.log.level, config.log.format)
@@ -479,6 +480,7 @@ class Daemon:
             for option in need_restart:
                 log.warning("%s changed in the configuration and needs a restart", option.name)
             log.info("configuration reloaded")
+            return ""
         finally:
             self._notifier.ready(self._status)
 

@@ -48,9 +48,11 @@ def load(
     settings: dict[str, Setting] = {}
     if path is not None:
         settings |= _from_file(os.path.expanduser(os.fspath(path)), environ)
-    settings |= _from_environment(environ)
-    settings |= _from_overrides(overrides)
+    overriding = _from_environment(environ) | _from_overrides(overrides)
+    settings |= overriding
     config = build_config(settings, environ)
+    if path is not None and "storage.disks" not in overriding:
+        config = dataclasses.replace(config, disks_file=Path(ini.absolute(os.path.expanduser(path))))
     return dataclasses.replace(
         config, secrets=_load_secrets(config, settings, environ),
         webhook_tokens=tuple(_load_webhook_tokens(config, settings, environ)),

@@ -536,6 +536,8 @@ class Config:
     """The accepted cluster secrets from `secret` or `secret_file`, if any. This node uses the first."""
     webhook_tokens: tuple[tuple[Webhook, Secret], ...] = ()
     """The content of each webhook's `token_file`."""
+    disks_file: Path | None = dataclasses.field(default=None, compare=False)
+    """The file in which `[storage] disks` can be changed. None if `-o` or the environment overrides it."""
 
     @property
     def control_path(self) -> Path:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -119,6 +120,8 @@ class Services:
     """What this node knows about each of its targets for alerts."""
     reloading: green.Semaphore = field(default_factory=green.Semaphore)
     """Held while the configuration is read and applied."""
+    reload: Callable[[], str] = lambda: "no daemon runs this node"
+    """Does what SIGHUP does. Returns why the old configuration stays, or ""."""
     mirror_added: green.Event = field(default_factory=green.Event)
     is_provisioning: bool = False
     """Whether `p2pfs-node s3` has yet to create its key and buckets. Health checks fail until it has."""
