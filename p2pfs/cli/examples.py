@@ -116,7 +116,10 @@ EXAMPLES = {
 """,
     "disk": """\
   p2pfs-cli disk ls
-  p2pfs-cli disk drain --wait /mnt/b                  empty a disk before you remove it
+  p2pfs-cli disk add /mnt/e                           after you have mounted a new disk there
+  p2pfs-cli disk replace /mnt/b /mnt/e                a dead or working disk, by the one at /mnt/e
+  p2pfs-cli disk replace /mnt/b /mnt/b                a dead disk, by a new one in its place
+  p2pfs-cli disk drain --wait /mnt/b/p2pfs            empty a disk before you remove it
   p2pfs-cli disk forget 3f9a01c2                      the disk has failed permanently
   p2pfs-cli disk recover /mnt/old1 /mnt/old2          the disks of a dead member
 """,

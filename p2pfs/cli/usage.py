@@ -68,6 +68,8 @@ Usage:
   p2pfs-cli [options] drain [--wait | --cancel]
   p2pfs-cli [options] forget [--revoke] [--dry-run] [--] NODE
   p2pfs-cli [options] disk ls
+  p2pfs-cli [options] disk add [--] DIR
+  p2pfs-cli [options] disk replace [--] OLD NEW
   p2pfs-cli [options] disk drain [--wait | --cancel] [--] DISK
   p2pfs-cli [options] disk forget [--dry-run] [--] DISK
   p2pfs-cli [options] disk recover [--] PATH...
@@ -172,6 +174,10 @@ Verbs for the cluster (work that they start continues on the node if you do not 
             reject a stolen member, or a client or token by the id printed when it was issued.
             It first says what may be lost
   disk ls   list the disks of all nodes, with their state and space
+  disk add  use the disk that is mounted at DIR too: create its folder, list it in node.ini, reload the
+            node and show the progress. Run it on the node's machine, with sudo; nothing is formatted
+  disk replace  like disk add for NEW; then copy or rebuild the blocks of OLD, an id, path or mount point,
+            and forget it, unless a file needs it. After an interruption, run it again
   disk drain  move the blocks of a disk of this node, given by id or path, to its other disks;
             with --wait, exit code 0 means that the disk can be removed
   disk forget  stop expecting a drained, failed or missing disk of this node; disk drain --cancel undoes it.

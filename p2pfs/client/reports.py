@@ -139,6 +139,31 @@ class DiskChange(NamedTuple):
     """Why a drain makes no progress; otherwise empty."""
 
 
+class KnownDisk(NamedTuple):
+    """A disk that a node has, or once had."""
+
+    id: str
+    path: str
+    """Where it was last seen."""
+    mode: str
+    """As in `DiskChange`."""
+
+
+class DiskSettings(NamedTuple):
+    """What a program on a node's machine has to know to change its disks."""
+
+    listed: list[str]
+    """`[storage] disks`."""
+    file: str
+    """The configuration file. Empty if `-o` or the environment overrides its list."""
+    known: list[KnownDisk]
+    uid: int
+    """The node's user, who must own a new disk's directory."""
+    gid: int
+    reserve_bytes: int
+    """`[storage] reserve_free`."""
+
+
 class DiskRecovery(NamedTuple):
     """The progress or result of reading another node's disks."""
 

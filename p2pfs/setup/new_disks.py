@@ -1,4 +1,4 @@
-"""Checks the directories that `setup` is given: each must be on a disk of its own, which the service can write."""
+"""Checks the directories that `setup` and `disk add` are given: each must be on a writable disk of its own."""
 
 from __future__ import annotations
 
@@ -15,13 +15,15 @@ from p2pfs.config.value_types import PATHS
 from p2pfs.core.status.capacity import DiskSpace
 from p2pfs.setup.service_user import DATA_DIR
 from p2pfs.setup.system_files import HIDDEN_DIRS
-from p2pfs.store.datadir import disk_errors
+from p2pfs.store.datadir import disk_error, disk_errors, sync_folder
 from p2pfs.store.disks.metadata_restore import used_disks
+from p2pfs.store.disks.registry import mount_point, read_marker
 
 FOLDER = "p2pfs"
 """Blocks go below the mount point, so that their directory does not exist while the disk is not mounted."""
 UNUSABLE_DIRS = (*HIDDEN_DIRS, "/usr/", "/boot/", "/etc/", "/dev/", f"{DATA_DIR}/")
 SPIN_UP_S = 30.0
+_TAGS = ("UUID", "LABEL", "PARTUUID", "PARTLABEL")
 
 
 class NewDisk(NamedTuple):
@@ -33,18 +35,14 @@ class NewDisk(NamedTuple):
     space: DiskSpace
 
 
-def inspect(text: str, reserve_bytes: int) -> NewDisk:
+def inspect(text: str, reserve_bytes: int, is_for_service: bool = True) -> NewDisk:
     """Look at a mount point, or a directory below one. Raises UsageError, Refused."""
-    path = Path(os.path.realpath(text))
-    if path.is_block_device():
-        raise errors.UsageError(f"{text} is a device: give it a file system, mount it, and name the mount point")
-    if path.name == FOLDER and not os.path.ismount(path):
-        path = path.parent
+    path = _without_folder(text)
     if not text or not path.is_dir():
         raise errors.UsageError(f"{text!r} is not a directory; name the mount point of each disk")
     if not _fits_config(path / FOLDER):
         raise errors.UsageError(f"node.ini cannot list {str(path)!r}; mount the disk at a path without punctuation")
-    if f"{path / FOLDER}/".startswith(UNUSABLE_DIRS):
+    if is_for_service and f"{path / FOLDER}/".startswith(UNUSABLE_DIRS):
         raise errors.UsageError(f"the service cannot keep blocks in {path}; mount the disk below /mnt or /srv")
     with disk_errors(f"cannot use {path}"):
         info = os.statvfs(path)
@@ -52,6 +50,47 @@ def inspect(text: str, reserve_bytes: int) -> NewDisk:
         raise errors.Refused(f"{path} is mounted read-only")
     space = DiskSpace(max(1, info.f_blocks * info.f_frsize), 0, max(0, info.f_bavail * info.f_frsize - reserve_bytes))
     return NewDisk(path / FOLDER, next(filter(os.path.ismount, (path, *path.parents))), space)
+
+
+def inspect_mounted(text: str, reserve_bytes: int, is_for_service: bool) -> NewDisk:
+    """Like `inspect`, but only for a mount point: any other directory may be where a disk has failed to mount."""
+    with disk_errors(f"cannot use {text}"):
+        path = _without_folder(text)
+        if text and path != Path("/") and os.path.ismount(path):
+            return inspect(text, reserve_bytes, is_for_service)
+        if text and os.path.lexists(path) and path != Path("/") and not path.is_dir():
+            raise errors.UsageError(f"{text} is not a directory; name the mount point of the new disk")
+    raise errors.Refused(_how_to_mount(path if text and path != Path("/") else None))
+
+
+def _how_to_mount(path: Path | None) -> str:
+    where = shlex.quote(str(path or "/mnt/new"))
+    return "\n".join([
+        f"no disk is mounted at {path}." if path else "name the mount point of a new disk.",
+        "Find the new disk with `lsblk -f`: it is the one without a file system. If it is /dev/sdX, run as root:",
+        "    mkfs.ext4 /dev/sdX      # this erases it",
+        f"    mkdir -p {where} && mount /dev/sdX {where}",
+        "Then run this command again.",
+    ])
+
+
+def _without_folder(text: str) -> Path:
+    path = Path(os.path.realpath(text))
+    if path.is_block_device():
+        raise errors.UsageError(f"{text} is a device: give it a file system, mount it, and name the mount point")
+    return path.parent if path.name == FOLDER and not os.path.ismount(path) else path
+
+
+def check_apart(disk: NewDisk, others: Iterable[str]) -> None:
+    """Raise Refused if the disk is on a device that one of these directories is on too."""
+    for other in others:
+        with disk_errors(f"cannot look at {other}"):
+            shared = _drives(disk.mount_point) & _drives(Path(mount_point(other)))
+        if shared:
+            raise errors.Refused(
+                f"{disk.mount_point} and {other} are both on {min(shared)}, so they would fail together; mount "
+                "another disk there"
+            )
 
 
 def check_separate(disks: list[NewDisk]) -> None:
@@ -71,10 +110,40 @@ def check_empty(disks: list[NewDisk]) -> None:
     if used := used_disks([str(it.folder) for it in disks], SPIN_UP_S):
         command = shlex.join(["p2pfs-node", "restore", *used])
         raise errors.Refused(f"{used[0]} holds the data of a node. To bring that node back, run `{command}`")
-    for folder in (it.folder for it in disks):
-        with disk_errors(f"cannot use {folder}"):
-            if folder.is_symlink() or (folder.exists() and any(folder.iterdir())):
-                raise errors.Refused(f"{folder} exists, and is no empty directory")
+    for disk in disks:
+        _check_empty(disk.folder)
+
+
+def _check_empty(folder: Path) -> None:
+    with disk_errors(f"cannot use {folder}"):
+        if folder.is_symlink() or (folder.exists() and any(folder.iterdir())):
+            raise errors.Refused(f"{folder} exists, and is no empty directory; move it away, or use another disk")
+
+
+def disk_id(folder: str | Path) -> str:
+    """Return the id of the disk whose marker is in a folder, or "". Raises Refused if that cannot be told."""
+    try:
+        marker = read_marker(str(folder))
+    except (OSError, errors.Refused) as error:
+        raise errors.Refused(
+            f"cannot read {folder}: {getattr(error, 'strerror', None) or error}. If that is a dead disk, unmount it "
+            "(`umount --lazy`), and mount the new one"
+        ) from None
+    return marker.disk if marker else ""
+
+
+def make_folder(disk: NewDisk, uid: int, gid: int) -> None:
+    """Create the disk's folder for this user, or hand an empty one over. Raises Refused, NoSpace."""
+    _check_empty(disk.folder)
+    try:
+        disk.folder.mkdir(0o700, exist_ok=True)
+        if os.geteuid() == 0:
+            os.chown(disk.folder, uid, gid, follow_symlinks=False)
+        sync_folder(str(disk.mount_point))
+    except PermissionError:
+        raise errors.Refused(f"you may not create {disk.folder}; run this command with sudo") from None
+    except OSError as error:
+        raise disk_error(f"cannot create {disk.folder}", error) from error
 
 
 def check_space(disks: list[NewDisk]) -> None:
@@ -92,7 +161,7 @@ def _fits_config(folder: Path) -> bool:
 def _drives(mount_point: Path) -> set[str]:
     """Return the drives below a file system, through partitions, LVM and RAID; or else its source or number."""
     device = mount_point.stat().st_dev
-    source, _, kind = next((it[:3] for it in reversed(_table("/proc/mounts")) if it[1] == str(mount_point)), ("",) * 3)
+    source, _, kind = _mounted(mount_point)
     if kind == "zfs":
         return {f"the pool {source.partition('/')[0]}"}
     if Path(source).is_block_device():  # Btrfs gives each subvolume a number of its own
@@ -108,10 +177,34 @@ def _below(device: Path) -> Iterator[str]:
     yield from itertools.chain.from_iterable(map(_below, parts)) if parts else [device.name]
 
 
+def boot_advice(disk: NewDisk) -> str:
+    """Say what /etc/fstab lacks for this disk, or return "". In its predecessor's place, it may still name that one."""
+    source, _, kind = _mounted(disk.mount_point)
+    if not Path(source).is_block_device():  # as with ZFS, which mounts its datasets by itself
+        return ""
+    links = {f"{tag}={it.name}": it for tag in _TAGS for it in Path(f"/dev/disk/by-{tag.lower()}").glob("*")}
+    names = [name for name, link in links.items() if os.path.realpath(link) == os.path.realpath(source)]
+    listed = _fstab_source(disk.mount_point).replace('"', "")
+    if listed in names or (listed.startswith("/") and os.path.realpath(listed) == os.path.realpath(source)):
+        return ""
+    name = next(iter(names), f"UUID=(see `blkid {source}`)")
+    line = " ".join([name, str(disk.mount_point).replace(" ", r"\040"), kind, "defaults,nofail 0 2"])
+    instead = f", and no other for {disk.mount_point}" * bool(listed)
+    return f"To have it mounted at boot, /etc/fstab needs a line like this{instead}:\n  {line}"
+
+
+def _mounted(mount_point: Path) -> list[str]:
+    return next((it[:3] for it in reversed(_table("/proc/mounts")) if it[1] == str(mount_point)), [""] * 3)
+
+
+def _fstab_source(mount_point: Path) -> str:
+    """Return what /etc/fstab mounts there, such as `UUID=...`, or ""."""
+    return next((it[0] for it in _table("/etc/fstab") if Path(it[1]) == mount_point), "")
+
+
 def absent_from_fstab(disks: Iterable[NewDisk]) -> list[str]:
     """Return the mount points that may not come back after a reboot."""
-    listed = {Path("/"), *(Path(it[1]) for it in _table("/etc/fstab"))}
-    return [str(it.mount_point) for it in disks if it.mount_point not in listed]
+    return [str(it.mount_point) for it in disks if it.mount_point != Path("/") and not _fstab_source(it.mount_point)]
 
 
 def _table(path: str) -> list[list[str]]:

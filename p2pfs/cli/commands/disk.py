@@ -13,7 +13,7 @@ from p2pfs.cli.invocation import Invocation, format_blocks, jsonable, plural, si
 from p2pfs.cli.output import ProgressStep
 
 if TYPE_CHECKING:
-    from p2pfs.client.reports import DiskRecovery
+    from p2pfs.client.reports import DiskChange, DiskRecovery
     from p2pfs.core.disk_report import DiskReport
 
 MAX_IMPACT_S = 10.0
@@ -22,6 +22,10 @@ MAX_IMPACT_S = 10.0
 
 def disk(call: Invocation) -> int:
     """Run a `disk` subcommand."""
+    if call.options["add"] or call.options["replace"]:
+        from p2pfs.cli.commands.disk_changes.commands import add, replace  # imported late: `status` needs none of it
+
+        return add(call) if call.options["add"] else replace(call)
     if call.options["drain"]:
         return _drain(call)
     if call.options["recover"]:
@@ -62,11 +66,15 @@ def _forget(call: Invocation) -> int:
         return forget_warnings.dry_run(call, call.client.forget_disk_impact(name))
     impact = forget_warnings.warn(call, lambda: call.client.forget_disk_impact(name, progress=check_time))
     change = call.client.forget_disk(name)
-    call.output.result(jsonable(change) | impact, (
-        f"forgot the disk {change.id}; mount a new one and create {change.path} on it for the node's user, or remove "
-        "that from [storage] disks. Then reload the node"
-    ))
+    call.output.result(jsonable(change) | impact, f"forgot the disk {change.id}; {_next_steps(change)}")
     return 0
+
+
+def _next_steps(change: DiskChange) -> str:
+    return (
+        f"mount a new one and run `sudo p2pfs-cli disk replace {change.id} NEW`, or remove {change.path} from "
+        "[storage] disks and reload the node"
+    )
 
 
 def _recover(call: Invocation) -> int:
@@ -119,7 +127,7 @@ def _drain(call: Invocation) -> int:
             call.options["DISK"], wait=wait, cancel=call.options["--cancel"], progress=progress
         )
     if change.mode == "drained":
-        text = f"drained: {change.path} holds no blocks; remove it from [storage] disks, and reload the node"
+        text = f"drained: {change.path} holds no blocks; {_next_steps(change)}"
     elif change.mode != "draining":
         text = f"not draining: {change.path} is {change.mode}"
     elif change.waits_for:

@@ -39,6 +39,11 @@ def warn(call: Invocation, ask: Callable[[], Impact]) -> dict[str, Any]:
 def _print(call: Invocation, impact: Impact) -> None:
     for warning in impact.warnings:
         call.output.finding(f"warning: {warning}")
+    print_files(call, impact)
+
+
+def print_files(call: Invocation, impact: Impact) -> None:
+    """Name the files that cannot be read without a disk."""
     for file in impact.files:
         call.output.finding(f"unreadable: {file.cid}  {file.name or '(no name)'}")
     if more := impact.file_count - len(impact.files):

@@ -58,6 +58,8 @@ def find(before: list[str], current: str, lookup: NameLookup) -> Candidates:
     slots = {line[min(len(positional), len(line) - 1)].strip("[].") for line in lines}
     if positional[:1] == ["restore"] or "--removed" in before:
         slots = {"REMOVED"}  # names that no other command accepts
+    if positional[:1] == ["disk"]:
+        slots = {{"OLD": "DISK", "NEW": "DIR"}.get(it, it) for it in slots}  # not REFs, as for `diff`
     result = Candidates([])
     for slot in sorted(slots):
         more = _value_candidates(slot, current, lookup) if slot.isupper() else _with_prefix(current, [slot])

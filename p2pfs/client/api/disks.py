@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from p2pfs import errors
 from p2pfs.client.api.shared_state import ClientBase
 from p2pfs.client.argument_checks import checks_arguments
-from p2pfs.client.reports import DiskChange, DiskRecovery, DiskUpgrade, Impact
+from p2pfs.client.reports import DiskChange, DiskRecovery, DiskSettings, DiskUpgrade, Impact
 from p2pfs.client.rpc.calls import Tick
 from p2pfs.client.rpc.connection_pool import is_socket_path
 from p2pfs.core.disk_report import DiskReport, explaining_older_node
@@ -49,6 +49,18 @@ class DisksApi(ClientBase):
         """Stop expecting a drained, failed or missing disk. Nothing on it is deleted. Raises NotFound, Refused."""
         request = {"do": "forget", "disk": _reject_link(disk)}
         return self._calls.run_task(self._deadline(), "DISK", request, DiskChange, None, DiskChange)
+
+    def reload_disks(self) -> DiskSettings:
+        """Have the node read its configuration again, as SIGHUP does, and wait until it has looked at every disk.
+
+        It needs the control socket. Raises ConfigError if the old configuration stays; Refused if the node is too old.
+        """
+        try:
+            return self._calls.run_task(self._deadline(), "DISK", {"do": "reload"}, Tick, None, DiskSettings)
+        except errors.ConfigError:
+            raise
+        except (errors.UnknownVerb, errors.UsageError):
+            raise errors.Refused("the running node is of an older version; upgrade and restart it first") from None
 
     def upgrade_disks(self) -> DiskUpgrade:
         """Let every member keep small blocks in packs. Older versions can then no longer open its data.

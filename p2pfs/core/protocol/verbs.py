@@ -149,7 +149,7 @@ VERBS: dict[str, Verb] = table(
          streams_out=True),
     Verb("DRAIN", (), ADMINISTER, "give this node's shards to the others, or take them back", MAX_MESSAGE,
          streams_out=True),
-    Verb("DISK", (), ADMINISTER, "drain, use again or forget a disk of this node; upgrade all", MAX_MESSAGE,
+    Verb("DISK", (), ADMINISTER, "drain, use again or forget a disk of this node; reload; upgrade all", MAX_MESSAGE,
          streams_out=True),
     Verb("RECOVER", (), ADMINISTER, "copy the blocks that the cluster lacks from another node's disks", MAX_MESSAGE,
          streams_out=True),

@@ -6,6 +6,7 @@ import os
 from typing import Annotated, Any, Literal, NamedTuple
 
 from p2pfs import errors, green
+from p2pfs.core.auth.rights import Right
 from p2pfs.core.disk_report import DiskReport, explaining_older_node, printable_text
 from p2pfs.core.json_records import NOT_EMPTY, at_most, satisfies
 from p2pfs.core.protocol import wire
@@ -30,7 +31,7 @@ _Path = Annotated[str, satisfies(lambda it: os.path.isabs(it) and "\0" not in it
 
 
 class _Change(NamedTuple):
-    do: Literal["drain", "cancel", "forget", "upgrade", "upgrade-node"]
+    do: Literal["drain", "cancel", "forget", "reload", "upgrade", "upgrade-node"]
     disk: str | None = None
     wait: bool = False
 
@@ -50,14 +51,15 @@ def list_disks(services: Services, session: Session, line: Line) -> None:
 
 
 def change_disk(services: Services, session: Session, line: Line) -> None:
-    """DISK: drain a disk of this node, cancel that, forget the disk, or upgrade all. `wait` is for a drain's end."""
+    """DISK: drain a disk of this node, cancel that or forget the disk; reload; upgrade all. `wait` is for a drain."""
     action, name, should_wait = wire.decode_options(_Change, session.body())
     if should_wait and action != "drain":
         raise errors.UsageError("`wait` applies only to a drain")
-    if (name is None) != action.startswith("upgrade"):
-        raise errors.UsageError("`disk` is required, except for an upgrade, which applies to all disks")
+    if (name is None) != action.startswith(("upgrade", "reload")):
+        raise errors.UsageError("`disk` is required, except for a reload or an upgrade, which apply to all disks")
     if name is None:
-        session.reply(wire.dump_json(_upgrade(services, with_peers=action == "upgrade")))
+        result = _reload(services, session) if action == "reload" else _upgrade(services, action == "upgrade")
+        session.reply(wire.dump_json(result))
         return
     disks = services.disk_manager.disks
     try:
@@ -79,6 +81,22 @@ def change_disk(services: Services, session: Session, line: Line) -> None:
                 client.check()
                 response = _progress(services, record)
     session.reply(wire.dump_json(response))
+
+
+def _reload(services: Services, session: Session) -> dict[str, Any]:
+    """Unlike SIGHUP, this tells when it has ended, and how. The response is what `disk add` has to know."""
+    if Right.LOCAL not in session.peer.rights:
+        raise errors.Forbidden("this works only on the node's own machine; run it there, with sudo")
+    with report_progress(session, dict, Work().fail):  # a disk that hangs delays it
+        if failure := services.reload():
+            raise errors.ConfigError(f"the node cannot reload: {failure}. Correct that, and try again")
+    services.disk_manager.notice_changes()  # so that the next STATUS has the work that follows
+    config, records = services.config, services.disk_manager.disks.registry.records
+    return {
+        "listed": list(dict.fromkeys(map(str, config.storage.disks))), "file": str(config.disks_file or ""),
+        "known": [{"id": it.id, "path": it.path, "mode": it.mode} for it in records.values()],
+        "uid": os.geteuid(), "gid": os.getegid(), "reserve_bytes": config.storage.reserve_free,
+    }
 
 
 def _upgrade(services: Services, with_peers: bool) -> dict[str, Any]:

@@ -1,0 +1,1 @@
+"""`disk add` and `disk replace`, which work on the files of the node's machine too."""

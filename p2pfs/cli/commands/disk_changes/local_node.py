@@ -1,0 +1,100 @@
+"""The node on this machine, as `disk add` and `disk replace` see it: its list of disks, and the work on them."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from p2pfs import errors
+from p2pfs.cli.invocation import Invocation
+from p2pfs.cli.output import ProgressStep
+from p2pfs.client.reports import Status
+from p2pfs.core.disk_report import DiskReport
+from p2pfs.setup import disk_list
+from p2pfs.setup.service_user import is_service_config
+
+POLL_S = 1.0
+
+
+class LocalNode:
+    """Creating it reloads the node, so that `settings` agree with its file, and with what is mounted now."""
+
+    def __init__(self, call: Invocation) -> None:
+        self.call = call
+        self.settings = call.client.reload_disks()
+        if os.geteuid() not in (0, self.settings.uid):
+            raise errors.Refused("the node runs as another user; run this command with sudo")
+
+    @property
+    def is_service(self) -> bool:
+        """Whether it runs in the service's sandbox."""
+        return is_service_config(Path(self.settings.file))
+
+    def say(self, text: str) -> None:
+        """Tell a person about a step."""
+        if not self.call.output.is_json and not self.call.options["--quiet"]:
+            self.call.output.result({}, text)
+
+    def disks(self) -> list[DiskReport]:
+        """Return its disks as they are now."""
+        return self.call.client.disks(cluster=False)
+
+    def disk(self, id: str) -> DiskReport | None:
+        """Return a disk, or None if it is forgotten."""
+        return next((it for it in self.disks() if it.id == id), None)
+
+    def reload(self) -> None:
+        """Have it look at its disks again, and take the blank ones."""
+        self.settings = self.call.client.reload_disks()
+
+    def set_listed(self, path: str, is_listed: bool) -> None:
+        """Add a directory to `[storage] disks`, or remove it, and reload. Raises Refused if the file cannot change."""
+        def wanted() -> list[str]:
+            return [it for it in self.settings.listed if it != path] + [path] * is_listed
+
+        def refusal(reason: str, then: str) -> errors.Refused:
+            return errors.Refused(f"{reason}. Set it to `{', '.join(wanted())}` there, {then}run this command again")
+
+        if (path in self.settings.listed) != is_listed:
+            if not (name := self.settings.file):
+                raise refusal("the node takes [storage] disks from -o or its environment", "restart the node, and ")
+            try:
+                with disk_list.locked(name) as file:
+                    self.reload()  # another command may have changed the list meanwhile
+                    disk_list.write_disks(file, wanted())
+            except (OSError, errors.UsageError) as error:
+                reason = getattr(error, "strerror", None) or error
+                raise refusal(f"cannot change [storage] disks in {name}: {reason}", "and ") from None
+        self.reload()
+
+    def wait(self, step: Callable[[], ProgressStep | None]) -> None:
+        """Show the progress that `step` returns, until that is None."""
+        with self.call.output.steps(lambda it: it) as show:
+            while (progress := step()) is not None:
+                if show is not None:
+                    show(progress)
+                time.sleep(POLL_S)
+
+    def settle(self, label: str, new_id: str) -> Status:
+        """Wait until the node has copied and rebuilt what it can, and show how the new disk fills."""
+        def step() -> ProgressStep | None:
+            statuses[:] = [status := self.call.client.status()]
+            done = sum(it.used_bytes for it in status.disks or () if it.id == new_id)
+            total = done + status.left_bytes if status.left_bytes else None
+            return ProgressStep(label, done, total) if _is_busy(status) else None
+
+        statuses: list[Status] = []
+        self.wait(step)
+        return statuses[0]
+
+
+def _is_busy(status: Status) -> bool:
+    """Work that waits for a person, such as for another disk, does not count: it has no time to go."""
+    return (
+        (status.audit is not None and not status.audit.is_current)
+        or any(it.name == "disks" and it.progress for it in status.workers or ())
+        or any(it.action == "wait" for it in status.advice or ())
+        or (bool(status.left_bytes) and status.time_to_go_s is not None)
+    )
