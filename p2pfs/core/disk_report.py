@@ -76,6 +76,13 @@ class DiskReport(ExtraFields, _DiskReport):
     """The block device that its file system is on, or last was: `/dev/sdc`. None, like the next two, if unknown."""
     model: _Name = None
     serial: _Name = None
+    errors: Count | None = None
+    """Its `quarantined` files, and the errors that ext4 or Btrfs has recorded. None if it is not open."""
+    smart: _Name = None
+    """`passed`, `warning` or `failing`, by what smartd last saw. None if that is unknown."""
+    smart_reason: _Name = None
+    device_group: _Name = None
+    """If other disks of the node are on its drive too, the first of all their paths."""
 
     @property
     def is_unreadable(self) -> bool:

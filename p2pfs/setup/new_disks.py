@@ -6,7 +6,7 @@ import contextlib
 import itertools
 import os
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -16,6 +16,7 @@ from p2pfs.core.status.capacity import DiskSpace
 from p2pfs.setup.service_user import DATA_DIR
 from p2pfs.setup.system_files import HIDDEN_DIRS
 from p2pfs.store.datadir import disk_error, disk_errors, sync_folder
+from p2pfs.store.disks.drives import mount_of, read_mounts, volume_of
 from p2pfs.store.disks.metadata_restore import used_disks
 from p2pfs.store.disks.registry import mount_point, read_marker
 
@@ -23,6 +24,7 @@ FOLDER = "p2pfs"
 """Blocks go below the mount point, so that their directory does not exist while the disk is not mounted."""
 UNUSABLE_DIRS = (*HIDDEN_DIRS, "/usr/", "/boot/", "/etc/", "/dev/", f"{DATA_DIR}/")
 SPIN_UP_S = 30.0
+FSTAB = Path("/etc/fstab")
 _TAGS = ("UUID", "LABEL", "PARTUUID", "PARTLABEL")
 
 
@@ -159,27 +161,14 @@ def _fits_config(folder: Path) -> bool:
 
 
 def _drives(mount_point: Path) -> set[str]:
-    """Return the drives below a file system, through partitions, LVM and RAID; or else its source or number."""
+    """Return the drives below a file system, or else its number."""
     device = mount_point.stat().st_dev
-    source, _, kind = _mounted(mount_point)
-    if kind == "zfs":
-        return {f"the pool {source.partition('/')[0]}"}
-    if Path(source).is_block_device():  # Btrfs gives each subvolume a number of its own
-        device = os.stat(source).st_rdev
-    return {f"the device {it}" for it in _below(Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}"))}
-
-
-def _below(device: Path) -> Iterator[str]:
-    device = device.resolve()
-    if (device / "partition").exists():
-        device = device.parent
-    parts = list(device.glob("slaves/*"))
-    yield from itertools.chain.from_iterable(map(_below, parts)) if parts else [device.name]
+    return set(volume_of(mount_point, device).names) or {f"the device {os.major(device)}:{os.minor(device)}"}
 
 
 def boot_advice(disk: NewDisk) -> str:
     """Say what /etc/fstab lacks for this disk, or return "". In its predecessor's place, it may still name that one."""
-    source, _, kind = _mounted(disk.mount_point)
+    source, _, kind = mount_of(disk.mount_point)
     if not Path(source).is_block_device():  # as with ZFS, which mounts its datasets by itself
         return ""
     links = {f"{tag}={it.name}": it for tag in _TAGS for it in Path(f"/dev/disk/by-{tag.lower()}").glob("*")}
@@ -193,24 +182,11 @@ def boot_advice(disk: NewDisk) -> str:
     return f"To have it mounted at boot, /etc/fstab needs a line like this{instead}:\n  {line}"
 
 
-def _mounted(mount_point: Path) -> list[str]:
-    return next((it[:3] for it in reversed(_table("/proc/mounts")) if it[1] == str(mount_point)), [""] * 3)
-
-
 def _fstab_source(mount_point: Path) -> str:
     """Return what /etc/fstab mounts there, such as `UUID=...`, or ""."""
-    return next((it[0] for it in _table("/etc/fstab") if Path(it[1]) == mount_point), "")
+    return next((it.source for it in read_mounts(FSTAB) if Path(it.point) == mount_point), "")
 
 
 def absent_from_fstab(disks: Iterable[NewDisk]) -> list[str]:
     """Return the mount points that may not come back after a reboot."""
     return [str(it.mount_point) for it in disks if it.mount_point != Path("/") and not _fstab_source(it.mount_point)]
-
-
-def _table(path: str) -> list[list[str]]:
-    """Read a file in the format of fstab(5)."""
-    try:
-        rows = [line.split() for line in os.fsdecode(Path(path).read_bytes()).splitlines()]
-    except OSError:
-        return []
-    return [[it.replace(r"\040", " ") for it in row] for row in rows if len(row) > 2 and not row[0].startswith("#")]

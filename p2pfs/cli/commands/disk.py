@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import sys
 import time
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
     from p2pfs.client.reports import DiskChange, DiskRecovery
     from p2pfs.core.disk_report import DiskReport
 
+HARDWARE_COLUMNS = ("errors", "smart", "device", "model", "serial")
 MAX_IMPACT_S = 10.0
 """How long `forget` looks for the files that it gives up. The repair onto a new disk waits meanwhile."""
 
@@ -34,14 +36,40 @@ def disk(call: Invocation) -> int:
         return _forget(call)
     if call.options["upgrade"]:
         return _upgrade(call)
-    call.output.table(("NODE", "ID", "PATH", "STATE", "SIZE", "USED", "FREE", "BLOCKS", "REASON"), (
-        (jsonable(it), (
+    return _list(call)
+
+
+def _list(call: Invocation) -> int:
+    """A column about the hardware is left out if it would be empty, since the table is wide."""
+    def cells(it: DiskReport) -> list[str]:
+        return [
             it.node, it.id or "-", it.path or "-", it.state, size(it.size or None), *disk_space(it),
-            str(it.blocks) if _is_counted(it) else "-", it.reason,
-        ))
-        for it in call.client.disks()
-    ))
+            str(it.blocks) if _is_counted(it) else "-",
+            *("-" if (value := getattr(it, name)) is None else str(value) for name in known), it.reason,
+        ]
+
+    disks = call.client.disks()
+    known = [name for name in HARDWARE_COLUMNS if any(getattr(it, name) is not None for it in disks)]
+    titles = ("NODE", "ID", "PATH", "STATE", "SIZE", "USED", "FREE", "BLOCKS", *map(str.upper, known), "REASON")
+    call.output.table(titles, ((jsonable(it), cells(it)) for it in disks))
+    sys.stdout.flush()
+    for warning in () if call.output.is_json else _hardware_warnings(disks):
+        call.output.finding(f"warning: {warning}")
     return 0
+
+
+def _hardware_warnings(disks: Sequence[DiskReport]) -> Iterator[str]:
+    groups: dict[tuple[str, str], list[DiskReport]] = collections.defaultdict(list)
+    for it in disks:
+        if it.smart_reason:
+            yield f"SMART of {it.title}: {it.smart_reason}"
+        if it.device_group:
+            groups[it.node_id, it.device_group].append(it)
+    for group in groups.values():
+        yield (
+            f"{' and '.join(it.path for it in group)} of {group[0].node} are on one device, so they fail together; "
+            "`p2pfs-cli disk replace` moves one to another disk"
+        )
 
 
 def _upgrade(call: Invocation) -> int:

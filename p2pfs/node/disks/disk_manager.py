@@ -114,6 +114,7 @@ class DiskManager(Worker):
         self._audit.checkpoint.rebalancer = self
         self._group.loop("check", self._check)
         self._group.loop("rebalance", self._rebalance)
+        self._group.loop("hardware", self.reports.hardware.step)
 
     def progress(self) -> str:
         """Return how much is left to rebalance."""
@@ -206,6 +207,8 @@ class DiskManager(Worker):
     def _log_changes(self) -> None:
         previous, rows = self._states, self.disks.statuses()
         self._states = {(row.id, row.path): row.state for row in rows}
+        if self._states != previous:
+            self.reports.hardware.disks_changed.set()
         for row in rows:
             before = previous.get((row.id, row.path), "ok")
             if row.state != before and "starting" not in (row.state, before if row.state == "ok" else ""):

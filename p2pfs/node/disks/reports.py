@@ -13,10 +13,12 @@ from p2pfs.core.redundancy import parity_replicas
 from p2pfs.core.status.disk_health import DiskCopies, copy_problems, disk_problems, space_problems
 from p2pfs.core.status.disk_replicas import replicas_on_disks
 from p2pfs.core.status.foreign_disks import Owner, foreign_problems
+from p2pfs.node.disks.hardware_watch import HardwareWatch
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.own_disks import current_members
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.disks.disk_set import DiskSet
+from p2pfs.store.disks.hardware import Hardware
 from p2pfs.store.disks.mounted_disk import DATA_DIR_ID
 from p2pfs.store.disks.registry import DRAINED
 
@@ -29,6 +31,7 @@ class DiskReports:
     """Describes disks for STATUS and DISKS. Only `of_cluster` sends requests to other members."""
 
     def __init__(self, disks: DiskSet, local: LocalStore, cluster: Cluster, config: Callable[[], Config]) -> None:
+        self.hardware = HardwareWatch(disks, local)
         self._disks = disks
         self._local = local
         self._cluster = cluster
@@ -40,11 +43,13 @@ class DiskReports:
         if not disks.is_used:
             return []
         drained = {it.id for it in list(disks.registry.records.values()) if it.mode == DRAINED}
+        groups = {path: printable_text(it[0]) for it in self.hardware.shared[0] for path in it}
         return [
-            self._with_store(DiskReport(
+            self._completed(DiskReport(
                 self._cluster.membership.me.name, self._cluster.id, it.id, printable_text(it.path),
                 DRAINED if it.id in drained else it.state,  # a drained disk may be removed, which is no fault
                 printable_text(it.reason), it.size, it.blocks, it.used_bytes, max(0, it.free_bytes), it.quarantined,
+                device_group=groups.get(it.path) if it.id else None,
             ))
             for it in disks.statuses()[:MAX_DISKS]
         ]
@@ -56,13 +61,16 @@ class DiskReports:
         me, usage = self._cluster.membership.me, self._local.usage()
         state = "failed" if me.fault else "ok" if me.has_space(wire.MAX_BLOCK) else "full"
         path = printable_text(str(self._config().node.data_dir))
-        return [self._with_store(
+        return [self._completed(
             DiskReport(me.name, me.id, DATA_DIR_ID, path, state, me.fault, 0, usage.blocks, usage.bytes, me.free_bytes)
         )]
 
-    def _with_store(self, report: DiskReport) -> DiskReport:
+    def _completed(self, report: DiskReport) -> DiskReport:
+        for name, value in self.hardware.table.by_id.get(report.id, Hardware())._asdict().items():
+            setattr(report, name, printable_text(value) if isinstance(value, str) else value)
         if store := next((it.store for it in self._disks.readable() if it.id == report.id), None):
             (report.inodes, report.free_inodes), report.reclaimable_bytes = store.inodes, store.index.packs.dead_bytes
+            report.errors = (report.errors or 0) + report.quarantined
         return report
 
     def of_cluster(self) -> list[DiskReport]:

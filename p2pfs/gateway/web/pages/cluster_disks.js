@@ -9,20 +9,17 @@ import { count, size } from "./text.js";
 import { asSentence, isAway, withCode } from "./verdict.js";
 
 const COUNTED_STATES = new Set(["ok", "full", "draining", "drained", "read-only"]);
-const RELOAD = "run `systemctl reload p2pfs-node`";
+const MOUNT = "Format the new disk and mount it on the node's machine, say at `/mnt/e`, with `nofail` in `/etc/fstab`.";
 const GUIDE = {
-  "Add a disk": [
-    "Mount it on the node's machine, say at `/mnt/e`, with `nofail` in `/etc/fstab`.",
-    "As root, run `mountpoint /mnt/e && install -d -o p2pfs -g p2pfs -m 0700 /mnt/e/p2pfs`.",
-    `Add that directory to \`[storage] disks\` in \`/etc/p2pfs/node.ini\`, and ${RELOAD}. It fills by itself.`,
+  "Add a disk": [MOUNT, "Run `sudo p2pfs-cli disk add /mnt/e` there."],
+  "Replace a disk": [
+    `${MOUNT} If the old one is dead, the new one can take its mount point.`,
+    "Run `sudo p2pfs-cli disk replace OLD /mnt/e` there, with the old disk's path as OLD.",
+    "Keep the old disk until the status is healthy.",
   ],
-  "Replace a disk that still works": [
-    "Add the new disk, then press Drain on the old one.",
-    `When it is drained, remove it from \`[storage] disks\`, ${RELOAD}, and unmount it.`,
-  ],
-  "Replace a dead disk": [
-    "Unmount it, and press Forget. If that names files which would be lost, first try to bring the disk back.",
-    `Mount the new disk in its place, create the directory as above, and ${RELOAD}.`,
+  "Remove a disk": [
+    "Press Drain, and wait until it is drained.",
+    "Remove it from `[storage] disks` in `/etc/p2pfs/node.ini`, run `systemctl reload p2pfs-node`, and unmount it.",
   ],
 };
 
@@ -59,7 +56,7 @@ async function forget(disk) {
     run: (query) => api(`disks/${disk.id}`, { method: "DELETE", query }),
     typed: ({ impact }) => impact.warnings.length > 0 && disk.path,
   });
-  if (isDone) toast(`Forgot ${disk.path}. Create it on a new disk or remove it from [storage] disks, then reload the node.`);
+  if (isDone) toast(`Forgot ${disk.path}. Replace it with p2pfs-cli disk replace, or remove it from [storage] disks.`);
 }
 
 function actions(disk) {
@@ -74,6 +71,21 @@ function actions(disk) {
 export const State = ({ state, normal }) => (state === normal ? html`<span class="unseen">${state}</span>`
   : html`<${Badge} tone=${/^(drain|suspect|full)/.test(state) ? "warn" : "bad"}>${state}<//>`);
 
+function Hardware({ disk }) {
+  const facts = [
+    disk.device, disk.model, disk.serial && `serial number ${disk.serial}`, disk.errors === 0 && "no errors",
+    disk.smart === "passed" && "SMART passed",
+  ].filter(Boolean);
+  const warnings = [
+    disk.errors > 0 && ["warn", `${count(disk.errors)} ${disk.errors === 1 ? "error" : "errors"}`],
+    disk.smart_reason && [disk.smart === "failing" ? "bad" : "warn", `SMART: ${disk.smart_reason}`],
+    disk.device_group && ["warn", "On one device with another disk, so they fail together"],
+  ].filter(Boolean);
+  return html`<p class="hardware">
+    <bdi>${facts.join(" · ")}</bdi>${warnings.map(([tone, text]) => html`<b class=${tone}>${text}</b>`)}
+  </p>`;
+}
+
 export function Disk({ disk, isOwn }) {
   const room = COUNTED_STATES.has(disk.state) ? disk.used_bytes + disk.free_bytes : 0;
   const space = disk.state.startsWith("drain") ? `${size(disk.used_bytes)} left to move`
@@ -82,6 +94,7 @@ export function Disk({ disk, isOwn }) {
     <div>
       <span class="path">${disk.path}</span><${State} state=${disk.state} normal="ok" />
       <span class="room">${space}</span>
+      <${Hardware} disk=${disk} />
     </div>
     ${isOwn && may("administer") && Object.entries(actions(disk)).map(([label, run]) => html`
       <${Button} kind="small" aria-label="${label}: ${disk.path}" onClick=${() => run(disk)}>${label}<//>`)}

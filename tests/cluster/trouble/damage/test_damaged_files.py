@@ -64,7 +64,7 @@ FILE_GROUPS = {
     ), stops=STOPS),
     "index": FileGroup(("index/*",), stops=STOPS, places=("lone", "all-three", "all-disks")),
     "disk-list": FileGroup(("disks.json",), places=("all-disks",)),
-    "starts-and-settings": FileGroup(("starts.jsonl", "settings.json"), places=("all-disks",)),
+    "starts-and-settings": FileGroup(("starts.jsonl", "settings.json", "drives.json"), places=("all-disks",)),
     "first-marker": FileGroup(("DISK/disk.json",), places=DISK_SCOPES),
     "both-markers": FileGroup(("DISK/disk.json", "DISK/disk.copy"), (), places=DISK_SCOPES),
     "disk-expendable": FileGroup((

@@ -1,0 +1,158 @@
+"""What is known of a disk's drive, on a machine made of the files that Linux, udev and smartd would have."""
+
+import os
+import shutil
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from p2pfs.node.disks.hardware_watch import HardwareWatch
+from p2pfs.store.disks import drives
+from p2pfs.store.disks.hardware import FILE, Hardware, HardwareTable
+from p2pfs.store.disks.registry import DiskRecord
+from p2pfs.store.disks.smart import MAX_AGE_S, Smart, read_smart
+
+NOW = 1_800_000_000
+STATE = "# smartd state file\nata-smart-attribute.3.id = 5\nata-smart-attribute.3.val = 200\n"
+
+
+class Disk(SimpleNamespace):
+    __hash__ = object.__hash__
+
+
+class Machine:
+    """It is the node's `DiskSet` too."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self.data_dir = Disk(id="data_dir", path=str(root), store=None, device=0, is_listed=False)
+        self.disks = [self.data_dir]
+        self.registry = SimpleNamespace(records={}, mount_points={})
+        self.numbers: dict[str, int] = {}
+
+    def write(self, path: str, text: str) -> None:
+        (file := self.root / path).parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(text)
+        os.utime(file, (NOW, NOW))
+
+    def link(self, path: str, name: str) -> None:
+        (link := self.root / path).parent.mkdir(parents=True, exist_ok=True)
+        link.unlink(missing_ok=True)
+        link.symlink_to(next((self.root / "sys/devices").rglob(name)))
+
+    def plug(self, path: str, *slaves: str, serial: str = "") -> None:
+        name = path.rpartition("/")[2]
+        minor = self.numbers.setdefault(name, len(self.numbers))
+        self.write(f"sys/devices/{path}/dev", f"8:{minor}\n")
+        if "/" in path:
+            self.write(f"sys/devices/{path}/partition", "1\n")
+        if serial:
+            self.write(f"run/udev/data/b8:{minor}", f"E:ID_MODEL=WDC_WD80EFZZ\nE:ID_SERIAL_SHORT={serial}\n")
+        for link in (f"sys/class/block/{name}", f"sys/dev/block/8:{minor}"):
+            self.link(link, name)
+        for slave in slaves:
+            self.link(f"sys/devices/{path}/slaves/{slave}", slave)
+
+    def open(self, id: str, device: str) -> None:
+        number = os.makedev(8, self.numbers[device])
+        self.disks.append(Disk(id=id, path=f"/{id}/p2pfs", store=object(), is_readable=True, rebuilds=1, device=number))
+        self.registry.records[id] = DiskRecord(id, f"/{id}/p2pfs", 1)
+        self.registry.mount_points[f"/{id}/p2pfs"] = f"/{id}"
+
+    def after_a_start(self) -> dict[str, Hardware]:
+        (table := HardwareTable(self, self.root)).refresh(NOW)
+        return table.by_id
+
+
+@pytest.fixture
+def machine(tmp_path):
+    machine = Machine(tmp_path)
+    for drive in "abc":
+        machine.plug(f"sd{drive}", serial=f"WD-{drive.upper()}")
+        machine.plug(f"sd{drive}/sd{drive}1")
+    return machine
+
+
+def test_drives_are_found_through_every_layer(machine):
+    machine.plug("md0", "sda1", "sdb1")
+    machine.plug("dm-0", "md0")
+    machine.plug("dm-1", "sdc1")
+    machine.write("sys/devices/dm-1/dm/name", "crypt-c\n")
+    for name in ("dm-1", "sda1"):
+        machine.link(f"sys/fs/btrfs/5e1f/devices/{name}", name)
+    for number in (1, 2):
+        machine.write(f"sys/fs/btrfs/5e1f/devinfo/{number}/error_stats", f"write_errs 0\nread_errs {number}\n")
+    machine.write("proc/self/mounts", "\n".join([
+        "/dev/sdb1 / ext4 rw", r"tmpfs /my\040disk tmpfs rw", r"/dev/mapper/crypt-c /my\040disk btrfs rw",
+        "tank/p2pfs /tank zfs rw", "tmpfs /run tmpfs rw",
+    ]))
+
+    def volume(path, major=0, minor=50):
+        return drives.volume_of(path, os.makedev(major, minor), machine.root)
+
+    assert volume("/x", 8, machine.numbers["sdc1"]).names == ["/dev/sdc"]
+    assert volume("/x", 8, machine.numbers["dm-0"]).names == ["/dev/sda", "/dev/sdb"]
+    assert volume("/my disk/subvolume").names == ["/dev/sda", "/dev/sdc"]
+    assert drives.error_count(volume("/my disk"), machine.root) == 3
+    assert volume("/tank").names == ["ZFS pool tank"]
+    assert volume("/run").names == volume("/x", 99).names == []
+
+
+def test_the_kernel_tells_what_udev_does_not(machine):
+    machine.plug("sdz")
+    assert drives.model_and_serial("sdz", machine.root) == ("", "")
+    machine.write("sys/devices/sdz/device/model", "ST8000VN004     \n")
+    machine.write("sys/devices/sdz/device/vpd_pg80", "\0\1\0\x14    WKD0XYZ")
+    assert drives.model_and_serial("sdz", machine.root) == ("ST8000VN004", "WKD0XYZ")
+
+
+def test_a_dead_disk_keeps_its_serial_but_not_a_name_that_is_taken(machine):
+    machine.open("b", "sdb1")
+    machine.write("sys/fs/ext4/sdb1/errors_count", "2\n")
+    machine.write("var/lib/smartmontools/smartd.WDC_WD80EFZZ-WD_B.ata.state", STATE)
+    assert machine.after_a_start()["b"] == Hardware("/dev/sdb", "WDC WD80EFZZ", "WD-B", 2, "passed")
+    shutil.rmtree(machine.root / "run")  # it has stopped answering
+    assert machine.after_a_start()["b"].serial == "WD-B"
+    machine.disks.pop()
+    shutil.rmtree(machine.root / "sys/devices/sdb")
+    assert machine.after_a_start()["b"] == Hardware("/dev/sdb", "WDC WD80EFZZ", "WD-B")
+    machine.plug("sdb", serial="NEW")
+    assert machine.after_a_start()["b"] == Hardware(None, "WDC WD80EFZZ", "WD-B")
+
+
+@pytest.mark.parametrize("text", ["", "[]", '{"disks": {"a": [1]}}', '{"disks":{},"xxh3":"0"}'])
+def test_a_damaged_file_is_written_anew(machine, text):
+    machine.write(FILE, text)
+    machine.open("a", "sda")
+    machine.after_a_start()
+    machine.disks.pop()
+    assert machine.after_a_start()["a"].serial == "WD-A"
+
+
+def test_partitions_of_one_drive_fail_together(machine):
+    machine.plug("sda/sda2")
+    for id, device in {"a": "sda1", "b": "sdb1", "c": "sda2"}.items():
+        machine.open(id, device)
+    watch = HardwareWatch(machine, SimpleNamespace(run=lambda call, *args: call(*args)))
+    watch.table, watch.disks_changed.wait = HardwareTable(machine, machine.root), bool
+    watch.step()
+    assert watch.shared == ([["/a/p2pfs", "/c/p2pfs"]], [])
+
+
+@pytest.mark.parametrize(("state", "log", "age_s", "expected"), [
+    (STATE, "", 0, Smart("passed")),
+    (STATE, "", MAX_AGE_S, None),
+    ("# smartd state file\nnvme-err-log-entries = 3\n", "", 0, None),
+    (STATE + "ata-smart-attribute.3.raw = 8\n", "", MAX_AGE_S, Smart("warning", "reallocated sectors: 8")),
+    (STATE, "2027-01-01 10:00:00;\t197;200;9;\n2027-01-01 10:30:00;\t1;100;77;\t5;200;0;\t197;200;2;\n2027-01", 0,
+     Smart("warning", "pending sectors: 2")),
+    (STATE + "self-test-errors = 1\nmail.1.count = 1\n", "", 0,
+     Smart("failing", "the drive predicts its failure, failed self-tests: 1")),
+])
+def test_smart_health(machine, state, log, age_s, expected):
+    machine.write("smart/smartd.MODEL-WD_1.ata.state", state)
+    machine.write("smart/attrlog.MODEL-WD_1.ata.csv", log)
+    machine.write("smart/smartd.MODEL-WD_11.ata.state", "mail.2.count = 1\n")
+    assert read_smart("WD-1", NOW + age_s, machine.root / "smart") == expected
+    assert read_smart("", NOW, machine.root / "smart") is read_smart("WD-1", NOW, machine.root / "none") is None
