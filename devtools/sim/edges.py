@@ -46,6 +46,7 @@ from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.http import streaming
 from p2pfs.gateway.http import threads as gateway_threads
 from p2pfs.net import bulk_tls, certificates, listen, socket_sink, timeouts, tls
+from p2pfs.node.disks.hardware_watch import HardwareWatch
 from p2pfs.node.handlers.admin import disks, status
 from p2pfs.node.handlers.pins import edit_pins
 from p2pfs.node.meta import cluster_clock
@@ -227,6 +228,7 @@ def _replace_disks() -> None:
     os.fsync = os.fdatasync = DRIVES.sync
     replace_everywhere(datadir.sync_file_system_of, DRIVES.sync)
     Directory.device = lambda self: DRIVES.device(self._fd)
+    HardwareWatch._refresh = lambda self: None  # the drives of the real machine must not show
     # Whatever holds the directories, the node sees XFS.
     datadir._full_sync_type = lambda path: "xfs"
     group_commit.has_journal = group_commit.is_supported = lambda path: True

@@ -26,7 +26,7 @@ from p2pfs.node.certificate_watcher import CertificateWatcher
 from p2pfs.node.conversion.worker import ConversionWorker
 from p2pfs.node.disks.block_counter import BlockCounter
 from p2pfs.node.disks.disk_manager import DiskManager, use_disks
-from p2pfs.node.disks.disk_monitor import DiskMonitor, node_weight, warn_of_shared_devices
+from p2pfs.node.disks.disk_monitor import DiskMonitor, node_weight
 from p2pfs.node.disks.metadata_copy_worker import MetadataCopyWorker
 from p2pfs.node.disks.pack_worker import PackWorker
 from p2pfs.node.gateway_process import GatewaySupervisor, spool_limits
@@ -126,7 +126,6 @@ class Node:
         feature = WITH_DISKS if self.config.storage.disks else 0
         with keeping_vote(self._data_dir / "ledger.sqlite", self.identity.id, feature):
             use_disks(local, self._disks, self.config)
-        warn_of_shared_devices(self._disks)
         usage = local.usage()
         checkpoint = load_checkpoint(self._data_dir)  # before the catalog is written
         catalog = self._open_catalog(bool(usage.blocks or not usage.is_exact or self._disks.unavailable()))
@@ -419,7 +418,6 @@ class Node:
             self.services.raft_node.format_upgraded()
         if not self.services.cluster.has_disk_fault:
             self.services.local.run(save_settings, config)
-        warn_of_shared_devices(self._disks)
         self._scale_to_disks()
         self.services.audit.passes.space_freed()
         if config.cluster.replicas != replicas:

@@ -9,7 +9,6 @@ from collections.abc import Callable
 from p2pfs import errors, green
 from p2pfs.config import Config
 from p2pfs.core.disk_report import NO_WRITABLE_DISK
-from p2pfs.core.status.disk_health import shared_devices
 from p2pfs.core.swim.member import MAX_CAPACITY
 from p2pfs.core.swim.membership import Membership
 from p2pfs.node.transfer.local_store import LocalStore
@@ -33,23 +32,6 @@ def node_weight(config: Config, disks: DiskSet | None) -> float:
         return config.node.capacity
     size = min(disks.active_size(), config.storage.max_size or disks.active_size())
     return min(max(float(f"{size / TERABYTE:.3g}"), MIN_CAPACITY), MAX_CAPACITY)
-
-
-def find_shared_devices(disks: DiskSet) -> tuple[list[list[str]], list[str]]:
-    """Return the groups of listed disks on one device, and the disks on the device of an unlisted `data_dir`."""
-    data_dir = disks.data_dir
-    devices = {it.path: it.device for it in disks.disks if it.id and (it is not data_dir or data_dir.is_listed)}
-    with_data_dir = [path for path, device in devices.items() if device and device == data_dir.device]
-    return shared_devices(devices), [] if data_dir.is_listed else sorted(with_data_dir)
-
-
-def warn_of_shared_devices(disks: DiskSet) -> None:
-    """Log the disks that share a device. Call this after each change of the configuration."""
-    groups, with_data_dir = find_shared_devices(disks)
-    for paths in groups:
-        log.warning("%s are on one device, so they fail together; is a disk not mounted?", " and ".join(paths))
-    if with_data_dir:
-        log.warning("data_dir is on the same device as %s; is a disk not mounted?", " and ".join(with_data_dir))
 
 
 class DiskMonitor(Worker):

@@ -15,7 +15,6 @@ from typing import Any
 from p2pfs import errors, green, linux, metrics
 from p2pfs.config import ALL_OPTIONS, CLUSTER_WIDE, is_loopback
 from p2pfs.core.protocol import wire
-from p2pfs.node.disks.disk_monitor import find_shared_devices
 from p2pfs.node.keys.master_key_status import cluster_warnings
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.recovery.recovery_kit import kit_remark
@@ -116,7 +115,7 @@ def _collect_facts(services: Services) -> dict[str, Any]:
         "disks": [it._asdict() for it in services.disk_reports.own()],
     }
     if services.disk_manager.disks.is_used:
-        row["shared_devices"], row["on_data_dir_device"] = find_shared_devices(services.disk_manager.disks)
+        row["shared_devices"], row["on_data_dir_device"] = services.disk_reports.hardware.shared
     names = {it.id: it.name for it in services.cluster.members() if it.is_reachable and it.id != me.id}
 
     def probe_disk() -> None:
