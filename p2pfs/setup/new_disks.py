@@ -6,17 +6,17 @@ import contextlib
 import itertools
 import os
 import shlex
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
 from p2pfs import errors, ini
 from p2pfs.config.value_types import PATHS
 from p2pfs.core.status.capacity import DiskSpace
-from p2pfs.setup.service_user import DATA_DIR
+from p2pfs.setup.service_user import DATA_DIR, UNIT
 from p2pfs.setup.system_files import HIDDEN_DIRS
 from p2pfs.store.datadir import disk_error, disk_errors, sync_folder
-from p2pfs.store.disks.drives import mount_of, read_mounts, volume_of
+from p2pfs.store.disks.drives import Mount, mount_of, read_mounts, volume_of
 from p2pfs.store.disks.metadata_restore import used_disks
 from p2pfs.store.disks.registry import mount_point, read_marker
 
@@ -25,6 +25,7 @@ FOLDER = "p2pfs"
 UNUSABLE_DIRS = (*HIDDEN_DIRS, "/usr/", "/boot/", "/etc/", "/dev/", f"{DATA_DIR}/")
 SPIN_UP_S = 30.0
 FSTAB = Path("/etc/fstab")
+MOUNT_OPTIONS = f"nofail,x-systemd.device-timeout=30s,x-systemd.before={UNIT}.service"
 _TAGS = ("UUID", "LABEL", "PARTUUID", "PARTLABEL")
 
 
@@ -56,24 +57,44 @@ def inspect(text: str, reserve_bytes: int, is_for_service: bool = True) -> NewDi
 
 def inspect_mounted(text: str, reserve_bytes: int, is_for_service: bool) -> NewDisk:
     """Like `inspect`, but only for a mount point: any other directory may be where a disk has failed to mount."""
-    with disk_errors(f"cannot use {text}"):
+    try:
         path = _without_folder(text)
-        if text and path != Path("/") and os.path.ismount(path):
-            return inspect(text, reserve_bytes, is_for_service)
-        if text and os.path.lexists(path) and path != Path("/") and not path.is_dir():
-            raise errors.UsageError(f"{text} is not a directory; name the mount point of the new disk")
-    raise errors.Refused(_how_to_mount(path if text and path != Path("/") else None))
+        is_file = path.exists() and not path.is_dir()
+    except PermissionError:
+        raise errors.Refused(f"you may not look at {text}; run this command with sudo") from None
+    except OSError as error:
+        raise _unreadable(text, error) from None
+    if not text or path == Path("/") or is_file:
+        raise errors.UsageError(f"{text!r} cannot be a new disk; mount one, say at /mnt/e, and name the mount point")
+    if not os.path.ismount(path):
+        raise errors.Refused("\n".join([
+            f"no disk is mounted at {path}.",
+            "Find the new disk with `lsblk -f`: it has no file system yet. If it is /dev/sdX, do this as root:",
+            *(f"    {it}" for it in _steps_to_mount(path)), "Then run this command again.",
+        ]))
+    return inspect(text, reserve_bytes, is_for_service)
 
 
-def _how_to_mount(path: Path | None) -> str:
-    where = shlex.quote(str(path or "/mnt/new"))
-    return "\n".join([
-        f"no disk is mounted at {path}." if path else "name the mount point of a new disk.",
-        "Find the new disk with `lsblk -f`: it is the one without a file system. If it is /dev/sdX, run as root:",
-        "    mkfs.ext4 /dev/sdX      # this erases it",
-        f"    mkdir -p {where} && mount /dev/sdX {where}",
-        "Then run this command again.",
-    ])
+def _steps_to_mount(path: Path) -> Iterator[str]:
+    """systemd may unmount a disk at once if /etc/fstab names another one for that path."""
+    where, listed = shlex.quote(str(path)), _in_fstab(path)
+    if listed.source.startswith("LABEL=") and listed.kind in ("ext4", "xfs", "btrfs"):
+        label = shlex.quote(listed.source.removeprefix("LABEL=").strip('"'))
+        yield "# take the old disk out first, since the new one gets its label"
+        yield f"mkfs.{listed.kind} -L {label} /dev/sdX    # this erases it"
+        yield f"mount {where}"
+        return
+    if listed.source:
+        yield f"# remove the old line for {path} from /etc/fstab, and run `systemctl daemon-reload`"
+    yield "mkfs.ext4 /dev/sdX    # this erases it"
+    yield f"mkdir -p {where} && mount /dev/sdX {where}"
+
+
+def _unreadable(path: str | Path, error: Exception) -> errors.Refused:
+    return errors.Refused(
+        f"cannot read {path}: {getattr(error, 'strerror', None) or error}. If that is the dead disk, unmount it "
+        "(`umount --lazy`), and run this command again"
+    )
 
 
 def _without_folder(text: str) -> Path:
@@ -127,10 +148,7 @@ def disk_id(folder: str | Path) -> str:
     try:
         marker = read_marker(str(folder))
     except (OSError, errors.Refused) as error:
-        raise errors.Refused(
-            f"cannot read {folder}: {getattr(error, 'strerror', None) or error}. If that is a dead disk, unmount it "
-            "(`umount --lazy`), and mount the new one"
-        ) from None
+        raise _unreadable(folder, error) from None
     return marker.disk if marker else ""
 
 
@@ -173,20 +191,20 @@ def boot_advice(disk: NewDisk) -> str:
         return ""
     links = {f"{tag}={it.name}": it for tag in _TAGS for it in Path(f"/dev/disk/by-{tag.lower()}").glob("*")}
     names = [name for name, link in links.items() if os.path.realpath(link) == os.path.realpath(source)]
-    listed = _fstab_source(disk.mount_point).replace('"', "")
+    listed = _in_fstab(disk.mount_point).source.replace('"', "")
     if listed in names or (listed.startswith("/") and os.path.realpath(listed) == os.path.realpath(source)):
         return ""
     name = next(iter(names), f"UUID=(see `blkid {source}`)")
-    line = " ".join([name, str(disk.mount_point).replace(" ", r"\040"), kind, "defaults,nofail 0 2"])
+    line = " ".join([name, str(disk.mount_point).replace(" ", r"\040"), kind, MOUNT_OPTIONS, "0 2"])
     instead = f", and no other for {disk.mount_point}" * bool(listed)
     return f"To have it mounted at boot, /etc/fstab needs a line like this{instead}:\n  {line}"
 
 
-def _fstab_source(mount_point: Path) -> str:
-    """Return what /etc/fstab mounts there, such as `UUID=...`, or ""."""
-    return next((it.source for it in read_mounts(FSTAB) if Path(it.point) == mount_point), "")
+def _in_fstab(mount_point: Path) -> Mount:
+    return next((it for it in read_mounts(FSTAB) if Path(it.point) == mount_point), Mount())
 
 
 def absent_from_fstab(disks: Iterable[NewDisk]) -> list[str]:
     """Return the mount points that may not come back after a reboot."""
-    return [str(it.mount_point) for it in disks if it.mount_point != Path("/") and not _fstab_source(it.mount_point)]
+    points = (it.mount_point for it in disks)
+    return [str(it) for it in points if it != Path("/") and not _in_fstab(it).point]

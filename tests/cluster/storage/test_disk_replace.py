@@ -182,7 +182,7 @@ def test_add_takes_only_an_empty_disk_of_its_own(machine: Machine) -> None:
     for words, refusal in {
         ("add", machine.mount("a2")): "would fail together", ("add", machine.folder / "used"): "no empty directory",
         ("add", "/"): "name the mount point", ("add", ""): "name the mount point",
-        ("add", machine.folder / "file"): "not a directory", ("add", machine.mount("x,y")): "cannot list",
+        ("add", machine.folder / "file"): "cannot be a new", ("add", machine.mount("x,y")): "cannot list",
         ("replace", "", machine.mount("c")): "has no disk", ("replace", "/mnt/z", machine.mount("c")): "has no disk",
     }.items():
         with pytest.raises(errors.P2pfsError, match=refusal):
