@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import re
 
 from devtools.manual_test.machines import Machine
@@ -135,44 +134,52 @@ def alert(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
     settle(a, b, c)
 
 
-def _mount(page: Pages, machine: Machine, name: str) -> None:
+def _mount(machine: Machine, name: str) -> None:
     machine.root(f"mkdir -p /mnt/{name}; mount -t tmpfs -o mode=0755 disk /mnt/{name}")
-    machine.root(page("mountpoint /mnt/b").replace("/mnt/b", f"/mnt/{name}"))
 
 
-def _use(page: Pages, machine: Machine, names: str) -> None:
-    machine.configure("storage", "disks", ", ".join(f"/mnt/{name}/p2pfs" for name in names))
-    machine.root(page("systemctl reload p2pfs-node"))
-    machine.until(f"test $({page('p2pfs-cli disk ls')} | grep -c ' /mnt/.* ok ') = {len(names)} && p2pfs-cli status")
+def _add(page: Pages, machine: Machine, names: str) -> None:
+    for name in names:
+        _mount(machine, name)
+        machine.root(page("p2pfs-cli disk add /mnt/e\n").replace("/mnt/e", f"/mnt/{name}"))
+
+
+def _expect(page: Pages, machine: Machine, names: str) -> None:
+    listed = f"{page('p2pfs-cli disk ls')} | grep -o ' /mnt/.*/p2pfs  *ok ' | cut -d/ -f3 | tr -d '\\n'"
+    machine.until(f"test \"$({listed})\" = {names} && p2pfs-cli status")
 
 
 def disks(page: Pages, a: Machine, *_: Machine) -> None:
-    """Add disks that were mounted after the service started, drain one, then lose and replace another."""
-    mount, use = functools.partial(_mount, page, a), functools.partial(_use, page, a)
-    for name in "abc":
-        mount(name)
-    use("abc")
-    a.until("! p2pfs-cli status | grep rebalancing && find /mnt/b/p2pfs/blocks -type f | grep .")
+    """Add disks that were mounted after the service started, remove one, and replace a working and a dead one."""
+    a.root("mkdir -p /mnt/a; ! p2pfs-cli disk add /mnt/a 2> said; grep 'no disk is mounted' said")
+    _add(page, a, "abc")
+    _expect(page, a, "abc")
+    a.until("find /mnt/b/p2pfs/blocks -type f | grep .")
     a.root(f"head -c 30M /dev/urandom > new; p2pfs-cli store new; test -z \"$(find {DATA_DIR}/blocks -type f)\"")
     a.root("p2pfs-cli disk drain /mnt/c/p2pfs; " + page("p2pfs-cli disk drain --cancel", DISK="/mnt/c/p2pfs"))
     a.root(page("p2pfs-cli disk drain --wait").replace("/mnt/b", "/mnt/c"))
-    use("ab")
+    a.configure("storage", "disks", "/mnt/a/p2pfs, /mnt/b/p2pfs")
+    a.root(page("systemctl reload p2pfs-node"))
     a.until("umount /mnt/c")  # systemctl returns before the node has reloaded
-    a.root("umount --lazy /mnt/b")
+    _mount(a, "e")
+    a.root(page("p2pfs-cli disk replace /mnt/b /mnt/e\n") + "umount /mnt/b")
+    _expect(page, a, "ae")
+    a.root("umount --lazy /mnt/e")
+    _mount(a, "b")
+    a.root("p2pfs-cli disk replace /mnt/e/p2pfs /mnt/b; umount --lazy /mnt/b")
     a.until("p2pfs-cli disk ls | grep ' missing '")
     a.root(page("if grep -q ' /mnt/b"))
-    mount("b")
-    use("ab")
+    _add(page, a, "b")
+    _expect(page, a, "ab")
     a.root(page("p2pfs-cli disk recover").replace("old1", "a").replace("old2", "b").strip() + " | grep 'recovered 0'")
-    a.until("! p2pfs-cli status | grep rebalancing && find /mnt/b/p2pfs/blocks -type f | grep .")
+    a.until("find /mnt/b/p2pfs/blocks -type f | grep .")
     a.root(f"{CHECK_MOVIE}; p2pfs-cli cat new | cmp - new")
 
 
 def parity(page: Pages, a: Machine, *_: Machine) -> None:
     """With six disks in the cluster, store with parity, convert everything to it, and convert it back."""
-    for name in "de":
-        _mount(page, a, name)
-    _use(page, a, "abde")
+    _add(page, a, "de")
+    _expect(page, a, "abde")
     a.root("mkdir ~/videos; head -c 9M /dev/urandom > ~/videos/one; " + page("p2pfs-cli store --parity=4+2"))
     a.root(page("p2pfs-cli explain NAME", NAME="videos") + " | grep parity")
     a.root("p2pfs-cli convert --replicas=3 videos")
