@@ -489,7 +489,7 @@ def _attempt(name: str, runner: Callable[[], T], results: gevent.queue.Queue[tup
         results.put((False, errors.InternalError(f"{name}: {error!r}")))
 
 
-def on_signal(signum: int, fn: Callable[[], None]) -> None:
+def on_signal(signum: int, fn: Callable[[], object]) -> None:
     """Call `fn` in a new greenlet when the signal arrives."""
     gevent.hub.signal(signum, fn)
 
