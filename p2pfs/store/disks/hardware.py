@@ -72,8 +72,9 @@ class HardwareTable:
         known = {it.id for it in self._disks.registry.records.values() if it.mode != FORGOTTEN}
         self.by_id = {id: self._describe(id, now) for id in (DATA_DIR_ID, *known)}
         if (remembered := {id: it for id, it in self._drives.items() if it and id in known}) != self._saved:
+            text = json.dumps({"disks": {id: encode(it) for id, it in sorted(remembered.items())}})
             with contextlib.suppress(errors.P2pfsError):  # the next call tries again, and `status` names the fault
-                write_atomically(self._path, add_checksum(json.dumps({"disks": encode(remembered)}).encode()) + b"\n")
+                write_atomically(self._path, add_checksum(text.encode()) + b"\n")
                 self._saved = remembered
 
     def _volume(self, id: str, disk: Disk) -> Volume | None:

@@ -74,6 +74,9 @@ def test_one_machine_drains_loses_and_replaces_a_disk(tmp_path: Path) -> None:
         )
         assert f"{a} and {b} and {c} are on one device" in node.cli("doctor", check=False).stdout
         assert "are on one device" in node.log()
+        listed = node.cli("disk", "ls")
+        assert f"{a} and {b} and {c} of {node.name} are on one device" in listed.stderr and "ERRORS" in listed.stdout
+        assert {(it["device_group"], it["errors"] is None) for it in status["disks"]} == {(str(a), False)}
         assert node.cli("can-stop", check=False).returncode == 1
         assert node.cli("disk", "forget", str(c), check=False).returncode == 9
         assert node.cli("disk", "drain", "nothing", check=False).returncode == 3

@@ -10,6 +10,7 @@ import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -17,9 +18,11 @@ from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import Node
 from p2pfs import Client, errors
 from p2pfs.cli import run_command
-from p2pfs.cli.commands.disk_changes import local_node
+from p2pfs.cli.commands.disk_changes import local_node, old_disk
 from p2pfs.cli.output import Output
+from p2pfs.client.reports import Impact, KnownDisk
 from p2pfs.config import load
+from p2pfs.core.disk_report import DiskReport
 from p2pfs.setup import disk_list, new_disks
 
 pytestmark = pytest.mark.trouble
@@ -170,6 +173,29 @@ def test_a_disk_that_files_need_is_not_given_up(machine: Machine, capsys: pytest
     machine.check("bc")
 
 
+@pytest.mark.parametrize("states", [("stalled", "stalled", "drained"), ("read-only", "missing")])
+def test_no_disk_is_forgotten_while_it_may_be_read(states: tuple[str, ...], monkeypatch: pytest.MonkeyPatch) -> None:
+    """These states take root to bring about, so a scripted node reports them."""
+    def disk(id: str) -> DiskReport | None:
+        return DiskReport("nas", "1", id, "/a", left[0]) if left else None
+
+    def impact(id: str) -> Impact:
+        if left[0] in ("stalled", "read-only"):
+            left.pop(0)
+            raise errors.Refused("it still holds readable blocks")
+        return Impact([], None, [], 0)
+
+    left, node = list(states), mock.Mock(disk=disk)
+    node.settings.known = [KnownDisk("a", "/a", "active")]
+    node.call.client.forget_disk_impact = impact
+    node.set_listed.side_effect = lambda *_: left.pop(0)
+    node.call.client.forget_disk.side_effect = lambda id: left.remove(states[-1])
+    monkeypatch.setattr(old_disk, "POLL_S", 0)
+    old_disk.OldDisk(node, "a").retire("new")
+    steps = [name for name, *_ in node.mock_calls if name in ("settle", "set_listed", "call.client.forget_disk")]
+    assert steps == ["settle", "set_listed"] * states.count("read-only") + ["call.client.forget_disk"] and not left
+
+
 def test_add_takes_only_an_empty_disk_of_its_own(machine: Machine) -> None:
     machine.start("", cluster__replicas="2")
     assert machine.disk("add", machine.mount("a")) == machine.disk("add", machine.mount("b")) == 0
@@ -190,7 +216,7 @@ def test_add_takes_only_an_empty_disk_of_its_own(machine: Machine) -> None:
     assert machine.node.config.read_text() == text and not os.listdir(machine.folder / "c")
 
     machine.node.config.write_text(f"{text}\n[nonsense]\n")
-    with pytest.raises(errors.ConfigError, match="cannot reload.*nonsense"):
+    with pytest.raises(errors.ConfigError, match=r"cannot reload.*nonsense"):
         machine.disk("add", machine.folder / "c")
     machine.node.config.write_text(text)
     machine.node.stop()

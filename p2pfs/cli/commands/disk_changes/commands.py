@@ -35,6 +35,8 @@ def replace(call: Invocation) -> int:
     new.prepare()
     if new.path == old.path:  # the node takes no blank directory where it expects a disk
         old.retire("")
+        if node.hangs_at(old.path):
+            old.unlist()
         disk = new.enlist()
     else:
         disk = new.enlist()

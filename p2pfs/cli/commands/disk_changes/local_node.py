@@ -16,6 +16,8 @@ from p2pfs.setup import disk_list
 from p2pfs.setup.service_user import is_service_config
 
 POLL_S = 1.0
+RECOUNT_S = 60.0
+"""A stripe whose blocks have moved between a node's disks counts as weak until its next check, within half of this."""
 
 
 class LocalNode:
@@ -23,6 +25,7 @@ class LocalNode:
 
     def __init__(self, call: Invocation) -> None:
         self.call = call
+        self._said: set[str] = set()
         self.settings = call.client.reload_disks()
         if os.geteuid() not in (0, self.settings.uid):
             raise errors.Refused("the node runs as another user; run this command with sudo")
@@ -33,13 +36,19 @@ class LocalNode:
         return is_service_config(Path(self.settings.file))
 
     def say(self, text: str) -> None:
-        """Tell a person about a step."""
-        if not self.call.output.is_json and not self.call.options["--quiet"]:
+        """Tell a person about a step, once."""
+        if text not in self._said and not self.call.output.is_json and not self.call.options["--quiet"]:
+            self._said.add(text)
             self.call.output.result({}, text)
 
     def disks(self) -> list[DiskReport]:
-        """Return its disks as they are now."""
-        return self.call.client.disks(cluster=False)
+        """Return its disks as they are now, without a forgotten one that it has yet to close."""
+        forgotten = {it.id for it in self.settings.known if it.mode == "forgotten"}
+        return [it for it in self.call.client.disks(cluster=False) if it.id not in forgotten]
+
+    def hangs_at(self, path: str) -> bool:
+        """Return whether it waits for a disk at this path, even a forgotten one. It sees no other there meanwhile."""
+        return any(it.path == path and it.state == "stalled" for it in self.call.client.disks(cluster=False))
 
     def disk(self, id: str) -> DiskReport | None:
         """Return a disk, or None if it is forgotten."""
@@ -79,15 +88,24 @@ class LocalNode:
 
     def settle(self, label: str, new_id: str) -> Status:
         """Wait until the node has copied and rebuilt what it can, and show how the new disk fills."""
-        def step() -> ProgressStep | None:
-            statuses[:] = [status := self.call.client.status()]
-            done = sum(it.used_bytes for it in status.disks or () if it.id == new_id)
-            total = done + status.left_bytes if status.left_bytes else None
-            return ProgressStep(label, done, total) if _is_busy(status) else None
+        status, changed_at = self.call.client.status(), time.monotonic()
 
-        statuses: list[Status] = []
+        def step() -> ProgressStep | None:
+            nonlocal status, changed_at
+            before, status = status, self.call.client.status()
+            if _is_busy(status) or _weak_stripes(status) != _weak_stripes(before):
+                changed_at = time.monotonic()
+            if not _is_busy(status) and (not _weak_stripes(status) or time.monotonic() > changed_at + RECOUNT_S):
+                return None
+            done = sum(it.used_bytes for it in status.disks or () if it.id == new_id)
+            return ProgressStep(label, done, done + status.left_bytes if status.left_bytes else None)
+
         self.wait(step)
-        return statuses[0]
+        return status
+
+
+def _weak_stripes(status: Status) -> int:
+    return status.stripes.degraded + status.stripes.at_risk if status.stripes else 0
 
 
 def _is_busy(status: Status) -> bool:
@@ -95,6 +113,6 @@ def _is_busy(status: Status) -> bool:
     return (
         (status.audit is not None and not status.audit.is_current)
         or any(it.name == "disks" and it.progress for it in status.workers or ())
-        or any(it.action == "wait" for it in status.advice or ())
+        or (status.verdict != "healthy" and any(it.action == "wait" for it in status.advice or ()))
         or (bool(status.left_bytes) and status.time_to_go_s is not None)
     )

@@ -6,17 +6,15 @@ Each step follows from the disk's state, so that the command goes on after an in
 from __future__ import annotations
 
 import os
+import time
 
 from p2pfs import errors
 from p2pfs.cli.commands import forget_warnings
-from p2pfs.cli.commands.disk_changes.local_node import LocalNode
+from p2pfs.cli.commands.disk_changes.local_node import POLL_S, LocalNode
 from p2pfs.cli.invocation import plural, size
 from p2pfs.cli.output import ProgressStep
 from p2pfs.core.disk_report import DiskReport
 from p2pfs.setup.new_disks import FOLDER
-
-STALL_POLLS = 15
-"""For how many polls a stalled disk is watched, before the node is asked again to forget it."""
 
 
 class OldDisk:
@@ -39,7 +37,8 @@ class OldDisk:
         """Return once it is forgotten. `new_id` is the disk that takes its blocks, if that is in use yet."""
         node = self._node
         while self.id and (disk := node.disk(self.id)):
-            self._hardware = disk.hardware
+            # The name of an absent drive is likely to be its successor's.
+            self._hardware = (disk._replace(device=None) if disk.state == "missing" else disk).hardware
             if disk.is_working or disk.state == "draining":
                 self._drain(disk)
             elif disk.state == "read-only":  # it cannot be emptied, and the node forgets no disk that it can read
@@ -91,25 +90,22 @@ class OldDisk:
     def _forget(self, disk: DiskReport) -> None:
         node = self._node
         if disk.state != "drained":
-            node.say(f"{self.title} is {disk.state}. Checking that every file can be read without it.")
+            node.say(f"Checking that every file can be read without {self.title}.")
         try:
             if not (impact := node.call.client.forget_disk_impact(self.id)).warnings:
                 node.call.client.forget_disk(self.id)
+                node.reload()
                 return
         except (errors.Unready, errors.Corrupt, errors.NoSpace, errors.Busy) as error:
             raise self._keep(f"the node cannot tell whether files need it ({error})") from None
         except errors.Refused:  # it has come back, or has not stalled for long enough to count as lost
             if self._state() in ("missing", "failed"):
                 raise
-            node.say(f"{self.path} does not count as lost; waiting for it.")
-            self._await_verdict(disk)
+            node.say(f"Waiting for {self.path} to answer. If it does not, it counts as lost within a minute.")
+            time.sleep(POLL_S)
             return
         forget_warnings.print_files(node.call, impact)
         raise self._keep(f"{plural(impact.file_count, 'file')} cannot be read without it")
-
-    def _await_verdict(self, disk: DiskReport) -> None:
-        steps = iter([ProgressStep(disk.state, 0, None)] * STALL_POLLS)
-        self._node.wait(lambda: next(steps, None) if self._state() == disk.state else None)
 
     def _keep(self, reason: str) -> errors.Refused:
         self._node.set_listed(self.path, True)  # so that it is used as soon as it is back

@@ -91,6 +91,7 @@ def _reload(services: Services, session: Session) -> dict[str, Any]:
         if failure := services.reload():
             raise errors.ConfigError(f"the node cannot reload: {failure}. Correct that, and try again")
     services.disk_manager.notice_changes()  # so that the next STATUS has the work that follows
+    services.disk_reports.hardware.disks_changed.set()
     config, records = services.config, services.disk_manager.disks.registry.records
     return {
         "listed": list(dict.fromkeys(map(str, config.storage.disks))), "file": str(config.disks_file or ""),

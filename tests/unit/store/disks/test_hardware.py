@@ -135,7 +135,7 @@ def test_partitions_of_one_drive_fail_together(machine):
     for id, device in {"a": "sda1", "b": "sdb1", "c": "sda2"}.items():
         machine.open(id, device)
     watch = HardwareWatch(machine, SimpleNamespace(run=lambda call, *args: call(*args)))
-    watch.table, watch.disks_changed.wait = HardwareTable(machine, machine.root), bool
+    watch.table, watch.disks_changed = HardwareTable(machine, machine.root), SimpleNamespace(clear=bool, wait=bool)
     watch.step()
     assert watch.shared == ([["/a/p2pfs", "/c/p2pfs"]], [])
 
