@@ -54,10 +54,13 @@ class HardwareTable:
         """Those of the disks that were open at the last `refresh`."""
         self._disks = disks
         self._root = root
-        self._path = os.path.join(disks.data_dir.path, FILE)
         self._drives: dict[str, list[Drive]] = {}
         self._saved: dict[str, list[Drive]] | None = None
         self._openings: dict[str, tuple[int, int]] = {}
+
+    @property
+    def _path(self) -> str:
+        return os.path.join(self._disks.data_dir.path, FILE)
 
     def refresh(self, now: float) -> None:
         """Identify the disks that were opened since the last call, and read all errors and SMART data again."""
