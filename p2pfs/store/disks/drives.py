@@ -70,20 +70,20 @@ def volume_of(path: str | Path, device: int, root: Path = ROOT) -> Volume:
 def _source_devices(source: str, root: Path) -> list[str]:
     if not source.startswith("/dev/"):
         return []
-    mapped = {f"/dev/mapper/{_text(it / 'dm/name')}": it.name for it in _list(root / "sys/class/block")}
+    mapped = {f"/dev/mapper/{_text(it / 'dm/name')}": it.name for it in list_folder(root / "sys/class/block")}
     name = mapped.get(source) or os.path.basename(os.path.realpath(root / source[1:]))
-    return [it.name for it in _list(btrfs / "devices")] if (btrfs := _btrfs_of(name, root)) else [name]
+    return [it.name for it in list_folder(btrfs / "devices")] if (btrfs := _btrfs_of(name, root)) else [name]
 
 
 def _btrfs_of(device: str, root: Path) -> Path | None:
-    return next((it for it in _list(root / "sys/fs/btrfs") if os.path.lexists(it / "devices" / device)), None)
+    return next((it for it in list_folder(root / "sys/fs/btrfs") if os.path.lexists(it / "devices" / device)), None)
 
 
 def _below(device: Path) -> Iterator[str]:
     device = Path(os.path.realpath(device))
     if os.path.exists(device / "partition"):
         device = device.parent
-    parts = _list(device / "slaves")
+    parts = list_folder(device / "slaves")
     yield from (name for it in parts for name in _below(it)) if parts else [device.name]
 
 
@@ -108,7 +108,7 @@ def error_count(volume: Volume, root: Path = ROOT) -> int | None:
     """Return how many errors ext4 or Btrfs has recorded, or None for other file systems."""
     files: Iterable[Path] = [root / "sys/fs/ext4" / it / "errors_count" for it in volume.devices]
     if volume.devices and (btrfs := _btrfs_of(volume.devices[0], root)):
-        files = (it / "error_stats" for it in _list(btrfs / "devinfo"))
+        files = (it / "error_stats" for it in list_folder(btrfs / "devinfo"))
     counts = [int(count) for file in files for count in re.findall(r"(?m)\b\d{1,15}$", _text(file))]
     return sum(counts) if counts else None
 
@@ -125,7 +125,8 @@ def _text(path: Path, skipped_bytes: int = 0) -> str:
     return _read(path)[skipped_bytes:].decode(errors="replace").strip("\0 \n")
 
 
-def _list(folder: Path) -> list[Path]:
+def list_folder(folder: Path) -> list[Path]:
+    """Return its entries, or none if it cannot be read."""
     try:
         return [folder / it for it in os.listdir(folder)]
     except OSError:

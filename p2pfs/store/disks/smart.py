@@ -8,6 +8,8 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
+from p2pfs.store.disks.drives import list_folder
+
 FOLDER = Path("/var/lib/smartmontools")
 PASSED, WARNING, FAILING = STATES = ("passed", "warning", "failing")
 MAX_AGE_S = 7 * 86400
@@ -30,12 +32,11 @@ def read_smart(serial: str, now: float, folder: Path = FOLDER) -> Smart | None:
     """Return what smartd last saw of the drive with this serial number, or None if that says nothing."""
     name = re.compile(rf"(smartd|attrlog)\..*-{re.sub('[^0-9A-Za-z]', '_', serial)}(?:-n\d+)?\.[a-z]+\.(?:state|csv)")
     texts, is_recent = {"smartd": "", "attrlog": ""}, False
-    with contextlib.suppress(OSError):
-        for match in filter(None, map(name.fullmatch, os.listdir(folder) if serial else ())):
-            with open(folder / match[0], "rb") as file:
-                info = os.fstat(file.fileno())
-                file.seek(max(0, info.st_size - TAIL_BYTES))
-                texts[match[1]] = file.read(TAIL_BYTES).decode(errors="replace")
+    for match in filter(None, (name.fullmatch(it.name) for it in list_folder(folder) if serial)):
+        with contextlib.suppress(OSError), open(folder / match[0], "rb") as file:  # it may be for root alone
+            info = os.fstat(file.fileno())
+            file.seek(max(0, info.st_size - TAIL_BYTES))
+            texts[match[1]] = file.read(TAIL_BYTES).decode(errors="replace")
             is_recent |= now - info.st_mtime < MAX_AGE_S
     values = dict(re.findall(r"(?m)^([\w.-]+) = (\d{1,20})$", texts["smartd"]))
     raw = _raw_attributes(values, texts["attrlog"])

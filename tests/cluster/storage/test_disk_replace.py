@@ -215,6 +215,10 @@ def test_add_takes_only_an_empty_disk_of_its_own(machine: Machine) -> None:
             machine.disk(*words)
     assert machine.node.config.read_text() == text and not os.listdir(machine.folder / "c")
 
+    with Client(machine.node.address, tls_dir=machine.node.data_dir / "client") as remote, pytest.raises(
+        errors.Forbidden, match="only on the node's own machine"
+    ):
+        remote.reload_disks()
     machine.node.config.write_text(f"{text}\n[nonsense]\n")
     with pytest.raises(errors.ConfigError, match=r"cannot reload.*nonsense"):
         machine.disk("add", machine.folder / "c")
