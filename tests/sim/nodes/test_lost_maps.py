@@ -119,7 +119,8 @@ def test_a_loss_that_was_counted_without_some_disks_ends_with_their_return(folde
         a.pull(drive)
     a.start()
     services, disks = a.services, a.services.disk_manager.disks
-    until(lambda: services.audit.lost_pins and services.audit.is_current and verdict(a) == "lost", "it is reported")
+    shown = "at-risk" if late == 4 else "lost"  # without any disk, status does not take the audit's word
+    until(lambda: services.audit.lost_pins and services.audit.is_current and verdict(a) == shown, "it is reported")
     lost = services.audit.lost_pins
     for worker in (it for it in services.workers if it.name in ("audit", "stripe-audit", "disks", "conversion")):
         a.call(worker._group.close)
