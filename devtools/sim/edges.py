@@ -38,6 +38,7 @@ from devtools.sim.drives import DRIVES
 from devtools.sim.loop import LOOP, Process
 from p2pfs import daemon, green, logs
 from p2pfs.cli.invocation import Invocation
+from p2pfs.config import machine
 from p2pfs.core.buckets.turns import Turns
 from p2pfs.core.ipld.multihash import Buffer, Multihash, multihash
 from p2pfs.gateway.buckets import backend
@@ -255,5 +256,6 @@ def _replace_process() -> None:
     gc.freeze()
     daemon.gc = SimpleNamespace(freeze=bool, enable=bool)
     daemon.faulthandler = SimpleNamespace(enable=bool)
+    machine.memory_bytes = lambda: 1 << 34
     logs.set_up = lambda level, format: None
     Invocation.alarm = lambda self: contextlib.nullcontext()  # it goes by the real clock

@@ -8,7 +8,6 @@ Durations are seconds (float) and sizes are bytes (int). An unset path is None, 
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import os
 import re
@@ -18,13 +17,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
-from p2pfs.config import value_types
+from p2pfs.config import machine, value_types
 from p2pfs.config.oidc import CONSOLE_RULES, ORIGIN, PROVIDERS, S3_RULES, Provider, Rule
 from p2pfs.config.value_types import Kind, Secret
 from p2pfs.config.webhooks import ALERT_WEBHOOKS, COMMAND, WEBHOOKS, Webhook
 
 T = TypeVar("T")
-CPU_LIMIT = Path("/sys/fs/cgroup/cpu.max")
+MEMORY_PER_S3_PROCESS = 512 * 1024**2
 NAME_PATTERN = r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}"
 NAME_ALLOWED = "up to 63 letters, digits, dots, underscores and dashes"
 
@@ -49,11 +48,7 @@ def _host_name(environ: Mapping[str, str]) -> str:
 
 
 def _s3_processes(environ: Mapping[str, str]) -> str:
-    cores = len(os.sched_getaffinity(0))
-    with contextlib.suppress(OSError, ValueError):  # a container's limit, unless it is "max"
-        quota, period = map(int, CPU_LIMIT.read_text().split())
-        cores = min(cores, quota // period)
-    return str(min(4, max(1, cores // 4)))
+    return str(max(1, min(4, machine.core_count() // 4, machine.memory_bytes() // MEMORY_PER_S3_PROCESS)))
 
 
 def _option(kind: Kind[T], default: str | HostDefault, help: str, reloadable: bool = False) -> T:
@@ -125,8 +120,8 @@ class NodeSection:
     )
     buffers: int = _option(
         value_types.size("16MiB"), "64MiB",
-        """Memory for blocks in flight. More allows more concurrent transfers; requests wait when it is exhausted. It
-        does not limit the rest of the process's memory.""",
+        """Memory for blocks in flight. More allows more concurrent transfers; requests wait when it is exhausted.
+        `[storage] disks` add more if the machine has memory to spare.""",
     )
     spool: int = _option(
         value_types.size("0"), "8GiB",
@@ -443,7 +438,7 @@ class S3Section:
     processes: int = _option(
         value_types.integer(1, 16), HostDefault("(one for every four cores, from 1 to 4)", _s3_processes),
         """The processes that serve S3. Each can use one core for requests and more for their bytes, and has its own
-        memory and spool.""",
+        memory and spool. The default is at most one for each 512 MiB.""",
     )
 
 

@@ -64,7 +64,7 @@ from p2pfs.node.status.health_monitor import HealthMonitor
 from p2pfs.node.status.usage import CapacityRecorder
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.block_leases import lease_s
-from p2pfs.node.transfer.blocks_in_flight import scale_pools
+from p2pfs.node.transfer.blocks_in_flight import busy_disks, scale_pools
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
@@ -311,7 +311,7 @@ class Node:
 
     def _scale_to_disks(self) -> None:
         services = self.services
-        services.local.disks = len(self.config.storage.disks)
+        services.local.disks = busy_disks(self.config)
         scale_pools(services.local.disks, services.own_buffers, services.serve_buffers, services.paced_buffers)
 
     def _replicas(self) -> int:

@@ -1,11 +1,14 @@
 """How many more blocks a node keeps in flight for its `[storage] disks`.
 
 A hard disk is fast only if many blocks share each sync, and several disks are fast only if none runs out of requests.
-Every block in flight holds a buffer, so the pools and the read windows grow with the number of disks.
+Every block in flight holds a buffer, so the pools and the read windows grow with the number of disks, as far
+as the memory allows.
 """
 
 from __future__ import annotations
 
+from p2pfs.config import Config, machine
+from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.node.transfer.buffers import BufferPool
 
 MAX_DISKS = 8
@@ -18,6 +21,22 @@ THREADS_PER_DISK = 56
 """A request holds one of the node's threads while it waits for a disk."""
 READS_PER_DISK = 8
 """Consecutive blocks are on random disks, so a window needs several blocks for each disk to leave none idle."""
+BYTES_PER_DISK = (OWN_PER_DISK + SERVE_PER_DISK + PACED_PER_DISK) * MAX_BLOCK
+IDLE_BYTES = 128 * 1024**2
+"""What a node and its gateway take without any transfer."""
+
+
+def spare_bytes(config: Config) -> int:
+    """Return the memory for blocks in flight beyond `[node] buffers`, which spools and copies double.
+
+    Half of the memory is left to the system, the page cache and the audit.
+    """
+    return max(0, machine.memory_bytes() // 2 - IDLE_BYTES - 2 * config.node.buffers)
+
+
+def busy_disks(config: Config) -> int:
+    """Return for how many of its disks the node has the memory to keep more blocks in flight."""
+    return min(len(config.storage.disks), spare_bytes(config) // BYTES_PER_DISK)
 
 
 def scale_pools(disks: int, own: BufferPool, serve: BufferPool, paced: BufferPool) -> None:

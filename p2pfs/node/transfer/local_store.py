@@ -36,7 +36,7 @@ class LocalStore:
     def __init__(self, store: BlockStore, threads: int) -> None:
         self.store = store
         self.disks = 0
-        """The number of directories in `[storage] disks`."""
+        """See `busy_disks`."""
         self.on_corrupt: Callable[[Multihash], None] | None = None
         """Called on the hub when a read finds a corrupt replica, to have it fetched again. Must not block."""
         self._disk = green.NativePool("disk", threads)

@@ -10,6 +10,7 @@ from p2pfs.config import Config
 from p2pfs.config.options import RepairSection
 from p2pfs.core.repair.pace import ClientLoad
 from p2pfs.core.repair.rate_limit import RateLimit
+from p2pfs.node.transfer.blocks_in_flight import spare_bytes
 
 DEFAULT_RATE, DEFAULT_IDLE_RATE = RepairSection().rate, 1024**3
 BURST_S = 0.25
@@ -18,6 +19,8 @@ WORKERS = 3
 MAX_WORKERS = 48
 RATE_PER_WORKER = 16 * 1024 * 1024
 """With `[storage] disks`, a higher rate gets more workers: a hard disk is fast only if many blocks share each sync."""
+BYTES_PER_WORKER = 8 * 1024 * 1024
+"""About what the rebuild of a stripe holds."""
 
 
 class RepairPace:
@@ -28,6 +31,7 @@ class RepairPace:
         self._are_peers_busy = are_peers_busy
         self.clients = ClientLoad()
         self._limit = RateLimit(rate := config().repair.rate, int(rate * BURST_S))
+        self._most_workers = min(MAX_WORKERS, spare_bytes(config()) // BYTES_PER_WORKER)
 
     @property
     def rate(self) -> int:
@@ -41,7 +45,8 @@ class RepairPace:
     @property
     def workers(self) -> int:
         """How many repairs of one kind should run at once."""
-        return max(WORKERS, min(MAX_WORKERS, self.rate // RATE_PER_WORKER)) if self._config().storage.disks else WORKERS
+        wanted = self.rate // RATE_PER_WORKER if self._config().storage.disks else 0
+        return max(WORKERS, min(self._most_workers, wanted))
 
     def count(self, moved_bytes: int) -> None:
         """Count bytes that were moved."""
