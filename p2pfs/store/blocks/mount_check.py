@@ -6,9 +6,10 @@ import errno
 import os
 import tempfile
 import time
+from collections.abc import Callable
 
 from p2pfs import errors
-from p2pfs.store.datadir import TEMP_SUFFIX, is_data_dir
+from p2pfs.store.datadir import TEMP_SUFFIX, is_data_dir, sync_folder
 
 PROBE_S = 30.0
 """The interval of write probes when no write has failed, since a disk can also fail while idle."""
@@ -46,20 +47,31 @@ class MountCheck:
             self.needs_probe = True
             return "it is not mounted any more"
         if self.needs_probe or self._fault or time.monotonic() - self._probed_at > PROBE_S:
+            is_routine = not (self.needs_probe or self._fault) and os.access(self._path, os.W_OK)
             self.needs_probe = False
-            self._fault = self._probe_write()
+            self._fault = self._probe_write(_touch_folder if is_routine else _write_file)
             self._probed_at = time.monotonic()
         return self._fault
 
-    def _probe_write(self) -> str:
+    def _probe_write(self, write: Callable[[str], None]) -> str:
         try:
-            # Several threads may probe at once, so each has a file of its own. It has no name that a crash could leave.
-            with tempfile.TemporaryFile(buffering=0, suffix=TEMP_SUFFIX, dir=self._path) as file:
-                file.write(b"x")
-                os.fsync(file.fileno())
+            write(self._path)
         except OSError as error:
             return "" if error.errno in _RESOURCE_ERRNOS else (error.strerror or str(error)).lower()
         return ""
+
+
+def _write_file(folder: str) -> None:
+    # Several threads may probe at once, so each has a file of its own. It has no name that a crash could leave.
+    with tempfile.TemporaryFile(buffering=0, suffix=TEMP_SUFFIX, dir=folder) as file:
+        file.write(b"x")
+        os.fsync(file.fileno())
+
+
+def _touch_folder(folder: str) -> None:
+    """This has to reach the disk too. On ext4 it takes a fifth of the bytes of a new file, and half of the flushes."""
+    os.utime(folder)
+    sync_folder(folder)
 
 
 def _identify(path: str) -> tuple[int, int]:
