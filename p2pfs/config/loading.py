@@ -24,6 +24,8 @@ from p2pfs.secret_files import require_private
 MAX_FILE_BYTES = 1 << 20
 MAX_SOCKET_PATH = 107
 """The longest path that fits in Linux's sockaddr_un.sun_path before the terminating zero (unix(7))."""
+MIN_SLEEPING_SCRUB_S = 7 * 86400
+"""A shard may wait a day for the window of `wake_at`, and the scrub's slack is a fifth of its period."""
 PROVISION_VARIABLES = (
     "P2PFS_S3_ACCESS_KEY", "P2PFS_S3_ACCESS_KEY_FILE", "P2PFS_S3_SECRET_KEY", "P2PFS_S3_SECRET_KEY_FILE",
     "P2PFS_S3_BUCKETS", "P2PFS_S3_APPLY",
@@ -201,6 +203,8 @@ def _check_consistency(config: Config, settings: Mapping[str, Setting]) -> None:
         ))
     if repair.probe_timeout > repair.probe_interval:
         reject("repair.probe_timeout", "repair.probe_timeout must not be longer than repair.probe_interval")
+    if config.storage.wake_at and config.storage.scrub_period < MIN_SLEEPING_SCRUB_S:
+        reject("storage.wake_at", "storage.wake_at scrubs once a day, so it needs a storage.scrub_period of 7d or more")
     for name, reason in oidc.inconsistencies(config.oidc.providers, config.oidc.s3_rules, config.oidc.console_rules):
         reject(name, reason)
     if cluster.secret and cluster.secret_file:

@@ -241,7 +241,13 @@ class StorageSection:
     )
     disk_timeout: float = _option(
         value_types.duration("100ms", "10m"), "4s",
-        "How long a request waits for one of `disks` before it uses other replicas. Raise it for disks that spin down.",
+        "How long a request waits for one of `disks` before it uses other replicas.",
+        reloadable=True,
+    )
+    wake_at: str = _option(
+        value_types.word("a local time such as 03:00, or empty", "(([01]?[0-9]|2[0-3]):[0-5][0-9])?"), "",
+        """Lets `disks` sleep: an idle node checks and scrubs them only once a day, at this time
+        (p2pfs-cli manual small). Empty: all day.""",
         reloadable=True,
     )
     max_size: int = _option(

@@ -236,6 +236,7 @@ class Node:
         replicated_catalog = ReplicatedCatalog(catalog, cluster, self._data_dir / "catalog.jsonl", clock)
         anti_entropy = AntiEntropy(replicated_catalog, cluster, self._data_dir, config.repair.sync_interval)
         ledger = ReplicatedLedger(self._data_dir, cluster, config.repair.out_after)
+        ledger.checks.allows_routine = self._disks.sleep.allows_routine
         notifier = Notifier(ledger.raft_node, ledger.proposer)
         notifier.configure(local.run(prepare_senders, config), config.s3.webhook_backlog)
 
@@ -301,7 +302,7 @@ class Node:
             audit=audit,
             disk_manager=disk_manager,
             disk_reports=disk_manager.reports,
-            scrub=Scrub(local, self._data_dir, lambda: self.config, scrub_checks),
+            scrub=Scrub(local, self._data_dir, lambda: self.config, scrub_checks, self._disks.sleep),
             traffic=TrafficLog(),
             invitations=self._invitations,
             http_gateway=self._gateways[0],
@@ -342,7 +343,7 @@ class Node:
             ),
             services.notifier, services.ledger, services.replicated_catalog, clock,
             services.reader.close, services.fetcher.close, cluster.peers.close,
-            BlockCounter(local, cluster, services.audit),
+            BlockCounter(local, cluster, services.audit, self._disks.sleep),
             MetadataCopyWorker(
                 MetadataCopier(self._disks, self._guard, lambda: services.raft_node.ledger.may_lack_rows), self._disks,
                 local, cluster,

@@ -179,6 +179,8 @@ def test_unreadable_files(tmp_path: Path) -> None:
         (["s3.website_listen=127.0.0.1:4880"], "a port of their own"),
         (["s3.website_listen=127.0.0.1:4882", "s3.website_domains=a.test", "gateway.names=b.a.test"], "cookies"),
         (["cluster.tls_key=/x"], "missing: cluster.tls_cert, cluster.tls_ca"),
+        (["storage.wake_at=24:00"], "a local time such as 03:00"),
+        (["storage.wake_at=03:00", "storage.scrub_period=6d"], "scrub_period of 7d or more"),
         (["repair.probe_timeout=2s"], "not be longer than repair.probe_interval"),
         (["node.data_dir=/" + "d" * 100], "set node.control to a shorter one"),
     ],

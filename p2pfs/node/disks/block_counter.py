@@ -9,6 +9,7 @@ from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.repair.audit import Audit
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.worker import Worker
+from p2pfs.store.disks.disk_sleep import LOOK_S, DiskSleep
 
 log = logging.getLogger(__name__)
 
@@ -20,13 +21,16 @@ INDEX_INTERVAL_S = 2.0
 class BlockCounter(Worker):
     """The worker that recounts the stored blocks. It waits while the disk is failing."""
 
-    def __init__(self, local: LocalStore, cluster: Cluster, audit: Audit) -> None:
+    def __init__(self, local: LocalStore, cluster: Cluster, audit: Audit, sleep: DiskSleep | None = None) -> None:
         super().__init__("recount", green.Group("node"))
         self._local, self._cluster, self._audit = local, cluster, audit
+        self._sleep = sleep or DiskSleep()
         self._add_loop("recount", self._recount)
         self._add_loop("index", self._check_index, delay_s=INDEX_INTERVAL_S)
 
     def _recount(self) -> float:
+        if not self._sleep.allows_routine():
+            return LOOK_S
         if self._cluster.has_disk_fault:  # the mount point may be empty; count later
             return RECOUNT_RETRY_S
         try:

@@ -54,7 +54,7 @@ class PackWorker(Worker):
         self._failing_since = {it: self._failing_since.get(it, time.monotonic()) for it in failing}
         self._retry_at = {disk: at for disk, at in self._retry_at.items() if at > time.monotonic()}
         for disk in self._disks.readable():
-            if (store := disk.store) is None or disk in self._busy or disk in self._retry_at:
+            if (store := disk.store) is None or disk in self._busy or disk in self._retry_at or disk.is_resting:
                 continue
             if (_unpacked(store) and disk.is_writable) or store.packs.has_work():
                 self._busy.add(disk)

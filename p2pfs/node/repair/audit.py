@@ -352,6 +352,8 @@ class Audit(Worker):
             self.backlog.removals_matter()
         if self.has_compared and self.live_set.blocks is None:  # another worker has found the index damaged
             self.backlog.add(AuditWork.COMPARE)
+        if self._disks.sleep.is_enabled and self._regular.due_at <= time.monotonic():  # the window has opened
+            self.backlog.wake.set()
         self._update_blocker()
         return SAMPLE_S
 

@@ -38,17 +38,26 @@ class RegularAudit:
     @property
     def due_at(self) -> float:
         """When to call `run`. A walk stands for a regular audit."""
+        if self._has_new_window():
+            return self._checked_at
         return max(self._checked_at, self._passes.walked_at) + self._config().repair.audit_interval
+
+    def _has_new_window(self) -> bool:
+        return self._checked_at < self._disks.sleep.opened_at()
 
     def run(self) -> None:
         """Compare what has changed or is due for verification."""
         config, passes, report, live_set = self._config(), self._passes, self._passes.report, self._live_set
-        self._checked_at = time.monotonic()
-        verification, due = self.verification.advance(time.time(), config.storage.scrub_period)
+        is_window, self._checked_at = self._has_new_window(), time.monotonic()
+        is_quiet = self._disks.sleep.is_enabled and not is_window  # then only what is urgent may wake the disks
+        verification, due = self.verification, range(0)
+        if not is_quiet:
+            verification, due = verification.advance(time.time(), config.storage.scrub_period)
         cutoff_ms, blocker = passes.gc.begin_walk(config.storage.gc_grace), passes.gc.blocker()
         is_short = is_short_of_space(self._cluster, self._disks)
         self._backlog.stale.update(due)
-        if is_daily := self._checked_at >= max(self._searched_at, passes.walked_at) + self._schedule.period_s:
+        search_at = max(self._searched_at, passes.walked_at) + self._schedule.period_s
+        if is_daily := is_window or (not is_quiet and self._checked_at >= search_at):
             self._searched_at = self._checked_at
             passes.suspect_written_shards()
         if is_daily or is_short:
@@ -61,7 +70,7 @@ class RegularAudit:
             return
         report.waiting = self._diff.waiting
         has_garbage = live_set.oldest_removal_ms < cutoff_ms or self._with_garbage(cutoff_ms)
-        is_wanted = due.stop == SHARDS or (not blocker and bool(has_garbage))
+        is_wanted = due.stop == SHARDS or (not blocker and bool(has_garbage) and (is_short or not is_quiet))
         is_unblocked = live_set.finds_missing_branch() if report.unreadable else not blocker and passes.owes_sweep
         is_urgent = live_set.is_outdated or is_unblocked or (is_wanted and is_short)
         if is_unblocked and live_set.has_gaps and self._cluster.is_draining:

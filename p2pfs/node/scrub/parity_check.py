@@ -15,6 +15,7 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.stripes.rebuild import Blocks, gather, rebuild
 from p2pfs.node.worker import Worker
+from p2pfs.store.disks.disk_sleep import LOOK_S
 from p2pfs.store.index.stripe_index import IndexedStripe, StripeIndexLost
 
 log = logging.getLogger(__name__)
@@ -40,6 +41,8 @@ class ParityCheck(Worker):
         return max(MIN_INTERVAL_S, self._period_s() / SAMPLES_PER_PERIOD)
 
     def _step(self) -> float:
+        if not self._stripes.here.disks.sleep.allows_routine():
+            return LOOK_S
         self.check_sample(1)
         return self._interval_s()
 

@@ -26,6 +26,7 @@ from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.worker import Worker
 from p2pfs.store.age_clock import since_boot_s
 from p2pfs.store.blocks import scrub_state
+from p2pfs.store.disks.disk_sleep import LOOK_S, DiskSleep
 from p2pfs.store.layout import SHARD_FOLDERS
 
 log = logging.getLogger(__name__)
@@ -92,7 +93,7 @@ class Scrub(Worker):
 
     def __init__(
         self, local: LocalStore, data_dir: Path, config: Callable[[], Config],
-        metadata_checks: Sequence[Callable[[], object]] = (),
+        metadata_checks: Sequence[Callable[[], object]] = (), sleep: DiskSleep | None = None,
     ) -> None:
         """Load the state saved by `store.blocks.scrub_state`. `config` returns the current configuration.
 
@@ -101,6 +102,7 @@ class Scrub(Worker):
         super().__init__("scrub")
         self._metadata_checks = metadata_checks
         self._local = local
+        self._sleep = sleep or DiskSleep()
         self._data_dir = data_dir
         self._config = config
         state = scrub_state.load(data_dir)
@@ -159,6 +161,11 @@ class Scrub(Worker):
         if self._run is not None:
             self._do_run(self._run)
             return 0.0
+        if self._sleep.is_enabled:
+            if self._sleep.allows_routine():
+                self._catch_up()
+            self._wake.wait(LOOK_S)
+            return 0.0
         now = since_boot_s()
         upcoming = self._schedule.upcoming(now, BATCH_S)
         if (due := upcoming[0].at) > now:
@@ -174,6 +181,16 @@ class Scrub(Worker):
         if not shards:
             self._wake.wait(max(0.0, upcoming[-1].at - since_boot_s()))
         return 0.0
+
+    def _catch_up(self) -> None:
+        """Verify all that has become due since the last window, at full speed, and however long that takes."""
+        now = since_boot_s()
+        due = [it.shard for it in self._schedule.upcoming(now, 0.0) if it.at <= now]
+        shards = self._skip_empty(due) if due else collections.deque()
+        while shards and self._run is None:
+            self._verify(shards.popleft(), self._config().repair.rate, None)
+            self._save_if_due()
+        self._save()
 
     def _do_run(self, run: ScrubRun) -> None:
         self._wake.clear()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import math
 import threading
 import time
 from collections.abc import Callable
@@ -72,9 +73,10 @@ class Job(Generic[T]):
 class DiskQueue:
     """The pending and running jobs of one disk. Thread-safe."""
 
-    def __init__(self, name: str, timeout_s: float) -> None:
+    def __init__(self, name: str, timeout_s: float, ready_at: Callable[[], float] = lambda: -math.inf) -> None:
+        """`ready_at` returns a time before which a job does not count as running, because the disk is spinning up."""
         self.timeout_s = timeout_s
-        self._name = name
+        self._name, self._ready_at = name, ready_at
         self._changed = threading.Condition()
         self._pending: collections.deque[Job[Any]] = collections.deque()
         self._started: dict[Job[Any], float] = {}
@@ -147,7 +149,7 @@ class DiskQueue:
                 return None
             job = self._pending.popleft()
             if not job.is_long:
-                self._started[job] = time.monotonic()
+                self._started[job] = max(time.monotonic(), self._ready_at())
             return job
 
 

@@ -17,6 +17,7 @@ from p2pfs.store import layout
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.datadir import WITH_DISKS, WITH_PACKS, has_feature, upgrade_format
 from p2pfs.store.disks.disk_queue import DiskStalled, Job
+from p2pfs.store.disks.disk_sleep import DiskSleep
 from p2pfs.store.disks.mounted_disk import DATA_DIR_ID, READ_ONLY, DataDirDisk, Disk, DiskContext
 from p2pfs.store.disks.registry import ACTIVE, DRAINED, DRAINING, FORGOTTEN, DiskRecord, Registry
 
@@ -59,7 +60,8 @@ class DiskSet:
         store.is_packing = has_feature(data_dir, WITH_PACKS)
         self.copies: Callable[[int], Copies] = lambda shard: Copies()
         """Returns the copies for a shard. Any thread may call it."""
-        self._context = DiskContext(data_dir, self.registry, is_direct, self._claim, self._limits_of)
+        self.sleep = DiskSleep()
+        self._context = DiskContext(data_dir, self.registry, is_direct, self._claim, self._limits_of, self.sleep)
         self.data_dir = DataDirDisk(store, self._context, 0.0)
         self.disks: tuple[Disk, ...] = (self.data_dir,)
         self._closing: tuple[Disk, ...] = ()
@@ -136,8 +138,8 @@ class DiskSet:
             _wait({disk: disk.check(adopt=True) for disk in self.disks if not disk.id}, timeout_s)
 
     def check(self) -> None:
-        """Start a check of each disk, without waiting for it. Call this every few seconds."""
-        for disk in self.disks + tuple(it for it in self._closing if not it.is_closed):
+        """Start a check of each disk that is not resting, without waiting for it. Call this every few seconds."""
+        for disk in [it for it in self.disks if not it.is_resting] + [it for it in self._closing if not it.is_closed]:
             disk.check()
         self.refresh()
 
@@ -261,6 +263,7 @@ class DiskSet:
         upgrade_format(self.data_dir.path, WITH_PACKS)
         assert self.data_dir.store is not None
         self.registry.has_packs = self.data_dir.store.is_packing = True
+        self.sleep.note_use()
         for _ in range(2 * self.is_used):  # the first check may have begun earlier
             _wait({disk: disk.check() for disk in self.readable()}, self.data_dir.queue.timeout_s)
 
@@ -275,6 +278,7 @@ class DiskSet:
             raise errors.Refused(f"no other disk of this node can take the blocks of {record.path}; add one first")
         if cancel or record.mode == ACTIVE:
             self.registry.update(record.id, mode=ACTIVE if cancel else DRAINING)
+        self.sleep.note_use()  # the markers have the list too
         self.check()
         return self.registry.records[record.id]
 
@@ -282,6 +286,7 @@ class DiskSet:
         """Stop expecting a disk that is drained, failed or missing. Raises NotFound, Refused, NoSpace."""
         record = self.forgettable(name)
         self._forget(record)
+        self.sleep.note_use()
         self.check()
         return self.registry.records[record.id]
 

@@ -20,6 +20,7 @@ from p2pfs.store.disks.metadata_copy import COPIES, JOURNALS, SMALL_FILES, Metad
 from p2pfs.store.disks.mounted_disk import Disk
 from p2pfs.store.disks.registry import ACTIVE
 from p2pfs.store.disks.rollback_guard import RollbackGuard
+from p2pfs.store.meta import clock_file
 
 log = logging.getLogger(__name__)
 
@@ -95,7 +96,7 @@ class MetadataCopier:
         while self._disks.is_used and (sources := self._read_sources()) is not None:
             self.step(is_shared=False)
             unread = [it for it in self._targets if it.copy is None and it.is_usable and not it.error]
-            behind = [it for it in self._choose() if it.copied != sources] + unread
+            behind = [it for it in self._choose() if it.copied is None or self._changes(it, sources)] + unread
             if not behind:
                 return
             if time.monotonic() > end:
@@ -141,10 +142,24 @@ class MetadataCopier:
         if target.copy is None:
             self._start(target, None)
         elif is_holder or (target.error and target.is_usable and len(holders) < COPIES):
-            if target.error or _is_due(target, sources, is_shared):
+            if target.error or self._is_due(target, sources, is_shared):
                 self._start(target, sources)
         elif target.copy.exists and not target.disk.fault and _is_replaced(target.copy, holders):
             self._start(target, None)  # an outdated copy is of no use, and holds secrets
+
+    def _is_due(self, target: _Target, sources: Sources, is_shared: bool) -> bool:
+        if target.copied is None:
+            return True
+        changes = self._changes(target, sources)
+        if time.monotonic() - target.updated_at > SHARED_INTERVAL_S:
+            return bool(changes) or self._disks.sleep.allows_routine()
+        return bool(changes.difference(JOURNALS if is_shared else ()))
+
+    def _changes(self, target: _Target, sources: Sources) -> set[str]:
+        """The mere passing of time wakes no disk. An old `clock` only makes a restored node wait before it expires."""
+        copied = target.copied or {}
+        changes = {name for name in copied.keys() | sources.keys() if copied.get(name) != sources.get(name)}
+        return changes if self._disks.sleep.allows_routine() else changes - {clock_file.FILE}
 
     def _start(self, target: _Target, sources: Sources | None) -> None:
         """Read the manifests if that is still to do. Otherwise update the copy, or remove it without `sources`."""
@@ -193,10 +208,3 @@ class MetadataCopier:
 
 def _is_replaced(copy: MetadataCopy, holders: list[_Target]) -> bool:
     return bool(holders) and all(it.copied and it.copy and not copy.has_more_than(it.copy) for it in holders)
-
-
-def _is_due(target: _Target, sources: Sources, is_shared: bool) -> bool:
-    if target.copied is None or time.monotonic() - target.updated_at > SHARED_INTERVAL_S:
-        return True
-    names = SMALL_FILES if is_shared else (*SMALL_FILES, *JOURNALS)
-    return any(target.copied.get(name) != sources.get(name) for name in names)

@@ -23,7 +23,7 @@ from p2pfs.core.meta import ledger_dump
 from p2pfs.store.datadir import FORMAT_FILE, make_folder, sync_folder
 from p2pfs.store.disks import registry
 from p2pfs.store.json_checksum import add_checksum, has_valid_checksum, parse_checked
-from p2pfs.store.meta import catalog_dump, members_file, revoked_file
+from p2pfs.store.meta import catalog_dump, clock_file, members_file, revoked_file
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY
 
 VERSION = 1
@@ -37,8 +37,8 @@ _NOT_TEXT = re.compile(rb"[\x00-\x08\xf8-\xff]")
 SETTINGS = "settings.json"
 """The node's options without its secrets, for a restore without its configuration."""
 SMALL_FILES = (
-    "identity.pem", "own-secret", "own-secret.copy", "cluster", "clock", *members_file.COPIES, *revoked_file.COPIES,
-    registry.LIST_FILE, SETTINGS, FORMAT_FILE,
+    "identity.pem", "own-secret", "own-secret.copy", "cluster", clock_file.FILE, *members_file.COPIES,
+    *revoked_file.COPIES, registry.LIST_FILE, SETTINGS, FORMAT_FILE,
 )
 BEFORE_LOSS = {CATALOG: "catalog-before-loss.jsonl", LEDGER: "ledger-before-loss.jsonl"}
 """The manifest's names for the last complete journals, which are kept for as long as the node's own may lack lines."""

@@ -20,6 +20,7 @@ from p2pfs.store.datadir import RESOURCE_ERRNOS, WITH_DISKS, has_feature, make_f
 from p2pfs.store.disks import registry
 from p2pfs.store.disks.disk_identity import Directory, ForeignDisk, accept_marker, adopt, check_adoptable
 from p2pfs.store.disks.disk_queue import DiskQueue, DiskStalled, Job
+from p2pfs.store.disks.disk_sleep import DiskSleep
 from p2pfs.store.disks.registry import ACTIVE, FORGOTTEN, Registry
 
 T = TypeVar("T")
@@ -43,6 +44,7 @@ class DiskContext(NamedTuple):
     """Reserves a disk id for a directory. Returns the path of another directory that already has it."""
     limits: Callable[[Disk], tuple[int | None, int]]
     """Returns a disk's share of `max_size`, and `reserve_free`."""
+    sleep: DiskSleep
 
 
 class Disk:
@@ -50,7 +52,7 @@ class Disk:
 
     def __init__(self, path: str, context: DiskContext, timeout_s: float) -> None:
         self.path = path
-        self.queue = DiskQueue(f"disk {path}", timeout_s)
+        self.queue = DiskQueue(f"disk {path}", timeout_s, lambda: context.sleep.ready_at)
         self.id = ""
         self.store: DiskStore | None = None
         self.fault = _STARTING
@@ -118,9 +120,15 @@ class Disk:
         """Whether blocks belong on this disk."""
         return self.is_readable and not self.fault and self.mode == ACTIVE
 
+    @property
+    def is_resting(self) -> bool:
+        """Whether the disk is to be left alone. One with a fault is not, so that its return is noticed."""
+        return self._context.sleep.is_resting() and not (self.fault or self._calls or self.queue.stalled_s)
+
     def submit(self, call: Callable[[DiskStore], T], is_long: bool = False) -> Job[T]:
         """Queue a call to the disk's store. Its result raises DiskStalled if the disk does not respond or is closed."""
         store = self.store
+        self._context.sleep.note_use()
 
         def run() -> T:
             with self._calls_changed:
@@ -136,6 +144,7 @@ class Disk:
             finally:
                 if is_long and not store.is_mounted:
                     store.index.set_complete(False)
+                self._context.sleep.note_use()
                 with self._calls_changed:
                     self._calls -= 1
                     self._calls_changed.notify_all()
@@ -370,7 +379,7 @@ class DataDirDisk(Disk):
     """The blocks in `data_dir`. They move to the other disks unless `data_dir` is listed too."""
 
     def __init__(self, store: DiskStore, context: DiskContext, timeout_s: float) -> None:
-        super().__init__(context.data_dir, context, timeout_s)
+        super().__init__(context.data_dir, context._replace(sleep=DiskSleep()), timeout_s)  # it never sleeps
         self.id, self.store, self.fault = DATA_DIR_ID, store, ""
         self.is_listed = True
 

@@ -472,9 +472,15 @@ class MultiDiskStore:
         """See `BlockStore.free_bytes`. Directories on one device count once."""
         by_device: dict[int, list[int]] = collections.defaultdict(list)
         writable = [disk for disk in self._disks.disks if disk.is_writable]
-        for disk, free in self._on_each(writable, DiskStore.free_bytes).items():
+        for disk, free in self._measure(writable, DiskStore.free_bytes, lambda it: it.fill.free).items():
             by_device[disk.device].append(free)
         return sum(sum(free) if self._disks.has_max_size else max(free) for free in by_device.values())
+
+    def _measure(
+        self, disks: list[Disk], call: Callable[[DiskStore], int], as_checked: Callable[[Disk], int]
+    ) -> dict[Disk, int]:
+        """Where disks may sleep, their last check has to do, or whoever watches the node would keep them awake."""
+        return {it: as_checked(it) for it in disks} if self._disks.sleep.is_enabled else self._on_each(disks, call)
 
     def fault(self) -> str:
         """See `BlockStore.fault`. Single disks do not count, as long as `data_dir` and one of them work."""
@@ -488,7 +494,7 @@ class MultiDiskStore:
 
     def quarantined(self) -> int:
         """See `BlockStore.quarantined`."""
-        return sum(self._on_each(self._disks.readable(), DiskStore.quarantined).values())
+        return sum(self._measure(self._disks.readable(), DiskStore.quarantined, lambda it: it.quarantined).values())
 
     def close(self) -> None:
         """See `BlockStore.close`."""
