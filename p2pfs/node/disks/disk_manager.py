@@ -56,6 +56,7 @@ def use_disks(local: LocalStore, disks: DiskSet, config: Config) -> None:
     """Apply `[storage] disks`, and switch the local store to all disks once there are some."""
     storage = config.storage
     disks.set_limits(storage.max_size or None, storage.reserve_free)
+    disks.sleep.configure(storage.wake_at)
     local.run(disks.configure, [str(it) for it in storage.disks], storage.disk_timeout)
     if disks.is_used:
         local.grow(config.node.disk_threads + CONCURRENT_MOVES + extra_threads(len(disks.disks) - 1))

@@ -41,6 +41,8 @@ class LedgerChecks:
     def __init__(self, raft_node: RaftNode) -> None:
         self.journal_error = ""
         """The reason why the journal is not up to date, if any."""
+        self.allows_routine: Callable[[], bool] = lambda: True
+        """Whether the daily verification may run now. The journal that it rewrites is copied to the disks."""
         self._raft_node = raft_node
         self._thread = green.NativePool("ledger-checks", 1)
         self._lock = green.Semaphore(1)
@@ -102,7 +104,8 @@ class LedgerChecks:
             raft_node.is_disk_full = raft_node.run(ledger.reserve.is_needed)
             if not raft_node.is_disk_full and self._shrunk_at + SHRINK_S < time.monotonic():
                 self._shrink()
-            if raft_node.is_verification_due or time.monotonic() > self._verified_at + VERIFY_S:
+            is_routine_due = time.monotonic() > self._verified_at + VERIFY_S and self.allows_routine()
+            if raft_node.is_verification_due or is_routine_due:
                 self.verify()
             elif raft_node.run(lambda: ledger.journal.needs_rewrite):
                 self._rewrite_journal()
