@@ -8,6 +8,7 @@ import os
 
 TCP_NOTSENT_LOWAT = 25
 _MFD_CLOEXEC = 1
+_PR_SET_THP_DISABLE = 41
 
 
 def memfd_create(name: str) -> int:
@@ -31,6 +32,14 @@ def trim_heap() -> None:
     """Give the free memory of the C library's heap back to the system, if that library is glibc."""
     with contextlib.suppress(OSError):
         _call("malloc_trim", 0)
+
+
+def disable_huge_pages() -> None:
+    """Keep transparent huge pages from this process and its children, if the kernel allows that."""
+    import ctypes
+
+    with contextlib.suppress(OSError):
+        _call("prctl", _PR_SET_THP_DISABLE, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
 
 def _call(name: str, *args: object) -> int:

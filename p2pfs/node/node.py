@@ -64,7 +64,7 @@ from p2pfs.node.status.health_monitor import HealthMonitor
 from p2pfs.node.status.usage import CapacityRecorder
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.block_leases import lease_s
-from p2pfs.node.transfer.blocks_in_flight import busy_disks, scale_pools
+from p2pfs.node.transfer.blocks_in_flight import busy_disks, choose_page_size, scale_pools
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
@@ -112,6 +112,7 @@ class Node:
     def start(self) -> None:
         """Open the store, bind the sockets and start all workers. Raises P2pfsError with advice for the operator."""
         started = time.time()
+        choose_page_size()
         check_data_dir(self.config)
         prepare_data_dir(self._data_dir)
         self._lock = lock_data_dir(self._data_dir)

@@ -1,6 +1,8 @@
 """The memory that a process may use, under both versions of cgroups."""
 
 import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -41,3 +43,16 @@ def test_gateway_processes_need_cores_and_memory(
     monkeypatch.setattr(machine, "core_count", lambda: cores)
     monkeypatch.setattr(machine, "memory_bytes", lambda: memory_mib << 20)
     assert load(None, [], {}).s3.processes == processes
+
+
+@pytest.mark.parametrize(("memory_mib", "is_disabled"), [(512, True), (950, False)])
+def test_a_small_machine_gets_no_huge_pages(memory_mib: int, is_disabled: bool) -> None:
+    script = f"""if True:
+        from p2pfs import linux
+        from p2pfs.node.transfer.blocks_in_flight import choose_page_size, machine
+        linux._call("prctl", 41, 0, 0, 0, 0)  # whatever this process has inherited
+        machine.memory_bytes = lambda: {memory_mib} << 20
+        choose_page_size()
+        print(linux._call("prctl", 42, 0, 0, 0, 0))  # PR_GET_THP_DISABLE
+    """
+    assert int(subprocess.check_output([sys.executable, "-c", script], timeout=60)) == is_disabled

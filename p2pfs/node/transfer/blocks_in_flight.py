@@ -7,6 +7,7 @@ as the memory allows.
 
 from __future__ import annotations
 
+from p2pfs import linux
 from p2pfs.config import Config, machine
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.node.transfer.buffers import BufferPool
@@ -24,6 +25,14 @@ READS_PER_DISK = 8
 BYTES_PER_DISK = (OWN_PER_DISK + SERVE_PER_DISK + PACED_PER_DISK) * MAX_BLOCK
 IDLE_BYTES = 128 * 1024**2
 """What a node and its gateway take without any transfer."""
+SMALL_MACHINE_BYTES = 768 * 1024**2
+
+
+def choose_page_size() -> None:
+    """A leaf fills half of its buffer, but a huge page makes all of it take memory. A small machine cannot afford that.
+    """
+    if machine.memory_bytes() < SMALL_MACHINE_BYTES:
+        linux.disable_huge_pages()
 
 
 def spare_bytes(config: Config) -> int:
