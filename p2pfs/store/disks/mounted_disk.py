@@ -196,8 +196,7 @@ class Disk:
     def _run_check(self, may_adopt: bool) -> None:
         with self._checking:
             try:
-                if self.store is not None and not self._is_retired and self._step(self._is_same_disk):
-                    self._step(self._probe)
+                if self.store is not None and not self._is_retired and self._step(self._probe_if_same):
                     return
                 if self.store is not None:
                     self._opening_since, self.fault = time.monotonic(), _STARTING
@@ -219,6 +218,12 @@ class Disk:
         while not job.wait(HUNG_S):
             pass
         return job.result()
+
+    def _probe_if_same(self) -> bool:
+        """Both share a job, since waking a thread costs more than either."""
+        if is_same := self._is_same_disk():
+            self._probe()
+        return is_same
 
     def _is_same_disk(self) -> bool:
         """Return whether the open store can still be used. If not, the disk is closed and opened again."""
