@@ -21,6 +21,7 @@ from devtools.bench.attack import attack
 from devtools.bench.auditing import audit
 from devtools.bench.aws import aws
 from devtools.bench.bench import FULL_MIB, Bench
+from devtools.bench.board import board
 from devtools.bench.cut_leaves import cut_leaves
 from devtools.bench.delay import delay
 from devtools.bench.encrypted import encrypted
@@ -63,7 +64,7 @@ SLOW: dict[str, Callable[[Bench], None]] = {
     for row in (
         heal, audit, doubling, sparse, holes, attack, delay, workers, http, inside, s3, sse, lists, aws, shared,
         daily, failover, hdds, hdds_slow, hdd_nodes, hang, parity, parity_space, parity_repair, large_get, events,
-        hdd_repair, hdd_small, cut_leaves, quiet,
+        hdd_repair, hdd_small, cut_leaves, quiet, board,
         slow_clients, raft_leader, mirror, mirror_far, mirror_idle, mirror_s3, sessions, mount, jobs,
     )
 }
