@@ -103,12 +103,12 @@ def test_changed_metadata_is_copied_at_once(folder):
     assert sum(b"at-noon" in it.read_bytes() for bay in a.bays for it in bay.glob("metadata/ledger*")) == 3
 
 
-def spin_down(machine):
-    """Have the next read or sync of each disk take 30 s, and all others wait for it."""
+def spin_down(machine, seconds=30):
+    """Have the next read or sync of each disk take this long, and all others wait for it."""
     def spin_up(drive):
         if drive in asleep:
             asleep.remove(drive)
-            drive.hangs_until = LOOP.time + 30
+            drive.hangs_until = LOOP.time + seconds
         if drive is not None and drive.hangs_until > LOOP.time:
             threads.block(drive.hangs_until - LOOP.time)
 
@@ -130,6 +130,15 @@ def test_disks_spin_up_together_and_do_not_count_as_stalled(folder, cause):
         assert 30 <= LOOP.time - begin < 35
     gevent.sleep(60)
     assert verdict(a) == "healthy" and not [it for it in lines if "stalled" in it or it.startswith("warning")]
+
+
+@pytest.mark.parametrize("method", ["GET", "PUT"])
+def test_the_gateway_waits_for_the_disks(folder, method):
+    (a,), _ = sleepy(folder)
+    pass_time(HOUR_S)
+    spin_down(a, 28)  # the client waits for 30 s
+    begin = LOOP.time
+    assert a.s3(method, "/bucket/key", leaves(3 * (method == "PUT"))).status == 200 and LOOP.time >= begin + 28
 
 
 def test_a_disk_that_does_not_wake_up_is_stalled_until_it_answers(folder):
