@@ -31,7 +31,8 @@ class Site:
         self.calls: Counter[str] = Counter()
         self.shards: set[int] = set()
         self.config: Any = SimpleNamespace(
-            node=SimpleNamespace(data_dir=folder), repair=SimpleNamespace(rate=1 << 20, audit_interval=3600.0),
+            node=SimpleNamespace(data_dir=folder, buffers=64 << 20),
+            repair=SimpleNamespace(rate=1 << 20, audit_interval=3600.0),
             storage=SimpleNamespace(gc_grace=GRACE_S, scrub_period=1e9),
             cluster=SimpleNamespace(tombstone_life=3600.0, replicas=1, seeds=()),
         )
