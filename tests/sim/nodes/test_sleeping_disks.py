@@ -12,7 +12,19 @@ from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, pass_time, until
 from devtools.sim.drives import DRIVES
 from devtools.sim.loop import LOOP, in_background
 from p2pfs.store.blocks.disk_store import DiskStore
-from tests.sim.nodes.clusters import LEAF_BYTES, await_disk, leaves, read, start, store, stored, verdict, watch_log
+from tests.sim.nodes.clusters import (
+    LEAF_BYTES,
+    await_disk,
+    await_healthy,
+    leaves,
+    read,
+    start,
+    stop,
+    store,
+    stored,
+    verdict,
+    watch_log,
+)
 
 WAKE_AT_S = 3 * HOUR_S
 
@@ -176,3 +188,15 @@ def test_a_reload_turns_it_off(folder):
     touches = Touches(a)
     gevent.sleep(5)
     assert touches
+
+
+def test_a_shutdown_does_not_wait_for_slow_disks_and_loses_nothing(folder):
+    (a,), content = sleepy(folder)
+    pass_time(HOUR_S)
+    spin_down(a)
+    begin = LOOP.time
+    stop(a)
+    assert LOOP.time - begin < 10
+    a.start()
+    await_healthy(a)
+    assert read(a, "file") == content
