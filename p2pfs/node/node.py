@@ -65,7 +65,7 @@ from p2pfs.node.status.history_recorder import HistoryRecorder
 from p2pfs.node.status.usage import CapacityRecorder
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.block_leases import lease_s
-from p2pfs.node.transfer.blocks_in_flight import scale_pools
+from p2pfs.node.transfer.blocks_in_flight import busy_disks, choose_page_size, scale_pools
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
@@ -113,6 +113,7 @@ class Node:
     def start(self) -> None:
         """Open the store, bind the sockets and start all workers. Raises P2pfsError with advice for the operator."""
         started = time.time()
+        choose_page_size()
         check_data_dir(self.config)
         prepare_data_dir(self._data_dir)
         self._lock = lock_data_dir(self._data_dir)
@@ -236,6 +237,7 @@ class Node:
         replicated_catalog = ReplicatedCatalog(catalog, cluster, self._data_dir / "catalog.jsonl", clock)
         anti_entropy = AntiEntropy(replicated_catalog, cluster, self._data_dir, config.repair.sync_interval)
         ledger = ReplicatedLedger(self._data_dir, cluster, config.repair.out_after)
+        ledger.checks.allows_routine = self._disks.sleep.allows_routine
         notifier = Notifier(ledger.raft_node, ledger.proposer)
         notifier.configure(local.run(prepare_senders, config), config.s3.webhook_backlog)
 
@@ -301,7 +303,7 @@ class Node:
             audit=audit,
             disk_manager=disk_manager,
             disk_reports=disk_manager.reports,
-            scrub=Scrub(local, self._data_dir, lambda: self.config, scrub_checks),
+            scrub=Scrub(local, self._data_dir, lambda: self.config, scrub_checks, self._disks.sleep),
             traffic=TrafficLog(),
             rollback_guard=self._guard,
             invitations=self._invitations,
@@ -312,7 +314,7 @@ class Node:
 
     def _scale_to_disks(self) -> None:
         services = self.services
-        services.local.disks = len(self.config.storage.disks)
+        services.local.disks = busy_disks(self.config)
         scale_pools(services.local.disks, services.own_buffers, services.serve_buffers, services.paced_buffers)
 
     def _replicas(self) -> int:
@@ -343,7 +345,7 @@ class Node:
             ),
             services.notifier, services.ledger, services.replicated_catalog, clock,
             services.reader.close, services.fetcher.close, cluster.peers.close,
-            BlockCounter(local, cluster, services.audit),
+            BlockCounter(local, cluster, services.audit, self._disks.sleep),
             MetadataCopyWorker(
                 MetadataCopier(self._disks, self._guard, lambda: services.raft_node.ledger.may_lack_rows), self._disks,
                 local, cluster,
