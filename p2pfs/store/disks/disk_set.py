@@ -138,9 +138,15 @@ class DiskSet:
             _wait({disk: disk.check(adopt=True) for disk in self.disks if not disk.id}, timeout_s)
 
     def check(self) -> None:
-        """Start a check of each disk that is not resting, without waiting for it. Call this every few seconds."""
-        for disk in [it for it in self.disks if not it.is_resting] + [it for it in self._closing if not it.is_closed]:
-            disk.check()
+        """Start a check of each disk, without waiting for it or waking it. Call this every few seconds."""
+        for disk in self.disks:
+            if disk.is_resting:
+                disk.check_mount()
+            else:
+                disk.check()
+        for disk in self._closing:
+            if not disk.is_closed:
+                disk.check()
         self.refresh()
 
     def set_limits(self, max_size: int | None, reserve_free: int) -> None:

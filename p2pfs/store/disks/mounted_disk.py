@@ -200,6 +200,14 @@ class Disk:
             self._check = self.queue.submit(lambda: self._run_check(adopt), is_long=True)
         return self._check
 
+    def check_mount(self) -> None:
+        """Start to check only that it is mounted. Its directory is open, so the kernel answers from memory."""
+        def run() -> None:
+            if (store := self.store) is not None and not store.is_mounted:
+                self.fault = _UNMOUNTED
+
+        self.queue.submit(run)
+
     def _run_check(self, may_adopt: bool) -> None:
         with self._checking:
             try:

@@ -30,12 +30,17 @@ WAKE_AT_S = 3 * HOUR_S
 
 
 class Touches(list):
-    """The calls on the disks of some machines, also those that the kernel would answer from memory."""
+    """The calls on the disks of some machines, also those that the kernel would answer from memory.
+
+    Only a `stat` of a disk's directory does not count: the node has that open, so it never leaves the kernel's cache.
+    """
 
     def __init__(self, *machines):
         self._roots = tuple(str(bay) for it in machines for bay in it.bays)
         sys.addaudithook(lambda event, args: event in ("open", "os.listdir", "os.scandir") and self._note(args[0]))
-        for name in ("stat", "statvfs", "fstatvfs", "fsync", "fdatasync"):
+        stat, noting = os.stat, self._noting(os.stat)
+        os.stat = lambda path, **options: (stat if str(path) in self._roots else noting)(path, **options)
+        for name in ("statvfs", "fstatvfs", "fsync", "fdatasync"):
             setattr(os, name, self._noting(getattr(os, name)))
 
     def _noting(self, call):
@@ -169,13 +174,16 @@ def test_a_disk_that_does_not_wake_up_is_stalled_until_it_answers(folder):
     await_disk(a, bay, "ok")
 
 
-def test_a_pulled_disk_is_missed_in_the_next_window_and_its_return_is_noticed_at_once(folder):
+def test_a_pulled_disk_and_its_return_are_noticed_at_once(folder):
     (a,), _ = sleepy(folder)
+    pass_time(HOUR_S)
     bay, drive = next(iter(a.bays.items()))
     a.pull(drive)
-    pass_window()
     await_disk(a, bay, "missing")
+    assert verdict(a) != "healthy"
+    pass_window()
     pass_time(HOUR_S)
+    assert not list(bay.iterdir())
     a.insert(drive)
     await_disk(a, bay, "ok")
 
