@@ -450,6 +450,10 @@ class Node:
         if self.services.cluster.is_draining:
             self._leave(deadline)  # now: a member that is only reachable by reverse connections needs the listener
         self._server.drain(max(0.0, deadline - time.monotonic()))
+        # A disk that is not closed cleanly delays garbage collection, and for ever if that happens every night.
+        checks = self._disks.wake()
+        while not all(it.is_done for it in checks) and time.monotonic() < deadline:
+            green.sleep(DRAIN_STEP_S)
 
     def _leave(self, deadline: float) -> None:
         """Leave the cluster permanently if this node is drained, so that the operator need not `forget` it."""

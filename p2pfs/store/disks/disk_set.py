@@ -24,6 +24,8 @@ from p2pfs.store.disks.registry import ACTIVE, DRAINED, DRAINING, FORGOTTEN, Dis
 POLL_S = 0.1
 RECOVERY_S = 30.0
 """How long a start waits for a disk that has answered, and is recovering from a crash. Reads would fail without it."""
+CLOSE_SPIN_UP_S = 8.0
+"""How long `close` waits for disks that still spin up. With the last copy of the metadata, it must fit in a stop."""
 
 
 class Copies(NamedTuple):
@@ -179,9 +181,15 @@ class DiskSet:
         record = self.registry.records.get(disk.id)
         return max(1, record.size if record else disk.size >> 30 << 30 or disk.size)
 
+    def wake(self) -> list[Job[None]]:
+        """Start to spin up the disks if they may be asleep, and return the checks that end when they have."""
+        self.sleep.note_use()
+        return [disk.check() for disk in self.disks[1:] if self.sleep.ready_at > time.monotonic()]
+
     def close(self) -> None:
-        """Close all disks but `data_dir`."""
-        _wait({disk: disk.close() for disk in self.disks[1:] + self._closing}, self.data_dir.queue.timeout_s)
+        """Close all disks but `data_dir`. One that does not respond in time is left as after a crash."""
+        timeout_s = max(self.data_dir.queue.timeout_s, min(CLOSE_SPIN_UP_S, self.sleep.ready_at - time.monotonic()))
+        _wait({disk: disk.close() for disk in self.disks[1:] + self._closing}, timeout_s)
 
     # --- placement -----------------------------------------------------------------------------------
 
