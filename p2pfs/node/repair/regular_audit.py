@@ -33,6 +33,8 @@ class RegularAudit:
         self._live_set, self._diff, self._passes = live_set, diff, passes
         self._has_surplus = has_surplus
         self._checked_at = self._searched_at = time.monotonic()
+        self._may_collect = False
+        """Whether garbage may wake the disks outside the window, because collection was blocked in it."""
         self.verification = Verification(0, time.time())
 
     @property
@@ -70,7 +72,9 @@ class RegularAudit:
             return
         report.waiting = self._diff.waiting
         has_garbage = live_set.oldest_removal_ms < cutoff_ms or self._with_garbage(cutoff_ms)
-        is_wanted = due.stop == SHARDS or (not blocker and bool(has_garbage) and (is_short or not is_quiet))
+        may_collect = self._may_collect or not is_quiet
+        self._may_collect = may_collect and bool(blocker)
+        is_wanted = due.stop == SHARDS or (not blocker and bool(has_garbage) and (is_short or may_collect))
         is_unblocked = live_set.finds_missing_branch() if report.unreadable else not blocker and passes.owes_sweep
         is_urgent = live_set.is_outdated or is_unblocked or (is_wanted and is_short)
         if is_unblocked and live_set.has_gaps and self._cluster.is_draining:

@@ -16,6 +16,7 @@ from tests.sim.nodes.clusters import (
     LEAF_BYTES,
     await_disk,
     await_healthy,
+    kill,
     leaves,
     read,
     start,
@@ -25,6 +26,7 @@ from tests.sim.nodes.clusters import (
     verdict,
     watch_log,
 )
+from tests.sim.nodes.large_store import large_store
 
 WAKE_AT_S = 3 * HOUR_S
 
@@ -205,6 +207,25 @@ def test_a_machine_that_is_turned_off_every_night_collects_its_garbage(folder):
         a.start()
         await_healthy(a)
     assert stored(cluster) == before
+
+
+def test_garbage_is_collected_although_a_member_is_off_in_every_window(folder):
+    os.environ["TZ"] = "UTC"
+    time.tzset()
+    cluster, _ = large_store(folder, [2, 2, 2], storage__wake_at="03:00", storage__gc_grace="2d")
+    (a, _, c), before = cluster, stored(cluster)
+    store(a, leaves(6), "removed")
+    cluster.settle()
+    a.cli("rm", "removed")
+    for _ in range(5):
+        pass_time((WAKE_AT_S - MINUTE_S - time.time()) % DAY_S)
+        kill(cluster, c)
+        pass_window()
+        c.start()
+        gevent.sleep(20)
+        for _ in range(2):
+            pass_time(7 * HOUR_S)
+    assert not {it for drive in a.drives for it in drive.blocks} - before
 
 
 def test_a_reload_turns_it_off(folder):
