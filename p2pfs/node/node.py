@@ -157,7 +157,7 @@ class Node:
                 "make %s an empty file and restart", self._data_dir / COPIES[0],
             )
         clock = ClusterClock(cluster, checkpoint, lambda it: local.run(save_checkpoint, self._data_dir, it))
-        self._saver = MembershipSaver(self._data_dir, local, cluster)
+        self._saver = MembershipSaver(self._data_dir, local, cluster, self._disks.sleep.allows_routine)
         self.services = self._assemble(started, caller, local, catalog, cluster, clock)
         raft_node = self.services.raft_node
         local.run(self._guard.record_start, raft_node.run(own_position, catalog, raft_node.ledger))

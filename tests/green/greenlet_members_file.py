@@ -21,17 +21,20 @@ def test_concurrent_changes_are_saved_serially(
     rows, saved = ["me"], [[""]]
     writing = threading.Lock()
 
-    def save(folder: Path, members: list[str]) -> None:
+    def save(folder: Path, members: list[Any]) -> None:
         assert writing.acquire(blocking=False), "two writers at a time"
         time.sleep(0.02)
-        saved.append(list(members))
+        saved.append([it.name for it in members])
         writing.release()
 
     monkeypatch.setattr(membership_saver, "save_members", save)
     monkeypatch.setattr(node_module.Node, "_update_server_members", lambda node: None)
     pool = green.NativePool("disk", 4)
     node = node_module.Node(cast(Any, SimpleNamespace(node=SimpleNamespace(data_dir=tmp_path))))
-    membership = SimpleNamespace(snapshot=lambda: list(rows), me=SimpleNamespace(fault=""), revoked=())
+    membership = SimpleNamespace(
+        snapshot=lambda: [SimpleNamespace(name=it, state="alive") for it in rows], me=SimpleNamespace(fault=""),
+        revoked=(),
+    )
     cluster: Any = SimpleNamespace(has_lost_members=False, disk_counts={}, dead_members=list, membership=membership)
     node._saver = membership_saver.MembershipSaver(tmp_path, cast(Any, pool), cluster)
     failures: list[BaseException] = []

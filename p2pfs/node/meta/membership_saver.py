@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 from p2pfs import errors, green
@@ -22,7 +23,10 @@ SAVE_DEAD_INTERVAL_S = 30.0
 class MembershipSaver(Worker):
     """The revocations that are known when it is created must be in their file."""
 
-    def __init__(self, data_dir: Path, local: LocalStore, cluster: Cluster) -> None:
+    def __init__(
+        self, data_dir: Path, local: LocalStore, cluster: Cluster, allows_routine: Callable[[], bool] = lambda: True
+    ) -> None:
+        """`allows_routine` is that of `DiskSleep`: the file is copied to the disks, so each save wakes them."""
         super().__init__("save-members", green.Group("node"))
         self._data_dir, self._local, self._cluster = data_dir, local, cluster
         self.has_changes = True
@@ -30,7 +34,9 @@ class MembershipSaver(Worker):
         self._revoked = cluster.membership.revoked
         self._revoked_saved = len(self._revoked)
         self._save_lock = green.Semaphore(1)
-        self._saved_at = 0.0
+        self._allows_routine = allows_routine
+        self._saved_at = self._saved_dead_s = 0.0
+        """When the file was saved, and the shortest time for which it has a member as dead."""
         self._saved_disks: dict[str, int] = {}
         self._add_loop("save-members", self.save_members, delay_s=SAVE_INTERVAL_S)
         self._add_loop("save-revoked", self.save_revoked, delay_s=SAVE_INTERVAL_S)
@@ -62,6 +68,7 @@ class MembershipSaver(Worker):
             return  # an empty list would claim that this node is alone
         # The file records how long each dead member has been down, so that a restart does not reset `out_after`.
         is_old = time.monotonic() - self._saved_at > SAVE_DEAD_INTERVAL_S
+        is_old &= self._allows_routine() or self._saved_dead_s < self._cluster.out_after_s
         # With an old number of a dead member's disks, a restart would take over its extra copies.
         self.has_changes |= self._saved_disks != self._cluster.disk_counts
         is_due = self.has_changes or (is_old and self._cluster.dead_members())
@@ -69,6 +76,7 @@ class MembershipSaver(Worker):
             self.has_changes = False
             self._saved_at, self._saved_disks = time.monotonic(), self._cluster.disk_counts
             rows = self._cluster.membership.snapshot()[1:]
+            self._saved_dead_s = min((it.dead_s for it in rows if it.state == "dead"), default=0)
             try:
                 self._local.run(save_members, self._data_dir, rows)
             except errors.P2pfsError as error:

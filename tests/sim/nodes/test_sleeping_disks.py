@@ -12,12 +12,14 @@ from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, pass_time, until
 from devtools.sim.drives import DRIVES
 from devtools.sim.loop import LOOP, in_background
 from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.store.meta.members_file import load_members
 from tests.sim.nodes.clusters import (
     LEAF_BYTES,
     await_disk,
     await_healthy,
     kill,
     leaves,
+    pass_out_after,
     read,
     start,
     stop,
@@ -99,6 +101,19 @@ def test_members_do_not_keep_each_other_awake(folder):
     touches = Touches(*cluster)
     gevent.sleep(70)
     assert verdict(cluster[0]) == "healthy" and not touches
+
+
+def test_a_member_that_is_off_keeps_no_disk_awake_once_it_is_replaced(folder):
+    cluster, _ = sleepy(folder, (2, 2, 2), cluster__parity="off")
+    a, b, c = cluster
+    kill(cluster, c)
+    pass_out_after()
+    gevent.sleep(120)
+    touches = Touches(a, b)
+    gevent.sleep(70)
+    assert not touches
+    saved = next(it for it in load_members(a.system.path) if it.name == c.name)
+    assert saved.dead_s >= a.services.cluster.out_after_s
 
 
 def test_the_scrub_and_the_collection_keep_up_in_the_windows(folder):
