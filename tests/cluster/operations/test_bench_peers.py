@@ -44,7 +44,7 @@ def test_system_runs_all_jobs(name: str, tmp_path: Path) -> None:
     (system,) = json.loads(out.read_text())["systems"]
     assert [*system["jobs"]] == [*JOBS]
     for job in ("up", "put", "parts"):
-        assert system["jobs"][job][0]["stored"] > 1.4, "each upload has new content"
+        assert system["jobs"][job][0]["stored"] > 1.3, "each upload has new content, and 3+1 takes the least"
 
 
 @pytest.mark.slow
