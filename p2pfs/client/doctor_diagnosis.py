@@ -69,8 +69,9 @@ def _health_findings(status: Status) -> list[Finding]:
     issues = digest(encode(status)).issues
     if causes := [it for it in issues if it.is_absence and not it.what.endswith(" is dead")]:  # that is in the facts
         apart = tuple(it.what for it in issues if not it.is_absence)
+        verdict = "out of reach" if status.verdict == "lost" else status.verdict
         return [
-            *(Finding("", f"{_SUMMARY} {status.verdict}: {it.what}", it.do) for it in causes),
+            *(Finding("", f"{_SUMMARY} {verdict}: {it.what}", it.do) for it in causes),
             *(Finding("", text, "") for text in texts if text.startswith(apart)),
             *(it for it in others if it.node or not it.is_wrong),
         ]

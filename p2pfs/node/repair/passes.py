@@ -17,7 +17,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.audit_schedule import DEBOUNCE_S, AuditWork
-from p2pfs.node.members.own_disks import is_short_of_space
+from p2pfs.node.members.own_disks import PresentDisks, is_short_of_space, present_disks
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.audit_report import AuditReport
@@ -75,6 +75,8 @@ class Passes:
         """The shards whose results are from before the start."""
         self.gaps: set[CID] = set()
         """The branches below which the comparisons have counted nothing."""
+        self._gaps_with: PresentDisks = frozenset()
+        """The disks that were there when the gaps were last tried."""
         self.closed_gaps = 0
         """How many walks have got past such a branch. The disks were balanced without its blocks."""
         self.collected_ms = 0
@@ -84,6 +86,11 @@ class Passes:
     def owes_sweep(self) -> bool:
         """Whether to walk when collection is no longer blocked."""
         return self._was_blocked if self._live_set.is_indexed else bool(self.report.gc_blocker)
+
+    @property
+    def has_untried_gaps(self) -> bool:
+        """Whether a disk has arrived since the gaps were tried. What seems lost or unreadable may then be on it."""
+        return bool(self.gaps) and not present_disks(self._cluster, self._disks) <= self._gaps_with
 
     def run(self, work: AuditWork, is_dry: bool = False, is_listing: bool = False) -> AuditReport:
         """Run one pass and update the schedule. With `is_listing`, a full pass lists the disks in all shards."""
@@ -103,7 +110,7 @@ class Passes:
         if self._live_set.blocks is None or (lacks_rows and not self.check_new_pins()):
             work = AuditWork.WALK
         self._schedule.begin(work, begin)
-        on_indexed = self._maps.take_expected()
+        on_indexed, present = self._maps.take_expected(), present_disks(self._cluster, self._disks)
         try:
             if work is AuditWork.RECENT:
                 if not self.check_new_pins():
@@ -131,6 +138,8 @@ class Passes:
             self._schedule.walk_when_affordable(now + GAPS_RETRY_S)
         if work is not AuditWork.RECENT and self._live_set.can_close_gap():
             self._schedule.schedule(AuditWork.WALK, now)  # the blocks below it are not repaired until then
+        elif work is not AuditWork.RECENT:
+            self._gaps_with = present
         return report
 
     def _run_full(self, is_walk: bool, is_dry: bool, is_listing: bool, report: AuditReport) -> None:

@@ -74,7 +74,7 @@ class NodeHealth(NamedTuple):
 def node_health(services: Services) -> NodeHealth:
     """Return this node's health report."""
     audit = services.audit
-    lost = [] if _is_unmounted(services) else [PinLoss.of(it) for it in audit.lost_pins[:MAX_LOST_PINS]]
+    lost = [] if _doubts_losses(services) else [PinLoss.of(it) for it in audit.lost_pins[:MAX_LOST_PINS]]
     is_failing = any(worker.name.startswith("ledger") for worker in green.failing_workers())
     blocks, stripes = _own_counts(services)
     left_s = max(audit.time_left_s(blocks, stripes), services.disk_manager.time_left_s or 0)
@@ -88,14 +88,15 @@ def node_health(services: Services) -> NodeHealth:
     )
 
 
-def _is_unmounted(services: Services) -> bool:
-    return bool(unmounted_nodes(services.disk_reports.own()))
+def _doubts_losses(services: Services) -> bool:
+    """While no disk is mounted, or one that has returned is not searched yet, nothing is known to be lost."""
+    return bool(unmounted_nodes(services.disk_reports.own())) or services.audit.passes.has_untried_gaps
 
 
 def _own_counts(services: Services) -> tuple[AuditCounts, StripeCounts]:
-    """Return the audit's counts. While no disk is mounted, nothing is known to be lost."""
+    """Return the audit's counts, with doubtful losses as out of reach."""
     blocks, stripes = services.audit.diff.counts, services.audit.stripes.counts
-    if not _is_unmounted(services):
+    if not _doubts_losses(services):
         return blocks, stripes
     return blocks._replace(
         silent_blocks=blocks.silent_blocks + blocks.lost_blocks, silent_bytes=blocks.silent_bytes + blocks.lost_bytes,

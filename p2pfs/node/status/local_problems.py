@@ -38,8 +38,8 @@ def _catalog_problems(services: Services) -> list[Problem]:
     members = "it recovers from any member with a complete catalog. Otherwise, " * (services.cluster.size > 1)
     return [Problem("at-risk", (
         f"the catalog of {services.caller.name} was damaged or restored and may lack the last changes, so it frees no "
-        f"space; {members}if `p2pfs-cli ls` lacks nothing that you need, run `p2pfs-node accept` on its machine; if it "
-        "does, put catalog.jsonl back from a backup (p2pfs-cli manual recovery)"
+        f"space; {members}run `p2pfs-node accept` on its machine, which shows what the node has before it asks. If "
+        "files from `p2pfs-cli store` are missing, put catalog.jsonl back from a backup (p2pfs-cli manual recovery)"
     ), (*[Advice("wait")] * (services.cluster.size > 1), Advice("inspect", services.caller.name)))]
 
 
@@ -63,10 +63,16 @@ def _index_problems(services: Services) -> list[Problem]:
 def _map_problems(services: Services) -> list[Problem]:
     if not (count := sum(services.stripes.loader.unreadable.values())):
         return []
-    return [Problem("at-risk", (
+    text = (
         f"{services.caller.name} cannot read {count} block{'s' * (count > 1)} of stripe maps, so it cannot rebuild the "
-        "leaves in their stripes; bring back the members that are down, or store the affected files again"
-    ), (*(Advice("bring-back-node", it.name) for it in services.cluster.dead_members()[:5]), Advice("store-again")))]
+        "leaves in their stripes"
+    )
+    if services.audit.passes.has_untried_gaps:
+        return [Problem("at-risk", f"{text}; wait, since it is trying a disk that has just arrived", (Advice("wait"),))]
+    return [Problem(
+        "at-risk", f"{text}; bring back the nodes or disks that are away, or store the affected files again",
+        (*(Advice("bring-back-node", it.name) for it in services.cluster.dead_members()[:5]), Advice("store-again")),
+    )]
 
 
 def _key_problems(services: Services) -> list[Problem]:

@@ -141,7 +141,7 @@ def _warnings(services: Services, free: int, counts: RecordCounts) -> Iterator[P
             "max_pins", "inspect",
         )
     pause_reason = services.audit.report.gc_blocker
-    if pause_reason and services.audit.report.waiting.blocks:
+    if pause_reason and services.audit.report.waiting.blocks and not services.audit.passes.has_untried_gaps:
         yield _remark(f"garbage collection is paused on {services.caller.name}: {pause_reason}", "inspect")
 
 

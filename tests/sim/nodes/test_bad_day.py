@@ -144,3 +144,38 @@ def test_the_history_has_a_failure_its_repair_and_a_scrub_also_after_a_restart(f
     await_healthy(a)
     pass_time(2 * MINUTE_S)
     assert events(a) == recorded
+
+
+def without_disks(folder, count):
+    """Return a machine at 3+1 that has run for a while without some of its disks, and those."""
+    (a,), _ = filled(folder, [4], cluster__parity="3+1")
+    stop(a)
+    for drive in (drives := list(a.bays.values())[-count:]):
+        a.pull(drive)
+    a.start()
+    gevent.sleep(3 * MINUTE_S)
+    return a, drives
+
+
+@pytest.mark.parametrize("count", [2, 3])
+def test_disks_that_are_mounted_late_get_no_advice_to_give_anything_up(folder, count):
+    a, drives = without_disks(folder, count)
+    out = shown(a) + a.cli("doctor", code=1).out
+    assert "mount it again, as with `mount -a`" in out and "data is lost" not in out, out
+    for drive in drives:
+        a.insert(drive)
+    for _ in range(200):
+        if "4 ok" in (out := shown(a)):
+            assert not re.search(r"\b(lost|forget|rm|files again)\b", out), out
+        gevent.sleep(0.02)
+    assert "4 ok" in out
+    await_healthy(a)
+
+
+def test_a_loss_is_reported_again_once_a_returned_disk_has_been_tried(folder):
+    a, _ = without_disks(folder, 3)
+    a.pull(drive := next(iter(a.bays.values())))
+    gevent.sleep(30)
+    a.insert(drive)
+    gevent.sleep(30)
+    assert a.services.audit.passes.gaps and shown(a).startswith("lost")
