@@ -6,7 +6,7 @@ import contextlib
 import itertools
 import os
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -25,7 +25,7 @@ FOLDER = "p2pfs"
 UNUSABLE_DIRS = (*HIDDEN_DIRS, "/usr/", "/boot/", "/etc/", "/dev/", f"{DATA_DIR}/")
 SPIN_UP_S = 30.0
 FSTAB = Path("/etc/fstab")
-MOUNT_OPTIONS = f"nofail,x-systemd.device-timeout=30s,x-systemd.before={UNIT}.service"
+MOUNT_OPTIONS = f"nofail,x-systemd.before={UNIT}.service"
 _TAGS = ("UUID", "LABEL", "PARTUUID", "PARTLABEL")
 
 
@@ -184,27 +184,30 @@ def _drives(mount_point: Path) -> set[str]:
     return set(volume_of(mount_point, device).names) or {f"the device {os.major(device)}:{os.minor(device)}"}
 
 
-def boot_advice(disk: NewDisk) -> str:
-    """Say what /etc/fstab lacks for this disk, or return "". In its predecessor's place, it may still name that one."""
-    source, _, kind = mount_of(disk.mount_point)
-    if not Path(source).is_block_device():  # as with ZFS, which mounts its datasets by itself
+def boot_advice(disks: Sequence[NewDisk]) -> str:
+    """Say what /etc/fstab lacks for these disks, or return "". For a new disk, it may still name the predecessor."""
+    lines = {it.mount_point: line for it in disks if (line := _missing_line(it.mount_point))}
+    if not lines:
+        return ""
+    listed = ", ".join(str(it) for it in lines if _in_fstab(it).source)
+    what = "it mounted at boot, /etc/fstab needs a line like this"
+    if len(lines) > 1:
+        what = "the disks mounted at boot, /etc/fstab needs lines like these"
+    return "\n  ".join([f"To have {what}{listed and f', and no other for {listed}'}:", *lines.values()])
+
+
+def _missing_line(mount_point: Path) -> str:
+    source, _, kind = mount_of(mount_point)
+    if mount_point == Path("/") or not Path(source).is_block_device():  # as with ZFS, which mounts by itself
         return ""
     links = {f"{tag}={it.name}": it for tag in _TAGS for it in Path(f"/dev/disk/by-{tag.lower()}").glob("*")}
     names = [name for name, link in links.items() if os.path.realpath(link) == os.path.realpath(source)]
-    listed = _in_fstab(disk.mount_point).source.replace('"', "")
+    listed = _in_fstab(mount_point).source.replace('"', "")
     if listed in names or (listed.startswith("/") and os.path.realpath(listed) == os.path.realpath(source)):
         return ""
     name = next(iter(names), f"UUID=(see `blkid {source}`)")
-    line = " ".join([name, str(disk.mount_point).replace(" ", r"\040"), kind, MOUNT_OPTIONS, "0 2"])
-    instead = f", and no other for {disk.mount_point}" * bool(listed)
-    return f"To have it mounted at boot, /etc/fstab needs a line like this{instead}:\n  {line}"
+    return " ".join([name, str(mount_point).replace(" ", r"\040"), kind, MOUNT_OPTIONS, "0 2"])
 
 
 def _in_fstab(mount_point: Path) -> Mount:
     return next((it for it in read_mounts(FSTAB) if Path(it.point) == mount_point), Mount())
-
-
-def absent_from_fstab(disks: Iterable[NewDisk]) -> list[str]:
-    """Return the mount points that may not come back after a reboot."""
-    points = (it.mount_point for it in disks)
-    return [str(it) for it in points if it != Path("/") and not _in_fstab(it).point]

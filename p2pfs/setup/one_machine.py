@@ -151,8 +151,8 @@ def _choose(arguments: dict[str, Any], disks: list[NewDisk]) -> Generator[str, N
     offered = [Choice.of(requested, spaces)] if requested else choices(spaces)
     yield from (f"{it.folder}  {format_size(int(it.space.free))} free" for it in disks)
     yield from ("", *_table(offered), "")
-    if absent := new_disks.absent_from_fstab(disks):
-        yield f"Make sure that these are mounted at boot; /etc/fstab does not list them: {', '.join(absent)}\n"
+    if advice := new_disks.boot_advice(disks):
+        yield f"{advice}\n"
     if arguments["--yes"] or arguments["--dry-run"]:
         return offered[0].policy
     by_answer = {str(number): it for number, it in enumerate(offered, 1)} | dict.fromkeys(("", "y", "yes"), offered[0])

@@ -10,7 +10,9 @@ from pathlib import Path
 from p2pfs import errors
 from p2pfs.client.client import Client
 from p2pfs.client.rpc.connection_pool import SYSTEM_SOCKET
+from p2pfs.core.json_records import encode
 from p2pfs.core.protocol.doubts import CLOCK
+from p2pfs.core.status.digest import digest
 from p2pfs.setup import accept, new_disks, system_service
 from p2pfs.setup.service_user import has_systemd
 from p2pfs.store.disks.metadata_copy import LEDGER
@@ -39,8 +41,7 @@ def _check_fstab(paths: list[str]) -> Iterator[str]:
     for path in paths:
         with contextlib.suppress(errors.P2pfsError):  # the node reports a disk that it cannot use
             disks.append(new_disks.inspect(path, 0))
-    if absent := new_disks.absent_from_fstab(disks):
-        yield f"Make sure that these are mounted at boot; /etc/fstab does not list them: {', '.join(absent)}"
+    yield from filter(None, [new_disks.boot_advice(disks)])
 
 
 def _offer(is_confirmed: bool) -> Iterator[str]:
@@ -58,7 +59,7 @@ def _health() -> Iterator[str]:
         while (status := client.status()).verdict != "healthy" and time.monotonic() < end:
             time.sleep(POLL_S)
     yield f"p2pfs-cli status says: {status.verdict}"
-    yield from (f"  - {it}" for it in status.reasons)
+    yield from (f"  {it}" for it in digest(encode(status)).lines())
 
 
 def next_steps(data_dir: Path, are_buckets_open: bool, socket: str) -> Iterator[str]:

@@ -61,6 +61,6 @@ class NewDisk:
             raise errors.Refused(f"the node cannot use {self.path}: {reason}{hint}. Then run this command again")
         verb = "is already" if was_listed and self.id else "is now"
         node.say(f"{self.path} {verb} the disk {disk.id} of {disk.node}, with {size(disk.free_bytes)} free.")
-        if advice := new_disks.boot_advice(self._disk):
+        if advice := new_disks.boot_advice([self._disk]):
             node.call.output.finding(advice)
         return disk
