@@ -47,6 +47,8 @@ def offer(socket: str, is_for_clock: bool, is_confirmed: bool) -> Generator[str,
         return f"nothing was accepted: {found.obstacle}. Then run `{command}`"
     yield "If you accept the date:" if is_for_clock else f"{_inventory(socket)} If you accept this state:"
     yield from (textwrap.fill(it.consequence, WIDTH, initial_indent="  - ", subsequent_indent="    ") for it in doubts)
+    if not (is_confirmed or is_for_clock):
+        yield f"If you are unsure, answer no and check your data first; `{command}` asks again."
     if not is_confirmed and not confirm("Is that date right?" if is_for_clock else "Accept it?"):
         return f"nothing was accepted, so no space is freed yet. `{command}` asks again; with --yes, it does not ask"
     request(socket, doubts)

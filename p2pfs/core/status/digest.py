@@ -114,6 +114,8 @@ def digest(fields: Mapping[str, Any]) -> Digest:
         has_last_copies=bool(re.search(_LAST_COPY, lacks)), has_few_copies=bool(re.search(_FEW_COPIES, lacks)),
         has_absent_disks=any(it.is_unreadable for it in status.disks or ()),
     ))
+    if status.verdict == "degraded" and not (result.survival or result.issues or result.effects or is_counted):
+        result.survival.append("No fault is known, but the data is still being checked. There is nothing to do.")
     return result
 
 
@@ -171,8 +173,8 @@ def _disk_issues(status: _Status, reasons: list[str], safety: Safety, is_needed:
             continue
         if is_needed and not has_wrong_owner(disk):
             do = (
-                "do not erase or forget any disk: look at its cables and at `dmesg`, and mount it again. If that "
-                "fails, see `p2pfs-cli manual recovery`"
+                "do not erase or forget any disk: mount it again, as with `mount -a`. If that fails, look at its "
+                "cables and at `dmesg`, and see `p2pfs-cli manual recovery`"
             )
         elif do.endswith("`"):
             do += on_node

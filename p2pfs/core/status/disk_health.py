@@ -75,7 +75,7 @@ def _remedy(disk: DiskReport, are_all_unmounted: bool) -> str:
     if disk.id == "data_dir" and disk.state in ("failed", "stalled", "read-only"):
         return "look at `dmesg` there, and repair it"
     command = f"sudo p2pfs-cli disk replace {shlex.quote(disk.path)} NEW"
-    replace = f"replace it: mount a new disk at a directory NEW, and run `{command}`"
+    replace = f"replace it: mount a new disk, in its place or at any directory NEW, and run `{command}`"
     return {
         "missing": "mount it" if are_all_unmounted else f"mount it again. If it is gone, {replace}",
         "failed": replace,

@@ -155,7 +155,7 @@ def _inspect(path: str) -> list[Manifest]:
     if not manifests and not has_marker(path):
         with explaining_owner(path), contextlib.suppress(FileNotFoundError, NotADirectoryError):
             os.listdir(path)
-        raise errors.Refused("it is not mounted, or is not a disk of a node")
+        raise errors.Refused("it is not mounted, or is not a disk of a node. Mount it; `lsblk -f` lists the disks")
     with contextlib.closing(Directory(path)) as directory:
         try:
             directory.lock()

@@ -66,7 +66,8 @@ def test_a_dead_disk_is_named_first_and_its_effects_follow() -> None:
     assert list(with_disks([disk], *problems).lines()) == [
         "Disk /mnt/my b (/dev/sdc, WD80, serial number X1) has failed.",
         "All data can be read, but another failure would lose data.",
-        "Replace it: mount a new disk at a directory NEW, and run `sudo p2pfs-cli disk replace '/mnt/my b' NEW`.",
+        "Replace it: mount a new disk, in its place or at any directory NEW, and run `sudo p2pfs-cli disk replace "
+        "'/mnt/my b' NEW`.",
         "  - cannot read a block: I/O error; twice",
         "  - 8 stripes would not survive the loss of one more disk",
         "  - 2 blocks are on only one disk of a",
@@ -147,6 +148,14 @@ def test_reasons_of_a_running_node_are_recognized(module: str, fragment: str, pl
     health = evaluate({}, [], [], 3, 3, 1, True, problems=[*disk_problems([DISK])])
     result = digest_of(health._replace(reasons=(*health.reasons, worded_in(module, fragment))))
     assert len(getattr(result, place)) == len(result.issues) == 1
+
+
+def test_a_node_that_only_checks_asks_for_nothing() -> None:
+    def survival(**doubt: Any) -> list[str]:
+        return digest_of(evaluate({}, [], **{"unresponsive": []} | doubt, replicas=3, achievable=3, rate=1,
+                                  is_current=False, unaudited=["a"])).survival
+
+    assert survival()[0].endswith("There is nothing to do.") and not survival(unresponsive=["b"])
 
 
 def test_other_reasons_are_kept_whole() -> None:
