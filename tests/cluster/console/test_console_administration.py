@@ -242,6 +242,7 @@ def test_the_pasted_lines_work(page: Page, s3: Any, tmp_path: Path, program: str
     s3.create_bucket(Bucket=program)
     s3.put_object(Bucket=program, Key="hello.txt", Body=b"hello")
     page.open(f"keys?bucket={program}")
+    page.wait_text(f"{DIALOG} .picks", program)  # they arrive late, and move the button from under a click
     page.submit()
     page.wait_text(DIALOG, "is ready")  # the form has a button for the bucket, which is named like the program
     page.press(program, DIALOG)
