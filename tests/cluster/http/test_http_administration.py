@@ -24,7 +24,7 @@ from tests.cluster.http.http_client import http_request
 OPEN = {
     "GET buckets": "read", "GET buckets/{bucket}": "read", "POST buckets": "store", "GET status": "read",
     "GET peers": "read", "GET transfers": "read", "GET cluster": "read", "GET doctor": "read", "GET drain": "read",
-    "GET usage": "read",
+    "GET usage": "read", "GET activity": "read",
 }
 """The routes that need less than the role admin."""
 
