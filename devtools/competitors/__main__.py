@@ -58,6 +58,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--processes", type=int, default=P2pfs.processes, help="[s3] processes (%(default)s)")
     parser.add_argument("--hash", default=P2pfs.hash, help="[storage] hash (%(default)s)")
     parser.add_argument("--without-sha", action="store_true", help="hide the SHA extensions from p2pfs and MinIO")
+    parser.add_argument("--congestion", help="TCP's congestion control, such as reno (the machine's)")
     parser.add_argument("--profile", action="store_true", help="print p2pfs's CPU time by greenlet and thread job")
     parser.add_argument("--json", type=Path, help="write all samples and the ratios to this file")
     parser.add_argument("systems", nargs="*", default=[*SYSTEMS], metavar="SYSTEM", help=f"of {', '.join(SYSTEMS)}")
@@ -149,8 +150,10 @@ def main(arguments: list[str]) -> int:
             results.append(Result(system, system.version(), args.size * MIB // system.size_divisor))
         except programs.NotInstalled as missing:
             absent.append(f"{system.name} is missing: {missing}\n")
-    if any(result.system.program for result in results) and not namespace.is_inside():
+    if (args.congestion or any(result.system.program for result in results)) and not namespace.is_inside():
         namespace.enter("-m", "devtools.competitors", *arguments)
+    if args.congestion:
+        namespace.set_congestion_control(args.congestion)
     sys.stderr.writelines(absent)
     try:
         with tempfile.TemporaryDirectory(prefix="p2pfs-peers-", ignore_cleanup_errors=True) as folder:

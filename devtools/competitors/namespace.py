@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import sys
+from pathlib import Path
 from typing import NoReturn
 
 ADDRESS = "10.77.1.1"
@@ -24,3 +25,12 @@ def enter(*arguments: str) -> NoReturn:
     user = ["--map-root-user"] if os.geteuid() else []
     command = ["unshare", *user, "--net", "sh", "-c", setup, "sh", sys.executable, *arguments]
     os.execvpe(command[0], command, {**os.environ, _INSIDE: "1"})
+
+
+def set_congestion_control(name: str) -> None:
+    """Choose it for this namespace alone. Exits if the machine does not allow it."""
+    assert is_inside()
+    try:
+        Path("/proc/sys/net/ipv4/tcp_congestion_control").write_text(name)
+    except OSError as error:
+        sys.exit(f"cannot use {name}: {error.strerror}; see net.ipv4.tcp_allowed_congestion_control")
