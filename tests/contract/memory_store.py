@@ -98,6 +98,9 @@ class MemoryStore:
         """See `BlockStore.read_unchecked`."""
         return self.read(block, into)
 
+    def prefetch(self, blocks: Sequence[Multihash]) -> None:
+        """See `BlockStore.prefetch`."""
+
     def read_many(self, slots: Sequence[tuple[Multihash, memoryview]]) -> list[int | errors.P2pfsError]:
         """See `BlockStore.read_many`."""
         def read(block: Multihash, into: memoryview) -> int | errors.P2pfsError:

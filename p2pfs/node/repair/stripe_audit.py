@@ -357,7 +357,7 @@ class StripeAudit(Worker):
         views: list[LocalView] = []
         for first in range(0, len(stripes), BATCH_STRIPES):
             some = stripes[first : first + BATCH_STRIPES]
-            self._here.prefetch([block for it in some for block in it.stripe.contents])
+            self._here.local.store.prefetch([block for it in some for block in it.stripe.contents])
             views += (self._tidy.view(topology, it) for it in some)
         return views
 

@@ -117,12 +117,6 @@ class LocalStripes:
             return bool(disks.holders(block))
         return block in store.index if isinstance(store, DiskStore) and store.index.is_complete else store.has(block)
 
-    def prefetch(self, blocks: Sequence[Multihash]) -> None:
-        """See `BlockIndex.prefetch`. It blocks."""
-        for disk in self.disks.readable():
-            if (store := disk.store) is not None:
-                store.index.prefetch(blocks)
-
     def locate(self, blocks: Sequence[Multihash], mode: str) -> list[list[str]]:
         """Return the ids of the disks that have each block, in one of the modes of LOCATE."""
         if mode == "index" and not self.local.run(self.local.store.fault):

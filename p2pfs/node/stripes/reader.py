@@ -110,7 +110,7 @@ class StripeReader:
         if topology is None:  # one query for each stripe is less than one on each disk
             missing = set(blocks)
         else:
-            here.prefetch(blocks)
+            here.local.store.prefetch(blocks)
             missing = {block for block in blocks if not here.is_indexed(block)}
         holders: dict[Multihash, Holder] = {}
         for block in blocks:

@@ -163,6 +163,10 @@ class DiskStore:
         check_buffer(into)
         return self._read(self._reader.read_unchecked, block, into)
 
+    def prefetch(self, blocks: Sequence[Multihash]) -> None:
+        """See `BlockStore.prefetch`."""
+        self.index.prefetch(blocks)
+
     def read_many(self, slots: Sequence[tuple[Multihash, memoryview]]) -> list[int | errors.P2pfsError]:
         """See `BlockStore.read_many`."""
         outcomes: list[int | errors.P2pfsError] = []

@@ -133,6 +133,11 @@ class MultiDiskStore:
         """See `BlockStore.read_unchecked`."""
         return self._read_any(DiskStore.read_unchecked, block, into)
 
+    def prefetch(self, blocks: Sequence[Multihash]) -> None:
+        """See `BlockStore.prefetch`."""
+        for store in filter(None, (disk.store for disk in self._disks.readable())) if len(blocks) > 1 else ():
+            store.prefetch(blocks)
+
     def read_many(self, slots: Sequence[tuple[Multihash, memoryview]]) -> list[int | errors.P2pfsError]:
         """See `BlockStore.read_many`. Each block has a job, so that a busy hard disk does not seem to hang."""
         def begin(block: Multihash, into: memoryview) -> Job[list[int | errors.P2pfsError]] | errors.P2pfsError:
@@ -142,8 +147,7 @@ class MultiDiskStore:
             return listed[0].submit(lambda store: store.read_many([(block, into)]))
 
         readable = self._disks.readable()
-        for store in filter(None, (disk.store for disk in readable)) if len(slots) > 1 else ():
-            store.index.prefetch(block for block, _ in slots)
+        self.prefetch([block for block, _ in slots])
         try:
             jobs = [begin(*it) for it in slots]
         except errors.Busy:  # no thread, while earlier jobs may be running

@@ -10,6 +10,7 @@ import pytest
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.store.blocks import disk_store
+from p2pfs.store.blocks.io_jobs import read_small
 from p2pfs.store.index import block_index
 from p2pfs.store.packs import appender, pack_check, pack_folder
 from tests.unit.store.packs.packed_disk import BUFFER
@@ -33,6 +34,15 @@ def test_a_batch_takes_one_sync_and_a_read_one_seek(disk, monkeypatch):
     disk.store.read(disk.put(50)[7], BUFFER)
     assert calls == ["pwrite", "fdatasync", "pread"]
     assert disk.pack_bytes == 51 * 1050 and not os.listdir(disk.folder / "blocks")
+
+
+def test_reading_a_batch_takes_one_query(disk):
+    blocks, queries = disk.put(128), []
+    disk.store.index.flush()
+    disk.store.index._recent.clear()
+    disk.store.index._db.set_trace_callback(queries.append)
+    assert read_small(disk.store, blocks, BUFFER) == list(disk.blocks.values())
+    assert len(queries) == 1
 
 
 def test_only_small_blocks_are_packed_and_packs_are_limited(disk, monkeypatch):
