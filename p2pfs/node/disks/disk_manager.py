@@ -105,6 +105,8 @@ class DiskManager(Worker):
         self._running: Scope = {}
         self._walk: PackWalk | None = None
         """The last walk of this pass over the shards, which needs up to two. The shards wait for it."""
+        self._counted: set[int] = set()
+        """The pending shards whose copies were counted after a walk had made them."""
         self._losses: list[int] = []
         """The shards with a vanished copy that are being planned."""
 
@@ -195,12 +197,12 @@ class DiskManager(Worker):
         redundancy = self._redundancy()  # read first: a later change of the disks then shows in the topology
         topology = self.disks.topology(), self._sampled_copies(), self._audit.passes.closed_gaps
         is_changed, pressures = topology != self._topology, self.disks.pressures()
-        if not is_changed and not self._pending and not self._resumed:
+        if not is_changed and self._pending <= self._counted and not self._resumed:
             self._checked = redundancy
         if is_changed or (not self._pending and pressures != self._pressures):  # fuller disks restart no pass
             self._topology, self._pressures = topology, pressures
             self._pending, self._are_empty_shards_pending = set(range(SHARDS)), True
-            self._walk = None
+            self._walk, self._counted = None, set()
 
     def _sampled_copies(self) -> object:
         return [self._needs.copies(shard) for shard in range(0, SHARDS, SHARDS // 16)], self._extra_copies()
@@ -267,8 +269,9 @@ class DiskManager(Worker):
         self._audit.backlog.stripe_blocks.include(store.duplicated.take())
         self._add_changes(store.misplaced)
         misplaced = self._running = (self._resumed or store.misplaced).take(SHARDS_PER_JOB, BLOCKS_PER_JOB)
-        if is_walking := self._walk_on():
-            misplaced = {shard: it for shard, it in misplaced.items() if it or shard not in pending}
+        if is_walking := self._count_on(rebalancer) or self._walk_on():
+            uncounted = pending - self._counted
+            misplaced = {shard: it for shard, it in misplaced.items() if it or shard not in uncounted}
         shards = [] if is_walking else _take(pending, self._shards_per_job())
         is_last = knows_pin and not store.misplaced
         pending.update(shards)
@@ -279,7 +282,7 @@ class DiskManager(Worker):
             else:
                 pending.update(misplaced, self._losses)
         self._running, self._losses = {}, []
-        if is_last and not (self._walk and pending):  # a walk leaves some of `misplaced` to the pass
+        if is_last and (not self._walk or pending <= self._counted):  # a walk leaves some of `misplaced` to the pass
             self._counted_write_at = written_at
         has_more = store.lost_shards or (store.misplaced and time.monotonic() < self._retry_at)
         return 0.0 if shards or is_walking or self._resumed or has_more else self._when_idle(rebalancer)
@@ -307,6 +310,18 @@ class DiskManager(Worker):
         if walk.only_copies and not walk.share_left:
             self._await_horizon()
         return True
+
+    def _count_on(self, rebalancer: Rebalancer) -> bool:
+        """Once a walk has made the copies, count those of the next shards, so that health need not await removals."""
+        if not (walk := self._walk) or (walk.only_copies and walk.share_left):
+            return False
+        if not self.has_unchecked_copies and not self.short_blocks:
+            return False
+        counted = self._counted  # a change of the disks meanwhile replaces the set
+        if shards := _take(self._pending - counted, self._shards_per_job()):
+            self._plan(rebalancer, dict.fromkeys(shards), set())
+            counted.update(shards)
+        return bool(shards)
 
     def _await_horizon(self) -> None:
         """If it is behind, a drain makes one more copy of each block that it cannot remove yet."""

@@ -1,5 +1,6 @@
 """Packs on whole nodes: the upgrade, compaction, lost packs and indexes, and the order of a repair."""
 
+import collections
 import errno
 import itertools
 import os
@@ -9,12 +10,16 @@ from unittest import mock
 import gevent
 import pytest
 
+from devtools.sim import threads
 from devtools.sim.cluster import Cluster, until
 from devtools.sim.drives import DRIVES
+from devtools.sim.gate import Gate
+from p2pfs.node.disks.block_mover import BlockMover
+from p2pfs.node.disks.disk_manager import DiskManager
 from p2pfs.store.disks import pack_walk
 from p2pfs.store.packs import pack_format
 from p2pfs.store.packs.compaction import Compaction
-from tests.sim.nodes.clusters import ONE_COPY, collect, read, reasons, start, stop
+from tests.sim.nodes.clusters import ONE_COPY, collect, read, reasons, start, stop, verdict
 
 
 def store_files(machine, folder, name, count=30):
@@ -145,6 +150,38 @@ def test_a_repair_does_not_wait_for_the_removals_of_a_drain(folder):
     a.pull(lost)
     a.cli("disk", "drain", "--wait", a.bay_of(left[0]))
     assert min(fewest) == 2
+
+
+@pytest.mark.parametrize("misses_one", [False, True])
+def test_status_counts_the_copies_of_a_repair_before_the_old_ones_are_removed(folder, misses_one):
+    def step(walk):
+        if walk.only_copies:
+            return real_step(walk)
+        removing.append(walk)
+        threads.block(1)
+        return [], {}
+
+    (a,) = cluster = start(folder, [4])
+    store_files(a, folder, "files", 600)
+    cluster.settle()
+    bay, drive = next(iter(a.bays.items()))
+    removing, missed = [], sorted(drive.blocks)[:misses_one]
+    real_step, allowed = pack_walk.PackWalk.step, BlockMover.allowed
+    pack_walk.MIN_MOVES, pack_walk.PackWalk.step, DiskManager._shards_per_job = 1, step, lambda _: 64
+    BlockMover.allowed = lambda *args: [it for it in allowed(*args) if it.block not in missed]
+    with Gate(DiskManager, "_rebalance_some"):  # or the other disks would get the copies
+        cluster.remove_drive(a, drive)
+        gevent.sleep(30)
+        cluster.add_drive(a)
+        a.ask("forget_disk", str(bay))
+        a.reload()
+        gevent.sleep(5)
+    gevent.sleep(60)
+    copies = collections.Counter(it for drive in a.drives for it in drive.blocks)
+    assert removing and a.services.disk_manager.pending_shards
+    assert [it for it, count in copies.items() if count < 2] == missed
+    assert verdict(a) == ("at-risk" if misses_one else "healthy")
+    assert a.services.disk_manager.short_blocks == misses_one
 
 
 def test_status_names_a_compaction_that_keeps_failing(folder):
