@@ -197,19 +197,19 @@ def _on_disk(size: int) -> int:
 
 
 def _load(path: str, is_new: bool) -> tuple[int, int, bool]:
-    if is_new:
-        return 0, 0, True
     with contextlib.suppress(FileNotFoundError):
         totals = _parse(path)
-        # A rename needs no free space, so a full disk cannot prevent startup.
+        # Also if the blocks are gone, or the next crash would pass for a clean stop. A rename needs no free space.
         try:
             os.rename(path, f"{path}.old")
             sync_folder(os.path.dirname(path))
         except OSError as error:
             if error.errno != errno.EROFS:  # a read-only disk is opened for reading
                 raise
-        if totals:
+        if totals and not is_new:
             return *totals, True
+    if is_new:
+        return 0, 0, True
     with contextlib.suppress(FileNotFoundError):
         totals = _parse(f"{path}.old")
         if totals:

@@ -54,6 +54,19 @@ def test_large_store_is_counted_after_a_crash_without_a_listing(store, open_stor
     assert indexed(reopened) == BLOCKS.keys()
 
 
+def test_a_store_that_was_emptied_and_refilled_keeps_its_index_in_a_crash(store, open_store, tmp_path, monkeypatch):
+    monkeypatch.setattr(disk_store, "MAX_LISTED_BLOCKS", 10)
+    store.delete(FIRST)
+    store.close()
+    shutil.rmtree(tmp_path / "disk" / "blocks")
+    store = open_store()
+    store.put_many(list(BLOCKS.items()))
+    store.check_index()
+    store.abandon()
+    reopened = open_store()
+    assert reopened.index.is_complete and reopened.usage() == (*TOTALS, True)
+
+
 def test_large_store_lists_the_directories_that_changed_behind_its_index(store, open_store, tmp_path, monkeypatch):
     monkeypatch.setattr(disk_store, "MAX_LISTED_BLOCKS", 10)
     store.close()  # or the write-ahead log would bring the file back
