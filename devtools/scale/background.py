@@ -156,7 +156,9 @@ def _fill(nodes: list[Node], ids: list[str], blocks: int, replicas: int) -> None
 def _index(node: Node, entries: Iterator[tuple[bytes, int]]) -> None:
     with contextlib.closing(sqlite3.connect(node.data_dir / INDEX / "data_dir.sqlite")) as db, db:
         db.execute("PRAGMA synchronous = OFF")
-        db.executemany("INSERT INTO blocks VALUES (?, ?, 0)", ((digest + PREFIX, size) for digest, size in entries))
+        db.execute("UPDATE state SET file_shards = '-1'")  # any shard may have files
+        rows = ((digest + PREFIX, size) for digest, size in entries)
+        db.executemany("INSERT INTO blocks (key, size, renewed) VALUES (?, ?, 0)", rows)
 
 
 def _await_audit(node: Node) -> None:
