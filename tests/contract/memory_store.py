@@ -98,7 +98,7 @@ class MemoryStore:
         """See `BlockStore.read_unchecked`."""
         return self.read(block, into)
 
-    def prefetch(self, blocks: Sequence[Multihash]) -> None:
+    def prefetch(self, blocks: Sequence[Multihash], is_final: bool = False) -> None:
         """See `BlockStore.prefetch`."""
 
     def read_many(self, slots: Sequence[tuple[Multihash, memoryview]]) -> list[int | errors.P2pfsError]:

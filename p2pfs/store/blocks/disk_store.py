@@ -163,9 +163,11 @@ class DiskStore:
         check_buffer(into)
         return self._read(self._reader.read_unchecked, block, into)
 
-    def prefetch(self, blocks: Sequence[Multihash]) -> None:
+    def prefetch(self, blocks: Sequence[Multihash], is_final: bool = False) -> None:
         """See `BlockStore.prefetch`."""
         self.index.prefetch(blocks)
+        if is_final and self.index.packs.states:
+            self.index.verify_absent(it for it in blocks if it not in self.index)
 
     def read_many(self, slots: Sequence[tuple[Multihash, memoryview]]) -> list[int | errors.P2pfsError]:
         """See `BlockStore.read_many`."""

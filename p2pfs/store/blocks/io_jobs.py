@@ -154,7 +154,7 @@ def read_small(
     """
     results: list[bytes | errors.P2pfsError] = []
     remaining = MAX_MESSAGE
-    store.prefetch(blocks)
+    store.prefetch(blocks, is_final=True)
     for block in blocks:
         try:
             length = store.read(block, scratch) if remaining > 0 else 0

@@ -78,8 +78,11 @@ class BlockStore(Protocol):
     def read_unchecked(self, block: Multihash, into: memoryview) -> int:
         """Like `read`, but may return wrong bytes. The receiver must verify them and use `read` on a mismatch."""
 
-    def prefetch(self, blocks: Sequence[Multihash]) -> None:
-        """Look up together where these blocks are, before they are asked for one by one. It reads none of them."""
+    def prefetch(self, blocks: Sequence[Multihash], is_final: bool = False) -> None:
+        """Look up together where these blocks are, before they are asked for one by one. It reads none of them.
+
+        With `is_final`, those that are absent will be asked for too, which takes a check of the index.
+        """
 
     def read_many(self, slots: Sequence[tuple[Multihash, memoryview]]) -> list[int | errors.P2pfsError]:
         """Like `read_unchecked` for each block, into a view of any size. Returns its length or its error.

@@ -133,10 +133,15 @@ class MultiDiskStore:
         """See `BlockStore.read_unchecked`."""
         return self._read_any(DiskStore.read_unchecked, block, into)
 
-    def prefetch(self, blocks: Sequence[Multihash]) -> None:
+    def prefetch(self, blocks: Sequence[Multihash], is_final: bool = False) -> None:
         """See `BlockStore.prefetch`."""
-        for store in filter(None, (disk.store for disk in self._disks.readable())) if len(blocks) > 1 else ():
+        stores = {disk: store for disk in self._disks.readable() if (store := disk.store)} if len(blocks) > 1 else {}
+        for store in stores.values():
             store.prefetch(blocks)
+        if is_final:
+            absent = {it: self._targets(it) for it in blocks if not self._listed(it, list(stores))}
+            for disk, store in stores.items():
+                store.prefetch([it for it, targets in absent.items() if disk in targets], is_final)
 
     def read_many(self, slots: Sequence[tuple[Multihash, memoryview]]) -> list[int | errors.P2pfsError]:
         """See `BlockStore.read_many`. Each block has a job, so that a busy hard disk does not seem to hang."""

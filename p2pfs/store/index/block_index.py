@@ -56,7 +56,8 @@ _UPSERT = (
     "INSERT INTO blocks {} ON CONFLICT (key) DO UPDATE"
     " SET size = excluded.size, renewed = max(renewed, excluded.renewed), place = excluded.place"
 )
-_SELECT = "SELECT group_concat(hex(key) || ':' || hex(place)) FROM "
+ENTRY = "hex(key) || ':' || hex(place)"
+_SELECT = f"SELECT group_concat({ENTRY}) FROM "  # noqa: S608  our own text
 """The rows come in one step, because each step gives up the interpreter's lock."""
 _PRAGMAS = "PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL; PRAGMA cache_size = -1024"
 
@@ -167,7 +168,7 @@ class BlockIndex(SqliteCache):
         return [] if self._db is None else self._db.execute(sql, args).fetchall()
 
     def _select(self, source: str, *args: object) -> dict[Multihash, Packed | None]:
-        return _entries(self._query(_SELECT + source, *args))
+        return decode_entries(self._query(_SELECT + source, *args))
 
     # --- changes -------------------------------------------------------------------------------------
 
@@ -320,7 +321,7 @@ class BlockIndex(SqliteCache):
                 if block not in self._pending and block not in self._recent and shard_of(block) in self._occupied:
                     unknown.append((key_of(block),))
             if self._db is not None and len(answers) > 1:  # `_find` is quicker for one
-                answers.update(_entries(execute_rows(self._db, _SELECT + "blocks WHERE key IN ({})", unknown)))
+                answers.update(decode_entries(execute_rows(self._db, _SELECT + "blocks WHERE key IN ({})", unknown)))
                 self._remember(answers)
 
     def _remember(self, answers: dict[Multihash, _Found]) -> None:
@@ -425,8 +426,8 @@ def _block(key: bytes) -> Multihash:
     return block
 
 
-def _entries(results: list[Any]) -> dict[Multihash, Packed | None]:
-    """Decode and verify the results of _SELECT."""
+def decode_entries(results: list[Any]) -> dict[Multihash, Packed | None]:
+    """Decode and verify results that are lists of ENTRY."""
     entries = {}
     for row in (row for (text,) in results if text for row in text.split(",")):
         key, place = map(bytes.fromhex, row.split(":"))

@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.index import places
-from p2pfs.store.index.block_index import MAX_RECENT, BlockIndex, Entry, first_key, key_of
+from p2pfs.store.index.block_index import ENTRY, MAX_RECENT, BlockIndex, Entry, decode_entries, first_key, key_of
 from p2pfs.store.index.places import MAX_PACKED_BYTES, Packed, PackId, PackState, Place
+from p2pfs.store.sqlite_batch import execute_rows
 
 SHARDS_PER_QUERY = 16
-_NEIGHBOURS = """(
-    SELECT * FROM (SELECT key, place FROM blocks WHERE key >= ?1 ORDER BY key LIMIT 1) UNION ALL
-    SELECT * FROM (SELECT key, place FROM blocks WHERE key < ?1 ORDER BY key DESC LIMIT 1))"""
+_NEIGHBOURS = f"""
+    SELECT group_concat(DISTINCT CASE WHEN is_after
+        THEN (SELECT {ENTRY} FROM blocks WHERE key >= column1 ORDER BY key LIMIT 1)
+        ELSE (SELECT {ENTRY} FROM blocks WHERE key < column1 ORDER BY key DESC LIMIT 1)
+    END) FROM ({{}}), (SELECT 0 AS is_after UNION ALL SELECT 1)"""  # noqa: S608  our own text
 _RANGE = "blocks WHERE key >= ? AND key < ? AND "
 
 
@@ -36,14 +39,15 @@ class PackIndex(BlockIndex):
         entry = self._packed(block)
         return entry.place if entry else None
 
-    def verify_absent(self, block: Multihash) -> None:
-        """Drop the index if a damaged key hides the block. A search that such a key misleads ends next to it."""
-        if block not in self._verified_absent:
+    def verify_absent(self, blocks: Iterable[Multihash]) -> None:
+        """Drop the index if a damaged key hides one of the blocks. A search that it misleads ends next to it."""
+        if new := [it for it in blocks if it not in self._verified_absent]:
             with self._guarded():
-                self._select(_NEIGHBOURS, key_of(block))
+                if self._db is not None:
+                    decode_entries(execute_rows(self._db, _NEIGHBOURS, zip(map(key_of, new))))
                 if len(self._verified_absent) >= MAX_RECENT:
                     self._verified_absent.clear()
-                self._verified_absent.add(block)
+                self._verified_absent.update(new)
 
     def lease_ns(self, block: Multihash) -> int | None:
         """Return the latest time at which a packed block may have been stored or renewed."""

@@ -90,7 +90,7 @@ class PackStore:
                 except OSError as error:
                     raise disk_error(self._failure, error) from error
                 if sought:
-                    self._index.verify_absent(sought)
+                    self._index.verify_absent([sought])
             if drops == self._index.drops:
                 return None
         raise errors.Busy(f"the index of {self._folder.folder} fails again and again; check the disk of data_dir")

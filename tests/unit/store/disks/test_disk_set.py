@@ -9,8 +9,10 @@ import pytest
 
 from devtools.harness.cluster import wait_until
 from p2pfs import errors
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.repair.removal import Proposal
 from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.store.blocks.io_jobs import read_small
 from p2pfs.store.disks import registry
 from p2pfs.store.disks.disk_queue import DiskQueue
 from p2pfs.store.disks.registry import LIST_FILE, MARKER_FILES
@@ -68,6 +70,16 @@ def test_lookups_before_an_unmount_is_noticed_leave_the_index_alone(start):
     machine.pull(machine.paths[0])
     assert not any(machine.store.has(block) for block in blocks)
     assert machine.disk(machine.paths[0]).store.index.totals()[0] == 4
+
+
+def test_a_batch_of_absent_blocks_takes_a_few_queries_for_each_disk(start):
+    machine, queries = start(3, copies=2), []
+    machine.put(64)
+    for path in machine.paths:
+        machine.disk(path).store.index._db.set_trace_callback(queries.append)
+    absent = [multihash(SHA2_256, b"%d" % it) for it in range(128)]
+    assert {type(it) for it in read_small(machine.store, absent, memoryview(bytearray(2**21)))} == {errors.NotFound}
+    assert len(queries) < 30
 
 
 def test_disks_may_swap_their_paths(start):

@@ -45,6 +45,15 @@ def test_reading_a_batch_takes_one_query(disk):
     assert len(queries) == 1
 
 
+def test_a_batch_of_absent_blocks_takes_two_queries(disk):
+    disk.put(128)
+    disk.restart()
+    absent, queries = [multihash(SHA2_256, b"%d" % it) for it in range(128)], []
+    disk.store.index._db.set_trace_callback(queries.append)
+    assert {type(it) for it in read_small(disk.store, absent, BUFFER)} == {errors.NotFound}
+    assert len(queries) == 2
+
+
 def test_only_small_blocks_are_packed_and_packs_are_limited(disk, monkeypatch):
     monkeypatch.setattr(appender, "PACK_BYTES", 100_000)
     for size in (65536, 65537, 65536, 0):
@@ -160,14 +169,17 @@ def test_a_failed_sync_acknowledges_nothing(disk, monkeypatch):
     assert len(disk.packs) == 2
 
 
+@pytest.mark.parametrize("is_batch", [False, True])
 @pytest.mark.parametrize("at", [0, 1, 20, 33, 37, 45, 52])
-def test_a_damaged_index_entry_hides_no_block(disk, at):
+def test_a_damaged_index_entry_hides_no_block(disk, at, is_batch):
     block = disk.put(300, 10)[0]
     disk.store.close()
     data = bytearray((path := disk.folder / "index/data_dir.sqlite").read_bytes())
     row = data[(start := data.index(block[2:])) : start + 60]
     path.write_bytes(data.replace(row, row[:at] + bytes([row[at] ^ 0x80]) + row[at + 1 :]))
     disk.open()
+    if is_batch:
+        assert read_small(disk.store, [block, multihash(SHA2_256, b"absent")], BUFFER)[0] == disk.blocks[block]
     assert not disk.unreadable() and disk.store.index.drops == 1
 
 
