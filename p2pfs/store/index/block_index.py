@@ -56,7 +56,8 @@ _UPSERT = (
     "INSERT INTO blocks {} ON CONFLICT (key) DO UPDATE"
     " SET size = excluded.size, renewed = max(renewed, excluded.renewed), place = excluded.place"
 )
-ENTRY = "hex(key) || ':' || hex(place)"
+ENTRY = "CASE typeof(key) WHEN 'blob' THEN hex(key) ELSE '?' END || ':' || hex(place)"
+"""One flipped bit turns a key into text, which no search finds, although its bytes are the same."""
 _SELECT = f"SELECT group_concat({ENTRY}) FROM "  # noqa: S608  our own text
 """The rows come in one step, because each step gives up the interpreter's lock."""
 _PRAGMAS = "PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL; PRAGMA cache_size = -1024"

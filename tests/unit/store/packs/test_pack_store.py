@@ -183,6 +183,16 @@ def test_a_damaged_index_entry_hides_no_block(disk, at, is_batch):
     assert not disk.unreadable() and disk.store.index.drops == 1
 
 
+def test_a_key_that_has_turned_into_text_hides_no_block(disk):
+    block = disk.put(300, 10)[0]
+    disk.store.close()
+    data = bytearray((path := disk.folder / "index/data_dir.sqlite").read_bytes())
+    data[data.rindex(block_index.key_of(block)) - 4] ^= 1  # its type, in the row's header
+    path.write_bytes(data)
+    disk.open()
+    assert not disk.unreadable() and disk.store.index.drops == 1
+
+
 def test_reads_and_writes_go_on_while_the_index_cannot_be_written(disk, monkeypatch):
     monkeypatch.setattr(block_index, "MAX_PENDING", 10)
     disk.store.index._db.execute("PRAGMA max_page_count = 1")
