@@ -44,6 +44,8 @@ RETRY_PAUSE_FACTOR = 20
 """After a retry that moved nothing, the pause is this many times as long as the retry took."""
 SHARDS_PER_JOB = 16
 BLOCKS_PER_JOB = 256
+COUNT_JOBS_PER_STEP = 8
+"""Between two steps of a walk, so that the count ends early in it."""
 WALK_SHARDS = 4 * SHARDS
 """What a walk through the packs counts for in the estimate of the time left."""
 
@@ -106,7 +108,7 @@ class DiskManager(Worker):
         self._walk: PackWalk | None = None
         """The last walk of this pass over the shards, which needs up to two. The shards wait for it."""
         self._counted: set[int] = set()
-        """The pending shards whose copies were counted after a walk had made them."""
+        """The pending shards whose copies were counted during the walk that removes the old ones."""
         self._losses: list[int] = []
         """The shards with a vanished copy that are being planned."""
 
@@ -269,9 +271,10 @@ class DiskManager(Worker):
         self._audit.backlog.stripe_blocks.include(store.duplicated.take())
         self._add_changes(store.misplaced)
         misplaced = self._running = (self._resumed or store.misplaced).take(SHARDS_PER_JOB, BLOCKS_PER_JOB)
-        if is_walking := self._count_on(rebalancer) or self._walk_on():
-            uncounted = pending - self._counted
-            misplaced = {shard: it for shard, it in misplaced.items() if it or shard not in uncounted}
+        if is_walking := self._walk_on():
+            left_to_pass = {shard for shard, it in misplaced.items() if not it and shard in pending}
+            misplaced = {shard: it for shard, it in misplaced.items() if shard not in left_to_pass}
+            self._counted -= left_to_pass
         shards = [] if is_walking else _take(pending, self._shards_per_job())
         is_last = knows_pin and not store.misplaced
         pending.update(shards)
@@ -299,6 +302,8 @@ class DiskManager(Worker):
         """Move the next blocks in the order of the packs. What it leaves undone, the pass over the shards finds."""
         if not (walk := self._walk) or not walk.share_left:
             return False
+        if not walk.only_copies:
+            self._count_some(walk.rebalancer)
         ready = self.mover.ready_to_drain()
         moves, contents = self._local.run(walk.step)
         moves = self.mover.allowed(moves, ready, set())
@@ -311,17 +316,13 @@ class DiskManager(Worker):
             self._await_horizon()
         return True
 
-    def _count_on(self, rebalancer: Rebalancer) -> bool:
-        """Once a walk has made the copies, count those of the next shards, so that health need not await removals."""
-        if not (walk := self._walk) or (walk.only_copies and walk.share_left):
-            return False
-        if not self.has_unchecked_copies and not self.short_blocks:
-            return False
+    def _count_some(self, rebalancer: Rebalancer) -> None:
+        """Count the copies of the next pending shards, so that health need not wait for the removal of old copies."""
         counted = self._counted  # a change of the disks meanwhile replaces the set
-        if shards := _take(self._pending - counted, self._shards_per_job()):
-            self._plan(rebalancer, dict.fromkeys(shards), set())
-            counted.update(shards)
-        return bool(shards)
+        for _ in range(COUNT_JOBS_PER_STEP):
+            if shards := _take(self._pending - counted, self._shards_per_job()):
+                self._plan(rebalancer, dict.fromkeys(shards), set())
+                counted.update(shards)
 
     def _await_horizon(self) -> None:
         """If it is behind, a drain makes one more copy of each block that it cannot remove yet."""
@@ -407,6 +408,9 @@ class DiskManager(Worker):
                     single_blocks=max(last.single_blocks, plan.single_blocks),
                     needs_retry=last.needs_retry or plan.needs_retry or plan.short_blocks > 0,  # to count them all
                 )
+                if (last.short_blocks or plan.short_blocks) and self._walk and self._walk.share_left:
+                    self._pending.add(shard)  # no retry runs before the walk ends, so its count must do this
+                    self._counted.discard(shard)
             elif plan.moves or not plan.is_settled:
                 self._unsettled[shard] = plan._replace(moves=[])
             if plan.has_unpinned:

@@ -14,9 +14,11 @@ from devtools.sim import threads
 from devtools.sim.cluster import Cluster, until
 from devtools.sim.drives import DRIVES
 from devtools.sim.gate import Gate
+from p2pfs import errors
 from p2pfs.node.disks.block_mover import BlockMover
 from p2pfs.node.disks.disk_manager import DiskManager
-from p2pfs.store.disks import pack_walk
+from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.store.disks import pack_walk, rebalance
 from p2pfs.store.packs import pack_format
 from p2pfs.store.packs.compaction import Compaction
 from tests.sim.nodes.clusters import ONE_COPY, collect, read, reasons, start, stop, verdict
@@ -152,21 +154,19 @@ def test_a_repair_does_not_wait_for_the_removals_of_a_drain(folder):
     assert min(fewest) == 2
 
 
-@pytest.mark.parametrize("misses_one", [False, True])
-def test_status_counts_the_copies_of_a_repair_before_the_old_ones_are_removed(folder, misses_one):
+def replace_disk_until_the_removals(folder, missed_blocks=0):
+    """Return a machine whose second walk does not advance. Its first walk has left out that many blocks."""
     def step(walk):
         if walk.only_copies:
             return real_step(walk)
-        removing.append(walk)
         threads.block(1)
         return [], {}
 
-    (a,) = cluster = start(folder, [4])
+    (a,) = cluster = start(folder, [4], cluster__write_quorum="1")
     store_files(a, folder, "files", 600)
     cluster.settle()
     bay, drive = next(iter(a.bays.items()))
-    removing, missed = [], sorted(drive.blocks)[:misses_one]
-    real_step, allowed = pack_walk.PackWalk.step, BlockMover.allowed
+    missed, real_step, allowed = sorted(drive.blocks)[:missed_blocks], pack_walk.PackWalk.step, BlockMover.allowed
     pack_walk.MIN_MOVES, pack_walk.PackWalk.step, DiskManager._shards_per_job = 1, step, lambda _: 64
     BlockMover.allowed = lambda *args: [it for it in allowed(*args) if it.block not in missed]
     with Gate(DiskManager, "_rebalance_some"):  # or the other disks would get the copies
@@ -177,11 +177,42 @@ def test_status_counts_the_copies_of_a_repair_before_the_old_ones_are_removed(fo
         a.reload()
         gevent.sleep(5)
     gevent.sleep(60)
-    copies = collections.Counter(it for drive in a.drives for it in drive.blocks)
-    assert removing and a.services.disk_manager.pending_shards
-    assert [it for it, count in copies.items() if count < 2] == missed
-    assert verdict(a) == ("at-risk" if misses_one else "healthy")
-    assert a.services.disk_manager.short_blocks == misses_one
+    assert a.services.disk_manager.pending_shards
+    return a
+
+
+def blocks_by_copies(machine):
+    return collections.Counter(collections.Counter(it for drive in machine.drives for it in drive.blocks).values())
+
+
+@pytest.mark.parametrize(("missed", "expected"), [(0, "healthy"), (1, "at-risk")])
+def test_status_counts_the_copies_of_a_repair_before_the_old_ones_are_removed(folder, missed, expected):
+    a = replace_disk_until_the_removals(folder, missed)
+    assert verdict(a) == expected
+    assert a.services.disk_manager.short_blocks == blocks_by_copies(a)[1] == missed
+
+
+def test_an_audit_leaves_the_removals_to_the_walk(folder):
+    before = blocks_by_copies(a := replace_disk_until_the_removals(folder))
+    a.ask("audit", wait=True)
+    gevent.sleep(60)
+    assert before[3] and blocks_by_copies(a) == before and verdict(a) == "healthy"
+
+
+def test_writes_with_too_few_copies_are_counted_during_the_removals(folder):
+    def put_on_one_disk(store, blocks, *args, **options):
+        if store._data_dir == str(next(iter(a.bays))):
+            return put_many(store, blocks, *args, **options)
+        return [errors.NoSpace("the disk is full")] * len(blocks)
+
+    rebalance.MAX_OPEN_BLOCKS, put_many = -1, DiskStore.put_many  # as in a large store, no plan lists its blocks
+    a = replace_disk_until_the_removals(folder)
+    DiskStore.put_many = put_on_one_disk
+    for number in range(4):
+        store_files(a, folder, f"more{number}", 100)
+        gevent.sleep(10)
+    gevent.sleep(20)
+    assert a.services.disk_manager.short_blocks == blocks_by_copies(a)[1] > 400
 
 
 def test_status_names_a_compaction_that_keeps_failing(folder):
