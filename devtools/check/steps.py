@@ -76,7 +76,7 @@ STEPS = (
     Step("kills", Needs(), [f"{KILLS} --rounds=200", f"{KILLS} --rounds=50 --parity=2+1"], sample=[
         f"{KILLS} --rounds=30", f"{KILLS} --rounds=15 --parity=2+1",
     ]),
-    Step("power", CI, [f"{POWER} --cuts=300", f"{POWER} --prove"], sample=[f"{POWER} --cuts=24"]),
+    Step("power", CI, [f"{POWER} --cuts=300", f"{POWER} --prove"], 3 * 3600, sample=[f"{POWER} --cuts=24"]),
     Step("accidents", Needs(), [f"{ACCIDENTS} --seeds=40"], sample=[f"{ACCIDENTS} --seeds=4"]),
     Step("manual", Needs(BOOTING, ["node", "npm"], root=True), [
         f"make deb && {PYTHON} devtools.manual_test {DEB}",
