@@ -71,6 +71,7 @@ class Cluster:
         self.machines: list[Machine] = []
         self.drives: list[Drive] = []
         """Those that were not destroyed, wherever they are."""
+        self._has_met = False
         self.promises = Promises(self.drives, self._has_one_disk)
         self.options = {"cluster.secret": os.urandom(32).hex()} | _dotted(options)
         self._folder = folder
@@ -88,7 +89,9 @@ class Cluster:
         return [it for it in self.machines if it.is_running and it.process.is_ready]
 
     def _has_one_disk(self) -> bool:
-        if len(self.machines) > 1 or not self.running:
+        if not self._has_met:  # a machine that crashed before any had met it leaves the first one single
+            self._has_met = any(len(it.services.cluster.membership.snapshot()) > 1 for it in self.running)
+        if (len(self.machines) > 1 and self._has_met) or not self.machines or self[0] not in self.running:
             return False
         return sum(it.is_writable and not it.queue.stalled_s for it in self[0].services.disk_manager.disks.disks) < 2
 
