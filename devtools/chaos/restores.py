@@ -4,26 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import shutil
-import signal
-from collections.abc import Iterator
 from pathlib import Path
 
-from devtools.harness.cluster import Node, wait_until
+from devtools.harness.cluster import Node, frozen
 from p2pfs.store.disks import metadata_copy
 
 LEDGER = ("ledger*",)
 CONTENT = ("blocks", "packs", "catalog*", "usage*")
 """Data that may be on only `write_quorum` nodes, so two nodes must not lose it at once."""
-
-
-@contextlib.contextmanager
-def _frozen(node: Node) -> Iterator[None]:
-    node.signal(signal.SIGSTOP)
-    try:
-        wait_until(node.is_stopped, 30, f"all threads of {node.name} stop")
-        yield
-    finally:
-        node.signal(signal.SIGCONT)
 
 
 def _matching(folder: Path, patterns: tuple[str, ...]) -> set[Path]:
@@ -41,7 +29,7 @@ def snapshot(node: Node, target: Path, patterns: tuple[str, ...] = ("*",)) -> No
     """Copy a running node's files as of one instant, like a disk snapshot. Replaces `target`."""
     shutil.rmtree(target, ignore_errors=True)
     target.mkdir(parents=True)
-    with _frozen(node):
+    with frozen(node):
         for path in _matching(node.data_dir, patterns):
             _copy(path, target)
 

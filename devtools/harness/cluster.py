@@ -302,6 +302,22 @@ class Node:
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
+@contextlib.contextmanager
+def frozen(*nodes: Node) -> Iterator[None]:
+    """Freeze nodes with SIGSTOP, so that their disks can be inspected at a single point in time.
+
+    A node that runs renames and removes files between a listing and the reading of its entries.
+    """
+    try:
+        for node in nodes:
+            node.signal(signal.SIGSTOP)
+        wait_until(lambda: all(node.is_stopped() for node in nodes), 30.0, "all threads stop")
+        yield
+    finally:
+        for node in nodes:
+            node.signal(signal.SIGCONT)
+
+
 class Cluster(Started):
     """Nodes that share a secret, with the first as the seed. Leaving the `with` block kills them all."""
 
@@ -331,18 +347,9 @@ class Cluster(Started):
 
             wait_until(sees_all, seconds, f"{node.name} sees {running} alive")
 
-    @contextlib.contextmanager
-    def frozen(self) -> Iterator[None]:
-        """Freeze all running nodes with SIGSTOP, so that their disks can be inspected at a single point in time."""
-        nodes = self.running()
-        try:
-            for node in nodes:
-                node.signal(signal.SIGSTOP)
-            wait_until(lambda: all(node.is_stopped() for node in nodes), 30.0, "all threads stop")
-            yield
-        finally:
-            for node in nodes:
-                node.signal(signal.SIGCONT)
+    def frozen(self) -> contextlib.AbstractContextManager[None]:
+        """Freeze all running nodes."""
+        return frozen(*self.running())
 
     def running(self) -> list[Node]:
         """Return the nodes whose process is running."""

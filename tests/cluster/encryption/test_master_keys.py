@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from devtools.harness.cluster import Node, clean_environment, wait_until
+from devtools.harness.cluster import Node, clean_environment, frozen, wait_until
 from devtools.harness.s3 import ACCESS, make_key
 from p2pfs import Client, errors
 from p2pfs.core.master_keys import wrapping
@@ -126,8 +126,9 @@ def test_keys_are_only_in_the_key_file(node: Node, s3: Any, tmp_path: Path) -> N
         assert "was never exported" in text
         assert "on the same file system as its blocks" in text
     assert node.log().count("are on the same file system as the blocks") == 1
-    files = [it for folder in (node.data_dir, tmp_path) for it in folder.rglob("*") if it.is_file()]
-    data = b"".join(it.read_bytes() for it in files if not it.name.startswith("master-keys"))
+    with frozen(node):
+        files = [it for folder in (node.data_dir, tmp_path) for it in folder.rglob("*") if it.is_file()]
+        data = b"".join(it.read_bytes() for it in files if not it.name.startswith("master-keys"))
     data += (node.log() + listed.stdout + doctor).encode()
     for key in master_key_file.load(node.data_dir / "master-keys").values():
         assert key.material not in data and key.material.hex().encode() not in data

@@ -18,6 +18,7 @@ import pytest
 from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import CLI, ROOT, Cluster, free_port, wait_until
 from p2pfs.core.protocol.declarations import SETTINGS
+from p2pfs.store.datadir import TEMP_SUFFIX
 from tests.cluster.operations.documented_commands import clean_environment, code_blocks, shell
 from tests.doc_pages import cells, read_page, section
 
@@ -293,7 +294,7 @@ def test_every_file_of_a_data_directory_is_explained(tmp_path: Path) -> None:
         node = nodes[0]
         node.stop()
         node.start()
-        found = {path.name for path in node.data_dir.iterdir()}
+        found = {path.name.removesuffix(TEMP_SUFFIX) for path in node.data_dir.iterdir()}
         node.stop()
         found |= {path.name for path in node.data_dir.iterdir()}
     found = {re.sub(r"^(catalog|ledger)\.sqlite-", "-", name) for name in found}

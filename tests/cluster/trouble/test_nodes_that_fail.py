@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from devtools.harness.block_copies import block_copies
-from devtools.harness.cluster import CLI, Cluster, Node, wait_until
+from devtools.harness.cluster import CLI, Cluster, Node, frozen, wait_until
 from p2pfs.daemon import TARGET_OPEN_FILES
 
 MIB = 1024 * 1024
@@ -143,7 +143,8 @@ def test_second_node_with_the_same_identity_exits(tmp_path: Path) -> None:
         a, b, _ = cluster
         clone = Node(tmp_path, "double", {**b.options, "node.name": "double"})
         clone.options["node.data_dir"], clone.options["node.listen"] = str(clone.data_dir), clone.address
-        shutil.copytree(b.data_dir, clone.data_dir, ignore=shutil.ignore_patterns("*.sock", "lock", "catalog*"))
+        with frozen(b):
+            shutil.copytree(b.data_dir, clone.data_dir, ignore=shutil.ignore_patterns("*.sock", "lock", "catalog*"))
         clone.start(wait=False)
         assert clone.process is not None
         assert clone.process.wait(60) == 9, clone.log()

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from devtools.harness.cluster import CLI, Node, wait_until
+from devtools.harness.cluster import CLI, Node, frozen, wait_until
 
 OPENS = "open,openat,openat2,creat"
 CHANGES = "mkdir,mkdirat,rmdir,rename,renameat,renameat2,link,linkat,symlink,symlinkat,unlink,unlinkat,truncate," \
@@ -134,6 +134,7 @@ def test_node_files_are_private(node: Node, tmp_path: Path) -> None:
         os.umask(before)
     node.cli("store", str(tmp_path / "file"))
     node.cli("audit", "--wait")
-    modes = {path: path.lstat().st_mode & 0o077 for path in node.data_dir.rglob("*")}
+    with frozen(node):
+        modes = {path: path.lstat().st_mode & 0o077 for path in node.data_dir.rglob("*")}
     assert len(modes) > 10
     assert {path: mode for path, mode in modes.items() if mode} == {}
