@@ -69,6 +69,7 @@ class PackIndex(BlockIndex):
             for place, sign in ((old, -1), (new, 1)):
                 if place and old != new:
                     self.packs.count(block, place, sign)
+            self._verified_absent.discard(block)
             renewed_ns = max(renewed_ns, entry.renewed_ns if entry else 0)
             self._queue(block, Entry(new.size, 0, Packed(new, renewed_ns)) if new else None, not (old and new))
             return True

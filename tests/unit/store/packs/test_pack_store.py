@@ -183,6 +183,21 @@ def test_a_damaged_index_entry_hides_no_block(disk, at, is_batch):
     assert not disk.unreadable() and disk.store.index.drops == 1
 
 
+def test_a_damaged_key_hides_no_block_that_was_absent_before(disk):
+    disk.put(300, 10)
+    ((block, content),), index = disk.new(1, 10).items(), disk.store.index
+    assert isinstance(read_small(disk.store, [block], BUFFER)[0], errors.NotFound)
+    disk.store.put_many([(block, content)])
+    index.flush()
+    index._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+    data = bytearray((path := disk.folder / "index/data_dir.sqlite").read_bytes())
+    data[data.rindex(block_index.key_of(block)) + 20] ^= 0x80
+    path.write_bytes(data)
+    index._db.execute("PRAGMA shrink_memory")  # as other work would empty both caches
+    index._recent.clear()
+    assert read_small(disk.store, [block], BUFFER) == [content]
+
+
 def test_a_key_that_has_turned_into_text_hides_no_block(disk):
     block = disk.put(300, 10)[0]
     disk.store.close()
