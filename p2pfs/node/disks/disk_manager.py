@@ -30,7 +30,7 @@ from p2pfs.store.blocks.live_index import LiveIndexLost
 from p2pfs.store.dirty_blocks import DirtyBlocks, Scope
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.multi_store import MultiDiskStore
-from p2pfs.store.disks.pack_walk import PackWalk, is_worth_walking, lack_copies
+from p2pfs.store.disks.pack_walk import PackWalk, is_worth_walking, repairs
 from p2pfs.store.disks.rebalance import Move, Rebalancer, ShardPlan
 from p2pfs.store.index.stripe_index import StripeIndexLost
 
@@ -96,7 +96,7 @@ class DiskManager(Worker):
         """The shards whose moves wait until the horizon has passed this time."""
         self._retry_at = 0.0
         self._checked: tuple[set[tuple[str, int]], _ExtraCopies] = (set(), Counter())
-        """`_redundancy` when all shards were last checked."""
+        """`_redundancy` when all shards were last checked, and the disks that have come since."""
         self._counted_write_at = -math.inf
         """The time of the last write with too few copies that `short_blocks` is known to include."""
         self._stores_ended_at = -math.inf
@@ -109,6 +109,8 @@ class DiskManager(Worker):
         """The last walk of this pass over the shards, which needs up to two. The shards wait for it."""
         self._counted: set[int] = set()
         """The pending shards whose copies were counted during the walk that removes the old ones."""
+        self._deferred: set[int] = set()
+        """The changed shards that a walk has left to the pass, until they are planned."""
         self._losses: list[int] = []
         """The shards with a vanished copy that are being planned."""
 
@@ -201,6 +203,7 @@ class DiskManager(Worker):
         is_changed, pressures = topology != self._topology, self.disks.pressures()
         if not is_changed and self._pending <= self._counted and not self._resumed:
             self._checked = redundancy
+        self._checked[0].update(redundancy[0])  # a new disk takes copies, so its loss counts before the pass ends
         if is_changed or (not self._pending and pressures != self._pressures):  # fuller disks restart no pass
             self._topology, self._pressures = topology, pressures
             self._pending, self._are_empty_shards_pending = set(range(SHARDS)), True
@@ -275,6 +278,7 @@ class DiskManager(Worker):
             left_to_pass = {shard for shard, it in misplaced.items() if not it and shard in pending}
             misplaced = {shard: it for shard, it in misplaced.items() if shard not in left_to_pass}
             self._counted -= left_to_pass
+            self._deferred |= left_to_pass
         shards = [] if is_walking else _take(pending, self._shards_per_job())
         is_last = knows_pin and not store.misplaced
         pending.update(shards)
@@ -285,13 +289,13 @@ class DiskManager(Worker):
             else:
                 pending.update(misplaced, self._losses)
         self._running, self._losses = {}, []
-        if is_last and (not self._walk or pending <= self._counted):  # a walk leaves some of `misplaced` to the pass
+        if is_last and self._deferred.isdisjoint(self._pending):
             self._counted_write_at = written_at
         has_more = store.lost_shards or (store.misplaced and time.monotonic() < self._retry_at)
         return 0.0 if shards or is_walking or self._resumed or has_more else self._when_idle(rebalancer)
 
     def _begin_walk(self, rebalancer: Rebalancer, sample: list[Move], shards: int) -> bool:
-        if not sample or (self._walk and (not self._walk.only_copies or lack_copies(sample))):
+        if not sample or (self._walk and (not self._walk.only_copies or repairs(sample))):
             return False
         if not self._local.run(is_worth_walking, self.disks, sample, shards / max(1, len(self._pending))):
             return False
@@ -317,11 +321,14 @@ class DiskManager(Worker):
         return True
 
     def _count_some(self, rebalancer: Rebalancer) -> None:
-        """Count the copies of the next pending shards, so that health need not wait for the removal of old copies."""
+        """Repair and count the next pending shards, so that health need not wait for the removal of old copies."""
         counted = self._counted  # a change of the disks meanwhile replaces the set
         for _ in range(COUNT_JOBS_PER_STEP):
             if shards := _take(self._pending - counted, self._shards_per_job()):
-                self._plan(rebalancer, dict.fromkeys(shards), set())
+                ready, scope = self.mover.ready_to_drain(), dict.fromkeys(shards)
+                if moves := self.mover.allowed(repairs(self._plan(rebalancer, scope, set())), ready, set()):
+                    self.mover.move(rebalancer, moves, set())
+                    self._plan(rebalancer, scope, set())
                 counted.update(shards)
 
     def _await_horizon(self) -> None:
@@ -398,9 +405,12 @@ class DiskManager(Worker):
     def _plan(self, rebalancer: Rebalancer, scope: Scope, partial: set[int]) -> list[Move]:
         """The `partial` shards have more to do than `scope` covers, so their counts do not fall."""
         # A plan for fewer copies erases what was known about the others, as between `disk forget` and a new disk.
-        self._checked = self._checked[0], self._checked[1] & self._redundancy()[1]
+        disks, copies = self._redundancy()
+        self._checked = self._checked[0] | disks, self._checked[1] & copies
         moves: list[Move] = []
         for shard, plan in self._local.run(rebalancer.plans, scope).items():
+            if scope[shard] is None:
+                self._deferred.discard(shard)
             moves += plan.moves
             if (last := self._unsettled.pop(shard, None)) and shard in partial:
                 self._unsettled[shard] = last._replace(

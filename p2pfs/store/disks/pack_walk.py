@@ -28,9 +28,9 @@ def is_worth_walking(disks: DiskSet, moves: Sequence[Move], share: float) -> boo
     return packed * len(moves) / max(1, len(sample)) >= max(MIN_MOVES, stored * share / BLOCKS_PER_SEEK)
 
 
-def lack_copies(moves: Sequence[Move]) -> bool:
-    """Return whether some of these moves are repairs, which must not wait for a drain or for removals."""
-    return any(sum(disk.is_readable for disk in it.holders) < it.copies for it in moves)
+def repairs(moves: Sequence[Move]) -> list[Move]:
+    """Return the moves of blocks that lack a copy. They must not wait for a drain or for removals."""
+    return [it for it in moves if sum(disk.is_readable for disk in it.holders) < it.copies]
 
 
 class PackWalk:
@@ -40,7 +40,7 @@ class PackWalk:
         """A walk that `only_copies` leaves the old copies to a second one, since removing them takes far longer."""
         self.rebalancer, self.only_copies = rebalancer, only_copies
         stores = {disk: store for disk in disks.readable() if (store := disk.store)}
-        sources = set() if lack_copies(sample) else {disk for it in sample for disk in it.holders}
+        sources = set() if repairs(sample) else {disk for it in sample for disk in it.holders}
         leaving = [disk for disk in stores if disk in sources and not disk.is_writable and not disk.fault]
         packs = {(it, id): stores[it].index.packs[id] for it in leaving or stores for id in stores[it].packs.ids()}
         self._total_bytes = self._left_bytes = max(1, sum(it.size for it in packs.values()))

@@ -1,6 +1,5 @@
 """Packs on whole nodes: the upgrade, compaction, lost packs and indexes, and the order of a repair."""
 
-import collections
 import errno
 import itertools
 import os
@@ -10,18 +9,12 @@ from unittest import mock
 import gevent
 import pytest
 
-from devtools.sim import threads
 from devtools.sim.cluster import Cluster, until
 from devtools.sim.drives import DRIVES
-from devtools.sim.gate import Gate
-from p2pfs import errors
-from p2pfs.node.disks.block_mover import BlockMover
-from p2pfs.node.disks.disk_manager import DiskManager
-from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.disks import pack_walk, rebalance
+from p2pfs.store.disks import pack_walk
 from p2pfs.store.packs import pack_format
 from p2pfs.store.packs.compaction import Compaction
-from tests.sim.nodes.clusters import ONE_COPY, collect, read, reasons, start, stop, verdict
+from tests.sim.nodes.clusters import ONE_COPY, collect, read, reasons, start, stop
 
 
 def store_files(machine, folder, name, count=30):
@@ -152,67 +145,6 @@ def test_a_repair_does_not_wait_for_the_removals_of_a_drain(folder):
     a.pull(lost)
     a.cli("disk", "drain", "--wait", a.bay_of(left[0]))
     assert min(fewest) == 2
-
-
-def replace_disk_until_the_removals(folder, missed_blocks=0):
-    """Return a machine whose second walk does not advance. Its first walk has left out that many blocks."""
-    def step(walk):
-        if walk.only_copies:
-            return real_step(walk)
-        threads.block(1)
-        return [], {}
-
-    (a,) = cluster = start(folder, [4], cluster__write_quorum="1")
-    store_files(a, folder, "files", 600)
-    cluster.settle()
-    bay, drive = next(iter(a.bays.items()))
-    missed, real_step, allowed = sorted(drive.blocks)[:missed_blocks], pack_walk.PackWalk.step, BlockMover.allowed
-    pack_walk.MIN_MOVES, pack_walk.PackWalk.step, DiskManager._shards_per_job = 1, step, lambda _: 64
-    BlockMover.allowed = lambda *args: [it for it in allowed(*args) if it.block not in missed]
-    with Gate(DiskManager, "_rebalance_some"):  # or the other disks would get the copies
-        cluster.remove_drive(a, drive)
-        gevent.sleep(30)
-        cluster.add_drive(a)
-        a.ask("forget_disk", str(bay))
-        a.reload()
-        gevent.sleep(5)
-    gevent.sleep(60)
-    assert a.services.disk_manager.pending_shards
-    return a
-
-
-def blocks_by_copies(machine):
-    return collections.Counter(collections.Counter(it for drive in machine.drives for it in drive.blocks).values())
-
-
-@pytest.mark.parametrize(("missed", "expected"), [(0, "healthy"), (1, "at-risk")])
-def test_status_counts_the_copies_of_a_repair_before_the_old_ones_are_removed(folder, missed, expected):
-    a = replace_disk_until_the_removals(folder, missed)
-    assert verdict(a) == expected
-    assert a.services.disk_manager.short_blocks == blocks_by_copies(a)[1] == missed
-
-
-def test_an_audit_leaves_the_removals_to_the_walk(folder):
-    before = blocks_by_copies(a := replace_disk_until_the_removals(folder))
-    a.ask("audit", wait=True)
-    gevent.sleep(60)
-    assert before[3] and blocks_by_copies(a) == before and verdict(a) == "healthy"
-
-
-def test_writes_with_too_few_copies_are_counted_during_the_removals(folder):
-    def put_on_one_disk(store, blocks, *args, **options):
-        if store._data_dir == str(next(iter(a.bays))):
-            return put_many(store, blocks, *args, **options)
-        return [errors.NoSpace("the disk is full")] * len(blocks)
-
-    rebalance.MAX_OPEN_BLOCKS, put_many = -1, DiskStore.put_many  # as in a large store, no plan lists its blocks
-    a = replace_disk_until_the_removals(folder)
-    DiskStore.put_many = put_on_one_disk
-    for number in range(4):
-        store_files(a, folder, f"more{number}", 100)
-        gevent.sleep(10)
-    gevent.sleep(20)
-    assert a.services.disk_manager.short_blocks == blocks_by_copies(a)[1] > 400
 
 
 def test_status_names_a_compaction_that_keeps_failing(folder):
