@@ -69,6 +69,15 @@ def store(machine, content, name="file", **options):
     return machine.ask("store", io.BytesIO(content), name=name, **options)
 
 
+def store_files(machine, folder, name, count=30):
+    (source := folder / name).mkdir()
+    files = {f"{name}/{number}": os.urandom(2000) for number in range(count)}
+    for path, data in files.items():
+        (folder / path).write_bytes(data)
+    machine.ask("store", source)
+    return files
+
+
 def pin(machine, *names):
     """Store small files, whose content follows from their names."""
     for name in names:

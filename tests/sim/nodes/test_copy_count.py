@@ -18,8 +18,7 @@ from p2pfs.store import dirty_blocks
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.disks import pack_walk, rebalance
 from p2pfs.store.disks.rebalance import Rebalancer
-from tests.sim.nodes.clusters import start, store, verdict
-from tests.sim.nodes.test_packs import store_files
+from tests.sim.nodes.clusters import start, store, store_files, verdict
 
 
 def replace_disk_until_the_removals(folder, missed_blocks=0, large_files=0):

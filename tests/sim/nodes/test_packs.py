@@ -14,16 +14,7 @@ from devtools.sim.drives import DRIVES
 from p2pfs.store.disks import pack_walk
 from p2pfs.store.packs import pack_format
 from p2pfs.store.packs.compaction import Compaction
-from tests.sim.nodes.clusters import ONE_COPY, collect, read, reasons, start, stop
-
-
-def store_files(machine, folder, name, count=30):
-    (source := folder / name).mkdir()
-    files = {f"{name}/{number}": os.urandom(2000) for number in range(count)}
-    for path, data in files.items():
-        (folder / path).write_bytes(data)
-    machine.ask("store", source)
-    return files
+from tests.sim.nodes.clusters import ONE_COPY, collect, read, reasons, start, stop, store_files
 
 
 def are_readable(machine, files):
