@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from devtools.harness.cluster import CLI, ROOT, Cluster, Node, run
+from devtools.harness.cluster import CLI, ROOT, Cluster, Node, run, wait_until
 from p2pfs import errors
 
 
@@ -59,6 +59,8 @@ def test_each_verb_of_the_command_line_with_each_role(
 ) -> None:
     min_role, code = VERBS[words]
     names = {"FILE": str(node.folder / "file"), "OUT": str(tmp_path / "out")}
+    if words == "status":  # its exit code is the verdict, which is degraded until the audit has caught up
+        wait_until(lambda: node.status()["verdict"] == "healthy", 60, "the node is healthy")
     done = remote(node, folders[role], *(names.get(word, word) for word in words.split()))
     if RANK.index(role) >= RANK.index(min_role):
         assert done.returncode == code, done.stderr

@@ -82,7 +82,9 @@ class PeerErrorWatcher:
 
     def _run(self) -> None:
         with Client(str(self._node.control)) as client:
-            while not self._stop.wait(0.1):
+            is_last = False
+            while not is_last:  # one more poll, since the command may end just after the error
+                is_last = self._stop.wait(0.1)
                 self.errors |= {peer.error for peer in client.peers() if peer.name == "fake"}
 
 
