@@ -343,7 +343,7 @@ class PeerClient:
     def record_lost_hedge(self) -> None:
         """Record that the peer was tried first but lost a hedged read. Only repeated losses make it avoided."""
         self._lost_hedges += 1
-        if self._lost_hedges >= MAX_LOST_HEDGES:
+        if self._lost_hedges >= MAX_LOST_HEDGES and not self.is_avoided:  # an error that caused them says more
             self.avoid(f"sent none of the last {self._lost_hedges} blocks in time")
 
     def penalize(self, reason: str) -> None:

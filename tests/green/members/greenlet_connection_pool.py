@@ -211,3 +211,11 @@ def test_fully_read_connection_is_reused(answer: bytes) -> None:
         far.pool.use(use, 1.0)
     assert far.pin() == (True, b"{}")
     far.close()
+
+
+def test_lost_hedges_keep_the_error_that_caused_them() -> None:
+    peer = PeerClient(Member("n", "n", ("127.0.0.1:1",)), Caller("me", "me", "0"), cast("Any", None), green.Group("x"))
+    peer.avoid("closed the connection early")
+    for _ in range(5):
+        peer.record_lost_hedge()
+    assert peer.is_avoided and peer.recent_error == "closed the connection early"
