@@ -54,10 +54,18 @@ class Unsupported(UsageError):
 
 
 class NotFound(P2pfsError):
-    """None of the queried nodes has the block, pin, name or path."""
+    """There is no such block, pin, name or path."""
 
     token = "NOT_FOUND"
     exit_code = 3
+
+
+class Unavailable(P2pfsError):
+    """The data is stored, or may be, on nodes or disks that cannot be reached now."""
+
+    token = "UNAVAILABLE"
+    exit_code = 11
+    is_retryable = True
 
 
 class DeadlinePassed(P2pfsError):

@@ -376,7 +376,8 @@ Exit codes:
   2  usage                           8  too few nodes for the required durability
   3  not found                       9  refused: an identity, a limit, an existing file
   4  deadline passed               10  done, but something was left out
-  5  data corrupt                 130  interrupted
+  5  data corrupt                  11  unavailable: the nodes or disks that may have it are down
+                                  130  interrupted
 
 Examples:
   p2pfs-cli store --name=photos ~/photos          store a directory

@@ -141,6 +141,7 @@ NODE_ERROR_CODES: dict[type[errors.P2pfsError], str] = {
     errors.QuotaExceeded: "QuotaExceeded", errors.ReadOnly: "AccessDenied",
     errors.NoSpace: "InsufficientStorage", errors.Unreachable: "ServiceUnavailable", errors.Busy: "SlowDown",
     errors.TooFewNodes: "ServiceUnavailable", errors.DeadlinePassed: "ServiceUnavailable",
+    errors.Unavailable: "ServiceUnavailable",
     errors.NotFound: "ServiceUnavailable",  # a block, since missing keys and buckets have errors of their own
     errors.Interrupted: "RequestTimeout", errors.P2pfsError: "InternalError",
 }

@@ -21,6 +21,7 @@ STATUS: dict[type[errors.P2pfsError], int] = {
     errors.UsageError: 400,
     errors.Unsupported: 501,
     errors.NotFound: 404,
+    errors.Unavailable: 503,
     errors.DeadlinePassed: 503,
     errors.Corrupt: 500,
     errors.Malformed: 422,
