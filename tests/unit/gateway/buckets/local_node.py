@@ -34,7 +34,7 @@ class LocalNode(LedgerClient):
         self.store = Ledger(folder / "ledger.sqlite")
         self.reader = CountingReader(self)
         self.backend = Backend(self)
-        self.now_ms, self.version = 1000, "0.9.0"
+        self.now_ms, self.version = 1000, "0.10.0"
         self.rival: Callable[[], object] | None = None
         self.rival_after = 0
         """The number of lookups, scans and commits after which the rival acts."""
