@@ -7,7 +7,7 @@ import shutil
 from pathlib import Path
 
 from devtools.harness.cluster import Node, frozen
-from p2pfs.store.disks import metadata_copy
+from p2pfs.store.metadata_copy import disk_copy
 
 LEDGER = ("ledger*",)
 CONTENT = ("blocks", "packs", "catalog*", "usage*")
@@ -46,7 +46,7 @@ def roll_back_ledger(node: Node, source: Path) -> None:
     """Overwrite a stopped node's ledger in place. The inodes stay the same, as when a virtual machine is reverted."""
     for disk in filter(None, node.options.get("storage.disks", "").split(",")):
         with contextlib.suppress(FileNotFoundError):  # its newer copy would reveal the rollback
-            shutil.rmtree(Path(disk, metadata_copy.FOLDER))
+            shutil.rmtree(Path(disk, disk_copy.FOLDER))
     for path in _matching(node.data_dir, LEDGER):
         if not (source / path.name).exists():
             path.unlink()

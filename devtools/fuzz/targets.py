@@ -57,10 +57,10 @@ from p2pfs.node.mirror.s3.server import UNREADABLE
 from p2pfs.node.status.health import NodeHealth
 from p2pfs.s3_formats.error_codes import S3Error
 from p2pfs.setup.join_request import parse_join_response
-from p2pfs.store.disks.metadata_position import parse_starts
-from p2pfs.store.disks.settings_file import parse_settings
 from p2pfs.store.json_checksum import add_checksum
 from p2pfs.store.meta.clock_file import parse_checkpoint
+from p2pfs.store.metadata_copy.position import parse_starts
+from p2pfs.store.metadata_copy.settings_file import parse_settings
 from p2pfs.store.record_file import CAPACITY, HISTORY
 
 _VERBS = tuple(wire.VERBS) + tuple(wire.RECORDS) + (" ", "\r\n", "%", "%0a", "-", "check", "renew")

@@ -76,16 +76,16 @@ from p2pfs.pacing.spool import Spool
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.datadir import WITH_DISKS, lock_data_dir, prepare_data_dir
 from p2pfs.store.disks.disk_set import DiskSet
-from p2pfs.store.disks.metadata_copier import MetadataCopier
-from p2pfs.store.disks.metadata_position import own_position
-from p2pfs.store.disks.rollback_guard import RollbackGuard
-from p2pfs.store.disks.settings_file import save_settings
 from p2pfs.store.layout import TEMP
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY, SYNCED_PREFIX, Catalog
 from p2pfs.store.meta.clock_file import load_checkpoint, save_checkpoint
 from p2pfs.store.meta.ledger_recovery import keeping_vote
 from p2pfs.store.meta.members_file import COPIES, has_other_members, is_list_lost, load_members
 from p2pfs.store.meta.revoked_file import load_revoked, repair_revoked
+from p2pfs.store.metadata_copy.copier import MetadataCopier
+from p2pfs.store.metadata_copy.position import own_position
+from p2pfs.store.metadata_copy.rollback_guard import RollbackGuard
+from p2pfs.store.metadata_copy.settings_file import save_settings
 from p2pfs.version import VERSION
 
 log = logging.getLogger(__name__)

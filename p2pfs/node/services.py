@@ -48,7 +48,7 @@ from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.transfer.traffic_samples import TrafficLog
 from p2pfs.node.worker import Worker
 from p2pfs.pacing.spool import Spool
-from p2pfs.store.disks.rollback_guard import RollbackGuard
+from p2pfs.store.metadata_copy.rollback_guard import RollbackGuard
 
 
 class ActiveTransfer(NamedTuple):

@@ -17,8 +17,8 @@ from p2pfs.setup.service_user import DATA_DIR, UNIT
 from p2pfs.setup.system_files import HIDDEN_DIRS
 from p2pfs.store.datadir import disk_error, disk_errors, sync_folder
 from p2pfs.store.disks.drives import Mount, mount_of, read_mounts, volume_of
-from p2pfs.store.disks.metadata_restore import used_disks
 from p2pfs.store.disks.registry import mount_point, read_marker
+from p2pfs.store.metadata_copy.restore import used_disks
 
 FOLDER = "p2pfs"
 """Blocks go below the mount point, so that their directory does not exist while the disk is not mounted."""

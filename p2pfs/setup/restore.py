@@ -28,9 +28,10 @@ from p2pfs.setup.restore_start import next_steps, start_service
 from p2pfs.setup.s3_quickstart import CONFIG
 from p2pfs.setup.service_user import CONFIG_DIR, DATA_DIR, Account, acting_as, has_user, is_service_config
 from p2pfs.store.datadir import disk_errors, lock_data_dir
-from p2pfs.store.disks import metadata_restore, registry
+from p2pfs.store.disks import registry
 from p2pfs.store.disks.disk_identity import user_name
-from p2pfs.store.disks.metadata_copy import FOLDER
+from p2pfs.store.metadata_copy import restore as metadata_restore
+from p2pfs.store.metadata_copy.disk_copy import FOLDER
 
 MIN_TIMEOUT_S = 30.0
 """Long enough for a disk to spin up."""

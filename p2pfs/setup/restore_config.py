@@ -25,9 +25,9 @@ from p2pfs.setup.node_files import SECRET_FILE
 from p2pfs.setup.s3_quickstart import CONFIG, unsaved_options
 from p2pfs.store import master_key_file
 from p2pfs.store.datadir import disk_errors, write_atomically
-from p2pfs.store.disks.metadata_copy import Manifest
-from p2pfs.store.disks.metadata_restore import stored_file, stored_settings
 from p2pfs.store.meta import members_file
+from p2pfs.store.metadata_copy.disk_copy import Manifest
+from p2pfs.store.metadata_copy.restore import stored_file, stored_settings
 
 SECRET_OPTION = "cluster.secret_file"
 _OWN_CA = ("cluster.tls_cert", "cluster.tls_key", "cluster.tls_ca")

@@ -19,14 +19,15 @@ from p2pfs.net import certificates
 from p2pfs.node.members.identity import KEY_FILE
 from p2pfs.store import layout, master_key_file
 from p2pfs.store.datadir import disk_error, lock_data_dir, make_folder, prepare_data_dir, sync_folder
-from p2pfs.store.disks import metadata_restore, registry
-from p2pfs.store.disks.metadata_copy import CATALOG, JOURNALS, LEDGER, SMALL_FILES, Manifest
-from p2pfs.store.disks.metadata_merge import LEDGER_DATABASE, MetadataMerge
-from p2pfs.store.disks.metadata_position import STARTS_FILE
-from p2pfs.store.disks.rollback_guard import read_copy
+from p2pfs.store.disks import registry
 from p2pfs.store.meta.catalog import ACCEPT_LOSS, Catalog
 from p2pfs.store.meta.ledger_journal import LedgerJournal
 from p2pfs.store.meta.raft_storage import has_had_ledger
+from p2pfs.store.metadata_copy import restore as metadata_restore
+from p2pfs.store.metadata_copy.disk_copy import CATALOG, JOURNALS, LEDGER, SMALL_FILES, Manifest
+from p2pfs.store.metadata_copy.merge import LEDGER_DATABASE, MetadataMerge
+from p2pfs.store.metadata_copy.position import STARTS_FILE
+from p2pfs.store.metadata_copy.rollback_guard import read_copy
 
 _NODE_FILES = (
     "*.sqlite*", "usage*", "scrub", "superseded", "invitations", layout.BLOCKS, layout.PACKS, layout.INDEX, layout.WAL,

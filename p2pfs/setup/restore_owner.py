@@ -11,8 +11,8 @@ from p2pfs.setup.node_files import SECRET_FILE
 from p2pfs.setup.service_user import Account
 from p2pfs.store.datadir import FORMAT_FILE, LOCK_FILE, disk_errors
 from p2pfs.store.disks.disk_identity import user_name
-from p2pfs.store.disks.metadata_restore import is_unused
 from p2pfs.store.disks.registry import MARKER_FILES
+from p2pfs.store.metadata_copy.restore import is_unused
 
 
 def usual_owner(data_dir: Path, owned: Path, may_give: bool) -> Account | None:

@@ -15,8 +15,8 @@ from p2pfs.core.protocol.doubts import CLOCK
 from p2pfs.core.status.digest import digest
 from p2pfs.setup import accept, new_disks, system_service
 from p2pfs.setup.service_user import has_systemd
-from p2pfs.store.disks.metadata_copy import LEDGER
 from p2pfs.store.meta.members_file import has_other_members
+from p2pfs.store.metadata_copy.disk_copy import LEDGER
 
 HEALTH_WAIT_S = 20.0
 POLL_S = 0.5

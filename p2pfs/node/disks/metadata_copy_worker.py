@@ -9,7 +9,7 @@ from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.worker import Worker
 from p2pfs.store.disks.disk_set import DiskSet
-from p2pfs.store.disks.metadata_copier import STEP_S, MetadataCopier
+from p2pfs.store.metadata_copy.copier import STEP_S, MetadataCopier
 
 
 class MetadataCopyWorker(Worker):

@@ -26,9 +26,9 @@ from p2pfs.net.pem import read_file
 from p2pfs.node.members.fallback_secret import load_own_secret
 from p2pfs.secret_files import require_private
 from p2pfs.store.datadir import is_data_dir, write_atomically
-from p2pfs.store.disks.metadata_copy import FOLDER, read_manifests
-from p2pfs.store.disks.metadata_restore import is_unused, stored_file, used_disks
 from p2pfs.store.disks.registry import has_marker
+from p2pfs.store.metadata_copy.disk_copy import FOLDER, read_manifests
+from p2pfs.store.metadata_copy.restore import is_unused, stored_file, used_disks
 
 log = logging.getLogger(__name__)
 

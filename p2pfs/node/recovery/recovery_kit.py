@@ -13,7 +13,7 @@ from p2pfs.node.keys.master_key_status import mark_exported
 from p2pfs.node.members.fallback_secret import load_own_secret
 from p2pfs.node.services import Services
 from p2pfs.store.datadir import disk_error
-from p2pfs.store.disks.settings_file import settings_of
+from p2pfs.store.metadata_copy.settings_file import settings_of
 
 SAVED_KEY = "recovery_kit"
 """In the catalog's metadata: the digests of what the last kit has."""

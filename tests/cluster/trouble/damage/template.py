@@ -17,8 +17,8 @@ from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.status.capacity_trend import SpaceSample
 from p2pfs.core.status.history import Event
 from p2pfs.store.datadir import WITH_LEDGER, has_feature
-from p2pfs.store.disks.metadata_copy import JOURNALS, LEDGER, read_manifests
 from p2pfs.store.meta.catalog_dump import write_snapshot
+from p2pfs.store.metadata_copy.disk_copy import JOURNALS, LEDGER, read_manifests
 from p2pfs.store.record_file import CAPACITY, HISTORY
 from tests.cluster.trouble.damage.content import Content
 from tests.cluster.trouble.disks import is_settled

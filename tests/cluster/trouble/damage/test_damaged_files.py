@@ -23,7 +23,7 @@ import pytest
 
 from devtools.harness.cluster import ROOT, Node, wait_until
 from p2pfs import Client, errors
-from p2pfs.store.disks.metadata_copy import read_entry, read_manifests
+from p2pfs.store.metadata_copy.disk_copy import read_entry, read_manifests
 from tests.cluster.trouble.damage.faults import KINDS, damage
 from tests.cluster.trouble.damage.template import STOPS, WAIT_S, Template, is_copied
 from tests.cluster.trouble.lost_data_dir import command, lose_data_dir

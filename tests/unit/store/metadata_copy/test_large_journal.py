@@ -2,8 +2,8 @@
 
 import pytest
 
-from p2pfs.store.disks import metadata_copy, metadata_position
-from p2pfs.store.disks.metadata_copy import LEDGER, MetadataCopy, read_entry
+from p2pfs.store.metadata_copy import disk_copy, position
+from p2pfs.store.metadata_copy.disk_copy import LEDGER, MetadataCopy, read_entry
 
 JOURNAL = b"header\n" + b"row\n" * 10_000
 
@@ -16,11 +16,11 @@ def test_the_copy_is_continued_if_its_end_is_the_same(tmp_path, monkeypatch, is_
         return copy.manifest.files[LEDGER]
 
     (tmp_path / "format").write_text("1")
-    monkeypatch.setattr(metadata_copy, "_has_intact_lines", lambda *_: True)  # these have no checksums
+    monkeypatch.setattr(disk_copy, "_has_intact_lines", lambda *_: True)  # these have no checksums
     start_with(JOURNAL + b"change 1\n", 1)
-    sizes, chunks = [], metadata_copy._chunks
-    monkeypatch.setattr(metadata_copy, "LARGE_BYTES", 1000)
-    monkeypatch.setattr(metadata_copy, "_chunks", lambda file, size: sizes.append(size) or chunks(file, size))
+    sizes, chunks = [], disk_copy._chunks
+    monkeypatch.setattr(disk_copy, "LARGE_BYTES", 1000)
+    monkeypatch.setattr(disk_copy, "_chunks", lambda file, size: sizes.append(size) or chunks(file, size))
     entry = start_with(later := JOURNAL + b"change %d\nmore\n" % is_same, 2)
     assert (sum(sizes) < len(JOURNAL)) == is_same
     assert b"".join(read_entry(str(tmp_path), entry)) == later
@@ -32,7 +32,7 @@ def test_the_end_shows_whether_data_dir_has_the_changes_of_a_copy(tmp_path, monk
     (path := tmp_path / LEDGER).write_bytes(JOURNAL + b"1\n")
     (copy := MetadataCopy(str(tmp_path), str(tmp_path), "me")).update(1, verify=True)
     path.write_bytes(b"longer " + JOURNAL + end)
-    monkeypatch.setattr(metadata_position, "LARGE_BYTES", 1000)
-    monkeypatch.setattr(metadata_position, "_LEDGER_TAIL_BYTES", 100)
-    monkeypatch.delattr(metadata_position, "_is_contained")
-    assert metadata_position._has_last_changes(str(tmp_path), copy.manifest.files[LEDGER], str(path)) == has_them
+    monkeypatch.setattr(position, "LARGE_BYTES", 1000)
+    monkeypatch.setattr(position, "_LEDGER_TAIL_BYTES", 100)
+    monkeypatch.delattr(position, "_is_contained")
+    assert position._has_last_changes(str(tmp_path), copy.manifest.files[LEDGER], str(path)) == has_them

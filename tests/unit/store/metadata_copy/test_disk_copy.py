@@ -15,10 +15,10 @@ from p2pfs.store.blocks import scrub_state
 from p2pfs.store.datadir import is_data_dir, prepare_data_dir, write_atomically
 from p2pfs.store.disks import registry
 from p2pfs.store.disks.disk_identity import Directory
-from p2pfs.store.disks.metadata_copy import BEFORE_LOSS, CATALOG, FOLDER, LEDGER, MetadataCopy, read_entry
-from p2pfs.store.disks.metadata_restore import Restored, restore
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY
 from p2pfs.store.meta.catalog_dump import header_line, read_header
+from p2pfs.store.metadata_copy.disk_copy import BEFORE_LOSS, CATALOG, FOLDER, LEDGER, MetadataCopy, read_entry
+from p2pfs.store.metadata_copy.restore import Restored, restore
 
 
 class Crash(BaseException):
@@ -67,7 +67,7 @@ class Machine:
 
 @pytest.fixture
 def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
-    monkeypatch.setattr("p2pfs.store.disks.metadata_copy._has_intact_lines", lambda *_: True)  # these have no checksums
+    monkeypatch.setattr("p2pfs.store.metadata_copy.disk_copy._has_intact_lines", lambda *_: True)  # no checksums here
     return Machine(tmp_path)
 
 

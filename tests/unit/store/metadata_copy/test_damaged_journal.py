@@ -3,9 +3,9 @@
 import pytest
 
 from p2pfs.core.meta import ledger_dump
-from p2pfs.store.disks.metadata_copy import BEFORE_LOSS, CATALOG, LEDGER, MetadataCopy, read_entry
 from p2pfs.store.json_checksum import add_checksum
 from p2pfs.store.meta.catalog_dump import header_line
+from p2pfs.store.metadata_copy.disk_copy import BEFORE_LOSS, CATALOG, LEDGER, MetadataCopy, read_entry
 
 RECORD = b'{"name":"pin"}'
 WHOLE = header_line({}) + add_checksum(RECORD) + b"\n"

@@ -19,8 +19,13 @@ from p2pfs import errors
 from p2pfs.core.meta.hlc import ms_of, stamp_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.store import datadir
-from p2pfs.store.disks.metadata_copy import CATALOG, LEDGER, Manifest, read_entry
-from p2pfs.store.disks.metadata_position import (
+from p2pfs.store.json_checksum import parse_checked
+from p2pfs.store.meta import members_file, revoked_file
+from p2pfs.store.meta.catalog import Catalog
+from p2pfs.store.meta.catalog_schema import quarantine
+from p2pfs.store.meta.ledger_recovery import move_to_superseded, open_ledger
+from p2pfs.store.metadata_copy.disk_copy import CATALOG, LEDGER, Manifest, read_entry
+from p2pfs.store.metadata_copy.position import (
     Position,
     load_starts,
     own_position,
@@ -29,12 +34,7 @@ from p2pfs.store.disks.metadata_position import (
     start_after,
     stored_lines,
 )
-from p2pfs.store.disks.metadata_restore import ledger_header, stored_file, write_file
-from p2pfs.store.json_checksum import parse_checked
-from p2pfs.store.meta import members_file, revoked_file
-from p2pfs.store.meta.catalog import Catalog
-from p2pfs.store.meta.catalog_schema import quarantine
-from p2pfs.store.meta.ledger_recovery import move_to_superseded, open_ledger
+from p2pfs.store.metadata_copy.restore import ledger_header, stored_file, write_file
 
 LEDGER_DATABASE = "ledger.sqlite"
 
@@ -82,7 +82,7 @@ class MetadataMerge:
     def merge(self, newer: list[Copy], opens_buckets: bool) -> None:
         """Take the changes of the copies that `newer` returned. Raises NoSpace, Refused.
 
-        See `metadata_restore.restore` for `opens_buckets`.
+        See `restore.restore` for `opens_buckets`.
         """
         own = self._own
         self._catalog.record_loss()  # the copies may lack the last changes

@@ -9,15 +9,15 @@ import shlex
 import time
 
 from p2pfs import errors
-from p2pfs.store.disks import metadata_position as positions
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import POLL_S, DiskSet
-from p2pfs.store.disks.metadata_copy import COPIES, read_manifests
-from p2pfs.store.disks.metadata_merge import Copy, MetadataMerge
-from p2pfs.store.disks.metadata_position import Position, Start
 from p2pfs.store.disks.mounted_disk import Disk
 from p2pfs.store.disks.registry import DRAINED, FORGOTTEN
 from p2pfs.store.meta.catalog import Catalog
+from p2pfs.store.metadata_copy import position as positions
+from p2pfs.store.metadata_copy.disk_copy import COPIES, read_manifests
+from p2pfs.store.metadata_copy.merge import Copy, MetadataMerge
+from p2pfs.store.metadata_copy.position import Position, Start
 
 log = logging.getLogger(__name__)
 

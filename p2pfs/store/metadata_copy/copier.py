@@ -16,11 +16,11 @@ from p2pfs import errors
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.disks.disk_queue import DiskStalled, Job
 from p2pfs.store.disks.disk_set import DiskSet
-from p2pfs.store.disks.metadata_copy import COPIES, JOURNALS, SMALL_FILES, MetadataCopy, Source
 from p2pfs.store.disks.mounted_disk import Disk
 from p2pfs.store.disks.registry import ACTIVE
-from p2pfs.store.disks.rollback_guard import RollbackGuard
 from p2pfs.store.meta import clock_file
+from p2pfs.store.metadata_copy.disk_copy import COPIES, JOURNALS, SMALL_FILES, MetadataCopy, Source
+from p2pfs.store.metadata_copy.rollback_guard import RollbackGuard
 
 log = logging.getLogger(__name__)
 

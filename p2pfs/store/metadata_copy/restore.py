@@ -19,7 +19,10 @@ from p2pfs.store.blocks import scrub_state
 from p2pfs.store.disks import registry
 from p2pfs.store.disks.disk_identity import Directory, explaining_owner
 from p2pfs.store.disks.disk_queue import DiskQueue
-from p2pfs.store.disks.metadata_copy import (
+from p2pfs.store.disks.registry import has_marker
+from p2pfs.store.meta import catalog_dump, clock_file, ledger_journal
+from p2pfs.store.meta.catalog import INCOMPLETE_KEY
+from p2pfs.store.metadata_copy.disk_copy import (
     CATALOG,
     JOURNALS,
     LEDGER,
@@ -30,11 +33,8 @@ from p2pfs.store.disks.metadata_copy import (
     read_entry,
     read_manifests,
 )
-from p2pfs.store.disks.metadata_position import STARTS_FILE, copy_position, settle, stored_lines
-from p2pfs.store.disks.registry import has_marker
-from p2pfs.store.disks.settings_file import parse_settings
-from p2pfs.store.meta import catalog_dump, clock_file, ledger_journal
-from p2pfs.store.meta.catalog import INCOMPLETE_KEY
+from p2pfs.store.metadata_copy.position import STARTS_FILE, copy_position, settle, stored_lines
+from p2pfs.store.metadata_copy.settings_file import parse_settings
 
 T = TypeVar("T")
 

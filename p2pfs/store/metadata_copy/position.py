@@ -21,11 +21,11 @@ from p2pfs.core.meta import ledger_dump
 from p2pfs.core.meta.hlc import stamp_of
 from p2pfs.core.raft.log import Log
 from p2pfs.store.datadir import write_atomically
-from p2pfs.store.disks.metadata_copy import CATALOG, CHUNK_BYTES, FOLDER, LARGE_BYTES, LEDGER, Entry, Manifest
 from p2pfs.store.json_checksum import add_checksum, has_valid_checksum
 from p2pfs.store.meta.catalog import Catalog
 from p2pfs.store.meta.catalog_dump import MAX_HEADER
 from p2pfs.store.meta.raft_storage import RaftStorage
+from p2pfs.store.metadata_copy.disk_copy import CATALOG, CHUNK_BYTES, FOLDER, LARGE_BYTES, LEDGER, Entry, Manifest
 
 STARTS_FILE = "starts.jsonl"
 MAX_STARTS = 1000

@@ -11,8 +11,8 @@ from p2pfs import errors
 from p2pfs.config import ALL_OPTIONS, Config
 from p2pfs.config.options import PRIVATE_OPTIONS
 from p2pfs.store.datadir import write_atomically
-from p2pfs.store.disks.metadata_copy import SETTINGS
 from p2pfs.store.json_checksum import add_checksum, has_valid_checksum
+from p2pfs.store.metadata_copy.disk_copy import SETTINGS
 
 log = logging.getLogger(__name__)
 
