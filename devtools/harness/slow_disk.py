@@ -12,9 +12,11 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import fcntl
 import json
 import os
 import shutil
+import struct
 import subprocess
 import sys
 import tempfile
@@ -30,6 +32,8 @@ BYTES_PER_S = 200e6
 COMMAND_TIMEOUT_S = 120.0
 _SERVER = Path(__file__).with_name("slow_disk_server.py")
 _MNT_DETACH = 2
+_FIBMAP = 1
+_BLOCK_BYTES = 4096
 _MKFS_OPTIONS = {"ext4": ("-b", "4096", "-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard"), "xfs": ("-K",)}
 _MOUNT_OPTIONS = {"ext4": "noinit_itable,no_prefetch_block_bitmaps", "xfs": "defaults"}
 """Without these, ext4 keeps the disk busy for minutes after it is mounted."""
@@ -49,6 +53,8 @@ class Counts(NamedTuple):
     lost_writes: int
     torn_writes: int
     """The writes of which a power cut has kept only some sectors. Of `lost_writes` it has kept none."""
+    failed_reads: int
+    """The reads that have met a bad sector."""
 
     def since(self, earlier: Counts) -> Counts:
         """Return the difference from an earlier reading."""
@@ -150,6 +156,14 @@ class SlowDisk(Started):
         """Answer requests again, including those that have waited."""
         self._command("resume")
 
+    def overwrite_sector(self, file: Path, offset: int) -> None:
+        """Damage the sector that has this byte of a synced file, below the file system and its cache."""
+        self._command(f"overwrite {_sector_of(file, offset)}")
+
+    def break_sector(self, file: Path, offset: int, seconds: float = 0.0) -> None:
+        """Fail every read of that sector, after this time."""
+        self._command(f"break {_sector_of(file, offset)} {seconds}")
+
     def cut_power(self, seed: int = 0, kept: float = 0.0) -> None:
         """Fail every request until `remount`, so that whatever the kernel has not written yet is lost.
 
@@ -168,6 +182,12 @@ class SlowDisk(Started):
         """Unmount the disk, and release its loop device and memory."""
         with self._cleanup, contextlib.suppress(AttributeError, OSError, ValueError):  # the server may not be running
             self.resume()
+
+
+def _sector_of(file: Path, offset: int) -> int:
+    with file.open("rb") as opened:
+        (block,) = struct.unpack("i", fcntl.ioctl(opened, _FIBMAP, struct.pack("i", offset // _BLOCK_BYTES)))
+    return int(block) * _BLOCK_BYTES
 
 
 def _run(*command: str) -> str:

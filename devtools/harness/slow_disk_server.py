@@ -39,7 +39,9 @@ class Platter:
         self.bytes_per_s = bytes_per_s
         self.is_powered = True
         self.counts = {"seeks": 0, "read_bytes": 0, "written_bytes": 0, "syncs": 0, "busy_s": 0.0}
-        self.counts |= {"lost_writes": 0, "torn_writes": 0}
+        self.counts |= {"lost_writes": 0, "torn_writes": 0, "failed_reads": 0}
+        self.bad_sectors: dict[int, float] = {}
+        """How long a read of each of these offsets takes to fail."""
         self._position = 0
         self.is_dirty = False
         self._overwritten: list[tuple[int, bytes]] | None = [] if has_write_cache else None
@@ -144,6 +146,10 @@ class Server:
             case ["off", seed, kept]:
                 platter.cut_power(int(seed), float(kept))
                 self._is_hanging = self._hangs_at_sync = False
+            case ["overwrite", offset]:
+                os.pwrite(platter.image, b"rot " * (SECTOR_BYTES // 4), int(offset))
+            case ["break", offset, seconds]:
+                platter.bad_sectors[int(offset)] = float(seconds)
             case ["on"]:
                 platter.is_powered = True
         print(json.dumps(platter.counts), flush=True)
@@ -176,8 +182,12 @@ class Server:
             return bytes(16)
         return b"" if operation in (FSYNC, FLUSH, RELEASE) else errno.ENOSYS
 
-    def _transfer(self, operation: int, body: memoryview) -> bytes | memoryview:
+    def _transfer(self, operation: int, body: memoryview) -> bytes | memoryview | int:
         offset, size = struct.unpack_from("<8xQI", body)
+        if operation == READ and (bad := [it for it in self._platter.bad_sectors if offset <= it < offset + size]):
+            self._platter.counts["failed_reads"] += 1
+            time.sleep(self._platter.bad_sectors[bad[0]])
+            return errno.EIO
         self._free_at = max(self._free_at, time.monotonic() - MAX_CATCH_UP_S) + self._platter.move(offset, size)
         if operation == READ:
             self._platter.read(offset, self._buffer[:size])

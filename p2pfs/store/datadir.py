@@ -103,6 +103,11 @@ def has_atomic_renames(path: str) -> bool:
     return _full_sync_type(path) not in (None, "ext4", "overlay")
 
 
+def is_copy_on_write(path: str) -> bool:
+    """Return whether the file system needs free space to overwrite a file. Raises OSError."""
+    return _full_sync_type(path) in ("btrfs", "zfs", "bcachefs")
+
+
 def _full_sync_type(path: str) -> str | None:
     statfs = (ctypes.c_ulong * 32)()  # larger than struct statfs, whose first field is f_type
     if _LIBC.statfs(os.fsencode(path), statfs):

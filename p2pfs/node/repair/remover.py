@@ -94,7 +94,7 @@ class Remover:
             holds |= dict.fromkeys(allowed, Hold.UNKNOWN)
         elif allowed:
             confirmed = self._confirm(view, allowed, found)
-            holds |= {it: Hold.UNCONFIRMED for it in allowed if it.disk and not self._local.run(self._confirm_here, it)}
+            holds |= dict.fromkeys(self._local.run(self._unconfirmed_here, allowed), Hold.UNCONFIRMED)
             allowed = {it: token for it, token in allowed.items() if it not in holds}
             with self._discarding:
                 holds |= self._local.run(self._discard, view, allowed, confirmed)
@@ -185,8 +185,13 @@ class Remover:
         members = count_elsewhere(self._cluster, view, [it for it in proposals if it.block in found.members], "renew")
         return found._replace(members=members, locations={**found.locations, **{it: renewed.of(it) for it in stripes}})
 
-    def _confirm_here(self, proposal: Proposal) -> bool:
-        return all(self._several.confirm_on(it, proposal.block, it in proposal.fresh) for it in proposal.kept)
+    def _unconfirmed_here(self, proposals: Collection[Proposal]) -> list[Proposal]:
+        """Renew the copies that stay on this node's disks, and read them, even new ones: a disk may garble writes."""
+        intact = {
+            disk: self._several.confirm_on(disk, [it.block for it in proposals if disk in it.kept])
+            for disk in sorted({disk for it in proposals for disk in it.kept})
+        }
+        return [it for it in proposals if not all(it.block in intact[disk] for disk in it.kept)]
 
     def _discard(self, view: View, tokens: Mapping[Proposal, int], confirmed: Found) -> dict[Proposal, Hold]:
         def discard(it: Proposal, token: int) -> Hold | None:

@@ -10,7 +10,7 @@ from posix import close  # the patched os.close makes another system call
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, matches
 from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.store import layout
+from p2pfs.store import device_reads, layout
 from p2pfs.store.blocks import blockfile, direct_io
 from p2pfs.store.blocks.blockfile import NOT_FOUND_ERRORS
 from p2pfs.store.blocks.listing import Listing
@@ -18,6 +18,9 @@ from p2pfs.store.blocks.quarantine import Quarantine
 from p2pfs.store.blocks.reflink import can_reflink, reflink_range
 from p2pfs.store.blocks.store_interface import check_buffer
 from p2pfs.store.datadir import RESOURCE_ERRNOS, disk_error
+from p2pfs.store.device_reads import BadSectors, ReadFailed
+
+_WHOLE = device_reads.pages_of(0, MAX_BLOCK)
 
 
 class BlockReader:
@@ -29,9 +32,10 @@ class BlockReader:
         self._quarantine = quarantine
         self._is_direct = is_direct
         self._recent_reads = direct_io.RecentReads()
+        self._bad_sectors = BadSectors()
 
-    def read(self, block: Multihash, into: memoryview) -> int:
-        """See `BlockStore.read`."""
+    def read(self, block: Multihash, into: memoryview, from_device: bool = False) -> int:
+        """See `BlockStore.read`, and for `from_device`, `BlockStore.verify`."""
         check_buffer(into)
         path = self._path(block)
         inode = None
@@ -39,12 +43,12 @@ class BlockReader:
             # O_NONBLOCK keeps a FIFO in place of a block from hanging the thread.
             fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
             try:
-                info = os.fstat(fd)
-                length = self._read_file(block, fd, info.st_size, into[:MAX_BLOCK])
+                inode = (info := os.fstat(fd)).st_ino
+                length = self._read_file(block, fd, info, into[:MAX_BLOCK], from_device)
                 # A FIFO yields no bytes, so it would pass for the empty block.
                 if length is not None and stat.S_ISREG(info.st_mode) and matches(block, into[:length]):
                     return length
-                inode, reason = info.st_ino, "its content does not match its hash"
+                reason = "its content does not match its hash"
             finally:
                 close(fd)
         except NOT_FOUND_ERRORS:
@@ -54,7 +58,13 @@ class BlockReader:
             if error.errno in RESOURCE_ERRNOS:
                 raise disk_error(f"cannot read {path}", error) from error
             reason = f"it cannot be read: {error.strerror}"
-        raise self._quarantine.add_corrupt(block, path, inode, reason)
+        raise self._give_up(block, inode, reason)
+
+    def _give_up(self, block: Multihash, inode: int | None, reason: str) -> errors.Corrupt:
+        error = self._quarantine.add_corrupt(block, self._path(block), inode, reason)
+        if not error.is_in_place:
+            self._bad_sectors.forget((block, inode))
+        return error
 
     def read_unchecked(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.read_unchecked`."""
@@ -64,12 +74,12 @@ class BlockReader:
         return self.read(block, into)  # it diagnoses the problem
 
     def read_quickly(self, block: Multihash, into: memoryview) -> int:
-        """Read a file that fits, unverified. Raises NotFound, and Refused for any other problem."""
+        """Read a file that fits, unverified. Raises NotFound, Corrupt, and Refused for any other problem."""
         try:
             fd = os.open(self._path(block), os.O_RDONLY | os.O_NONBLOCK)
             try:
-                size = os.fstat(fd).st_size
-                if 0 < size <= min(len(into), MAX_BLOCK) and self._read_file(block, fd, size, into[:size]) == size:
+                size = (info := os.fstat(fd)).st_size
+                if 0 < size <= min(len(into), MAX_BLOCK) and self._read_file(block, fd, info, into[:size]) == size:
                     return size
             finally:
                 close(fd)
@@ -77,14 +87,22 @@ class BlockReader:
             self._listing.note(block, False)
             raise not_found(block) from None
         except OSError as error:
+            if isinstance(error, ReadFailed) and error.errno not in RESOURCE_ERRNOS:  # `read` would wait for it again
+                raise self._give_up(block, info.st_ino, f"it cannot be read: {error.strerror}") from None
             raise errors.Refused(f"block {layout.block_name(block)} cannot be read: {error.strerror}") from None
         raise errors.Refused(f"block {layout.block_name(block)} does not have the expected size")
 
-    def _read_file(self, block: Multihash, fd: int, size: int, into: memoryview) -> int | None:
-        is_direct = self._is_direct and size >= direct_io.MIN_BYTES and not self._recent_reads.is_reread(block)
-        length = (direct_io.read(fd, into[:size]) if is_direct else 0) or os.readv(fd, [into])
-        # Each system call hands over the GIL, so do not read again only to see the end of the file.
-        return length if length == size else blockfile.read(fd, into, length)
+    def _read_file(
+        self, block: Multihash, fd: int, info: os.stat_result, into: memoryview, from_device: bool = False
+    ) -> int | None:
+        size = info.st_size
+        with self._bad_sectors.reading((block, info.st_ino), _WHOLE):
+            if from_device and stat.S_ISREG(info.st_mode):
+                return device_reads.read_into(fd, 0, into) if size <= len(into) else None
+            is_direct = self._is_direct and size >= direct_io.MIN_BYTES and not self._recent_reads.is_reread(block)
+            length = (direct_io.read(fd, into[:size]) if is_direct else 0) or os.readv(fd, [into])
+            # Each system call hands over the GIL, so do not read again only to see the end of the file.
+            return length if length == size else blockfile.read(fd, into, length)
 
     def reflink_into(self, block: Multihash, fd: int, offset: int) -> bool:
         """See `BlockStore.reflink_into`."""

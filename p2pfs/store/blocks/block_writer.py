@@ -33,6 +33,7 @@ from p2pfs.store.index.pack_index import PackIndex
 from p2pfs.store.index.places import MAX_PACKED_BYTES
 from p2pfs.store.packs.appender import NewRecord
 from p2pfs.store.packs.pack_store import PackStore
+from p2pfs.store.packs.records import Check
 
 
 class BlockWriter:
@@ -182,7 +183,7 @@ class BlockWriter:
 
     def _renew_if_present(self, block: Multihash, size: int) -> bool:
         """Renew the block and return True if it exists. A file of the wrong type or size is quarantined."""
-        if self._packs.stat(block, renew=True, verify=True):
+        if self._packs.stat(block, renew=True, check=Check.HASH):
             return True
         if self._is_for_pack(size) and self._index.is_complete and block not in self._index:
             return False  # to look for a file would cost a seek

@@ -39,7 +39,7 @@ from p2pfs.store.datadir import disk_error, disk_errors, make_folder
 from p2pfs.store.index.pack_index import PackIndex
 from p2pfs.store.packs.pack_check import Checked
 from p2pfs.store.packs.pack_store import PackStore
-from p2pfs.store.packs.records import Host
+from p2pfs.store.packs.records import Check, Host
 
 MAX_LISTED_BLOCKS = 4096
 """Up to this many blocks, a recount lists the disk. Beyond that it trusts a complete index, which the scrub verifies.
@@ -83,7 +83,7 @@ class DiskStore:
             self._quarantine = Quarantine(self._data_dir, self._space, self._locks, self.index)
             self.packs = PackStore(self._data_dir, self.index, Host(
                 is_read_only, lambda: self.is_mounted, self._locks.lock_blocks, self._on_record_gone,
-                self._quarantine.save, self._quarantine.move,
+                self._quarantine.save, self._quarantine.move, self._quarantine.note_damage,
             ))
             self._listing = Listing(self._blocks, self.index, self._locks, self.packs)
             self._path = self._listing.path
@@ -179,12 +179,15 @@ class DiskStore:
                 outcomes.append(error.with_traceback(None))  # it would form a reference cycle with this frame
         return outcomes
 
-    def _read(self, read_file: Callable[[Multihash, memoryview], int], block: Multihash, into: memoryview) -> int:
-        if (data := self.packs.read(block)) is None:
+    def _read(
+        self, read_file: Callable[[Multihash, memoryview], int], block: Multihash, into: memoryview,
+        check: Check = Check.HASH,
+    ) -> int:
+        if (data := self.packs.read(block, check=check)) is None:
             try:
                 return read_file(block, into)
             except errors.NotFound:
-                if (data := self.packs.read(block, is_final=True)) is None:
+                if (data := self.packs.read(block, is_final=True, check=check)) is None:
                     raise
         if len(data) > len(into):
             raise errors.TooBig(f"block {layout.block_name(block)} has over {len(into)} bytes")
@@ -193,7 +196,8 @@ class DiskStore:
 
     def verify(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.verify`."""
-        return self.read(block, into)
+        check_buffer(into)
+        return self._read(functools.partial(self._reader.read, from_device=True), block, into, Check.DEVICE)
 
     def iterate(self, shard: int) -> Iterator[Multihash]:
         """See `BlockStore.iterate`."""
@@ -399,9 +403,14 @@ class DiskStore:
         """See `BlockStore.quarantined`."""
         return self._quarantine.count()
 
+    def take_damaged(self) -> int:
+        """Return how many blocks were found corrupt or unreadable since the last call. Does no I/O."""
+        return self._quarantine.take_damaged()
+
     def close(self) -> None:
         """See `BlockStore.close`. Saves the usage counters for the next start."""
         try:
+            self.packs.write_pending_marks()
             # Otherwise the next start is to recover as after a crash, which costs less than a new index.
             if self._mount_check.is_mounted and not self._is_read_only and self.index.flush():
                 self._space.save()

@@ -19,6 +19,7 @@ from p2pfs.store.index.pack_index import PackIndex
 from p2pfs.store.index.places import MAX_PACKED_BYTES
 from p2pfs.store.packs.appender import NewRecord
 from p2pfs.store.packs.pack_store import PackStore
+from p2pfs.store.packs.records import Check
 
 log = logging.getLogger(__name__)
 
@@ -28,7 +29,7 @@ SEEK_BYTES = 64 * 1024
 
 
 class FilePacker:
-    """A file is deleted only when its record is durable, and the block keeps its lease."""
+    """A file is deleted only when its record is intact on the device, and the block keeps its lease."""
 
     def __init__(
         self, packs: PackStore, index: PackIndex, listing: Listing, reader: BlockReader, leases: Leases,
@@ -72,10 +73,10 @@ class FilePacker:
             # A record that exists already is renewed, or the rollback of its write would take the last copy.
             if records := [
                 NewRecord(block, contents[block], self._leases.renewed_ns(block, info))
-                for block, info in files.items() if not self._packs.stat(block, renew=True, verify=True)
+                for block, info in files.items() if not self._packs.stat(block, renew=True, check=Check.DEVICE)
             ]:
                 self._packs.append(records)
-            for block in filter(self._packs.stat, files):
+            for block in sorted(self._packs.intact(files)):
                 try:
                     os.unlink(self._listing.path(block))
                 except OSError as error:  # the next listing brings it up again

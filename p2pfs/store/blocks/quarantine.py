@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import os
 import stat
+import threading
 import time
 
 from p2pfs import errors
@@ -25,6 +26,19 @@ class Quarantine:
         self._space = space
         self._locks = locks
         self._index = index
+        self._damaged = 0
+        self._counting = threading.Lock()
+
+    def note_damage(self) -> None:
+        """Count a block that the disk has corrupted, or cannot read."""
+        with self._counting:
+            self._damaged += 1
+
+    def take_damaged(self) -> int:
+        """Return that count since the last call."""
+        with self._counting:
+            count, self._damaged = self._damaged, 0
+            return count
 
     def add(self, block: Multihash, path: str) -> str:
         """Quarantine whatever is at a block's path and return its new path. Raises OSError.
@@ -47,6 +61,7 @@ class Quarantine:
                     outcome = "it was replaced meanwhile"
                 else:
                     outcome = f"moved to {self.add(block, path)}"
+                    self.note_damage()
         except OSError as error:
             # The missing path may be the destination rather than the block.
             if isinstance(error, NOT_FOUND_ERRORS) and not os.path.lexists(path):

@@ -92,7 +92,7 @@ class BlockStore(Protocol):
         """
 
     def verify(self, block: Multihash, into: memoryview) -> int:
-        """Like `read`, but read every copy in the store, and raise Corrupt if any of them is."""
+        """Like `read`, but read every copy in the store from its device, and raise Corrupt if any of them is."""
 
     def reflink_into(self, block: Multihash, fd: int, offset: int) -> bool:
         """Reflink the block into an open file at `offset`. If this returns False, the caller must write the bytes.

@@ -51,7 +51,7 @@ def write_copies(
             for (block, content), outcome in zip(batch, jobs[disk].result(), strict=True):
                 if isinstance(outcome, int):
                     written[block][disk] = len(content)
-                elif outcome is None and store.read_intact(disk, block) is not None:  # a file that its index lacked
+                elif outcome is None and store.confirm_on(disk.id, [block]):  # a file that its index lacked
                     written[block][disk] = 0
     return written
 

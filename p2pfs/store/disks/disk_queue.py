@@ -30,8 +30,9 @@ class DiskStalled(Exception):
 class Job(Generic[T]):
     """A call that was submitted to a `DiskQueue`."""
 
-    def __init__(self, queue: DiskQueue, call: Callable[[], T], is_long: bool) -> None:
+    def __init__(self, queue: DiskQueue, call: Callable[[], T], is_long: bool, patience_s: float = 0.0) -> None:
         self.is_long = is_long
+        self._patience_s = patience_s
         self.is_done = False
         self._queue = queue
         self._call: Callable[[], T] | None = call
@@ -59,9 +60,9 @@ class Job(Generic[T]):
         return self.is_done
 
     def result(self) -> T:
-        """Wait for the call and return its value, or raise its error. Raises DiskStalled as soon as the disk stalls."""
+        """Wait for the call and return its value, or raise its error. Raises DiskStalled; see `submit`."""
         while not self.is_done:
-            if self._queue.stalled_s:
+            if self._queue.stalled_s > self._patience_s:
                 self._call = None
                 raise DiskStalled
             self.wait(POLL_S)
@@ -100,13 +101,13 @@ class DiskQueue:
         is_stuck = now - max(oldest, self._advanced_at) > self.timeout_s
         return now - oldest if is_stuck or now - oldest > BUSY_TIMEOUTS * self.timeout_s else 0.0
 
-    def submit(self, call: Callable[[], T], is_long: bool = False) -> Job[T]:
-        """Queue a call; on a stalled disk it is not made. One that `is_long` may take any time without being a stall.
+    def submit(self, call: Callable[[], T], is_long: bool = False, patience_s: float = 0.0) -> Job[T]:
+        """Queue a call. One that `is_long` may take any time without being a stall.
 
-        Raises Busy if no thread can be started.
+        It is given up once the disk has stalled for over `patience_s`. Raises Busy if no thread can be started.
         """
-        job = Job(self, call, is_long)
-        if self.stalled_s:
+        job = Job(self, call, is_long, patience_s)
+        if self.stalled_s > patience_s:
             job = Job[T](self, _raise_stalled, is_long)
             job.run()
             return job

@@ -132,8 +132,11 @@ class Disk:
         """Whether the disk is to be left alone. One with a fault is not, so that its return is noticed."""
         return self._context.sleep.is_resting() and not (self.fault or self._calls or self.queue.stalled_s)
 
-    def submit(self, call: Callable[[DiskStore], T], is_long: bool = False) -> Job[T]:
-        """Queue a call to the disk's store. Its result raises DiskStalled if the disk does not respond or is closed."""
+    def submit(self, call: Callable[[DiskStore], T], is_long: bool = False, is_patient: bool = False) -> Job[T]:
+        """Queue a call to the disk's store. Its result raises DiskStalled if the disk does not respond or is closed.
+
+        One that `is_patient` sits out a stall, as over a bad sector, for as long as the disk's blocks count.
+        """
         store = self.store
         self._context.sleep.note_use()
 
@@ -156,7 +159,7 @@ class Disk:
                     self._calls -= 1
                     self._calls_changed.notify_all()
 
-        return self.queue.submit(run, is_long)
+        return self.queue.submit(run, is_long, HUNG_S * is_patient)
 
     def steps(self, begin: Callable[[DiskStore], Iterator[T]]) -> Iterator[T]:
         """Advance an iterator over the store, in a job for each item. Raises Busy if the disk stalls or closes."""
@@ -166,8 +169,8 @@ class Disk:
             return list(itertools.islice(items, 1))
 
         try:
-            opened, items = self.submit(lambda store: (store, begin(store))).result()
-            while step := self.submit(advance, is_long=True).result():
+            opened, items = self.submit(lambda store: (store, begin(store)), is_patient=True).result()
+            while step := self.submit(advance, is_long=True, is_patient=True).result():
                 yield from step
         except DiskStalled:
             raise errors.Busy(f"the disk {self.path} does not respond") from None

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import functools
 import logging
 import math
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from operator import methodcaller
 from typing import TypeVar
 
 from p2pfs import errors, metrics
@@ -36,6 +38,8 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 Read = Callable[[DiskStore, Multihash, memoryview], int]
 MAX_SPARE_BUFFERS = 16
+RECORDS_PER_JOB = 64
+"""Few enough that a hard disk can seek to each within `disk_timeout`."""
 MAX_ATTEMPTS = 3
 """A block moves once, so the second attempt finds it even if other blocks of its shard keep moving."""
 
@@ -204,16 +208,18 @@ class MultiDiskStore:
             return len(data)
 
     @contextlib.contextmanager
-    def _content(self, disk: Disk, block: Multihash, read: Read) -> Iterator[memoryview]:
+    def _content(self, disk: Disk, block: Multihash, read: Read, is_patient: bool = False) -> Iterator[memoryview]:
         with self._spare_buffers.borrowed() as buffer:
-            yield buffer[: disk.submit(lambda store: read(store, block, buffer)).result()]
+            yield buffer[: disk.submit(lambda store: read(store, block, buffer), is_patient=is_patient).result()]
 
     def verify(self, block: Multihash, into: memoryview) -> int:
-        """See `BlockStore.verify`. Raises Busy if a disk stalls."""
+        """See `BlockStore.verify`. Raises Busy if a disk hangs."""
         lengths, corrupt = [], None
         for disk in self._listed(block, self._disks.readable()):
             try:
-                lengths.append(self.read_from(disk, block, into))
+                with self._content(disk, block, DiskStore.verify, is_patient=True) as data:
+                    into[: len(data)] = data
+                    lengths.append(len(data))
             except errors.NotFound:
                 self.misplaced.add(block)
             except errors.Corrupt as error:
@@ -411,16 +417,23 @@ class MultiDiskStore:
         disks = [disk] if (packed := list(filter(store.index.place, blocks))) else []
         return self._on_each(disks, lambda it: {block: call(it, block) for block in packed}).get(disk, {})
 
-    def confirm_on(self, disk_id: str, block: Multihash, is_verified: bool) -> bool:
-        """Renew a copy, and return whether it is intact. It is read unless the caller has just verified it."""
-        for disk, is_there in self._on_each(self._with_id(disk_id), lambda store: store.has(block, True)).items():
-            return is_there and (is_verified or self.read_intact(disk, block) is not None)
-        return False
+    def confirm_on(self, disk_id: str, blocks: Collection[Multihash]) -> set[Multihash]:
+        """Renew some copies, and return those that are intact on the device."""
+        intact: set[Multihash] = set()
+        for disk in self._with_id(disk_id):
+            renewed = [it for it in blocks if self._on_each([disk], methodcaller("has", it, renew=True)).get(disk)]
+            for first in range(0, len(renewed), RECORDS_PER_JOB):
+                batch = renewed[first : first + RECORDS_PER_JOB]
+                intact.update(*self._on_each([disk], functools.partial(_intact_records, batch)).values())
+            intact.update(
+                [it for it in renewed if it not in intact and self.read_intact(disk, it, DiskStore.verify) is not None]
+            )
+        return intact
 
-    def read_intact(self, disk: Disk, block: Multihash) -> bytes | None:
+    def read_intact(self, disk: Disk, block: Multihash, read: Read = DiskStore.read) -> bytes | None:
         """Return the content of a copy, or None if it is absent or corrupt."""
         try:
-            with self._content(disk, block, DiskStore.read) as data:
+            with self._content(disk, block, read) as data:
                 return bytes(data)
         except errors.Corrupt as error:
             metrics.BLOCKS_CORRUPT.inc()
@@ -509,6 +522,10 @@ class MultiDiskStore:
         """See `BlockStore.close`."""
         self._disks.close()
         self._primary.close()
+
+
+def _intact_records(blocks: Collection[Multihash], store: DiskStore) -> set[Multihash]:
+    return store.packs.intact(blocks)
 
 
 def _not_found(block: Multihash) -> errors.NotFound:

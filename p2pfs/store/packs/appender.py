@@ -93,4 +93,4 @@ class Appender:
             index.doubt(pack)
         self._open, self._size = pack, end
         if not start:
-            self._folder.fill_reserve()
+            self._folder.reserve.fill()

@@ -1,8 +1,8 @@
 """Gives back the space of removed records.
 
 A pack is emptied from its end: some records are appended to the open pack, and then the file is cut before them. Each
-step frees at least what it took, so a small reserve is enough on a full disk. A crash leaves a record twice at worst.
-Only a mark in the pack lets a record go, never the lack of an index entry.
+step frees what it took, so a reserve is enough on a full disk. A crash leaves a record twice at worst.
+Only a mark lets a record go, never the lack of an index entry.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from p2pfs.store.index.places import PackId, PackState, record_bytes
 from p2pfs.store.packs import appender
 from p2pfs.store.packs.appender import Appender, NewRecord
 from p2pfs.store.packs.pack_check import PackCheck, packed_bytes
-from p2pfs.store.packs.pack_folder import FULL_ERRNOS
 from p2pfs.store.packs.pack_format import Record, Window
 from p2pfs.store.packs.records import Records
+from p2pfs.store.packs.reserve import FULL_ERRNOS
 
 log = logging.getLogger(__name__)
 
@@ -96,7 +96,7 @@ class Compaction:
         while self._size > window.start:
             new_size = _end(left[kept - 1]) if kept else window.start
             try:
-                self._folder.with_reserve(functools.partial(self._cut, left[kept:], new_size))
+                self._folder.reserve.lend_to(functools.partial(self._cut, left[kept:], new_size))
                 left = left[:kept]
             except OSError as error:
                 if error.errno not in FULL_ERRNOS or count <= 1:
@@ -132,7 +132,7 @@ class Compaction:
                 index.resize(self._pack, self._size, new_size or None)
                 self._size = new_size
         if not new_size:
-            self._folder.fill_reserve()  # before a writer takes the inode
+            self._folder.reserve.fill()  # before a writer takes the inode
 
     def _check_unchanged(self) -> None:
         is_same = self._size == self._index.packs[self._pack].size == self._folder.size(self._pack)

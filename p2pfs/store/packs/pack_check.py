@@ -1,4 +1,4 @@
-"""Reads packs in order, and makes the index agree with them: after a crash, after damage, and for the scrub."""
+"""Reads packs from the device, and makes the index agree with them: after a crash, after damage, and for the scrub."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ class PackCheck:
             with _noting(failures):
                 self._folder.settle(pack)
         found, is_whole = 0, size == before.size
-        for window in self._folder.windows(pack, 0, size or 0, bad_reads.append):
+        for window in self._folder.windows(pack, 0, size or 0, bad_reads.append, from_device=True):
             intact = self.reconcile(window, is_alone)
             found, is_whole = found + packed_bytes(intact), is_whole and not window.gaps
             yield Checked(window.end - window.start, intact, {})
@@ -147,6 +147,9 @@ class PackCheck:
     def _purge(self, packs: Collection[PackId]) -> Iterator[Checked]:
         """Find the entries without a record. A damaged record does not say which block it was."""
         before, live_bytes = {pack: self._index.packs[pack] for pack in packs}, Counter[PackId]()
+        for pack in packs:
+            with _noting([]):
+                self._folder.evict(pack)  # the page cache may still have what the device has lost
         for places in self._index.places_in(packs):
             step = Checked(0, {}, {})
             for block, place in places.items():

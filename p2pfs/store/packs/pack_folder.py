@@ -11,18 +11,16 @@ import os
 import re
 from collections.abc import Callable, Iterator
 from posix import close  # the patched os.close makes another system call
-from typing import TypeVar
 
-from p2pfs.store import layout
+from p2pfs.store import device_reads, layout
 from p2pfs.store.datadir import RESOURCE_ERRNOS, has_full_sync, make_folder, sync_file, sync_folder
+from p2pfs.store.device_reads import PAGE_BYTES, BadSectors, pages_of
 from p2pfs.store.index.places import ID_BYTES, PackId
 from p2pfs.store.packs import pack_format
 from p2pfs.store.packs.pack_format import MAX_RECORD_BYTES, WINDOW_BYTES, Window
+from p2pfs.store.packs.pending_marks import PendingMarks
+from p2pfs.store.packs.reserve import FULL_ERRNOS, Reserve
 
-T = TypeVar("T")
-FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
-RESERVE_BYTES = 512 * 1024
-PAGE_BYTES = 4096
 _NAME = re.compile(rf"[0-9a-f]{{{2 * ID_BYTES}}}\.pack")
 _UNREADABLE = b"(unread)" * (PAGE_BYTES // 8)
 """Stands for a page that cannot be read. Zeros would let a block of zeros seem intact."""
@@ -43,7 +41,9 @@ class PackFolder:
     def __init__(self, root: str, is_mounted: Callable[[], bool]) -> None:
         self._root, self._is_mounted = root, is_mounted
         self.folder = os.path.join(root, layout.PACKS)
-        self._reserve = os.path.join(self.folder, "reserve")
+        self.reserve = Reserve(self.folder)
+        self.pending_marks = PendingMarks()
+        self._bad_sectors = BadSectors()
 
     def path(self, pack: PackId) -> str:
         """Return the path of a pack."""
@@ -65,38 +65,53 @@ class PackFolder:
 
     # --- reads ---------------------------------------------------------------------------------------
 
-    def read(self, pack: PackId, offset: int, length: int) -> bytes:
-        """Return a range of a pack, or as much of it as exists."""
+    def read(self, pack: PackId, offset: int, length: int, from_device: bool = False, is_probe: bool = False) -> bytes:
+        """Return a range of a pack, or as much of it as exists. For `is_probe`, see `BadSectors.reading`."""
         try:
             fd = os.open(self.path(pack), os.O_RDONLY | os.O_NONBLOCK)  # a FIFO in its place must not hang the thread
         except (FileNotFoundError, NotADirectoryError):
             return b""
         try:
-            data = os.pread(fd, length, offset)
-            # A read that meets a bad sector is short, and only the next one fails.
-            while len(data) < length and (more := os.pread(fd, length - len(data), offset + len(data))):
-                data += more
-            return data
+            # The kernel would read ahead into a bad sector.
+            read = device_reads.read if from_device or is_probe or pack in self._bad_sectors else _read_cached
+            with self._bad_sectors.reading(pack, pages_of(offset, length), is_probe):
+                return self.pending_marks.applied(pack, offset, read(fd, offset, length))
         finally:
             close(fd)
 
-    def windows(self, pack: PackId, start: int, end: int, on_error: Callable[[OSError], None]) -> Iterator[Window]:
+    def windows(
+        self, pack: PackId, start: int, end: int, on_error: Callable[[OSError], None], from_device: bool = False
+    ) -> Iterator[Window]:
         """Read and verify a range of a pack in order. What cannot be read is a gap, and goes to `on_error`."""
-        while data := self._salvage(pack, start, min(end, start + WINDOW_BYTES + MAX_RECORD_BYTES), on_error):
+        data = b""
+        while True:
+            stop = pages_of(start, WINDOW_BYTES + MAX_RECORD_BYTES).stop * PAGE_BYTES
+            if not (data := data + self._salvage(pack, start + len(data), min(end, stop), on_error, from_device)):
+                return
             yield (window := pack_format.parse(pack, start, data))
-            start = window.end
+            start, data = window.end, data[window.end - start :]
 
-    def _salvage(self, pack: PackId, start: int, end: int, on_error: Callable[[OSError], None]) -> bytes:
-        try:
-            return self.read(pack, start, end - start) if start < end else b""
-        except OSError as error:
-            if error.errno in RESOURCE_ERRNOS:
-                raise
-            pages = range(start - start % PAGE_BYTES, end, PAGE_BYTES)
-            if len(pages) == 1:
+    def _salvage(
+        self, pack: PackId, start: int, end: int, on_error: Callable[[OSError], None], from_device: bool
+    ) -> bytes:
+        def probe(start: int, end: int) -> bytes:
+            try:
+                return self.read(pack, start, end - start, is_probe=True)
+            except OSError as error:
+                if error.errno in RESOURCE_ERRNOS:
+                    raise
                 on_error(error)
                 return _UNREADABLE[: end - start]
-        return b"".join(self._salvage(pack, max(start, it), min(end, it + PAGE_BYTES), on_error) for it in pages)
+
+        with contextlib.suppress(OSError):
+            return self.read(pack, start, end - start, from_device) if start < end else b""
+        pages = range(start - start % PAGE_BYTES, end, PAGE_BYTES)
+        return b"".join(probe(max(start, it), min(end, it + PAGE_BYTES)) for it in pages)
+
+    def evict(self, pack: PackId) -> None:
+        """See `device_reads.evict`."""
+        with self._opened(pack, os.O_RDONLY) as fd:
+            device_reads.evict(fd)
 
     # --- writes --------------------------------------------------------------------------------------
 
@@ -147,19 +162,34 @@ class PackFolder:
 
     def settle(self, pack: PackId) -> None:
         """Make whatever a crash has left in a pack durable, so that the next reads show only what is on the disk."""
-        with self._opened(pack, os.O_RDONLY) as fd:
-            try:
-                os.fdatasync(fd)
-            except OSError:  # an earlier write has failed, which is reported once
-                os.fdatasync(fd)
-            finally:
-                os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)  # the page cache keeps such a write
+        self.evict(pack)
         self._sync_name(pack)
 
     def mark(self, pack: PackId, offset: int, mark: bytes) -> None:
-        """Mark the record at this offset as removed. A power loss may undo that."""
-        with self._opened(pack, os.O_WRONLY) as fd:
-            self.with_reserve(lambda: os.pwrite(fd, mark, offset + pack_format.MARK_AT))  # for copy-on-write
+        """Mark the record at this offset as removed. A crash may undo that."""
+        marks = [(offset + pack_format.MARK_AT, mark)]
+        # While some are pending, the space that comes free is for compaction.
+        if self.pending_marks or not self._write_marks(pack, marks):
+            self.pending_marks.add(pack, *marks[0])
+
+    def write_pending_marks(self, pack: PackId) -> bool:
+        """Return False if there is still no space for them."""
+        size = self.size(pack) or 0
+        marks = [(offset, mark) for offset, mark in self.pending_marks.of(pack) if offset + len(mark) <= size]
+        if is_written := not marks or self._write_marks(pack, marks):
+            self.pending_marks.forget(pack)
+        return is_written
+
+    def _write_marks(self, pack: PackId, marks: list[tuple[int, bytes]]) -> bool:
+        try:
+            with self._opened(pack, os.O_WRONLY) as fd:
+                for offset, mark in marks:
+                    os.pwrite(fd, mark, offset)
+        except OSError as error:
+            if error.errno not in FULL_ERRNOS:
+                raise
+            return False
+        return True
 
     def cut(self, pack: PackId, size: int) -> None:
         """Shorten a pack, or delete it if nothing is left."""
@@ -168,28 +198,10 @@ class PackFolder:
         else:
             os.unlink(self.path(pack))
 
-    # --- the reserve ---------------------------------------------------------------------------------
 
-    def with_reserve(self, write: Callable[[], T]) -> T:
-        """Call `write`. If the disk is full, call it again with the space and the inode of the reserve."""
-        try:
-            return write()
-        except OSError as error:
-            if error.errno not in FULL_ERRNOS or not os.path.exists(self._reserve):
-                raise
-        try:
-            with contextlib.suppress(FileNotFoundError):  # another thread was first
-                os.unlink(self._reserve)
-            return write()
-        finally:
-            self.fill_reserve()
-
-    def fill_reserve(self) -> None:
-        """Set aside as much of RESERVE_BYTES as the disk has. Never raises."""
-        with contextlib.suppress(OSError):
-            fd = os.open(self._reserve, os.O_WRONLY | os.O_CREAT | os.O_NONBLOCK, 0o600)
-            try:
-                for offset in range(os.fstat(fd).st_size, RESERVE_BYTES, step := RESERVE_BYTES // 8):
-                    os.posix_fallocate(fd, offset, step)
-            finally:
-                close(fd)
+def _read_cached(fd: int, offset: int, length: int) -> bytes:
+    data = os.pread(fd, length, offset)
+    # A read that meets a bad sector is short, and only the next one fails.
+    while len(data) < length and (more := os.pread(fd, length - len(data), offset + len(data))):
+        data += more
+    return data

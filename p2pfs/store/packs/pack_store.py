@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import threading
 import time
@@ -17,7 +18,7 @@ from p2pfs.store.packs.appender import Appender, NewRecord
 from p2pfs.store.packs.compaction import Compaction, worth_compacting
 from p2pfs.store.packs.pack_check import Checked, PackCheck
 from p2pfs.store.packs.pack_folder import PackFolder, shard_of_pack
-from p2pfs.store.packs.records import Host, Records
+from p2pfs.store.packs.records import Check, Host, Records
 
 log = logging.getLogger(__name__)
 
@@ -97,22 +98,26 @@ class PackStore:
 
     # --- single blocks -------------------------------------------------------------------------------
 
-    def read(self, block: Multihash, is_final: bool = False) -> memoryview | None:
+    def read(self, block: Multihash, is_final: bool = False, check: Check = Check.HASH) -> memoryview | None:
         """Return a verified block, or None. Raises Corrupt. A lookup `is_final` if the block is nowhere else."""
-        return self._look_up(lambda: self._records.read(block), block if is_final else None)
+        return self._look_up(lambda: self._records.read(block, check), block if is_final else None)
 
     def read_intact(self, block: Multihash) -> memoryview | None:
         """Like `read`, but a corrupt block is logged, and counts as absent."""
-        return self._look_up(lambda: self._records.probe(block, verify=True))
+        return self._look_up(lambda: self._records.probe(block, Check.HASH))
+
+    def intact(self, blocks: Collection[Multihash]) -> set[Multihash]:
+        """See `Records.intact`."""
+        return self._look_up(lambda: self._records.intact(blocks) or None) or set()
 
     def stat(
-        self, block: Multihash, is_final: bool = False, renew: bool = False, verify: bool = False
+        self, block: Multihash, is_final: bool = False, renew: bool = False, check: Check = Check.HEADER
     ) -> tuple[int, int] | None:
         """Return the size and the lease of a block whose record exists."""
         def find() -> tuple[int, int] | None:
             if renew and not self._records.renew(block):
                 return None
-            data = self._records.probe(block, verify)
+            data = self._records.probe(block, check)
             return None if data is None or (lease := self._index.lease_ns(block)) is None else (len(data), lease)
 
         return self._look_up(find, block if is_final else None)
@@ -197,7 +202,16 @@ class PackStore:
             if is_calm or is_nearly_full:
                 yield from self._try(Compaction.steps, pack)
         if states:
-            self._folder.fill_reserve()
+            self._folder.reserve.fill()
+        self.write_pending_marks(but=packs)
+
+    def write_pending_marks(self, but: Collection[PackId] = ()) -> None:
+        """Write the marks that a full disk has refused, as far as it has space now. Never raises."""
+        packs = self._folder.pending_marks.packs().difference(but)
+        for pack in sorted(packs, key=lambda it: (it in self._index.packs.states, it)):  # first those that are gone
+            with self._records.lock, contextlib.suppress(OSError):
+                if not (self._records.host.is_mounted() and self._folder.write_pending_marks(pack)):
+                    return
 
     def _try(self, work: Callable[[Compaction], Iterator[int]], pack: PackId) -> Iterator[int]:
         try:

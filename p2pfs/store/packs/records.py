@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import enum
 import logging
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple
 
 from p2pfs import errors, metrics
@@ -13,12 +14,25 @@ from p2pfs.core.ipld.multihash import Multihash, matches, shard_of
 from p2pfs.store import layout
 from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.datadir import RESOURCE_ERRNOS
+from p2pfs.store.device_reads import ReadFailed
 from p2pfs.store.index.pack_index import PackIndex
 from p2pfs.store.index.places import Place, record_bytes
 from p2pfs.store.packs import pack_format
 from p2pfs.store.packs.pack_folder import PackFolder
 
 log = logging.getLogger(__name__)
+
+MAX_GAP_BYTES = 256 * 1024
+"""Reading on is cheaper than a seek."""
+
+
+class Check(enum.IntEnum):
+    """How much of a record is verified."""
+
+    HEADER = enum.auto()
+    HASH = enum.auto()
+    DEVICE = enum.auto()
+    """The hash, of what the device has."""
 
 
 class Host(NamedTuple):
@@ -32,6 +46,8 @@ class Host(NamedTuple):
     quarantine: Callable[[str, bytes], str] = lambda name, data: ""
     """Saves damaged bytes, and returns their path. Raises OSError, like the next."""
     quarantine_file: Callable[[str], str] = str
+    on_damage: Callable[[], None] = lambda: None
+    """Called for each block that the disk has corrupted, or cannot read."""
 
 
 class _Damaged(Exception):
@@ -50,44 +66,50 @@ class Records:
         self.lock = threading.RLock()
         """Held to renew, adopt, remove or cut off records. The order is: block locks, `Appender.lock`, this."""
 
-    def _load(self, block: Multihash, place: Place, verify: bool) -> memoryview | None:
+    def _load(self, block: Multihash, place: Place, check: Check) -> memoryview | None:
         """Return the block at this place, or None if its record was removed or is gone."""
         try:
-            record = self.folder.read(place.pack, place.offset, length := record_bytes(block, place.size))
+            record = self.folder.read(place.pack, place.offset, record_bytes(block, place.size), check is Check.DEVICE)
         except OSError as error:
             if error.errno in RESOURCE_ERRNOS:
                 raise
             raise _Damaged(f"it cannot be read: {error.strerror}") from error
-        if len(record) < length or pack_format.is_removed(record, block, place):
-            return None
-        if not pack_format.has_header(record, block, place):
-            raise _Damaged("its header is damaged")
-        data = memoryview(record)[length - place.size :]
-        if verify and not matches(block, data):
-            raise _Damaged("its content does not match its hash", bytes(data))
-        return data
+        return _content(record, block, place, check)
 
-    def read(self, block: Multihash, verify: bool = True) -> memoryview | None:
+    def read(self, block: Multihash, check: Check = Check.HASH) -> memoryview | None:
         """Return a block, or None if it is not packed. Raises Corrupt, after which it no longer is."""
         if (place := self.index.place(block)) is None:
             return None
         with contextlib.suppress(_Damaged):
-            if (data := self._load(block, place, verify)) is not None:
+            if (data := self._load(block, place, check)) is not None:
                 return data
         with self.lock:  # it may have been moved or removed meanwhile
             if (place := self.index.place(block)) is None:
                 return None
             try:
-                if (data := self._load(block, place, verify)) is None and self.host.is_mounted():
+                if (data := self._load(block, place, check)) is None and self.host.is_mounted():
                     self._lose(block, place)
                 return data
             except _Damaged as damage:
                 raise self._give_up(block, place, damage) from None
 
-    def probe(self, block: Multihash, verify: bool = False) -> memoryview | None:
+    def intact(self, blocks: Collection[Multihash]) -> set[Multihash]:
+        """Return the blocks whose records are intact on the device. Neighbours share a read."""
+        found = set()
+        for run in _runs(sorted((place, it) for it in blocks if (place := self.index.place(it)))):
+            (pack, start, _), (last, block) = run[0][0], run[-1]
+            with contextlib.suppress(OSError, _Damaged):
+                data = self.folder.read(pack, start, _end(last, block) - start, from_device=True)
+                for place, block in run:
+                    record = data[place.offset - start : _end(place, block) - start]
+                    if _content(record, block, place, Check.HASH) is not None:
+                        found.add(block)
+        return found.union(it for it in blocks if it not in found and self.probe(it, Check.DEVICE) is not None)
+
+    def probe(self, block: Multihash, check: Check = Check.HEADER) -> memoryview | None:
         """Like `read`, but a damaged record counts as absent."""
         try:
-            return self.read(block, verify)
+            return self.read(block, check)
         except errors.Corrupt as error:
             metrics.BLOCKS_CORRUPT.inc()
             log.warning("%s", error)
@@ -96,6 +118,8 @@ class Records:
     def _give_up(self, block: Multihash, place: Place, damage: _Damaged) -> errors.Corrupt:
         name, outcome = layout.block_name(block), "it counts as lost"
         self._lose(block, place)
+        if damage.__cause__ is None or isinstance(damage.__cause__, ReadFailed):  # not if the whole disk is gone
+            self.host.on_damage()
         if damage.content is not None and not self.host.is_read_only:
             with contextlib.suppress(OSError):  # then the bytes stay where they are
                 outcome = f"moved to {self.host.quarantine(name, damage.content)}"
@@ -149,7 +173,7 @@ class Records:
             try:
                 if (old := self.index.place(block)) == place:
                     return
-                if not is_current and self._load(block, place, verify=True) is None:
+                if not is_current and self._load(block, place, Check.HASH) is None:
                     return
             except _Damaged:
                 self.index.doubt(place.pack)  # which also keeps compaction from cutting it off
@@ -168,6 +192,36 @@ class Records:
 
     def _is_intact(self, block: Multihash, place: Place) -> bool:
         try:
-            return self._load(block, place, verify=True) is not None
+            return self._load(block, place, Check.DEVICE) is not None
         except _Damaged:
             return False
+
+
+def _content(record: bytes, block: Multihash, place: Place, check: Check) -> memoryview | None:
+    if len(record) < (length := record_bytes(block, place.size)) or pack_format.is_removed(record, block, place):
+        return None
+    if not pack_format.has_header(record, block, place):
+        raise _Damaged("its header is damaged")
+    data = memoryview(record)[length - place.size :]
+    if check >= Check.HASH and not matches(block, data):
+        raise _Damaged("its content does not match its hash", bytes(data))
+    return data
+
+
+def _end(place: Place, block: Multihash) -> int:
+    return place.offset + record_bytes(block, place.size)
+
+
+def _runs(records: list[tuple[Place, Multihash]]) -> Iterator[list[tuple[Place, Multihash]]]:
+    """Divide sorted records into those that are worth reading together."""
+    run: list[tuple[Place, Multihash]] = []
+    for place, block in records:
+        if run and (
+            place.pack != run[0][0].pack or place.offset - _end(*run[-1]) > MAX_GAP_BYTES
+            or place.offset - run[0][0].offset > pack_format.WINDOW_BYTES
+        ):
+            yield run
+            run = []
+        run.append((place, block))
+    if run:
+        yield run

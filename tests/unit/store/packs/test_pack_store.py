@@ -28,6 +28,12 @@ def fail(*args):
     raise OSError(errno.EIO, os.strerror(errno.EIO))
 
 
+def fail_reads(patch, is_bad):
+    pread, preadv = os.pread, os.preadv
+    patch.setattr(os, "pread", lambda fd, size, at: fail() if is_bad(fd, size, at) else pread(fd, size, at))
+    patch.setattr(os, "preadv", lambda fd, to, at: fail() if is_bad(fd, len(to[0]), at) else preadv(fd, to, at))
+
+
 def test_a_batch_takes_one_sync_and_a_read_one_seek(disk, monkeypatch):
     disk.put(1)
     calls = trace(monkeypatch, "fsync", "fdatasync", "pwrite", "pread", "readv", "rename")
@@ -81,9 +87,9 @@ def test_a_start_reads_only_the_packs_that_the_index_lacks(disk, monkeypatch):
     disk.restart()
     disk.put(1)
     disk.store.index._disconnect()
-    calls = trace(monkeypatch, "fdatasync", "pread")
+    calls = trace(monkeypatch, "fdatasync", "pread", "preadv")
     disk.open()
-    assert calls == ["fdatasync", "pread"], "what it finds there counts as durable"
+    assert calls == ["fdatasync", "preadv"], "what it finds there counts as durable"
 
 
 @pytest.mark.parametrize("tail", [b"\xf7pk1", bytes(5000), b"\xf7pk1" * 5000], ids=len)
@@ -132,11 +138,11 @@ def test_a_stored_pack_is_not_taken_for_records(disk):
 
 
 def test_a_bad_sector_costs_its_blocks_until_it_can_be_read_again(disk, monkeypatch):
-    blocks, pread = disk.put(30), os.pread
+    blocks = disk.put(30)
     disk.delete(blocks[20:])
     monkeypatch.setattr(pack_check, "MIN_RETRY_S", 0)
     with monkeypatch.context() as patch:
-        patch.setattr(os, "pread", lambda fd, size, at: fail() if 4096 - size < at < 8192 else pread(fd, size, at))
+        fail_reads(patch, lambda fd, size, at: 4096 - size < at < 8192)
         assert disk.scrub() == set(blocks[3:8]) == disk.unreadable()
         disk.compact()
         assert disk.pack_bytes == 30 * 1050
@@ -251,12 +257,9 @@ def test_a_rollback_does_not_take_a_file_that_the_index_lacked(disk):
 
 
 def test_a_pack_with_a_lasting_bad_sector_goes_to_the_quarantine(disk, monkeypatch):
-    def pread(fd, size, at, real=os.pread):
-        return fail() if at < 4096 and os.fstat(fd).st_ino == inode else real(fd, size, at)
-
     blocks, inode = disk.put(30), disk.packs[0].stat().st_ino
     monkeypatch.setattr(pack_check, "MAX_RETRY_S", 0)
-    monkeypatch.setattr(os, "pread", pread)
+    fail_reads(monkeypatch, lambda fd, size, at: at < 4096 and os.fstat(fd).st_ino == inode)
     disk.scrub(), disk.compact()
     assert disk.unreadable() == set(blocks[:4]) and disk.store.quarantined() == 1 and not disk.store.index.packs.doubted
 

@@ -1,0 +1,111 @@
+"""Reads what is on the device instead of in the page cache, and remembers the sectors that are slow to fail."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import mmap
+import os
+import threading
+import time
+from collections.abc import Hashable, Iterator
+
+PAGE_BYTES = 4096
+SLOW_S = 0.1
+"""A failure that is quicker costs nothing to repeat, and may be that of a cable."""
+
+
+class ReadFailed(OSError):
+    """A file was opened, but its content cannot be read."""
+
+
+def read_into(fd: int, offset: int, into: memoryview) -> int:
+    """Fill the view from the device, up to the end of the file, and return the count. Raises OSError.
+
+    Direct I/O needs the offset and the view to be whole pages. It also reads nothing ahead, which might be a bad
+    sector. Some files cannot have it, or silently get the cache, like compressed ones on Btrfs; so that is emptied too.
+    """
+    os.posix_fadvise(fd, offset, len(into), os.POSIX_FADV_DONTNEED)
+    try:
+        fcntl.fcntl(fd, fcntl.F_SETFL, os.O_DIRECT)
+        return _fill(fd, offset, into)
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.EOPNOTSUPP):
+            raise
+    finally:
+        fcntl.fcntl(fd, fcntl.F_SETFL, 0)
+    return _fill(fd, offset, into)
+
+
+def _fill(fd: int, offset: int, into: memoryview) -> int:
+    done, wanted = 0, min(len(into), os.fstat(fd).st_size - offset)
+    while done < wanted and (count := os.preadv(fd, [into[done:]], offset + done)):
+        done += count
+    return done
+
+
+def read(fd: int, offset: int, length: int) -> bytes:
+    """Like `read_into`, for any range."""
+    skipped, buffer = offset % PAGE_BYTES, mmap.mmap(-1, len(pages_of(offset, length)) * PAGE_BYTES, mmap.MAP_PRIVATE)
+    return buffer[skipped : min(skipped + length, read_into(fd, offset - skipped, memoryview(buffer)))]
+
+
+def evict(fd: int) -> None:
+    """Make the next reads of a file go to the device, even of what was written last. Raises OSError."""
+    try:
+        os.fdatasync(fd)
+    except OSError:  # an earlier write has failed, which is reported once
+        os.fdatasync(fd)
+    finally:
+        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)  # the page cache keeps such a write
+
+
+def pages_of(offset: int, length: int) -> range:
+    """Return the numbers of the pages that a range of bytes touches."""
+    return range(offset // PAGE_BYTES, -(-(offset + length) // PAGE_BYTES))
+
+
+class BadSectors:
+    """The reads that have failed slowly. A drive tries for seconds, and serves nothing else meanwhile. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._failed: dict[Hashable, dict[range, bool]] = {}
+        """For each file, the pages of each such read, and whether it was a probe."""
+        self._lock = threading.Lock()
+
+    def __contains__(self, file: Hashable) -> bool:
+        return file in self._failed
+
+    @contextlib.contextmanager
+    def reading(self, file: Hashable, pages: range, is_probe: bool = False) -> Iterator[None]:
+        """Wrap a read. Raises ReadFailed, and at once if it includes one that has failed slowly.
+
+        A probe reads one page of a failed range. It is made unless a probe has failed there, and has the last word.
+        """
+        if file in self._failed:
+            self._check(file, pages, is_probe)
+        begin = time.monotonic()
+        try:
+            yield
+        except OSError as error:
+            if error.errno != errno.ENOMEM and time.monotonic() - begin >= SLOW_S:
+                with self._lock:
+                    self._failed.setdefault(file, {})[pages] = is_probe
+            raise ReadFailed(*error.args) from None
+
+    def _check(self, file: Hashable, pages: range, is_probe: bool) -> None:
+        with self._lock:
+            failed = self._failed.get(file, {})
+            if is_probe:
+                for it in [it for it, is_certain in failed.items() if pages.start in it and not is_certain]:
+                    del failed[it]
+            if not failed:
+                self._failed.pop(file, None)
+            if any(pages.start <= it.start and it.stop <= pages.stop for it in failed):
+                raise ReadFailed(errno.EIO, os.strerror(errno.EIO))
+
+    def forget(self, file: Hashable) -> None:
+        """Call this when a file is gone."""
+        with self._lock:
+            self._failed.pop(file, None)

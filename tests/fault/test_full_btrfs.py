@@ -1,0 +1,67 @@
+"""Deleting on a full file system that needs space for every overwrite, and frees only whole extents."""
+
+import contextlib
+import os
+
+import pytest
+
+from devtools.harness import loop_disk
+from tests.unit.store.packs.packed_disk import PackedDisk
+
+pytestmark = pytest.mark.trouble
+
+
+def fill(mounted):
+    with (mounted / "ballast").open("ab", buffering=0) as file:
+        for size in (2**20, 4096, 4096):
+            with contextlib.suppress(OSError):
+                while True:
+                    file.write(bytes(size))
+            loop_disk.used(mounted)
+
+
+@pytest.fixture
+def disk(tmp_path):
+    try:
+        with loop_disk.disk(tmp_path, "btrfs", 256 * 2**20) as mounted:
+            disk = PackedDisk(mounted, index_path=str(tmp_path / "index.sqlite"))
+            yield disk
+            disk.store.abandon()
+    except loop_disk.NoDisk as error:
+        pytest.skip(str(error))
+
+
+@pytest.mark.parametrize("batch", [50, 2000], ids=["small extents", "one extent"])
+@pytest.mark.parametrize("step", [1, 3])
+def test_removals_free_space(disk, batch, step):
+    blocks = [block for _ in range(4000 // batch) for block in disk.put(batch, 8350)]
+    disk.compact()
+    fill(disk.folder)
+    disk.delete(blocks[::step])
+    assert not any(map(disk.store.has, blocks[::step])) and not disk.scrub()
+    disk.compact()
+    disk.check()
+    assert disk.pack_bytes == len(disk.blocks) * 8400
+    loop_disk.used(disk.folder)
+    disk.put(len(blocks[::step]) // 2, 8350)
+
+
+def test_marks_follow_when_there_is_space(disk):
+    blocks = disk.put(20_000, 462)
+    disk.compact()
+    fill(disk.folder)
+    disk.delete(blocks[::100])  # too few for a compaction
+    disk.compact()
+    assert not disk.scrub() and not any(map(disk.store.has, blocks[::100]))
+    os.unlink(disk.folder / "ballast")
+    disk.compact()
+    disk.check()
+
+
+def test_a_crash_only_undoes_removals(disk):
+    blocks = disk.put(500, 8350)
+    fill(disk.folder)
+    assert all(map(disk.store.delete, blocks[::2]))
+    disk.restart("kill")
+    disk.scrub()
+    assert disk.unreadable() <= set(blocks[::2])
