@@ -371,10 +371,12 @@ class Backend:
     def delete(self, bucket_name: str, key: str, conditions: DeleteConditions = NO_CONDITIONS) -> Object | None:
         """Delete a key. In a versioned bucket, write a delete marker and return it.
 
-        The conditions are not checked if the key does not exist.
+        If-Match raises S3Error NoSuchKey if the key has no object. The other conditions hold for an unused key.
         """
         def decide(state: KeyState, _: Object | None) -> Change:
             if any(conditions):
+                if state.current is None and conditions.etag:
+                    raise S3Error("NoSuchKey", Key=key)
                 if state.newest is None:
                     return Change(NO_CHANGE, None)
                 conditions.check(state.newest)
@@ -392,6 +394,8 @@ class Backend:
         Raises S3Error AccessDenied if it is locked. `may_bypass` overrides GOVERNANCE retention, but no other lock.
         """
         def decide(state: KeyState, target: Object | None) -> Change:
+            if target is None and conditions.etag:
+                raise S3Error("NoSuchVersion", Key=key, VersionId=version_id)
             if target is None:
                 return Change(NO_CHANGE, None)
             conditions.check(target)

@@ -219,3 +219,20 @@ def test_a_size_that_events_made_too_large_is_not_tried_again(monkeypatch: pytes
     monkeypatch.setattr(ledger, "change", change)
     assert len(ledger.remove(list(map(DeleteOp, keys)))) == len(keys) and not ledger.values()
     assert sizes == [128, 64, 32, *[16] * 8]
+
+
+@pytest.mark.parametrize("versioning", ["", "Enabled", "Suspended"])
+@pytest.mark.parametrize("etag", ["*", '"e"'])
+def test_only_one_delete_with_if_match_claims_an_object(versioning: str, etag: str) -> None:
+    ledger = FakeLedger(versioning)
+    claim = DeleteOp("job", conditions=DeleteConditions(etag))
+    for ops in ([claim], [claim, claim]):
+        before = ledger.values()
+        assert [it.code for it in delete_all(ledger, ledger.backend, "b", ops)] == ["NoSuchKey"] * len(ops)
+        assert ledger.values() == before
+        ledger.put("job", etag="e")
+        first, second = delete_all(ledger, ledger.backend, "b", [claim, claim])
+        assert not isinstance(first, S3Error) and second.code == "NoSuchKey"
+    claim = claim._replace(version_id=ledger.put("job", etag="e").version_id)
+    first, second = delete_all(ledger, ledger.backend, "b", [claim, claim])
+    assert not isinstance(first, S3Error) and second.code == "NoSuchVersion"
