@@ -67,6 +67,10 @@ class Unavailable(P2pfsError):
     exit_code = 11
     is_retryable = True
 
+    def about(self, name: str) -> Unavailable:
+        """Return the error with the name by which the caller knows the data, in place of any that it had."""
+        return Unavailable(f"{name[:200]!r} is unavailable now: {str(self).rpartition(' is unavailable now: ')[2]}")
+
 
 class DeadlinePassed(P2pfsError):
     """The operation timed out. It may still take effect."""

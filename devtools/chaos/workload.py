@@ -277,7 +277,7 @@ class Worker:
         if key:
             begin, key.state = time.monotonic(), "unknown"
             error = self._do("rm", self._node(), lambda client: client.remove(key.cid))
-            is_refused = isinstance(error, errors.NotFound)
+            is_refused = isinstance(error, errors.NotFound | errors.Unavailable)
             self._settle(key, begin, "removed" if error is None else "kept" if is_refused else "unknown")
 
     def _restore(self) -> None:

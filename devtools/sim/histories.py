@@ -201,7 +201,7 @@ class History:
             request.acknowledged = set(send())
         except errors.DeadlinePassed:
             return  # the node may still be at it
-        except errors.NotFound:
+        except (errors.NotFound, errors.Unavailable):
             request.touched = set()
         except TEMPORARY as error:
             log.info("--- %s: %s fails: %s", machine, request.kind, error)

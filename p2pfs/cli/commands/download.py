@@ -134,7 +134,7 @@ def chosen_target(call: Invocation) -> str | None:
     if re.fullmatch("[0-9a-fA-F]{64}", call.ref):
         try:
             call.client.stat(call.ref)
-        except (errors.NotFound, errors.BadCid):
+        except (errors.NotFound, errors.Unavailable, errors.BadCid):
             call.ref = f"sha256:{call.ref.lower()}"
     return target
 

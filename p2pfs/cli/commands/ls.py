@@ -51,7 +51,7 @@ def ls(call: Invocation) -> int:
             raise errors.UsageError("--versions requires a name: p2pfs-cli ls --versions NAME")
         try:
             return _versions(call, ref)
-        except errors.NotFound:
+        except (errors.NotFound, errors.Unavailable):
             if not _is_bucket(call, ref.partition("/")[0]):
                 raise
         return _object_versions(call, ref)
@@ -77,7 +77,7 @@ def _rows(call: Invocation, ref: str | None, is_interactive: bool) -> Iterator[L
         try:
             yield from call.client.ls(ref, recursive=is_recursive)
             return
-        except errors.NotFound:
+        except (errors.NotFound, errors.Unavailable):
             if {*"*?["}.isdisjoint(ref):
                 raise
     by_name = is_interactive or is_recursive

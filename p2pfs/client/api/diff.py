@@ -76,7 +76,10 @@ class DiffApi(GetApi):
             return compare.compare_encrypted(self._calls, self._encrypted_object(ref), path, self._deadline())
 
     def exists(self, ref: Ref) -> bool:
-        """Return whether the REF names something. Only the blocks on its path are read."""
+        """Return whether the REF names something. Only the blocks on its path are read.
+
+        Raises Unavailable if the answer depends on nodes or disks that are down.
+        """
         try:
             self._root(self._node_ref(ref))
         except errors.NotFound:

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pfs.client.download.update_directory import Updated
+    from p2pfs.core.ipld.cid import CID
     from p2pfs.crypt.encrypted_content import EncryptedContent
 
 BUFFER_BYTES = 128 * 1024
@@ -129,8 +130,15 @@ class GetApi(ClientBase):
             except errors.Encrypted:
                 file = self._encrypted_object(ref)
             else:
-                return io.BufferedReader(RemoteFile(info.cid, info.size, partial(self.read, info.cid)), BUFFER_BYTES)
+                read = partial(self._read_opened, ref, info.cid)
+                return io.BufferedReader(RemoteFile(info.cid, info.size, read), BUFFER_BYTES)
         return io.BufferedReader(RemoteFile(file.cid, file.size, partial(self._decrypt, file)), BUFFER_BYTES)
+
+    def _read_opened(self, ref: str, cid: CID, offset: int, length: int) -> Iterator[bytes]:
+        try:
+            yield from self.read(cid, offset, length)
+        except errors.Unavailable as error:
+            raise error.about(ref) from None
 
     def mount(
         self, path: str | os.PathLike[str], ref: Ref | None = None, *, allow_other: bool = False,

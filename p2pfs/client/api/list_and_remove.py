@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import glob
 from collections.abc import Generator, Iterator
 from typing import Any, TypeVar
@@ -114,6 +115,8 @@ class NamesApi(ClientBase):
                         has_rows = True
                         yield row
             if not has_rows:
+                with contextlib.suppress(errors.NotFound):
+                    next(self.versions(name), None)  # raises Unavailable if only absent members could know the name
                 raise errors.NotFound(f"no pin is called {name[:200]!r}, and no removed one can be restored")
 
         return ResponseStream(source())
@@ -185,7 +188,7 @@ class NamesApi(ClientBase):
         if not (keep_last or older_than_s or dry_run):
             try:
                 return decode(Unpinned, self._calls.object(self._deadline(), "UNPIN", node_ref)).removed
-            except errors.NotFound:
+            except (errors.NotFound, errors.Unavailable):
                 if not (patterns and is_pattern(node_ref)):
                     raise
         request = {
@@ -213,7 +216,7 @@ class NamesApi(ClientBase):
             if dry_run:
                 return [Restored(row.cid, row.name) for row in self._removed({"ref": node_ref})]
             return self._restore(deadline, node_ref)
-        except errors.NotFound:
+        except (errors.NotFound, errors.Unavailable):
             removed = (
                 [row for row in self.removed(pattern=node_ref) if row.name] if patterns and is_pattern(node_ref) else []
             )
@@ -222,14 +225,14 @@ class NamesApi(ClientBase):
         if dry_run:
             return [Restored(row.cid, row.name) for row in removed]
         restored: list[Restored] = []
-        failures: list[errors.NotFound] = []
+        failures: list[errors.P2pfsError] = []
         for row in removed:
             try:
                 restored += self._restore(deadline, row.name)
-            except errors.NotFound as error:  # its blocks are gone, but other names may still be restorable
+            except (errors.NotFound, errors.Unavailable) as error:  # other names may still have their blocks
                 failures.append(error)
         if failures:
-            raise errors.NotFound(
+            raise type(failures[0])(
                 f"{len(restored)} of {len(removed)} names were restored; first failure: {failures[0]}"
             )
         return restored

@@ -29,7 +29,7 @@ THREADS = 4
 MAX_PENDING = 16
 """Maximum number of block requests that are queued or running."""
 SMALL_BATCH_SIZE = 64
-UNREADABLE = (errors.NotFound, errors.Corrupt, errors.Malformed)
+UNREADABLE = (errors.NotFound, errors.Unavailable, errors.Corrupt, errors.Malformed)
 
 
 def export(

@@ -33,7 +33,7 @@ def find_root(blocks: Blocks, ref: str | EncryptedRef | None) -> Directory:
         return _bucket_folder(blocks, ref, now_ns)
     try:
         directory = _directory(blocks, _resolve(blocks, ref), ref)
-    except errors.NotFound:
+    except (errors.NotFound, errors.Unavailable):
         if any((folder := Folder(blocks, now_ns, "", f"{ref.removesuffix('/')}/")).entries()):
             return folder
         with contextlib.suppress(errors.NotFound):

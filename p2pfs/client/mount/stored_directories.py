@@ -21,7 +21,7 @@ NEAR_ENTRIES = 2
 """A lookup this close to the last one loads its whole page. For a random reader, that would waste time and memory."""
 MAX_FILE_BYTES = 2**63 - 1
 MAX_TARGET_BYTES = 4095
-DAMAGE = (errors.NotFound, errors.Corrupt, errors.Malformed)
+DAMAGE = (errors.NotFound, errors.Unavailable, errors.Corrupt, errors.Malformed)
 """Errors that concern one entry."""
 _SIZE = Struct("Q")
 

@@ -55,7 +55,10 @@ def is_expired(error: errors.NotFound) -> bool:
 
 
 class Remote:
-    """The server of a link. Methods raise NotFound, Refused, Unsupported, and after retries Corrupt and Unreachable."""
+    """The server of a link.
+
+    Methods raise NotFound, Refused, Unsupported, and after retries Corrupt, Unavailable and Unreachable.
+    """
 
     def __init__(self, link: str, deadline: Deadline) -> None:
         self.url = url = parse_url(link)
@@ -112,10 +115,10 @@ class Remote:
         try:
             yield
             self._failures = 0
-        except (errors.Corrupt, errors.Unreachable) as error:
+        except (errors.Corrupt, errors.Unavailable, errors.Unreachable) as error:
             if not self._failures:
                 self._failing_since = time.monotonic()
-            patience_s = OUTAGE_S if self.received_bytes and isinstance(error, errors.Unreachable) else 0
+            patience_s = OUTAGE_S if self.received_bytes and not isinstance(error, errors.Corrupt) else 0
             if self._failures >= len(RETRY_PAUSES_S) and time.monotonic() - self._failing_since >= patience_s:
                 raise type(error)(f"{self.url.host}:{self.url.port}: {error}") from None
             time.sleep(self._deadline.wait_s(RETRY_PAUSES_S[min(self._failures, len(RETRY_PAUSES_S) - 1)]))
@@ -182,7 +185,8 @@ def _check_status(response: http.client.HTTPResponse) -> None:
     if status in (200, 404) or response.headers.get("Location", "").startswith("./"):
         raise errors.Unsupported("the link's server is an older p2pfs, or is not p2pfs; try a browser or curl")
     if status == 429 or status >= 500:
-        raise errors.Unreachable(f"the files cannot be read now (HTTP {status}); try again later")
+        kind = errors.Unavailable if status == 503 else errors.Unreachable
+        raise kind(f"the files cannot be read now (HTTP {status}); try again later")
     hint = "; redirects are not followed, so give the address that a browser ends at" if status // 100 == 3 else ""
     raise errors.Refused(f"the link's server answered with HTTP {status}{hint}")
 

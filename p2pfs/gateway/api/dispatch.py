@@ -50,6 +50,8 @@ def handle(ctx: RequestContext) -> Response:
     except errors.Corrupt as error:
         # If the corrupt data came in the request body, it is a client error.
         return error_response(error, ctx.request, 400 if route.body_types else None)
+    except errors.Unavailable as error:
+        raise error.about(path_arg or query.get("path") or ctx.request.path) from None
     except S3Error as error:
         raise _S3_ERRORS.get(error.status, errors.Refused)(error.message) from None
 

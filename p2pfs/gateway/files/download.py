@@ -32,7 +32,7 @@ def file_response(request: Request, node: NodeClient, row: FileRow, is_download:
         try:
             head = b"".join(read(0, file_names.SNIFF_BYTES))
         except (errors.NotFound, errors.Corrupt) as error:  # a 404 would say that the file was removed
-            raise errors.Unready(f"the content cannot be read at the moment: {error}") from None
+            raise errors.Unavailable(f"the content cannot be read at the moment: {error}") from None
         return file_names.type_by_content(head, size <= file_names.SNIFF_BYTES)
 
     failed = failed_precondition(request.headers, Validators(etag), is_read=True)

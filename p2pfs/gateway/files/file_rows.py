@@ -156,6 +156,6 @@ def _typed(name: str, kind: str | None, row: FileRow) -> FileRow:
 def _describe(node: NodeClient, cid: CID) -> dict[str, Any]:
     """Return what a branch says about itself. A lost block gives nothing, so that the rest can still be listed."""
     if cid.codec == DAG_PB:
-        with contextlib.suppress(errors.NotFound, errors.Corrupt, errors.Malformed):
+        with contextlib.suppress(errors.NotFound, errors.Unavailable, errors.Corrupt, errors.Malformed):
             return dag.describe(cid, branch.fetch(partial(block_loader.load, node), cid))
     return {}

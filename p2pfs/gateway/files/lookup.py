@@ -90,6 +90,15 @@ def in_pin(node: CallerNode, path: str) -> InPin | None:
     return found
 
 
+def _in_pin_of_others(node: CallerNode, path: str) -> InPin | None:
+    """Like `in_pin`, after the node has asked the other members. Raises Unavailable if absent ones may know it."""
+    if not node.principal.is_limited:
+        with contextlib.suppress(errors.NotFound, errors.UsageError, errors.Refused):
+            node.resolve(name_in(path))
+            return in_pin(node, path)
+    return None
+
+
 def entry_at(node: CallerNode, place: InPin, root: CID | None = None) -> FileRow | None:
     """Return what is at a place, optionally in another version of the pin, or None."""
     if not place.inner:
@@ -102,7 +111,7 @@ def entry_at(node: CallerNode, place: InPin, root: CID | None = None) -> FileRow
         try:
             return block_loader.load(node, cid)
         except errors.NotFound as error:  # a lost directory must not look like a name that is free
-            raise errors.Unreachable(str(error)) from error
+            raise errors.Unavailable(str(error)) from error
 
     try:
         cid = dag.resolve(load, root, segments)
@@ -123,7 +132,7 @@ def find(node: CallerNode, path: str, version: str = "") -> FileRow:
             row = object_row(place.bucket.name, obj, node.ledger.stamp_ms()) if obj.cid else None
     elif version:
         row = _pin_version(node, path, CID.parse(version))
-    elif pinned := in_pin(node, path):
+    elif pinned := in_pin(node, path) or _in_pin_of_others(node, path):
         row = entry_at(node, pinned)
     if row is None:
         raise errors.NotFound(f"there is no {'such version of ' if version else ''}{path[:200]!r}")

@@ -250,7 +250,7 @@ class HttpConnection:
             if not writer.is_pending:
                 raise
             log.warning("%s: the content cannot be read: %s", writer, error)  # it may name blocks and members
-            environ[REFUSAL] = errors.Unready("the content cannot be read at the moment; try again later")
+            environ[REFUSAL] = errors.Unavailable("the content cannot be read at the moment; try again later")
             writer.write(self._server.application(environ, writer.start))
 
     def _environ(self, head: Head, body: Body) -> dict[str, Any]:

@@ -125,7 +125,7 @@ def confirm_content(services: Services, content: Content, replicas: int) -> Uplo
             blocks = services.reader.block_cids(CID.parse(content.cid))
             ensure_quorum(services, ingest, (it for it in blocks if it.multihash not in striped))
             return services.replicator.uncommitted.add(content, ingest.relied_since, replicas, placement, writers=0)
-    except (errors.NotFound, errors.Corrupt) as error:
+    except (errors.NotFound, errors.Unavailable, errors.Corrupt) as error:
         raise _give_up(services, content) from error
 
 

@@ -23,14 +23,14 @@ def ensure_replicated(services: Services, ingest: Ingest, root: CID) -> int:
 
     This is for roots whose blocks were not all just written. Under-replicated blocks are replicated; every block gets
     its lease renewed and becomes part of the ingest. An ingest with parity puts the large leaves into stripes
-    instead. Raises NotFound if a block is on no reachable member and cannot be rebuilt; also TooFewNodes, NoSpace.
+    instead. Raises NotFound or Unavailable if a block can be neither read nor rebuilt; also TooFewNodes, NoSpace.
     """
     blocks = 0
     nodes = services.reader.walk(root)
     while batch := list(islice(nodes, BATCH_SIZE)):
         holder_sets, missing = find_blocks(services, [node.cid for node in batch])
         if missing:
-            raise errors.NotFound(
+            raise (errors.Unavailable if services.cluster.may_hide_blocks else errors.NotFound)(
                 f"{root} is not complete: {len(missing)} blocks or more are missing, the first is {missing[0]}; "
                 "the existing blocks are kept, but the root is not pinned"
             )
@@ -77,7 +77,7 @@ def _locate(
                     if root in incomplete:
                         break
                     yield root, node
-            except (errors.NotFound, errors.Corrupt, errors.Malformed) as error:
+            except (errors.NotFound, errors.Unavailable, errors.Corrupt, errors.Malformed) as error:
                 incomplete[root] = str(error)[:300]
 
     blocks = walk_all()

@@ -23,6 +23,8 @@ from p2pfs.node.conversion.budget import ConversionBudget, Demand
 from p2pfs.node.services import Services
 from p2pfs.node.stripes.converting_ingest import ConvertingIngest
 
+_UNREADABLE = errors.NotFound, errors.Unavailable, errors.Corrupt
+
 
 def convert_content(
     services: Services, pin: Pin, budget: ConversionBudget, until_commit: contextlib.ExitStack
@@ -73,7 +75,7 @@ def _write_stripes(
     )
     try:
         with open_ingest(ingest):
-            with contextlib.suppress(errors.NotFound, errors.Corrupt):  # the leaves of a lost map are coded again
+            with contextlib.suppress(*_UNREADABLE):  # the leaves of a lost map are coded again
                 ingest.resume()
             ensure_replicated(services, ingest, pin.cid)
             renew_leases(services, ingest)
@@ -89,7 +91,7 @@ def _write_stripes(
 
 
 def _has_other_code(services: Services, old_map: CID | None, policy: Redundancy) -> bool:
-    with contextlib.suppress(errors.NotFound, errors.Corrupt):  # the leaves of a lost map have replicas
+    with contextlib.suppress(*_UNREADABLE):  # the leaves of a lost map have replicas
         return any(it.policy != policy for stripes in _stripes(services, old_map) for it in stripes)
     return False
 
@@ -98,7 +100,7 @@ def _striped_leaves(services: Services, root: CID, old_map: CID | None) -> set[M
     """Return the leaves that may depend on a map's stripes. If it is lost, any leaf may."""
     try:
         return {leaf for stripes in _stripes(services, old_map) for it in stripes for leaf in it.leaves}
-    except (errors.NotFound, errors.Corrupt):
+    except _UNREADABLE:
         return {it.cid.multihash for it in services.reader.walk(root) if it.cid.is_leaf and it.size > MIN_LEAF_BYTES}
 
 

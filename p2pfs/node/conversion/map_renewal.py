@@ -77,7 +77,7 @@ def _is_lost(services: Services, root: CID) -> bool:
                 return False
             if not holders or any(survival_of(topology, it.policy, located.of(it)).disks < 0 for it in content.stripes):
                 return True
-    except (errors.NotFound, errors.Corrupt, errors.Malformed):
+    except (errors.NotFound, errors.Unavailable, errors.Corrupt, errors.Malformed):
         return True
     return False
 

@@ -150,7 +150,8 @@ def _gains_by_cutting(services: Services, pin: Pin) -> bool:
     """Return whether content with parity takes more space than a store would give it now."""
     if not services.stripes.may_cut or pin.size < MIN_CONTENT_BYTES:
         return False
-    with contextlib.suppress(errors.NotFound, errors.Corrupt, errors.Malformed):  # the audit reports it
+    # The audit reports these.
+    with contextlib.suppress(errors.NotFound, errors.Unavailable, errors.Corrupt, errors.Malformed):
         sizes, least = {}, MIN_LEAF_BYTES
         for it in dag.walk(services.fetcher.branch, pin.cid, pin.size):
             if it.cid.is_leaf and it.size > least:

@@ -97,6 +97,17 @@ def member_id(session: Session) -> str:
     return session.peer.id
 
 
+def naming_ref(handler: Handler) -> Handler:
+    """Wrap the handler of a verb that begins with a REF, so that Unavailable names it, and not only a block."""
+    def run(services: Services, session: Session, line: Line) -> None:
+        try:
+            handler(services, session, line)
+        except errors.Unavailable as error:
+            raise error.about(line.args[0]) from None
+
+    return run
+
+
 def find(services: Services, line: Line) -> ResolvedRef:
     """Resolve the REF in the request's first argument, and note the stripe map that reading it may need."""
     resolved, reads = Resolver(services).find(line.args[0]), services.stripes.loader.reads

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable
 
+from p2pfs.core.protocol.verbs import VERBS
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.access import access_keys, client_certificates, http_tokens, join, master_keys, share_links
@@ -33,7 +34,7 @@ from p2pfs.node.handlers.content import (
 )
 from p2pfs.node.handlers.peers import blocks, catalog, membership, raft
 from p2pfs.node.handlers.pins import browse, edit_pins, folder, list_pins, remove_and_restore
-from p2pfs.node.handlers.requests import Handler
+from p2pfs.node.handlers.requests import Handler, naming_ref
 from p2pfs.node.services import Services
 
 HANDLERS: dict[str, Handler] = {
@@ -159,4 +160,6 @@ def bind(services: Services) -> dict[str, Callable[[Session, Line], None]]:
     """Return the handlers bound to a node's services, for use by a server."""
     tracked = {name: transfers.track_transfer(HANDLERS[name]) for name in transfers.TRANSFER_KINDS}
     tracked |= {name: transfers.track_load(tracked.get(name, HANDLERS[name])) for name in transfers.CLIENT_VERBS}
+    by_ref = [name for name in HANDLERS if "ref" in dict(VERBS[name].args[:1])]
+    tracked |= {name: naming_ref(tracked.get(name, HANDLERS[name])) for name in by_ref}
     return {name: functools.partial(handler, services) for name, handler in (HANDLERS | tracked).items()}

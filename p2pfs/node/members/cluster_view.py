@@ -171,6 +171,13 @@ class Cluster:
         """Return the dead members and those whose disk has failed. The placement may lack them, but they may return."""
         return [it for it in self.members() if it.state == "dead" or (it.fault and not it.drains)]
 
+    @property
+    def may_hide_blocks(self) -> bool:
+        """Whether a member or a disk is out of reach, so that a block which is not found may still exist."""
+        return self.is_undiscovered or any(
+            not self.is_reachable(it) or it.absent_disks or it.fault for it in self.members()
+        )
+
     def names(self, ids: Iterable[str]) -> str:
         """Return the members' names as a sorted, comma-separated string."""
         return ", ".join(sorted(self.name_of(id) for id in ids))

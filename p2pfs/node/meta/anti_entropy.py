@@ -69,6 +69,8 @@ class AntiEntropy(Worker):
         self.snapshot = SnapshotLoader(replicated_catalog)
         self._pulled_at: dict[str, float] = {}
         """When the last sync began that brought all records of each member."""
+        self._failed: set[str] = set()
+        """The members with which the last sync failed."""
         self._scheduled: set[str] = set()
         self._wake = green.Event()
         self._catching_up: set[str] = set()
@@ -128,6 +130,19 @@ class AntiEntropy(Worker):
                 )
             green.sleep(JOIN_POLL_S)
         self._catch_up_batcher.submit(None, 2 * CATCH_UP_S)
+
+    def require_witnesses(self, write_quorum: int) -> None:
+        """Call this after `catch_up`, before saying that a pin does not exist.
+
+        Raises Unavailable if so many members are unheard of that they alone could have acknowledged it.
+        """
+        cluster = self._cluster
+        heard = {it.member.id for it in cluster.live_peers()}.intersection(self._pulled_at) - self._failed
+        unheard = {it.id for it in cluster.members()} - heard - {cluster.id}
+        if len(unheard) >= cluster.quorum(write_quorum):
+            raise errors.Unavailable(
+                f"the members that answer know no such pin, but {cluster.names(unheard)} may, and cannot be asked"
+            )
 
     def _catch_up(self, requests: list[None]) -> list[None]:
         """Sync once with each member, on behalf of all callers that arrived before the sync began."""
@@ -209,7 +224,9 @@ class AntiEntropy(Worker):
             self.sync_with(peer, cutoff_ms, may_skip)
         except errors.P2pfsError as error:
             log.warning("cannot compare catalogs with %s: %s", peer.member.name, error)
+            self._failed.add(peer.member.id)
             return str(error) or type(error).__name__
+        self._failed.discard(peer.member.id)
         return ""
 
     def sync_with(self, peer: PeerClient, cutoff_ms: int = 0, may_skip: bool = False) -> None:

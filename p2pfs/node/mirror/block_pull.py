@@ -28,7 +28,7 @@ RUN_S = 2
 """Under a rate limit, a run is what takes this long, so that the source never waits long for its reader."""
 SAMPLED_BYTES = 64 << 30
 """Of more than this, only a sample of the leaves is counted, which bounds the memory."""
-UNREADABLE = errors.NotFound, errors.Corrupt, errors.Malformed
+UNREADABLE = errors.NotFound, errors.Unavailable, errors.Corrupt, errors.Malformed
 
 
 class BlockPull:

@@ -21,6 +21,7 @@ def find_to_restore(services: Services, ref: str) -> list[Pin]:
     except errors.NotFound:
         found = find_version(services.replicated_catalog, ref, is_exact=True, removed=True)
         if found is None:
+            services.anti_entropy.require_witnesses(services.config.cluster.write_quorum)
             raise
     if found.path.strip("/"):
         raise errors.UsageError(f"{ref!r} is inside a root; only a root can be restored")

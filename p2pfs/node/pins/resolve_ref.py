@@ -43,6 +43,10 @@ class ResolvedRef(NamedTuple):
     """The object, if `cid` is ciphertext."""
 
 
+class UnknownName(errors.NotFound):
+    """This node's catalog has no such pin."""
+
+
 class Resolver:
     """Resolves REFs, including names that so far only other nodes know."""
 
@@ -52,12 +56,13 @@ class Resolver:
         self._anti_entropy = services.anti_entropy
         self._objects = services.objects
         self._grace_s = services.config.storage.gc_grace
+        self._write_quorum = services.config.cluster.write_quorum
 
     def find(self, ref: str, is_exact: bool = False) -> ResolvedRef:
         """Like `resolve`, but falls back to the object `BUCKET/KEY`. For `s3://BUCKET/KEY` the object comes first.
 
         Syncs with the other members before reporting that a name does not exist, or reading it as a short CID or a
-        date. `is_exact` is as for `find_version`.
+        date. Raises Unavailable if the absent ones may know the name. `is_exact` is as for `find_version`.
         """
         if ref.startswith(SCHEME):
             name, id = split_version(ref)
@@ -80,12 +85,14 @@ class Resolver:
         self._anti_entropy.catch_up()
         try:
             return resolve(ref, self._replicated_catalog, self._fetcher, self._grace_s)
-        except errors.NotFound:
+        except errors.NotFound as error:
             if version := self.version(ref, is_exact):
                 return version
             was_pin = pin_versions.restorable_until(self._replicated_catalog, ref, self._grace_s) is not None
             if not was_pin and self._objects.has_bucket(split_name(ref)[0]):
                 return _from_object(ref, None)
+            if isinstance(error, UnknownName):
+                self._anti_entropy.require_witnesses(self._write_quorum)
             raise
 
     def version(self, ref: str, is_exact: bool = False) -> ResolvedRef | None:
@@ -186,8 +193,8 @@ def _by_name_and_path(
         if pin:
             return pin.cid, parts[count:]
     if hint := _restore_hint(parts, replicated_catalog, grace_s):
-        raise errors.NotFound(f"{ref!r}: no pin has this name any more; {hint}")
-    raise errors.NotFound(f"{ref!r}: no pin has this name, and it is no CID ({error})")
+        raise UnknownName(f"{ref!r}: no pin has this name any more; {hint}")
+    raise UnknownName(f"{ref!r}: no pin has this name, and it is no CID ({error})")
 
 
 def _restore_hint(parts: list[str], replicated_catalog: ReplicatedCatalog, grace_s: float) -> str | None:
@@ -207,5 +214,5 @@ def _by_sha256(digest: str, replicated_catalog: ReplicatedCatalog) -> ResolvedRe
         raise errors.UsageError(f"sha256:{digest[:80]}: expected 64 hex digits, as sha256sum prints them")
     pin = replicated_catalog.run(replicated_catalog.catalog.find_sha256, digest)
     if pin is None:
-        raise errors.NotFound(f"no pinned file has the SHA-256 {digest}")
+        raise UnknownName(f"no pinned file has the SHA-256 {digest}")
     return ResolvedRef(pin.cid, pin, (), (pin.cid,))

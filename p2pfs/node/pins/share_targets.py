@@ -31,7 +31,7 @@ def target_of(services: Services, ref: str) -> Target:
         raise errors.UsageError("name a file, a folder or a bucket; one link cannot open everything")
     try:
         resolved = Resolver(services).find(ref)
-    except errors.NotFound:
+    except (errors.NotFound, errors.Unavailable):
         if folder := _folder_target(services, ref):
             return folder
         raise
@@ -83,7 +83,7 @@ def _folder_target(services: Services, ref: str) -> Target | None:
 
 
 def find(services: Services, target: Target, path: str) -> Found:
-    """Return what is at a path below a target. Raises NotFound, whose text names nothing."""
+    """Return what is at a path below a target. Raises Unavailable, and NotFound, whose text names nothing."""
     if not target.is_folder and path not in ("", target.name):
         raise no_such_file()
     path = path if target.is_folder else ""
@@ -105,6 +105,7 @@ def _find(services: Services, target: Target, path: str) -> Found:
         return _among_names(services, target.root, path)
     pin = _pin_of(services, CID.parse(target.root)) if target.source == CONTENT else _pin(services, target.root)
     if pin is None:
+        services.anti_entropy.require_witnesses(services.config.cluster.write_quorum)
         raise no_such_file()
     return _below(services, pin, path.split("/"))
 
@@ -133,6 +134,7 @@ def _among_names(services: Services, prefix: str, path: str) -> Found:
             except errors.NotFound:
                 break
     if not is_folder:
+        services.anti_entropy.require_witnesses(services.config.cluster.write_quorum)
         raise no_such_file()
     return {"prefix": folder}
 

@@ -33,7 +33,7 @@ def renew_all(store: StripeStore, map: stripe_map.MapBuilder, open: Sequence[Ope
     """Renew the open stripes too, and only log a failure."""
     store.exchange.ask([(id, it) for stripe in open for it, id in stripe.members.items() if id], "renew")
     try:
-        with contextlib.suppress(errors.NotFound):  # a map block that is still being written
+        with contextlib.suppress(errors.NotFound, errors.Unavailable):  # a map block that is still being written
             collections.deque(renew_mapped(store, map), maxlen=0)
     except errors.P2pfsError as error:  # the next round tries again, and the end of the store checks every stripe
         log.warning("cannot renew the leases of a store's stripes: %s", error)

@@ -93,7 +93,8 @@ class Fetcher:
     def block(self, cid: CID, view: memoryview, suspect: Suspect | None = None) -> int:
         """Read a block into a 2 MiB buffer and return its length.
 
-        Raises NotFound (saying which members were asked), Corrupt (all replicas are damaged), DeadlinePassed, Unready.
+        Raises NotFound (no member has it), Unavailable (an absent member or disk may), Corrupt (all replicas are
+        damaged), DeadlinePassed, Unready.
         """
         if cid.is_identity:
             data = multihash.digest_of(cid.multihash)
@@ -171,7 +172,7 @@ class Fetcher:
         try:
             read = HedgedRead(self._local, self._cluster, self._buffers, self._replicas(), cid, suspect)
             return read.run(self._group, view, local_corrupt)
-        except (errors.NotFound, errors.Corrupt) as error:
+        except (errors.NotFound, errors.Unavailable, errors.Corrupt) as error:
             if stripes is None:
                 raise
             if not stripes.learn_cuts(cid.multihash):

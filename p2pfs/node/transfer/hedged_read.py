@@ -82,7 +82,7 @@ class HedgedRead:
         """Read the verified block into `view` and return its length. `local_corrupt` means the local replica was
         corrupt.
 
-        Raises NotFound, Corrupt (all replicas are damaged), DeadlinePassed.
+        Raises NotFound, Unavailable, Corrupt (all replicas are damaged), DeadlinePassed.
         """
         self._spare = [view]
         try:
@@ -200,7 +200,10 @@ class HedgedRead:
             return self._local.run(multihash.matches, self._cid.multihash, data)
 
     def _final_error(self, local_corrupt: bool) -> errors.P2pfsError:
-        """Build the final error, which says which members were asked and how they responded."""
+        """Build the final error, which says which members were asked and how they responded.
+
+        It is NotFound only if every member has looked on all its disks.
+        """
         cluster, queried = self._cluster, self._queried
         missing = [id for id, error in queried.items() if isinstance(error, errors.NotFound)]
         corrupt = [id for id, error in queried.items() if isinstance(error, errors.Corrupt)]
@@ -211,10 +214,13 @@ class HedgedRead:
             text += f"; no answer from {cluster.names(unresponsive)}"
         if absent:
             text += f"; not asked, since they are dead: {', '.join(absent)}"
+        if short := [it.id for it in cluster.members() if it.is_reachable and (it.absent_disks or it.fault)]:
+            text += f"; a disk is missing or has failed on {cluster.names(short)}"
         if corrupt or local_corrupt:
             where = cluster.names(corrupt + [cluster.id] * local_corrupt)
             return errors.Corrupt(f"{text}; damaged replicas on: {where}")
-        return errors.NotFound(text)
+        is_certain = len(missing) >= cluster.size - 1 and not cluster.may_hide_blocks
+        return errors.NotFound(text) if is_certain else errors.Unavailable(text)
 
 
 class HolderSearch:

@@ -83,10 +83,10 @@ def test_block_on_non_owner_is_found(world: ScriptedCluster) -> None:
     assert world.fetch(cid) == data
 
 
-def test_not_found_names_unresponsive_members(world: ScriptedCluster) -> None:
+def test_unavailable_names_unresponsive_members(world: ScriptedCluster) -> None:
     cid, _ = block_owned_by_others(world)
     world.peers["n0"].refuses = errors.Unreachable("gone")
-    with pytest.raises(errors.NotFound, match="3 of 4 other members do not have it; no answer from n0"):
+    with pytest.raises(errors.Unavailable, match="3 of 4 other members do not have it; no answer from n0"):
         world.fetch(cid)
 
 

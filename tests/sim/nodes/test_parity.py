@@ -119,7 +119,7 @@ def test_one_machine_heals_two_lost_disks_and_names_the_pin_after_one_loss_too_m
     a.ask("scrub", wait=True)
     until(lambda: "film" in str(a.ask("status").lost_pins), "status names the pin")
     assert verdict(a) == "lost"
-    with pytest.raises(errors.NotFound):
+    with pytest.raises(errors.Unavailable, match="a disk is missing"):  # the lost disks are not forgotten
         read(a, cid)
 
     a.ask("remove", "film")

@@ -5,10 +5,11 @@ import time
 
 import pytest
 
-from devtools.sim.cluster import DAY_S, pass_time
+from devtools.sim.cluster import DAY_S, pass_time, until
 from p2pfs import errors
+from p2pfs.core.ipld.cid import CID, RAW
 from tests.sim.nodes.catalogs import plant, record, start_passive
-from tests.sim.nodes.clusters import read, requests
+from tests.sim.nodes.clusters import block_of, kill, read, requests, start
 
 
 def assert_unknown(machine, ref, words):
@@ -56,3 +57,22 @@ def test_a_name_that_is_not_utf8_is_refused(folder):
         for ref in ("\udc80", "photos/\udc80", "s3://\udc80", "s3://\udc80/key", "s3://photos/\udc80"):
             with pytest.raises((errors.NotFound, errors.UsageError, errors.Refused)):
                 a.ask(method, ref)
+
+
+def test_a_name_is_unknown_only_if_the_absent_members_alone_could_not_have_acknowledged_it(folder):
+    a, b, c = cluster = start(folder, [0, 0, 0])
+    kill(cluster, c)
+    assert a.ask("exists", "My photos") is False
+    kill(cluster, b)
+    with pytest.raises(errors.Unavailable, match=f"'My photos' is unavailable now: .* {b.name}, {c.name} may"):
+        a.ask("exists", "My photos")
+
+
+def test_a_block_is_missing_only_if_every_disk_was_searched(folder):
+    (a,) = start(folder, [2])
+    never_stored = CID(RAW, block_of(b"never stored"))
+    assert a.ask("exists", never_stored) is False
+    a.pull(a.drives[-1])
+    until(lambda: a.services.cluster.membership.me.absent_disks, "the failure is noticed")
+    with pytest.raises(errors.Unavailable, match="a disk is missing or has failed"):
+        a.ask("exists", never_stored)

@@ -52,7 +52,7 @@ def import_car(services: Services, session: Session, line: Line) -> None:
         received = ingest.blocks
         try:
             pinned = [_pin_for_root(services, ingest, root, options) for root in reader.roots]
-        except errors.NotFound:
+        except (errors.NotFound, errors.Unavailable):
             ingest.keep_unpinned()  # another CAR may bring the rest
             raise
         renew_leases(services, ingest)

@@ -69,7 +69,7 @@ def _entries(services: Services, line: Line) -> Iterable[dict[str, Any]]:
     else:
         try:
             return services.reader.entries(find(services, line).cid)
-        except errors.NotFound:
+        except (errors.NotFound, errors.Unavailable):
             if not backend.has_bucket(split_name(ref)[0]):
                 raise
     objects = map(object_of, backend.list_objects(*split_name(ref)))

@@ -75,7 +75,7 @@ def _reading_own_blocks() -> Iterator[None]:
     """A store reads back only what its client has sent, so another try can replace a block that is out of reach."""
     try:
         yield
-    except errors.NotFound as error:
+    except (errors.NotFound, errors.Unavailable) as error:
         raise errors.TooFewNodes(f"{error}; store it again") from error
 
 

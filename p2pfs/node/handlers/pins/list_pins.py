@@ -192,6 +192,7 @@ def versions(services: Services, session: Session, line: Line) -> None:
     if catalog.run(catalog.catalog.find_name, name) is None:
         services.anti_entropy.catch_up()  # it may have just been stored on another node
         if catalog.run(catalog.catalog.find_name, name) is None:
+            services.anti_entropy.require_witnesses(services.config.cluster.write_quorum)
             raise errors.NotFound(f"no pin is called {name[:200]!r}")
 
     def rows() -> Iterator[dict[str, Any]]:

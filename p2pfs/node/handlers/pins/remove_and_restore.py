@@ -70,7 +70,7 @@ def _remove(services: Services, request: RemoveRequest) -> Iterator[dict[str, An
     """Perform the removal and yield a row for each removed pin, newest version of each name first."""
     try:
         resolved = Resolver(services).find(request.ref, is_exact=True)
-    except errors.NotFound:
+    except (errors.NotFound, errors.Unavailable):
         matches = _matching_names(services, request)
         if not matches:
             raise

@@ -189,7 +189,7 @@ def _compare(node: Node, expected: dict[str, bytes], read: Callable[[str], bytes
         try:
             is_equal = read(name) == data
             assert is_equal, f"{node.name} returns other bytes for {name}"
-        except (Unreadable, errors.Corrupt, http.client.IncompleteRead) as error:
+        except (Unreadable, errors.Unavailable, errors.Corrupt, http.client.IncompleteRead) as error:
             failure = error
     if failure:
         raise failure
