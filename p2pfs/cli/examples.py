@@ -93,6 +93,7 @@ EXAMPLES = {
 """,
     "gc": """\
   p2pfs-cli gc --dry-run                              show how much space would be freed
+  p2pfs-cli gc --empty-trash                          free the space of everything removed so far, for good
 """,
     "raise": """\
   p2pfs-cli raise                                     after [cluster] replicas was raised

@@ -61,7 +61,7 @@ Usage:
   p2pfs-cli [options] test-alert
   p2pfs-cli [options] audit [--wait]
   p2pfs-cli [options] scrub [--wait]
-  p2pfs-cli [options] gc [--dry-run]
+  p2pfs-cli [options] gc [--empty-trash] [--dry-run]
   p2pfs-cli [options] raise [--replicas=N] [--] [REF]
   p2pfs-cli [options] convert (--parity=CODE | --replicas=N) [--wait] [--] [REF...]
   p2pfs-cli [options] can-stop
@@ -279,6 +279,7 @@ Options of some verbs:
                      with the key file can test whether you store a known file
   --plain            do not encrypt, regardless of client.ini
   --dry-run          show what would be stored, fetched, changed, removed, collected or lost; change nothing
+  --empty-trash      with gc: also free what was removed within gc_grace; it can then no longer be restored
   --exclude=PATTERN  skip files that match this .gitignore pattern; may be repeated
   --exclude-from=FILE  read exclude patterns from FILE, one per line
   --one-file-system  skip file systems mounted below PATH

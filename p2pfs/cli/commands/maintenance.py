@@ -91,15 +91,15 @@ def _scrub_step(step: ScrubStep) -> ProgressStep:
 
 def gc(call: Invocation) -> int:
     """Collect garbage now. Exits with 1 if collection is blocked, except in a dry run."""
-    dry_run = call.options["--dry-run"]
+    dry_run, empty_trash = call.options["--dry-run"], call.options["--empty-trash"]
     with call.output.steps(audit_steps()) as progress:
-        collected = call.client.gc(dry_run=dry_run, progress=progress)
+        collected = call.client.gc(dry_run=dry_run, progress=progress, empty_trash=empty_trash)
+    cause = "" if collected.held_up else " for running writes" if empty_trash else " for gc_grace to pass"
     call.output.result(
         jsonable(collected),
         f"{'would collect' if dry_run else 'collected'} "
         f"{format_blocks(collected.collected_blocks, collected.collected_bytes)}; "
-        f"{format_blocks(collected.waiting_blocks, collected.waiting_bytes)} unreferenced and "
-        f"waiting{'' if collected.held_up else ' for gc_grace to pass'}",
+        f"{format_blocks(collected.waiting_blocks, collected.waiting_bytes)} unreferenced and waiting{cause}",
     )
     if collected.held_up:
         call.output.finding(f"garbage collection is blocked: {collected.held_up}")

@@ -89,9 +89,16 @@ class AdminApi(ClientBase):
         """Start a scrub, which rereads and rehashes all of the node's blocks. With `wait`, return when it is done."""
         return self._calls.run_task(self._deadline(), "SCRUB", {"wait": bool(wait)}, ScrubStep, progress, Scrubbed)
 
-    def gc(self, *, dry_run: bool = False, progress: Callable[[AuditStep], None] | None = None) -> Collected:
-        """Delete the node's unreferenced blocks whose grace period has ended. With `dry_run`, only count them."""
-        return self._calls.run_task(self._deadline(), "GC", {"dry_run": bool(dry_run)}, AuditStep, progress, Collected)
+    def gc(
+        self, *, dry_run: bool = False, progress: Callable[[AuditStep], None] | None = None, empty_trash: bool = False
+    ) -> Collected:
+        """Delete the node's unreferenced blocks whose grace period has ended. With `dry_run`, only count them.
+
+        `empty_trash` ends that period for everything removed so far, which then cannot be restored. Running writes are
+        safe.
+        """
+        flags = {"dry_run": bool(dry_run)} | ({"empty_trash": True} if empty_trash else {})
+        return self._calls.run_task(self._deadline(), "GC", flags, AuditStep, progress, Collected)
 
     def drain(
         self, *, wait: bool = False, cancel: bool = False, progress: Callable[[DrainStep], None] | None = None,

@@ -90,7 +90,10 @@ class Marker:
         self.on_stripes: Callable[[Sequence[Stripe]], None] = lambda stripes: None
         """Called in a native thread, for each block of a map."""
         self.unreadable: list[CID] = []
-        """Roots with an unreadable branch or stripe map, whose blocks are only partly known."""
+        """Roots with an unreadable branch or stripe map, whose blocks are only partly known.
+
+        A removed root does not count if no disk has that branch: it was collected, or at least cannot be restored.
+        """
         self.missing_branches: list[CID] = []
         """The first MAX_MISSING of those branches that may yet turn up."""
 
@@ -139,9 +142,10 @@ class Marker:
                 pending += self._mark_branch(cid, need)
             except errors.P2pfsError as error:
                 log.info("below %s: %s", root, error)
-                is_readable = False
-                if not isinstance(error, errors.Malformed) and len(self.missing_branches) < MAX_MISSING:
-                    self.missing_branches.append(cid)
+                if need.replicas or not isinstance(error, errors.NotFound):
+                    is_readable = False
+                    if not isinstance(error, errors.Malformed) and len(self.missing_branches) < MAX_MISSING:
+                        self.missing_branches.append(cid)
                 self._local.run(self._add, [need.branch(cid.multihash, 0)])
             if len(pending) > dag.MAX_PENDING:
                 log.warning("%s has too many pending branches to be walked", root)

@@ -7,6 +7,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.pins import Pin
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.pins.find_version import find_version
+from p2pfs.node.pins.listing import grace_start_ms
 from p2pfs.node.services import Services
 
 
@@ -51,9 +52,7 @@ def _pin_to_restore(services: Services, ref: str) -> Pin:
         )
     else:
         removed = replicated_catalog.run(catalog.find_removed, name=ref)
-        if restorable := pin_versions.newest_restorable(
-            removed, replicated_catalog.now_ms() / 1000 - services.config.storage.gc_grace
-        ):
+        if restorable := pin_versions.newest_restorable(removed, grace_start_ms(services) / 1000):
             return restorable
         live = replicated_catalog.run(catalog.find_name, ref)
     last = max([*removed[:1], *([live] if live else [])], key=lambda pin: pin.stamp, default=None)

@@ -8,6 +8,7 @@ from p2pfs import errors
 from p2pfs.core.ipld.cid import DAG_PB
 from p2pfs.core.ipld.root_kind import kind_of
 from p2pfs.core.meta.pins import Pin
+from p2pfs.node.meta import trash
 from p2pfs.node.services import Services
 
 MAX_PINS = 1000
@@ -15,7 +16,7 @@ MAX_PINS = 1000
 
 def grace_start_ms(services: Services) -> int:
     """Return the start of the grace period. Pins removed before it may have been garbage-collected."""
-    return services.replicated_catalog.now_ms() - int(services.config.storage.gc_grace * 1000)
+    return trash.start_ms(services.replicated_catalog, services.config.storage.gc_grace)
 
 
 def restorable_until(services: Services, pin: Pin) -> dict[str, Any]:

@@ -16,7 +16,7 @@ from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.meta.version_refs import ShortCid
 from p2pfs.core.redundancy import Coding
-from p2pfs.node.meta import pin_versions
+from p2pfs.node.meta import trash
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.pins.find_version import find_version
 from p2pfs.node.services import Services
@@ -88,7 +88,7 @@ class Resolver:
         except errors.NotFound as error:
             if version := self.version(ref, is_exact):
                 return version
-            was_pin = pin_versions.restorable_until(self._replicated_catalog, ref, self._grace_s) is not None
+            was_pin = trash.restorable_until(self._replicated_catalog, ref, self._grace_s) is not None
             if not was_pin and self._objects.has_bucket(split_name(ref)[0]):
                 return _from_object(ref, None)
             if isinstance(error, UnknownName):
@@ -201,7 +201,7 @@ def _restore_hint(parts: list[str], replicated_catalog: ReplicatedCatalog, grace
     """Return a hint on how to restore the removed pin that had this name or a prefix of this path, if any."""
     for count in range(len(parts), 0, -1):
         name = "/".join(parts[:count])
-        until_s = pin_versions.restorable_until(replicated_catalog, name, grace_s)
+        until_s = trash.restorable_until(replicated_catalog, name, grace_s)
         if until_s is not None:
             # Use UTC, because one node may serve users in several time zones.
             date = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(until_s))

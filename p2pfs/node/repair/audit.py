@@ -213,10 +213,10 @@ class Audit(Worker):
 
     # --- requests ------------------------------------------------------------------------------------
 
-    def run(self, is_dry: bool = False, is_walk: bool = True) -> AuditRequest:
-        """Request a pass that lists the disks; the caller waits for its `done`. A dry pass collects no garbage."""
+    def run(self, is_dry: bool = False, is_walk: bool = True, empty_until_ms: int = 0) -> AuditRequest:
+        """Request a pass that lists the disks, as `Passes.run` describes. The caller waits for its `done`."""
         self.resync.reset_backoff()
-        return self._requests.submit(AuditRequest(is_dry, is_walk))
+        return self._requests.submit(AuditRequest(is_dry, is_walk, empty_until_ms=empty_until_ms))
 
     def retry_collection(self) -> None:
         """Find out whether garbage collection is still blocked."""
@@ -415,7 +415,8 @@ class Audit(Worker):
 
     def _serve(self, request: AuditRequest) -> AuditReport:
         if not request.is_stop_check:
-            return self.passes.run(AuditWork.WALK if request.is_walk else AuditWork.COMPARE, request.is_dry, True)
+            work = AuditWork.WALK if request.is_walk else AuditWork.COMPARE
+            return self.passes.run(work, request.is_dry, True, request.empty_until_ms)
         try:
             return self._search_sole_replicas()
         except LiveIndexLost:

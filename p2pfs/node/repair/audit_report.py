@@ -52,11 +52,12 @@ class AuditReport:
 class AuditRequest:
     """A request for an audit pass. `done` is set when the pass has finished or failed."""
 
-    def __init__(self, is_dry: bool, is_walk: bool, is_stop_check: bool = False) -> None:
+    def __init__(self, is_dry: bool, is_walk: bool, is_stop_check: bool = False, empty_until_ms: int = 0) -> None:
         self.is_dry = is_dry
         self.is_walk = is_walk
         self.is_stop_check = is_stop_check
-        self.kind = is_dry, is_walk, is_stop_check
+        self.empty_until_ms = empty_until_ms
+        self.kind = is_dry, is_walk, is_stop_check, empty_until_ms
         """One pass serves all requests of a kind."""
         self.done = green.Event()
         self._report: AuditReport | None = None

@@ -15,6 +15,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.repair.removal import may_collect
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
+from p2pfs.node.meta import trash
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.repair.remover import Garbage
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT
@@ -81,17 +82,25 @@ class GarbageCollector:
         self._clock_error = ""
         """Why the last walk, or a later pass, had no confirmed time."""
 
-    def begin_walk(self, grace_s: float) -> int:
-        """Begin a walk. Returns the time, in milliseconds, since which removed content is retained."""
-        self._clock_error = ""
-        return self._cutoff_ns(grace_s) // 1_000_000
+    def cutoff_ms(self, grace_s: float, empty_until_ms: int = 0) -> int:
+        """Check the clock anew, and return the time before which garbage is old enough.
 
-    def _cutoff_ns(self, grace_s: float) -> int:
+        That is `grace_s` ago, or `empty_until_ms` if the user has asked then to empty the trash.
+        """
+        self._clock_error = ""
+        return self._cutoff_ns(grace_s, empty_until_ms) // 1_000_000
+
+    def begin_walk(self, grace_s: float, empty_until_ms: int) -> int:
+        """Begin a walk. Returns the time, in milliseconds, since which removed content is retained."""
+        return max(self.cutoff_ms(grace_s, empty_until_ms), trash.collected_ms(self._replicated_catalog))
+
+    def _cutoff_ns(self, grace_s: float, empty_until_ms: int) -> int:
         try:
             confirmed_ns = (self._replicated_catalog.clock.require_ms() + 1) * 1_000_000
         except errors.Unready as error:
             confirmed_ns, self._clock_error = age_clock.now_ns(), str(error)
-        return min(age_clock.now_ns(), confirmed_ns) - int(grace_s * 1e9)
+        now_ns = min(age_clock.now_ns(), confirmed_ns)
+        return max(now_ns - int(grace_s * 1e9), min(now_ns, empty_until_ms * 1_000_000))
 
     def gather(self, live_set: LiveBlocks, earlier: GcResult) -> GcResult:
         """Return the next candidates among the blocks that `earlier` deferred, with the same cutoff."""
@@ -101,9 +110,9 @@ class GarbageCollector:
         result.deferred_shards.update(shards)
         return result
 
-    def new_result(self, grace_s: float) -> GcResult:
+    def new_result(self, grace_s: float, empty_until_ms: int) -> GcResult:
         """Return an empty result for a new pass, with the current age cutoff."""
-        cutoff_ns = self._cutoff_ns(grace_s)
+        cutoff_ns = self._cutoff_ns(grace_s, empty_until_ms)
         self._cutoff_ms = max(0, cutoff_ns // 1_000_000)
         return GcResult(cutoff_ns)
 

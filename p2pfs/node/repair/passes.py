@@ -18,6 +18,7 @@ from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.audit_schedule import DEBOUNCE_S, AuditWork
 from p2pfs.node.members.own_disks import PresentDisks, is_short_of_space, present_disks
+from p2pfs.node.meta import trash
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.audit_report import AuditReport
@@ -70,6 +71,7 @@ class Passes:
         """When the last walk ended, on the monotonic clock."""
         self._was_blocked = False
         """Whether the last sweep was blocked."""
+        self._empty_until_ms = 0
         self._replaced_bytes = 0
         self.unsearched: set[int] = set()
         """The shards whose results are from before the start."""
@@ -92,16 +94,21 @@ class Passes:
         """Whether a disk has arrived since the gaps were tried. What seems lost or unreadable may then be on it."""
         return bool(self.gaps) and not present_disks(self._cluster, self._disks) <= self._gaps_with
 
-    def run(self, work: AuditWork, is_dry: bool = False, is_listing: bool = False) -> AuditReport:
-        """Run one pass and update the schedule. With `is_listing`, a full pass lists the disks in all shards."""
-        self._backlog.is_listing = is_listing
+    def run(
+        self, work: AuditWork, is_dry: bool = False, is_listing: bool = False, empty_until_ms: int = 0
+    ) -> AuditReport:
+        """Run one pass and update the schedule. With `is_listing`, a full pass lists the disks in all shards.
+
+        A walk gives no grace to what was removed or written before `empty_until_ms`, but makes all other checks.
+        """
+        self._backlog.is_listing, self._empty_until_ms = is_listing, empty_until_ms
         self._backlog.checks_files |= is_listing
         try:
             return self._try(work, is_dry, is_listing)
         except LiveIndexLost:
             return self._try(AuditWork.WALK, is_dry, is_listing)
         finally:
-            self._backlog.is_listing = False
+            self._backlog.is_listing, self._empty_until_ms = False, 0
             self._on_end(work)
 
     def _try(self, work: AuditWork, is_dry: bool, is_listing: bool) -> AuditReport:
@@ -176,7 +183,7 @@ class Passes:
     def _walk(self, report: AuditReport, is_awaited: bool) -> None:
         self._replaced_bytes = 0
         self.begin_phase("walk", self._gc_roots.count)
-        since_ms = self.gc.begin_walk(self._config().storage.gc_grace)
+        since_ms = self.gc.begin_walk(self._config().storage.gc_grace, self._empty_until_ms)
         self._live_set.walk(since_ms, report, self._progress_or_repair, is_awaited)
         self.gaps.update(self._live_set.gaps)
         if (walks := self._live_set.walks).is_resumed:
@@ -275,7 +282,7 @@ class Passes:
     # --- garbage collection --------------------------------------------------------------------------
 
     def _new_gc_result(self) -> GcResult:
-        return self.gc.new_result(self._config().storage.gc_grace)
+        return self.gc.new_result(self._config().storage.gc_grace, self._empty_until_ms)
 
     def _collect(self, gc_result: GcResult, report: AuditReport, is_dry: bool) -> None:
         self.begin_phase("collect", len(gc_result.candidates))
@@ -285,6 +292,8 @@ class Passes:
             return
         if report.collected.blocks:
             self.space_freed()
+        if report.collected.blocks or (self._empty_until_ms and not report.gc_blocker):
+            trash.note_collected(self._gc_roots.replicated_catalog, self._live_set.walks.progress.since_ms)
         if not report.gc_blocker:
             self.collected_ms = self._live_set.retains_since_ms
             self._anti_entropy.purge(self._config().cluster.tombstone_life, self._live_set.oldest_removal_ms)

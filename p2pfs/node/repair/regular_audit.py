@@ -55,7 +55,7 @@ class RegularAudit:
         verification, due = self.verification, range(0)
         if not is_quiet:
             verification, due = verification.advance(time.time(), config.storage.scrub_period)
-        cutoff_ms, blocker = passes.gc.begin_walk(config.storage.gc_grace), passes.gc.blocker()
+        cutoff_ms, blocker = passes.gc.cutoff_ms(config.storage.gc_grace), passes.gc.blocker()
         is_short = is_short_of_space(self._cluster, self._disks)
         self._backlog.stale.update(due)
         search_at = max(self._searched_at, passes.walked_at) + self._schedule.period_s

@@ -113,7 +113,7 @@ class Remover:
     def _read_view(self, blocks: set[Multihash]) -> View:
         """Read the horizon first: it vouches only for the records that were known when it advanced."""
         cluster, disks, index = self._cluster, self._here.disks, self._here.index
-        is_indexed = self._loader.is_loaded and not self._loader.unreadable
+        is_indexed = self._loader.is_loaded and not self._loader.lacks_live_maps
 
         def look_up() -> View:
             live = self._live_set.look_up(blocks)

@@ -135,7 +135,7 @@ class StripeAudit(Worker):
     @property
     def covers_membership(self) -> bool:
         """Whether `surplus` is complete, and reflects the current members."""
-        return self.is_current and not self._stripes.loader.unreadable
+        return self.is_current and not self._stripes.loader.lacks_live_maps
 
     @property
     def has_checked(self) -> bool:

@@ -76,7 +76,7 @@ class Sweep:
             return (
                 f"{len(report.unreadable)} roots cannot be read, the first is {report.unreadable[0]}: their blocks are "
                 "unknown; bring back the nodes or disks that hold them, or store the files again. If they are gone "
-                "for good, `p2pfs-cli rm` gives them up once gc_grace has passed"
+                "for good, `p2pfs-cli rm` gives them up"
             )
         # This check costs more than the walk. With nothing to collect, once after startup is enough.
         needs_check, self._has_checked_catalog = gc_result.candidates or not self._has_checked_catalog, True

@@ -13,6 +13,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.status.capacity import Layout, NodeSpace, fill_level, usable_bytes, write_replicas
 from p2pfs.core.stripes.counts import StripeCounts
+from p2pfs.node.meta import trash
 from p2pfs.node.services import Services
 from p2pfs.node.status.free_space import disk_repair_level, replica_layout
 from p2pfs.node.status.parity import default_policy, new_stripe_survival, policy_shortage, stored_stripes
@@ -147,6 +148,6 @@ def _fit_with_replicas(
 def _reclaim_time(services: Services) -> float:
     """Return the Unix time at which everything removed so far becomes eligible for garbage collection."""
     replicated_catalog, grace_s = services.replicated_catalog, services.config.storage.gc_grace
-    now_s = replicated_catalog.now_ms() / 1000
-    last = replicated_catalog.run(replicated_catalog.catalog.removed_since, int((now_s - grace_s) * 1000), None, 1)
+    now_s, since_ms = replicated_catalog.now_ms() / 1000, trash.start_ms(replicated_catalog, grace_s)
+    last = replicated_catalog.run(replicated_catalog.catalog.removed_since, since_ms, None, 1)
     return (last[0].removed_ms / 1000 if last else now_s) + grace_s

@@ -21,7 +21,7 @@ def require_disks_for_stripes(services: Services, own_disks_left: int) -> None:
     if not stripes.loader.has_seen_parity:
         return
     stripes.loader.await_index()
-    if not stripes.loader.is_loaded or stripes.loader.unreadable:
+    if not stripes.loader.is_loaded or stripes.loader.lacks_live_maps:
         raise errors.Unready("not all stripes are indexed; try again in a moment, or see `p2pfs-cli status`")
     topology, index = stripes.exchange.topology(), stripes.here.index
     others = [it for it in cluster.members() if it.id != cluster.id and it.is_reachable and it.capacity]

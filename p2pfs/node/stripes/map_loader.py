@@ -69,6 +69,11 @@ class MapLoader:
             self.stale.update(range(SHARDS))
 
     @property
+    def lacks_live_maps(self) -> bool:
+        """Whether a map block that a live record needs is unreadable. Those of removed content may be collected."""
+        return any(self.unreadable.values())
+
+    @property
     def unreadable_shards(self) -> set[int]:
         """The shards of the unreadable map blocks."""
         return set(map(shard_of, self.unreadable))
@@ -168,7 +173,7 @@ class MapLoader:
                     failures[block] = error
             failures |= self.index_blocks(blocks, is_marked=True)
             for block, is_live in batch.items():
-                if block in failures:
+                if block in failures and (is_live or not isinstance(failures[block], errors.NotFound)):
                     log.info("the stripe map %s cannot be loaded: %s", CID(DAG_JSON, block), failures[block])
                     self.unreadable[block] = is_live
                 else:

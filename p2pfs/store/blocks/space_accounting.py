@@ -82,7 +82,7 @@ class Space:
             if self._max_size is not None and used + size > self._max_size:
                 raise errors.NoSpace(
                     f"no space for {size} bytes: max_size is {self._max_size} and {used} are in use; "
-                    "remove something, or raise [storage] max_size"
+                    "remove something and run `p2pfs-cli gc --empty-trash`, or raise [storage] max_size"
                 )
             self._reserved_bytes += size
             self._reserved_disk_bytes += disk_bytes
@@ -188,7 +188,7 @@ def generation(data_dir: str) -> int | None:
 
 
 def _raise_no_space(text: str) -> NoReturn:
-    raise errors.NoSpace(f"{text}; remove something, or free space on the disk")
+    raise errors.NoSpace(f"{text}; remove something and run `p2pfs-cli gc --empty-trash`, or free space on the disk")
 
 
 def _on_disk(size: int) -> int:

@@ -50,6 +50,7 @@ class Site:
             counts=lambda: SimpleNamespace(live=1), lacks_records=lambda: False, pins=self._page, quarantined=None,
             removed_since=self._removed, is_damaged=False, bucket=lambda _: self.pins, erase_failed_write=lambda: None,
             digests=lambda: SimpleNamespace(buckets=replicated.announced_digests),
+            get_meta=(meta := {}).get, set_meta=meta.__setitem__,
         )
 
         class Replicated(SimpleNamespace):
@@ -57,7 +58,7 @@ class Site:
 
         replicated: Any = Replicated(
             catalog=catalog, run=lambda job, *args: job(*args), check=lambda: self.calls.update(["checks"]),
-            clock=fake_clock(lambda: age_clock.now_ns() // 1_000_000),
+            clock=fake_clock(now_ms := lambda: age_clock.now_ns() // 1_000_000), now_ms=now_ms,
         )
         anti_entropy: Any = SimpleNamespace(
             replicated_catalog=replicated, sync_all=lambda *_: {}, purge=lambda *_: self.calls.update(["purges"])

@@ -112,7 +112,7 @@ class Program:
         try:
             self.any().ask("restore", name)
             pin.removed_at = None
-        except errors.NotFound:
+        except (errors.NotFound, errors.Unavailable):
             assert LOOP.time - pin.removed_at > DAY_S
 
     def remove_by_mistake(self):

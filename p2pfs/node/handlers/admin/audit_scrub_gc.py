@@ -60,12 +60,13 @@ def scrub(services: Services, session: Session, line: Line) -> None:
 
 def gc(services: Services, session: Session, line: Line) -> None:
     """GC: run audit passes until garbage collection is complete, and report what was collected."""
-    dry_run = read_flags(session.body(), "dry_run")["dry_run"]
+    flags = read_flags(session.body(), "dry_run", "empty_trash")
+    dry_run, empty_until_ms = flags["dry_run"], services.replicated_catalog.now_ms() + 1 if flags["empty_trash"] else 0
     waiter = AuditWaiter(services)
     collected = ZERO_AMOUNT
     with report_progress(session, waiter.progress, waiter.fail):
         while True:
-            request = services.audit.run(is_dry=dry_run)
+            request = services.audit.run(is_dry=dry_run, empty_until_ms=empty_until_ms)
             waiter.wait_for_pass(request)
             report = request.report
             collected = collected.plus(report.collected.blocks, report.collected.bytes)

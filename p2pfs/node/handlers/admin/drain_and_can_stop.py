@@ -83,7 +83,8 @@ def can_stop(services: Services, session: Session, line: Line) -> None:
     writable = [peer for peer in cluster.live_peers() if peer.member.is_staying and not peer.member.fault]
     down = [it.name for it in cluster.down_members() if it.id != cluster.id]
     reasons, remarks = check_stop(
-        only_here_blocks=blocks, only_here_bytes=size, unreadable=len(report.unreadable),
+        only_here_blocks=blocks, only_here_bytes=size,
+        unreadable=len(report.unreadable) if services.audit.live_set.has_gaps else 0,  # else all of them are removed
         has_pins_elsewhere=has_pins_elsewhere, others=len(writable),
         quorum=cluster.quorum(services.config.cluster.write_quorum), down=down,
     )

@@ -23,6 +23,9 @@ from p2pfs.node.handlers.requests import check_pin_name, effective_rights, read_
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.ingest import Ingest
 
+SEQUEL_S = 60.0
+"""An import that pins nothing counts as running for this long, since the next request may bring its roots or rows."""
+
 
 def import_car(services: Services, session: Session, line: Line) -> None:
     """IMPORT: send each verified block to its owners, then pin the roots, whose DAGs must be complete."""
@@ -54,9 +57,12 @@ def import_car(services: Services, session: Session, line: Line) -> None:
             pinned = [_pin_for_root(services, ingest, root, options) for root in reader.roots]
         except (errors.NotFound, errors.Unavailable):
             ingest.keep_unpinned()  # another CAR may bring the rest
+            services.replicator.keep_relying(SEQUEL_S)
             raise
         renew_leases(services, ingest)
         publish_pins(services, ingest, [pin for pin, _ in pinned], effective_rights(session, options))
+        if not pinned:
+            services.replicator.keep_relying(SEQUEL_S)
     session.reply(wire.dump_json({
         "roots": [row for _, row in pinned], "blocks": received, "new_blocks": ingest.new_blocks,
         "new_bytes": ingest.new_bytes, "replicas": ingest.min_replicas,

@@ -1,0 +1,162 @@
+"""Freeing space at once: `gc --empty-trash`, and a `gc_grace` that is shortened and set back."""
+
+import io
+
+import gevent
+import pytest
+
+from devtools.sim.cluster import HOUR_S, pass_time, until
+from p2pfs import errors
+from p2pfs.core.ipld import car
+from p2pfs.core.ipld.cid import CID, RAW
+from tests.sim.nodes.blocks import delete
+from tests.sim.nodes.clusters import (
+    LEAF_BYTES,
+    PausingSource,
+    block_of,
+    blocks_of,
+    boot,
+    kill,
+    layout,
+    leaves,
+    read,
+    requests,
+    restart,
+    start,
+    stop,
+    store,
+)
+from tests.sim.nodes.uploads import DATA
+
+POLICIES = pytest.mark.parametrize("parity", ["off", "2+1"])
+
+
+def with_trash(folder, parity, disks):
+    """Return a cluster with the file `kept`, a removed file and a deleted object, and the blocks that have to stay."""
+    cluster = start(folder, disks, cluster__parity=parity)
+    a = cluster[0]
+    cluster.create_bucket("bkt")
+    store(a, leaves(4), "kept")
+    cluster.settle()
+    kept = stored_blocks(cluster)
+    store(a, leaves(8), "gone")
+    assert a.s3("PUT", "/bkt/gone", leaves(8)).status == 200
+    cluster.settle()
+    a.ask("remove", "gone")
+    assert a.s3("DELETE", "/bkt/gone").status == 204
+    gevent.sleep(1)
+    return cluster, kept
+
+
+def stored_blocks(cluster):
+    return {block for _, block in layout(cluster)}
+
+
+def assert_nothing_is_blocked(cluster):
+    for machine in cluster:
+        assert not machine.ask("gc").held_up
+        assert "cannot be listed" not in str(machine.ask("can_stop").reasons)
+    bay = str(next(iter(cluster[0].bays)))
+    until(lambda: cluster[0].ask("drain_disk", bay).mode == "drained", "a disk is drained", 180)
+
+
+@POLICIES
+def test_a_grace_that_was_shortened_and_set_back_blocks_nothing(folder, parity):
+    cluster, kept = with_trash(folder, parity, [4])
+    (a,) = cluster
+    a.options["storage.gc_grace"] = "0s"
+    restart(a)
+    until(lambda: not a.ask("gc").held_up and stored_blocks(cluster) == kept, "the trash is collected")
+    del a.options["storage.gc_grace"]
+    restart(a)
+    assert_nothing_is_blocked(cluster)
+    assert not list(a.ask("removed"))
+
+
+@POLICIES
+def test_removed_content_that_is_gone_blocks_nothing(folder, parity):
+    """As after a version that did not record what it had collected."""
+    cluster, kept = with_trash(folder, parity, [4])
+    stop(*cluster)
+    delete(cluster.drives, lambda block, _: block not in kept)
+    boot(*cluster)
+    assert_nothing_is_blocked(cluster)
+
+
+def test_removed_content_whose_branch_is_on_an_absent_disk_stays_restorable(folder):
+    (a,) = cluster = start(folder, [3], cluster__replicas="1")
+    cid = store(a, content := leaves(9)).cid
+    pass_time(25 * HOUR_S)
+    a.ask("remove", "file")
+    a.stop()
+    drive = next(it for it in a.drives if cid.multihash in it.blocks)
+    a.pull(drive)
+    a.start()
+    before = layout(cluster)
+    assert str(cid) in a.ask("gc").held_up and layout(cluster) == before
+    a.stop()
+    a.insert(drive)
+    a.start()
+    a.ask("restore", "file")
+    assert read(a, "file") == content
+
+
+@POLICIES
+def test_the_trash_is_emptied_once(folder, parity):
+    cluster, kept = with_trash(folder, parity, [2, 2, 2])
+    a, before = cluster[0], layout(cluster)
+    dry = a.cli("--json", "gc", "--empty-trash", "--dry-run").json
+    assert dry["collected_blocks"] and not a.ask("gc").collected_blocks and layout(cluster) == before
+    assert a.cli("--json", "gc", "--empty-trash").json == dry | {"dry_run": False}
+    for machine in cluster.machines[1:]:
+        machine.cli("gc", "--empty-trash")
+    assert stored_blocks(cluster) == kept and not list(a.ask("removed"))
+    with pytest.raises(errors.NotFound, match="it is no CID"):  # and no offer to restore it
+        read(a, "gone")
+    restart(*cluster)
+    cluster.settle()
+    searches = requests("GET")
+    assert not any(it.ask("gc").held_up for it in cluster) and requests("GET") == searches
+    store(a, content := leaves(3), "later")
+    a.ask("remove", "later")
+    pass_time(HOUR_S)
+    assert not any(it.ask("gc").collected_blocks for it in cluster)
+    a.ask("restore", "later")
+    assert read(a, "later") == content
+
+
+def test_it_waits_for_a_dead_member_and_then_forgets_the_request(folder):
+    cluster, _ = with_trash(folder, "off", [0, 0, 0])
+    a, _, c = cluster
+    kill(cluster, c)
+    assert "dead" in a.cli("--json", "gc", "--empty-trash", code=1).json["held_up"]
+    c.start()
+    cluster.settle()
+    assert not a.ask("gc").collected_blocks and [it.name for it in a.ask("removed")] == ["gone"]
+
+
+@POLICIES
+def test_it_spares_a_running_store_that_counts_on_removed_blocks(folder, parity):
+    def empty_trash():
+        gevent.sleep(30)
+        reports.extend(it.ask("gc", empty_trash=True) for it in cluster)
+
+    a, b, _ = cluster = start(folder, [0, 0, 0], cluster__parity=parity)
+    reports, content = [], leaves(12)
+    store(b, content[: 6 * LEAF_BYTES], "gone")
+    store(b, leaves(3), "other")
+    cluster.settle()
+    b.ask("remove", "gone"), b.ask("remove", "other")
+    cid = a.ask("store", PausingSource(content, 10 * LEAF_BYTES, empty_trash), name="file").cid
+    assert sum(it.collected_blocks for it in reports) and not any(it.held_up for it in reports)
+    assert read(b, "file") == content and blocks_of(cluster, cid)
+
+
+def test_it_spares_the_blocks_of_an_import_whose_rows_are_still_to_come(folder):
+    (a,) = cluster = start(folder, [0])
+    block = CID(RAW, block_of(DATA))
+    a.ask("import_car", io.BytesIO(car.header([]) + car.frame(block, DATA) + DATA))
+    gevent.sleep(10)
+    assert not a.ask("gc", empty_trash=True).collected_blocks
+    gevent.sleep(120)
+    assert a.ask("gc", empty_trash=True).collected_blocks == 1 and not layout(cluster)
