@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from p2pfs import errors
 from p2pfs.cli.progress_bar import Bar
+from p2pfs.cli.stalls import Stall, once_each
 from p2pfs.terminal import message, printable
 
 if TYPE_CHECKING:
@@ -29,6 +30,8 @@ class ProgressStep(NamedTuple):
     total: int | None
     unit: str = "B"
     """`B` for bytes; empty for a plain count."""
+    waiting: str = ""
+    """A sentence about what the work waits for, if the node tells."""
 
 
 class Output:
@@ -37,6 +40,9 @@ class Output:
     def __init__(self, is_json: bool, is_quiet: bool) -> None:
         self.is_json = is_json
         self._is_terminal = sys.stdout is not None and sys.stdout.isatty()
+        self.stall_causes: Callable[[], list[str]] = list
+        """Asks the node what holds up its work."""
+        self._is_quiet = is_quiet
         self._is_interactive = sys.stderr.isatty() and not is_quiet
         for stream in (sys.stdout, sys.stderr):
             # File names are always written as UTF-8, and undecodable bytes pass through unchanged.
@@ -98,15 +104,24 @@ class Output:
 
     @contextlib.contextmanager
     def steps(self, to_step: Callable[[Report], ProgressStep]) -> Iterator[Callable[[Report], None] | None]:
-        """Yield a callback that draws one bar for each label in turn, or None if progress is not shown."""
-        if not self._is_interactive:
+        """Yield a callback that draws one bar for each label in turn, or None with --quiet.
+
+        If the progress stands still, it says what the work waits for, also without a terminal.
+        """
+        if self._is_quiet:
             yield None
             return
         bar: Bar | None = None
+        stall, say = Stall(), once_each(self.finding)
 
         def show(report: Report) -> None:
             nonlocal bar
             step = to_step(report)
+            if stall.has_lasted(step[:2]):
+                say([step.waiting] if step.waiting else self.stall_causes())
+            if not self._is_interactive:
+                return
+            say(filter(None, [step.waiting]))
             if bar is None or bar.label != step.label:
                 if bar is not None:
                     bar.close()
@@ -126,16 +141,13 @@ class Output:
 
         Each new reason for waiting is printed after `prefix`.
         """
-        peak_bytes, last_reason = 0, ""
+        peak_bytes = 0
 
         def to_step(report: Any) -> ProgressStep:
-            nonlocal peak_bytes, last_reason
+            nonlocal peak_bytes
             left_bytes, reason = read(report)
             peak_bytes = max(peak_bytes, left_bytes)
-            if reason not in ("", last_reason):
-                last_reason = reason
-                self.remark(f"{prefix} {reason}")
-            return ProgressStep(label, peak_bytes - left_bytes, peak_bytes)
+            return ProgressStep(label, peak_bytes - left_bytes, peak_bytes, waiting=reason and f"{prefix} {reason}")
 
         return self.steps(to_step)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import io
 import os
 import signal
@@ -17,6 +18,7 @@ from p2pfs import errors, version
 from p2pfs.cli.command_table import COMMANDS, load
 from p2pfs.cli.invocation import Invocation
 from p2pfs.cli.output import Output, open_stderr, require_stdout, silence_stdout
+from p2pfs.cli.stalls import causes
 from p2pfs.cli.usage_sections import grammar
 
 PATH_OPTIONS = (
@@ -99,6 +101,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     """Run the selected command within its deadline, and return its exit code."""
     verb = next(name for name in COMMANDS if options[name])
     call = Invocation(options, output)
+    output.stall_causes = functools.partial(_stall_causes, call)
     try:
         with call.deadline(), call.alarm():
             code = load(verb)(call)
@@ -106,6 +109,13 @@ def run(options: dict[str, Any], output: Output) -> int:
             return code
     finally:
         call.close()
+
+
+def _stall_causes(call: Invocation) -> list[str]:
+    try:
+        return causes(call.client.status())
+    except errors.P2pfsError as error:  # the command itself may yet succeed
+        return [f"waiting for the node, which does not tell its status: {error}"]
 
 
 def _interrupt(signum: int, frame: object) -> None:

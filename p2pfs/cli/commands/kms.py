@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from p2pfs import errors
 from p2pfs.cli.invocation import Invocation, jsonable, plural
+from p2pfs.cli.output import ProgressStep
 
 if TYPE_CHECKING:
     from p2pfs.client.api.master_keys import MasterKey
@@ -32,7 +33,8 @@ def _create(call: Invocation) -> int:
 
 def _rotate(call: Invocation) -> int:
     """Make a new version. Exits with 1 if an earlier one is missing, so that its objects cannot be rewrapped."""
-    new = call.client.rotate_master_key(call.options["NAME"], wait=call.options["--wait"])
+    with call.output.steps(lambda _: ProgressStep("rewrap", 0, None, "")) as progress:
+        new = call.client.rotate_master_key(call.options["NAME"], wait=call.options["--wait"], progress=progress)
     others = "existing ones are rewrapped" + ("" if call.options["--wait"] else " in the background")
     call.output.result(jsonable(new), f"new objects use {_label(new)}; {others}")
     call.output.remark(EXPORT_ADVICE)

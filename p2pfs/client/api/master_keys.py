@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import time
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from p2pfs import errors
@@ -108,13 +109,19 @@ class MasterKeysApi(ClientBase):
             request["keys"] = key_text.encode([key_text.Key(request["name"], 1, material)]).decode()
         return self._one_version(self._deadline(), **request)
 
-    def rotate_master_key(self, name: str, *, wait: bool = False) -> MasterKey:
-        """Give a key a new version, to which the cluster rewraps all objects. `wait` waits for that. Raises NotFound.
+    def rotate_master_key(
+        self, name: str, *, wait: bool = False, progress: Callable[[MasterKey], None] | None = None
+    ) -> MasterKey:
+        """Give a key a new version, to which the cluster rewraps all objects. Raises NotFound.
+
+        `wait` waits for that, and meanwhile calls `progress` with the new version twice a second.
         """
         deadline = self._deadline()
         new = self._one_version(deadline, do="rotate", name=name)
         while wait:
             deadline.wait_s()
+            if progress:
+                progress(new)
             time.sleep(POLL_S)
             versions = decode(MasterKeys, self._ask_kms(deadline, do="list")).versions
             wait = any((it.name, it.state) == (new.name, "rewrapping") for it in versions)

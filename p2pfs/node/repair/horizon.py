@@ -87,6 +87,10 @@ class Horizon(Worker):
         """Whether the live set has the writes that ended before the placement changed, as far as members could tell."""
         return self._covered == (self._cluster.placement, self._live_set.version)
 
+    def progress(self) -> str:
+        """Return what holds it back."""
+        return self.waits_for and f"waits for {self.waits_for}"
+
     def request(self) -> None:
         """Have it advance soon. This does not block."""
         self._wanted.set()

@@ -15,7 +15,7 @@ from unittest import mock
 import pytest
 
 from devtools.harness.block_copies import block_copies
-from devtools.harness.cluster import Node
+from devtools.harness.cluster import NODE, Node, run
 from p2pfs import Client, errors
 from p2pfs.cli import run_command
 from p2pfs.cli.commands.disk_changes import local_node, old_disk
@@ -229,3 +229,24 @@ def test_add_takes_only_an_empty_disk_of_its_own(machine: Machine) -> None:
     with pytest.raises(errors.Refused, match=f"from -o or its environment. Set it to `.*{machine.path('c')}`"):
         machine.disk("add", machine.folder / "c")
     assert machine.node.config.read_text() == text
+
+
+def test_a_restored_machine_is_told_that_the_filling_waits_for_accept(
+    machine: Machine, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("p2pfs.cli.stalls.STALL_S", 2.0)
+    machine.start("abcd", cluster__parity="2+2")
+    node = machine.node
+    node.cli("s3", "mb", "bucket")
+    node.stop()
+    shutil.rmtree(node.data_dir)
+    node.data_dir.mkdir()
+    machine.unmount("b")
+    survivors = f"-ostorage.disks={','.join(map(machine.path, 'acd'))}"
+    assert run(NODE, "restore", "-c", str(node.config), survivors).returncode == 0
+    node.start()
+    assert machine.disk("replace", machine.path("b"), machine.mount("b")) == 1
+    assert "`p2pfs-node accept`" in capsys.readouterr().out
+    assert run(NODE, "accept", "--yes", f"--node={node.control}").returncode == 0
+    assert machine.disk("replace", machine.path("b"), machine.mount("b")) == 0
+    machine.check("abcd")

@@ -10,6 +10,8 @@ from p2pfs.cli.commands.disk_changes.new_disk import NewDisk
 from p2pfs.cli.commands.disk_changes.old_disk import OldDisk
 from p2pfs.cli.invocation import Invocation
 from p2pfs.core.disk_report import DiskReport
+from p2pfs.core.json_records import encode
+from p2pfs.core.status.digest import digest
 from p2pfs.setup.new_disks import disk_id
 
 
@@ -67,9 +69,9 @@ def _check_different(node: LocalNode, old: OldDisk, new: NewDisk) -> None:
 
 def _finish(node: LocalNode, disk: DiskReport) -> int:
     node.say(f"Filling {disk.path}. The node goes on if you press Ctrl-C; `p2pfs-cli status` shows what is left.")
-    verdict = node.settle("fill", disk.id).verdict
-    text = "Done. The status is healthy."
+    status = node.settle("fill", disk.id)
+    verdict, text = status.verdict, "Done. The status is healthy."
     if verdict != "healthy":
-        text = f"{disk.path} is in use, but the status is {verdict}; `p2pfs-cli status` says what else to do."
+        text = "\n  ".join([f"{disk.path} is in use, but the status is {verdict}:", *digest(encode(status)).lines()])
     node.call.output.result({"id": disk.id, "path": disk.path, "verdict": verdict}, text)
     return int(verdict != "healthy")

@@ -10,6 +10,7 @@ from pathlib import Path
 from p2pfs import errors
 from p2pfs.cli.invocation import Invocation
 from p2pfs.cli.output import ProgressStep
+from p2pfs.cli.stalls import Stall
 from p2pfs.client.reports import Status
 from p2pfs.core.disk_report import DiskReport
 from p2pfs.setup import disk_list
@@ -87,8 +88,11 @@ class LocalNode:
                 time.sleep(POLL_S)
 
     def settle(self, label: str, new_id: str) -> Status:
-        """Wait until the node has copied and rebuilt what it can, and show how the new disk fills."""
-        status, changed_at = self.call.client.status(), time.monotonic()
+        """Wait until the node has copied and rebuilt what it can, and show how the new disk fills.
+
+        Blocks do not move while buckets are closed, as after a restore. That needs the operator, so it ends the wait.
+        """
+        status, changed_at, stall = self.call.client.status(), time.monotonic(), Stall()
 
         def step() -> ProgressStep | None:
             nonlocal status, changed_at
@@ -98,6 +102,8 @@ class LocalNode:
             if not _is_busy(status) and (not _weak_stripes(status) or time.monotonic() > changed_at + RECOUNT_S):
                 return None
             done = sum(it.used_bytes for it in status.disks or () if it.id == new_id)
+            if stall.has_lasted((done, _progress(status, "disks"))) and _is_held_up(status):
+                return None
             return ProgressStep(label, done, done + status.left_bytes if status.left_bytes else None)
 
         self.wait(step)
@@ -108,11 +114,20 @@ def _weak_stripes(status: Status) -> int:
     return status.stripes.degraded + status.stripes.at_risk if status.stripes else 0
 
 
+def _progress(status: Status, worker: str) -> str:
+    return next((it.progress for it in status.workers or () if it.name == worker), "")
+
+
+def _is_held_up(status: Status) -> bool:
+    is_passing = any(it.action == "wait" for it in status.advice or ())
+    return bool(_progress(status, "horizon")) and status.verdict != "healthy" and not is_passing
+
+
 def _is_busy(status: Status) -> bool:
     """Work that waits for a person, such as for another disk, does not count: it has no time to go."""
     return (
         (status.audit is not None and not status.audit.is_current)
-        or any(it.name == "disks" and it.progress for it in status.workers or ())
+        or bool(_progress(status, "disks"))
         or (status.verdict != "healthy" and any(it.action == "wait" for it in status.advice or ()))
         or (bool(status.left_bytes) and status.time_to_go_s is not None)
     )
