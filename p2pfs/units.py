@@ -16,6 +16,7 @@ SIZE_ALLOWED = (
     "plain bytes, or a number with B, KiB, MiB, GiB, TiB, PiB or K, M, G, T, P (1024), or kB, MB, GB, TB, PB (1000)"
 )
 DURATION_ALLOWED = "a number with ms, s, m (or min), h, d or w; without a unit it is seconds"
+AGE_ALLOWED = "a number with s, min, h, d or w"
 
 _BINARY = {"PiB": 1 << 50, "TiB": 1 << 40, "GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10}
 _DECIMAL = {"PB": 10**15, "TB": 10**12, "GB": 10**9, "MB": 10**6, "kB": 10**3}
@@ -52,6 +53,16 @@ def parse_size(text: str) -> int:
 def parse_duration(text: str) -> float:
     """Parse `500ms`, `10s`, `10m`, `24h`, `30d` or `2.5` into seconds. Raises UsageError."""
     return float(_amount(text, _INPUT_UNITS_MS, "duration", DURATION_ALLOWED, _MAX_DURATION_MS) / 1000)
+
+
+def parse_age(text: str) -> float:
+    """Like `parse_duration`, for a time after which data is deleted. Elsewhere `30` is days, and `2m` months."""
+    match = _NUMBER.fullmatch(text.strip())
+    if match and match[2] in ("", "m", "M") and Fraction(match[1]):
+        number = match[1]
+        choices = f"{number}min, or months in days" if match[2] else f"{number}d for days, or {number}s for seconds"
+        raise errors.UsageError(f"{text[:40]!r} is ambiguous, and data would be deleted by it; write {choices}")
+    return float(_amount(text, _INPUT_UNITS_MS, "duration", AGE_ALLOWED, _MAX_DURATION_MS) / 1000)
 
 
 def exact_size(size_bytes: int) -> str:

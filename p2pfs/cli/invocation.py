@@ -147,6 +147,10 @@ class Invocation:
         """Parse an option as a duration, and return it in seconds."""
         return self._parse_option(option, units.parse_duration)
 
+    def age(self, option: str) -> float | None:
+        """Like `duration`, for a time after which data is deleted. Its unit must be unmistakable."""
+        return self._parse_option(option, units.parse_age)
+
     def for_each(self, items: list[str], action: Callable[[str], None], show: Callable[[str], str] = str) -> int:
         """Call `action` for every item, continuing after errors, and return the highest exit code.
 

@@ -74,3 +74,13 @@ def test_sizes_for_people(size: int, text: str) -> None:
 )
 def test_durations_for_people(seconds: float, text: str) -> None:
     assert units.format_duration(seconds) == text
+
+
+@pytest.mark.parametrize("text", ["30", " 1.5 ", "2m", "2 m", "6M"])
+def test_an_age_that_other_programs_read_differently_is_refused(text: str) -> None:
+    with pytest.raises(errors.UsageError, match="ambiguous"):
+        units.parse_age(text)
+
+
+def test_a_clear_age_is_accepted() -> None:
+    assert [units.parse_age(it) for it in ("0", "30s", "2min", "1h", "30d")] == [0, 30, 120, 3600, 30 * 86400]

@@ -35,7 +35,7 @@ def _add(call: Invocation, name: str) -> int:
         raise errors.UsageError("--retain needs a unit, such as 30d")
     state = call.client.add_mirror(
         name, options["SOURCE"], credentials=options["--credentials"], profile=options["--profile"],
-        retain_s=call.duration("--retain"), interval_s=call.duration("--interval"), rate=call.size("--rate"),
+        retain_s=call.age("--retain"), interval_s=call.duration("--interval"), rate=call.size("--rate"),
         only=options["ONLY"] or None, adopt=options["--adopt"],
     )
     what, kept = ", ".join(state.only) or "everything", exact_duration(state.retain_s)

@@ -126,7 +126,7 @@ def remove(call: Invocation) -> int:
     from p2pfs.client.api.list_and_remove import is_pattern
 
     dry_run, keep_last = call.options["--dry-run"], call.count("--keep-last") or 0
-    older_than_s = call.duration("--older-than") or 0.0
+    older_than_s = call.age("--older-than") or 0.0
     is_all_versions = not (keep_last or older_than_s)
 
     def remove_ref(ref: str) -> None:
