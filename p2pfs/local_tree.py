@@ -10,7 +10,7 @@ import contextlib
 import errno
 import os
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Literal, NamedTuple, NoReturn, TypeVar
 
 from p2pfs import errors, ini
@@ -18,6 +18,7 @@ from p2pfs.core.file_selection import FileSelection
 from p2pfs.core.gitignore import IgnoreRules, Patterns, decode_path
 from p2pfs.core.ipld.directory import check_name, quote_name
 from p2pfs.core.pattern_check import PatternCheck
+from p2pfs.core.source import node_files
 
 T = TypeVar("T")
 
@@ -28,6 +29,7 @@ DIR_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_DIRECTORY | os.O_CLOEXEC
 IGNORE_FILE = b".p2pfsignore"
 """A file in any directory that lists exclude patterns in .gitignore syntax."""
 MAX_PATTERNS_BYTES = 1024 * 1024
+MAX_MISSES = 20
 STORABLE_TYPES = (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK)
 TYPE_NAMES = {
     stat.S_IFIFO: "a FIFO", stat.S_IFSOCK: "a socket", stat.S_IFBLK: "a block device",
@@ -82,9 +84,31 @@ def scan(path: str | bytes | os.PathLike[str], selection: FileSelection | None =
 
     Raises NotFound if the path does not exist, Refused for unreadable or special files, and UsageError for an invalid
     name. Every error names the path. Errors inside a directory go to `selection`, which raises them by default.
+
+    A pattern that clearly means an entry and misses it raises UsageError before that entry is yielded.
     """
     selection = selection or FileSelection()
-    given = os.fsencode(path)
+    given, is_checked = os.fsencode(path), False
+    for event in _walk(given, selection):
+        # Such a pattern may still match further on, which only a whole scan can show. That is rarely needed.
+        if not is_checked and selection.has_suspects:
+            _check_patterns(given, selection)
+            is_checked = True
+        yield event
+
+
+def _check_patterns(given: bytes, selection: FileSelection) -> None:
+    trial = FileSelection(selection.patterns, selection.one_file_system, is_strict=False)
+    for _ in _walk(given, trial):
+        pass
+    if misses := [reason for check in trial.checks for reason in check.misses()]:
+        error = errors.UsageError(misses[0])
+        for reason in misses[1:MAX_MISSES]:
+            error.add_note(reason)
+        raise error
+
+
+def _walk(given: bytes, selection: FileSelection) -> Iterator[Event]:
     if not given or b"\0" in given:
         raise errors.UsageError(f"{quote_name(given)} is not a valid path")
     name = base_name(given)
@@ -94,11 +118,12 @@ def scan(path: str | bytes | os.PathLike[str], selection: FileSelection | None =
     with reading(root):
         info = os.stat(root)
     event = _event(name, root, info)
-    if event.kind == "file":
-        selection.record_mode(info.st_mode)
+    selection.root = root
+    selection.record_mode(root, info.st_mode)
     folders = [decode_path(root), decode_path(os.path.abspath(given))]
     checks = [PatternCheck(it, folders, (decode_path(name), event.kind == "enter")) for it in selection.patterns]
     selection.checks += checks
+    selection.has_suspects = any(it.has_suspects for it in checks)
     top = _OpenDir(iter(()), name, root, IgnoreRules.from_patterns(root, selection.patterns), checks, given)
     stack = [_enter(top, info, selection, info.st_dev)] if event.kind == "enter" else []
     yield event
@@ -118,6 +143,9 @@ def scan(path: str | bytes | os.PathLike[str], selection: FileSelection | None =
                     raise errors.Refused(f"{quote_name(inner.path)}: over {MAX_TREE_DEPTH} nested directories")
                 below = folder._replace(name=child, path=inner.path, shown=os.path.join(folder.shown, child))
                 stack.append(_enter(below, inner.info, selection, info.st_dev))
+            except NodeDirectory as error:
+                selection.record_node(inner.path, (), str(error))
+                continue
             except errors.P2pfsError as error:
                 selection.skip(inner.path, error)
                 continue
@@ -146,6 +174,52 @@ def open_file(path: bytes) -> int:
 
 class ReadFailed(errors.Refused):
     """A file could not be read completely. Unlike other Refused errors, it concerns only that file."""
+
+
+class NodeDirectory(errors.Refused):
+    """A directory is a node's data directory or one of its disks."""
+
+
+def node_entries(fd: int, path: bytes, names: Collection[bytes]) -> list[bytes]:
+    """Return the entries of an open directory that belong to a node. Raises NodeDirectory if all of it does."""
+    def read_start(name: bytes) -> bytes:
+        with contextlib.suppress(OSError):
+            if stat.S_ISREG(os.stat(name, dir_fd=fd, follow_symlinks=False).st_mode):
+                with os.fdopen(os.open(name, _READ_FLAGS, dir_fd=fd), "rb", buffering=0) as file:
+                    return file.read(64)
+        return b""
+
+    if node_files.is_node_directory(names, read_start):
+        raise NodeDirectory(f"{quote_name(path)} is left out: a p2pfs node keeps its data there")
+    return node_files.node_entries(names, read_start)
+
+
+def check_not_of_node(target: str) -> None:
+    """Raise Refused if a file or directory that is to be overwritten is among those of a node, or inside them."""
+    is_folder = os.path.isdir(target)
+    path = os.fsencode(target)
+    folder, name = (path, b".") if is_folder else os.path.split(path)  # a link in place of a file is not followed
+    path = os.path.normpath(os.path.join(os.path.realpath(folder), name))
+    while path != b"/":
+        path, name = os.path.split(path)
+        try:
+            fd = os.open(path, DIR_FLAGS)
+        except OSError:
+            continue
+        try:
+            is_own = name in node_entries(fd, path, [os.fsencode(it) for it in os.listdir(fd)])
+        except NodeDirectory:  # a disk may also have folders of its user
+            is_own = not is_folder or name in node_files.SUBFOLDERS
+        finally:
+            os.close(fd)
+        if is_own:
+            raise errors.Refused(f"{target} belongs to a p2pfs node, which could lose its data; give another name")
+        is_folder = True
+
+
+def node_entries_text(folder: bytes, names: list[bytes]) -> str:
+    """Return the sentence that says that these entries are left out."""
+    return f"in {quote_name(folder)}, the files of a p2pfs node are left out: {', '.join(map(quote_name, names))}"
 
 
 def read_stable(fd: int, read: Callable[[int], T], reread: Callable[[int], T] | None = None) -> tuple[T, bool]:
@@ -197,15 +271,17 @@ def _scan_entry(name: bytes, folder: _OpenDir, selection: FileSelection, device:
         is_folder = stat.S_ISDIR(info.st_mode)
         is_excluded = folder.rules.excludes(path, is_folder)
         for check in folder.checks:
-            check.see(decode_path(path), is_folder, is_excluded)
+            selection.has_suspects |= check.see(decode_path(path), is_folder, is_excluded)
         if is_excluded or (selection.one_file_system and info.st_dev != device and not is_folder):
+            if not is_excluded:
+                selection.record_gap(path)
             selection.record_excluded(os.path.join(folder.shown, name) + b"/" * is_folder)
             return None
         if stat.S_IFMT(info.st_mode) not in STORABLE_TYPES:
             kind = "special"
         _check_name(name, folder.path)
-        if stat.S_ISREG(info.st_mode):
-            selection.record_mode(info.st_mode)
+        if is_folder or stat.S_ISREG(info.st_mode):
+            selection.record_mode(path, info.st_mode)
         return _event(name, path, info)
     except errors.P2pfsError as error:
         selection.skip(path, error, kind)
@@ -245,17 +321,23 @@ def _enter(folder: _OpenDir, info: os.stat_result | None, selection: FileSelecti
     """List a directory, and add its ignore file to the rules. If that fails, raise instead of treating it as empty."""
     if selection.one_file_system and info is not None and info.st_dev != device:
         selection.record_excluded(os.path.join(folder.shown, b"*"))
+        selection.record_gap(folder.path)
         return folder._replace(names=iter(()))  # keep the mount point as an empty directory
     with reading(folder.path):
         fd = os.open(folder.path, DIR_FLAGS)
         try:
             names = sorted(os.fsencode(name) for name in os.listdir(fd))
+            own = node_entries(fd, folder.path, names)
         finally:
             os.close(fd)
+    if own:
+        selection.record_node(folder.path, own, node_entries_text(folder.path, own))
+        names = [name for name in names if name not in own]
     rules, checks = folder.rules, [it for it in folder.checks if not it.is_done]
     if IGNORE_FILE in names:
         path = os.path.join(folder.path, IGNORE_FILE)
-        patterns = Patterns(_pattern_lines(path), quote_name(path))
+        patterns = read_ignore_file(open_file(path), path)
+        selection.record_ignore_file(folder.path, patterns)
         rules = rules.descend(folder.path, patterns)
         if not (check := PatternCheck(patterns, [decode_path(folder.path)])).is_done:
             checks.append(check)
@@ -263,10 +345,10 @@ def _enter(folder: _OpenDir, info: os.stat_result | None, selection: FileSelecti
     return folder._replace(names=iter(names), rules=rules, checks=checks)
 
 
-def _pattern_lines(path: bytes) -> list[str]:
-    """Read an ignore file. Raises Refused if it is unreadable, since excluded files would otherwise be stored."""
-    with os.fdopen(open_file(path), "rb") as file, reading(path):
-        return pattern_lines(file.read(MAX_PATTERNS_BYTES + 1), os.fsdecode(path))
+def read_ignore_file(fd: int, path: bytes) -> Patterns:
+    """Read and close an ignore file. Raises Refused if it is unreadable, since excluded files would then be stored."""
+    with os.fdopen(fd, "rb") as file, reading(path):
+        return Patterns(pattern_lines(file.read(MAX_PATTERNS_BYTES + 1), os.fsdecode(path)), quote_name(path))
 
 
 def pattern_lines(data: bytes, path: str) -> list[str]:

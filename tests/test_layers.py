@@ -87,7 +87,7 @@ LAYERS = {
 }
 
 ORDER = {
-    "core": "ipld placement problems audit_counts < redundancy < meta swim stripes "
+    "core": "ipld placement problems audit_counts < source < redundancy < meta swim stripes "
     "< repair < buckets < raft auth master_keys < protocol < ledger_merge status < mirror",
     "store": "age_clock datadir layout < index < packs < blocks meta < disks < metadata_copy",
     "node": "worker gateway_child < members < transfer < reading stripes meta < mark scrub < keys repair "

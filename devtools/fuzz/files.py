@@ -21,6 +21,8 @@ from p2pfs.core.ipld.multihash import SHA2_256, matches, multihash
 from p2pfs.core.json_records import decode
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.pattern_check import PatternCheck, UnmatchedPattern
+from p2pfs.core.source.notes import SourceNotes
+from p2pfs.core.source.origin import Origin
 from p2pfs.core.swim import revocation
 from p2pfs.core.swim.member import Member
 from p2pfs.net import certificates
@@ -201,3 +203,9 @@ def check_credentials(parsed: credentials_file.Credentials) -> None:
     """A key that was accepted is read the same from JSON."""
     again = json.dumps({"accessKey": parsed.access_key, "secretKey": parsed.secret_key})
     assert credentials_file.parse(again.encode(), "-")[:2] == parsed[:2]
+
+
+def check_notes(notes: SourceNotes) -> None:
+    """Notes that were read can be written again, and still cover their gaps."""
+    again = Origin([SourceNotes.decode(notes.encode())])
+    assert all(again.was_left_out([path.encode("utf-8", "surrogateescape")], False) for path in notes.gaps)

@@ -40,6 +40,7 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.mirror.messages import Follow, Page
 from p2pfs.core.protocol import block_batch, stripe_messages, wire
 from p2pfs.core.protocol.wire import decode_body
+from p2pfs.core.source.notes import SourceNotes
 from p2pfs.core.status import dashboard_stats
 from p2pfs.core.status.alerts import TargetState
 from p2pfs.core.stripes.counts import StripeCounts
@@ -433,6 +434,7 @@ TARGETS: dict[str, Target] = {
             ("- ", "+ ", "--exclude=", "proj/", "secret", "*.tmp", "**/", "/***", "~/", "!", "[", "]", "\\", "\n"),
             max_bytes=256,
         ),
+        Target("notes", SourceNotes.decode, (errors.Malformed,), files.check_notes, _JSON),
         Target(
             "credentials", lambda data: credentials_file.parse(data, "-"), (UsageError,), files.check_credentials,
             ("AWS_ACCESS_KEY_ID=", "aws_secret_access_key = ", "export ", "[default]\n", '"accessKey":', '"secretKey":',

@@ -36,7 +36,8 @@ Usage:
                             [--replicas=N] [--chunker=C] [--hash=H] [--dry-run] [--keep=N] [--expires=TIME]
                             [--preserve | --no-preserve] [--strict] [--one-file-system] [--no-sha256]
                             [--parity=CODE] [--exclude=PATTERN]... [--exclude-from=FILE]... [--] PATH...
-  p2pfs-cli [options] get [--output=PATH] [--force] [--update] [--delete] [--dry-run] [--] REF [TARGET]
+  p2pfs-cli [options] get [--output=PATH] [--force] [--update] [--delete] [--dry-run] [--use-umask]
+                          [--] REF [TARGET]
   p2pfs-cli [options] cat [--offset=SIZE] [--length=SIZE] [--] REF
   p2pfs-cli [options] mount [--allow-other] [--cache=SIZE] [--] (REF DIR | DIR)
   p2pfs-cli [options] ls [--versions] [--recursive] [--sort=COLUMN] [--reverse] [--] [REF]
@@ -288,8 +289,8 @@ Options of some verbs:
   --strict           store nothing if any file has to be skipped
   --preserve         preserve modes and times; this changes the CIDs
   --no-preserve      do not preserve modes and times, regardless of client.ini
-  --keep=N           after storing, remove all but the N newest versions of the name; for s3 export,
-                     remove all but the N newest exports, and the blocks that only they need
+  --keep=N           after storing, keep the N newest versions of the name, and the N newest complete ones; for
+                     s3 export, remove all but the N newest exports, and the blocks that only they need
   --metadata-only    export no content; an import then needs the blocks to be in the cluster
   --verify           verify the blocks already in the backup, and replace corrupt ones
   --history=ID       only the conflicts of this history (the first column of ledger conflicts)
@@ -302,7 +303,8 @@ Options of some verbs:
   --secret-file=FILE  the source's cluster secret, to decrypt its access keys; it is not stored
   --incomplete       use what has arrived, even if the source never had just that state
   --update           synchronize an existing directory with REF; files that are not in REF stay
-  --delete           with --update, delete files that are not in REF
+  --delete           with --update, delete files that are not in REF, but none that its store left out
+  --use-umask        create files as the umask allows, even if they were private or REF does not say
   --versions         list each version of a name with its date, including restorable removed ones;
                      for s3://BUCKET/KEY or a prefix, the versions and delete markers of objects
   -r --recursive     also list everything inside directories, or with s3:// inside the buckets
@@ -318,7 +320,8 @@ Options of some verbs:
   --cancel           stop draining, and use the node or disk again
   --once             let only one machine join with the token
   -o PATH --output=PATH  the destination: a path, an existing directory, a pipe, or `-` for standard output
-  --force            overwrite an existing file; for s3 import and ledger restore, also replace newer objects
+  --force            overwrite an existing file; with --delete, delete even if REF does not say what was left out;
+                     for s3 import and ledger restore, also replace newer objects
                      and differing settings, which become conflicts; locked objects are never replaced
   --revoke           make every node reject it; anyone who knows the cluster secret can return with
                      another identity, so replace the secret too

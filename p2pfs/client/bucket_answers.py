@@ -65,6 +65,6 @@ class FetchedObjects(NamedTuple):
     folder_markers: int
     """Empty objects whose keys end with a slash. They become directories."""
     left_out: list[SkippedEntry]
-    """The objects that cannot be files. Each `path` is a key."""
+    """The objects that cannot be files, each with its key as `path`; then those of `Updated.left_out`."""
     changes: list[Change] | None
     """In a dry run, what would be written and deleted."""

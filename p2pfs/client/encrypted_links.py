@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 from collections.abc import Generator, Iterator
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from p2pfs import errors
@@ -12,15 +13,20 @@ from p2pfs.client import part_files
 from p2pfs.client.answers import Entry, OnProgress, Stat
 from p2pfs.client.download import decrypt, encrypted_metadata
 from p2pfs.client.download import get as download_get
+from p2pfs.client.download.access import saving
+from p2pfs.client.download.get_options import GetOptions
 from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs, parse_attrs
+from p2pfs.client.download.staging_dir import is_unfinished
 from p2pfs.client.encryption_secrets import Secrets
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.json_records import decode
+from p2pfs.core.source.origin import Origin
 from p2pfs.crypt import directory_index
 from p2pfs.crypt.directory_index import IndexRow
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.crypt.links import EncryptedLink
+from p2pfs.crypt.notes import unseal
 
 if TYPE_CHECKING:
     from p2pfs.client.download.update_directory import Updated
@@ -51,6 +57,9 @@ class EncryptedRef:
         self._calls = calls
         self._secrets = secrets
         self._deadline = deadline
+        self._full_ref = "/".join((str(self.link.cid), *self.link.path))
+        self._part_key = hashlib.sha256(os.fsencode(self._full_ref)).hexdigest()
+        """Entries inside a root have no CID of their own, so the path distinguishes their partial downloads."""
 
     def node_ref(self) -> str:
         """Return the REF of the ciphertext. Raises UsageError for a nested directory or symlink, which has none."""
@@ -96,48 +105,37 @@ class EncryptedRef:
                 yield Entry("/".join(path), self.link.cid, row.type, size, str(link), **_attr_fields(parse_attrs(row)))
         return b""
 
-    def get(self, path: str | None, force: bool, progress: OnProgress | None) -> str:
+    def get(self, path: str | None, options: GetOptions, progress: OnProgress | None) -> str:
         """Download and decrypt the content, publish it atomically, and return its local path."""
         target = self.resolve()
         info = self._stat(str(self.link.cid))
-        full_ref = "/".join((str(self.link.cid), *self.link.path))
-        dest = download_get.choose_target(full_ref, info, path)
+        dest = download_get.choose_target(self._full_ref, info, path, self._part_key)
         with part_files.local_errors(target=dest):
-            part_files.check_target(dest, target.type, force)
-            # Entries inside a root have no CID of their own, so the path distinguishes their partial downloads.
-            part_key = hashlib.sha256(os.fsencode(full_ref)).hexdigest()
+            if target.type == "directory" and is_unfinished(dest, self._part_key):
+                return self.update(dest, options._replace(only_adds=True), progress).path
+            part_files.check_target(dest, target.type, options.force)
             if target.type == "directory":
-                from p2pfs.client.download.encrypted_dir import EncryptedDirDownload
-
-                download = EncryptedDirDownload(
-                    self._calls, self._deadline, progress, info.bytes, target.key, self.link.path
-                )
-                download.download(self.link.cid, dest, part_key, target.attrs, self._total_size())
+                self._get_directory(target, info, dest, options, progress)
             elif target.type == "symlink":
-                download_get.get_symlink(info._replace(target=target.symlink), dest, force, target.attrs)
+                download_get.get_symlink(info._replace(target=target.symlink), dest, options.force, target.attrs)
             else:
-                self._get_file(target, part_files.part_path(dest, part_key), dest, force, progress)
+                self._get_file(target, dest, options, progress)
         return dest
 
-    def update(self, path: str | None, delete: bool, dry_run: bool, progress: OnProgress | None) -> Updated:
+    def update(self, path: str | None, options: GetOptions, progress: OnProgress | None) -> Updated:
         """Synchronize a local directory with the encrypted one."""
-        from p2pfs.client.download.encrypted_dir import EncryptedDirDownload
         from p2pfs.client.download.update_directory import EncryptedDirUpdate, Updated, should_update
 
         target = self._resolve_as("directory", "; only directories are updated")
         info = self._stat(str(self.link.cid))
-        full_ref = "/".join((str(self.link.cid), *self.link.path))
-        dest = path or part_files.name_for(full_ref, info.cid, info.pins)
-        key_and_path = target.key, self.link.path
-        if should_update(dest, delete, dry_run):
-            update = EncryptedDirUpdate(self._calls, self._deadline, progress, None, *key_and_path)
-            return update.update(self.link.cid, dest, delete, dry_run, target.attrs)
+        dest = path or part_files.name_for(self._full_ref, info.cid, info.pins)
+        if should_update(dest, options):
+            update = EncryptedDirUpdate(self._calls, self._deadline, progress, None, target.key, self.link.path)
+            origin = self._origin(target, options)
+            return update.update(self.link.cid, dest, self._part_key, origin, options, target.attrs)
         dest = dest.rstrip("/")
         part_files.check_target(dest, "directory", force=False)
-        download = EncryptedDirDownload(self._calls, self._deadline, progress, info.bytes, *key_and_path)
-        part_key = hashlib.sha256(os.fsencode(full_ref)).hexdigest()
-        files = download.download(self.link.cid, dest, part_key, target.attrs, self._total_size())
-        return Updated(dest, files, 0, 0, 0, 0)
+        return Updated(dest, self._get_directory(target, info, dest, options, progress), 0, 0, 0, 0)
 
     def compare(self, path: str) -> list[Change]:
         """Return the changes that would make a local directory or file equal to the encrypted one."""
@@ -151,14 +149,25 @@ class EncryptedRef:
             return update.compare(self.link.cid, path)
         return compare.compare_encrypted(self._calls, self.open_file(), path, self._deadline)
 
-    def _get_file(self, target: LinkTarget, part: str, dest: str, force: bool, progress: OnProgress | None) -> None:
+    def _get_directory(
+        self, target: LinkTarget, info: Stat, dest: str, options: GetOptions, progress: OnProgress | None
+    ) -> int:
+        from p2pfs.client.download.encrypted_dir import EncryptedDirDownload
+
+        download = EncryptedDirDownload(self._calls, self._deadline, progress, info.bytes, target.key, self.link.path)
+        origin = self._origin(target, options)
+        return download.download(self.link.cid, dest, self._part_key, origin, target.attrs, self._total_size())
+
+    def _get_file(self, target: LinkTarget, dest: str, options: GetOptions, progress: OnProgress | None) -> None:
         file = self._file(target)
-        with part_files.part_file(part, target.attrs.mode is not None) as fd:
-            part_files.check_space(part, dest, file.size)
+        with saving(dest, self._part_key, self._origin(target, options), target.attrs, options.force) as fd:
+            part_files.check_space(part_files.part_path(dest, self._part_key), dest, file.size)
             decrypt.read_into(self._calls, file, fd, self._deadline, progress)
-            target.attrs.apply(fd)
-            os.fsync(fd)
-            part_files.publish(part, dest, force)
+
+    def _origin(self, target: LinkTarget, options: GetOptions) -> Origin:
+        root, path = self.link.cid, [os.fsencode(it) for it in self.link.path]
+        key = self._secrets.root_key(self.link) if path and target.type == "file" else target.key
+        return options.find_origin(self._calls, str(root), root, self._deadline, partial(unseal, key), path)
 
     # --- link resolution -----------------------------------------------------------------------------
 

@@ -139,6 +139,9 @@ def check_target(target: str, kind: str, force: bool) -> None:
     if kind != "directory" and (stat.S_ISREG(mode) or stat.S_ISLNK(mode)):
         if not force:
             raise errors.Refused(f"{target} exists; --force overwrites it")
+        from p2pfs.local_tree import check_not_of_node  # slow to load, and needed only to overwrite
+
+        check_not_of_node(target)
     else:
         both_dirs = kind == "directory" and stat.S_ISDIR(mode)
         hint = "--update synchronizes it" if both_dirs else "--force only replaces a file with a file"
@@ -205,9 +208,12 @@ def _open_part(path: str, mode: int) -> int:
         try:
             lock(fd, path)
             st = os.fstat(fd)
-            if not stat.S_ISREG(st.st_mode) or st.st_uid != os.geteuid():
+            if not stat.S_ISREG(st.st_mode) or (st.st_uid != os.geteuid() and keeps_rights(os.path.dirname(path))):
                 raise errors.Refused(f"{path} is in the way: not a regular file of yours; remove it")
             if st.st_nlink == 1 and is_same_file(fd, path):
+                if not mode & 0o077 and st.st_mode & 0o077:  # an earlier get may have left it open to others
+                    with contextlib.suppress(OSError):
+                        os.fchmod(fd, mode)
                 return fd
             if is_same_file(fd, path):
                 # A get was killed between link() and unlink(), so this inode is also the finished file.
@@ -217,6 +223,15 @@ def _open_part(path: str, mode: int) -> int:
             raise
         # The previous lock holder finished and moved the file to its final name.
         os.close(fd)
+
+
+def keeps_rights(folder: str) -> bool:
+    """Return whether a new private file there is ours alone. On exFAT and NTFS, the mount decides for all files."""
+    import tempfile  # slow to load, and rarely needed
+
+    with tempfile.NamedTemporaryFile(prefix=".", suffix=PART_SUFFIX, dir=folder or ".") as probe:
+        st = os.fstat(probe.fileno())
+    return st.st_uid == os.geteuid() and not st.st_mode & 0o077
 
 
 def grant_owner_access(name: str | bytes, folder: int | None = None) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 CLI = {
     "--ca": "--cancel", "--d": "--dry-run", "--ex": "--expires", "--k": "--key-file", "--ke": "--key-file",
     "--m": "--metadata-only", "--no": "--node", "--no-": "--no-preserve", "--on": "--once", "--pr": "--preserve",
-    "--pre": "--preserve", "--rev": "--revoke", "--w": "--wait",
+    "--pre": "--preserve", "--rev": "--revoke", "--u": "--update", "--w": "--wait",
     **dict.fromkeys(("--v", "--ve", "--ver", "--vers", "--versi", "--versio"), "--version"),
 }
 NODE = {

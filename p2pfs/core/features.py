@@ -65,6 +65,7 @@ class Feature(enum.Enum):
     """Early builds of 0.9 lack it, so nodes go by HELLO, and gateways by the verbs of their node."""
     ACCEPTANCE = "accepting a restored state", (0, 9), "ACCEPT"
     """Early builds of 0.9 lack it too. Only `p2pfs-node accept` sends it, and goes by its own node's response."""
+    NOTES = "the notes of versions", (0, 10), "NOTES"
 
     def __init__(self, title: str, since: tuple[int, int], adds: str) -> None:
         self.title, self.since, self.adds = title, since, adds.split()

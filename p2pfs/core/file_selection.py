@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import stat
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.gitignore import Patterns, decode_path
 from p2pfs.core.pattern_check import PatternCheck, UnmatchedPattern
+from p2pfs.core.source.notes import PathCover, SourceNotes
 
 
 class SkippedEntry(NamedTuple):
@@ -16,9 +18,15 @@ class SkippedEntry(NamedTuple):
     path: str
     reason: str
     kind: str
-    """`special` for a socket, FIFO or device; `unread` if it is unreadable or has an invalid name; `changed` if it kept
-    changing and was stored as read.
+    """`special` for a socket, FIFO or device; `node` for the files of a p2pfs node; `unread` if it is unreadable or has
+    an invalid name; `changed` if it kept changing and was stored as read. An update also has `excluded` for what it
+    did not delete because a store leaves it out, and `unknown` where nothing says whether the store did.
     """
+
+    @property
+    def is_flaw(self) -> bool:
+        """Whether the result is less than was asked for."""
+        return self.kind not in ("special", "node", "excluded")
 
 
 class FileSelection:
@@ -35,22 +43,35 @@ class FileSelection:
         self.patterns = patterns
         self.one_file_system = one_file_system
         self.is_strict = is_strict
+        self.root = b""
+        """The path that is scanned, with which the paths of its entries begin."""
         self.skipped: list[SkippedEntry] = []
         self.excluded = 0
         """The number of excluded entries. A directory counts as one, because it is not read."""
         self.excluded_paths: list[str] | None = [] if lists_excluded else None
         self.checks: list[PatternCheck] = []
-        self._seen_modes = {"executable": False, "private": False}
+        self.has_suspects = False
+        """Whether a pattern seems to have missed the entry that it means."""
+        self._has_executables = False
+        self._gaps, self._private = PathCover(), PathCover()
+        self._ignore_files: list[tuple[str, tuple[str, ...]]] = []
 
     @property
     def lost_modes(self) -> list[str]:
-        """The properties seen in files (`executable`, `private`) that a download will not restore."""
-        return [] if self.keeps_attributes else [name for name, is_seen in self._seen_modes.items() if is_seen]
+        """The properties seen in files that a download will not restore."""
+        return ["executable"] if self._has_executables and not self.keeps_attributes else []
 
     @property
     def unmatched(self) -> list[UnmatchedPattern]:
         """The patterns that the scan found nothing for."""
         return [pattern for check in self.checks for pattern in check.unmatched()]
+
+    @property
+    def notes(self) -> SourceNotes:
+        """What the version has to remember of the scan."""
+        private = () if self.keeps_attributes else self._private.paths
+        excludes = tuple(it.texts for it in self.patterns)
+        return SourceNotes(self._gaps.paths, private, excludes, tuple(self._ignore_files))
 
     def record_excluded(self, path: bytes) -> None:
         """Record an entry that a pattern or `one_file_system` excludes."""
@@ -58,21 +79,41 @@ class FileSelection:
         if self.excluded_paths is not None:
             self.excluded_paths.append(decode_path(path))
 
-    def record_mode(self, mode: int) -> None:
-        """Record the mode of a regular file that is being stored."""
-        if mode & 0o111:
-            self._seen_modes["executable"] = True
-        if not mode & 0o077:
-            self._seen_modes["private"] = True
+    def record_gap(self, path: bytes) -> None:
+        """Record an entry that is left out although no pattern says so."""
+        self._gaps.add(self._relative(path))
+
+    def record_ignore_file(self, folder: bytes, patterns: Patterns) -> None:
+        """Record the patterns of a directory."""
+        self._ignore_files.append((self._relative(folder), patterns.texts))
+
+    def record_mode(self, path: bytes, mode: int) -> None:
+        """Record the mode of a file or directory that is being stored."""
+        if stat.S_ISREG(mode) and mode & 0o111:
+            self._has_executables = True
+        public = stat.S_IROTH | stat.S_IXOTH * stat.S_ISDIR(mode)
+        if mode & public != public and not self._private.is_everything:
+            self._private.add(self._relative(path))
+
+    def record_node(self, folder: bytes, names: Sequence[bytes], reason: str) -> None:
+        """Record the entries of a directory that are a node's. Without names, the directory itself is."""
+        for path in [folder.rstrip(b"/") + b"/" + name for name in names] or [folder]:
+            self.record_gap(path)
+        self.skipped.append(SkippedEntry(decode_path(folder), reason, "node"))
 
     def skip(self, path: bytes, error: errors.P2pfsError, kind: str = "unread") -> None:
         """Record an entry that cannot be stored, or raise `error` in strict mode."""
         if self.is_strict:
             raise error
         self.skipped.append(SkippedEntry(decode_path(path), str(error), kind))
+        if kind == "unread":
+            self.record_gap(path)
 
     def fresh_copy(self) -> FileSelection:
         """Return a fresh selection with the same options, for another scan."""
         return FileSelection(
             self.patterns, self.one_file_system, self.is_strict, self.keeps_attributes, self.excluded_paths is not None
         )
+
+    def _relative(self, path: bytes) -> str:
+        return decode_path(path[len(self.root) :].removeprefix(b"/"))

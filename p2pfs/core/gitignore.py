@@ -3,11 +3,14 @@
 Each pattern is matched against the entry itself, as in git. pathspec's own result also counts matches on parent
 directories, so `build` followed by `!build/` would re-include more than git does. A tree walk never enters excluded
 directories anyway.
+
+Unlike in git, accents match whether they are composed or not, and `./secret` means `/secret` instead of nothing.
 """
 
 from __future__ import annotations
 
 import re
+import unicodedata
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -15,6 +18,7 @@ from p2pfs import errors
 
 PARENT_GROUP = "ps_d"
 """The group in pathspec's regular expressions that is set when a parent directory matched."""
+_DOT = re.compile(r"^(!?)(?:\./+)+")
 
 
 class Pattern(NamedTuple):
@@ -27,7 +31,9 @@ class Pattern(NamedTuple):
 
     def matches(self, path: str, is_folder: bool) -> bool:
         """Return whether the entry itself matches. `path` is relative to the pattern's directory."""
-        match = self.regex.search(path) if is_folder or not self.is_dir_only else None
+        if self.is_dir_only and not is_folder:
+            return False
+        match = self.regex.search(path if path.isascii() else unicodedata.normalize("NFC", path))
         return match is not None and not match.groupdict().get(PARENT_GROUP)
 
 
@@ -37,7 +43,7 @@ def compile_pattern(line: str) -> Pattern | None:
 
     text = line if line.endswith("\\ ") else line.rstrip()
     try:
-        pattern = GitIgnoreSpecPattern(text.removesuffix("/"))
+        pattern = GitIgnoreSpecPattern(_DOT.sub(r"\1/", unicodedata.normalize("NFC", text)).removesuffix("/"))
     except re.error as error:  # a range such as [z-a]
         raise ValueError(str(error)) from None
     if pattern.regex is None or pattern.include is None:
@@ -60,6 +66,11 @@ class Patterns:
                     self.lines.append((number, pattern))
             except ValueError:
                 raise errors.UsageError(f"{source}, line {number}: {line[:80]!r} is not a valid pattern") from None
+
+    @property
+    def texts(self) -> tuple[str, ...]:
+        """The patterns, without comments."""
+        return tuple(pattern.text for _, pattern in self.lines)
 
     def excludes(self, path: str, is_folder: bool) -> bool | None:
         """Return whether an entry is excluded, or None if no pattern matches. `path` is relative to the patterns'

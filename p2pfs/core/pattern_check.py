@@ -50,35 +50,50 @@ class PatternCheck:
         """Whether nothing is left to report."""
         return not self._watched
 
-    def see(self, path: str, is_folder: bool, is_excluded: bool) -> None:
-        """Record an entry, given by its absolute path."""
-        path = path[self._start:]
+    @property
+    def has_suspects(self) -> bool:
+        """Whether a pattern that has matched nothing so far seems to mean an entry that was seen."""
+        return any(self._is_suspect(it) for it in self._watched)
+
+    def misses(self) -> Iterator[str]:
+        """After the scan, say which patterns did nothing although it is clear which entries they mean."""
+        return (found.reason for it in self._watched if self._is_suspect(it) and (found := self._unmatched(it)))
+
+    def see(self, path: str, is_folder: bool, is_excluded: bool) -> bool:
+        """Record an entry, given by its absolute path. Return whether a pattern seems to mean it, and misses it."""
+        path, is_missed = path[self._start:], False
         self._watched = [it for it in self._watched if not it.pattern.matches(path, is_folder)]
         for number, _, forms in self._watched:
             for at, form in enumerate(forms):
                 if form.excludes != is_excluded and form.matches(path, is_folder):
                     self._examples[number] = form.text, path
                     del forms[at:]
+                    is_missed = True
                     break
+        return is_missed
 
     def unmatched(self) -> Iterator[UnmatchedPattern]:
         """Yield the patterns that have matched nothing. Of those in files, only the mistakes."""
-        is_file = self._patterns.is_file
+        return filter(None, map(self._unmatched, self._watched))
+
+    def _unmatched(self, watched: _Watched) -> UnmatchedPattern | None:
+        is_file, text = self._patterns.is_file, watched.pattern.text
         is_folder = self._named is None or self._named[1]
-        for number, pattern, _ in self._watched:
-            text = pattern.text
-            start = f"{self._patterns.source}, line {number}:" if is_file else "the exclude pattern"
-            reason = f"{start} {text!r} matches nothing"
-            instead, example = self._examples.get(number, (without_foreign_syntax(text), None))
-            if instead != text and is_folder:
-                reason += f"; write {instead!r}" + (f", which matches {example}" if example else "")
-                if instead.startswith("!") and not text.startswith("!"):
-                    reason += ", after the patterns that it overrides"
-                yield UnmatchedPattern(text, instead, reason, True)
-            elif self._matches_named(pattern):
-                yield UnmatchedPattern(text, None, f"{reason}: a path that you name is never excluded", True)
-            elif is_folder and not is_file:
-                yield UnmatchedPattern(text, None, reason, False)
+        start = f"{self._patterns.source}, line {watched.number}:" if is_file else "the exclude pattern"
+        reason = f"{start} {text!r} matches nothing"
+        instead, example = self._examples.get(watched.number, (without_foreign_syntax(text), None))
+        if instead != text and is_folder:
+            reason += f"; write {instead!r}" + (f", which matches {example}" if example else "")
+            if instead.startswith("!") and not text.startswith("!"):
+                reason += ", after the patterns that it overrides"
+            return UnmatchedPattern(text, instead, reason, True)
+        if self._matches_named(watched.pattern):
+            return UnmatchedPattern(text, None, f"{reason} but the path that you name; leave out one of them", True)
+        return UnmatchedPattern(text, None, reason, False) if is_folder and not is_file else None
+
+    def _is_suspect(self, watched: _Watched) -> bool:
+        # A shared file of patterns may well have the name of a directory that is stored on purpose.
+        return watched.number in self._examples or (not self._patterns.is_file and self._matches_named(watched.pattern))
 
     def _matches_named(self, pattern: Pattern) -> bool:
         return self._named is not None and pattern.excludes and pattern.matches(*self._named)

@@ -25,8 +25,6 @@ def without_foreign_syntax(text: str) -> str:
         text = text[1:-1]
     if text.endswith("/***"):
         text = text.removesuffix("***")
-    if text.startswith("./"):
-        text = text[1:]
     return "!" * is_negated + text
 
 

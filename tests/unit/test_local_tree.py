@@ -123,9 +123,9 @@ def test_reading_has_a_depth_limit(tmp_path: Path) -> None:
 
 
 def put(writer: TreeWriter, name: bytes, data: bytes) -> None:
-    fd = writer.open_file(name)
-    os.write(fd, data)
-    os.close(fd)
+    if (fd := writer.open_file(name)) is not None:
+        os.write(fd, data)
+        os.close(fd)
 
 
 def make(target: Path) -> None:
@@ -267,7 +267,7 @@ PAIRS = {"case": (b"readme", b"README"), "normal form": ("caf\u00e9".encode(), "
 @pytest.mark.parametrize("second", ["file", "link", "same link", "folder"])
 @pytest.mark.parametrize("first", ["file", "link", "folder"])
 @pytest.mark.parametrize("pair", PAIRS)
-def test_colliding_names_are_rejected(
+def test_colliding_names_are_left_out(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pair: str, first: str, second: str
 ) -> None:
     one, other = PAIRS[pair]
@@ -289,14 +289,13 @@ def test_colliding_names_are_rejected(
     with TreeWriter(tmp_path / "out") as writer:
         create(writer, first, one)
         before = sorted((path.name, path.lstat().st_ino, path.lstat().st_size) for path in (tmp_path / "out").iterdir())
-        with pytest.raises(errors.Refused):
-            create(writer, second, other)
+        create(writer, second, other)
+        assert writer.problems == [(other, tree_writer.SAME_NAME)]
     after = sorted((path.name, path.lstat().st_ino, path.lstat().st_size) for path in (tmp_path / "out").iterdir())
     assert after == before
-    with TreeWriter(tmp_path / "again") as writer:
-        put(writer, one, b"1")
-        with pytest.raises(errors.Refused, match="the same name on this file system"):
-            writer.open_file(other)
+    with TreeWriter(tmp_path / "out") as resumed:
+        create(resumed, first, one)
+        assert resumed.open_file(other) is None
 
 
 def test_entry_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -27,7 +27,9 @@ if TYPE_CHECKING:
 
 STDOUT = "-"
 STOP_SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
-ACTIONS = {"added": "create", "changed": "replace", "removed": "delete", "attributes": "attributes"}
+ACTIONS = {
+    "added": "create", "changed": "replace", "removed": "delete", "attributes": "attributes", "renamed": "rename",
+}
 """The word that `get --update --dry-run` prints for each kind of change."""
 
 
@@ -46,7 +48,9 @@ def get(call: Invocation) -> int:
     if _is_bucket_folder(call):
         return _get_folder(call, target)
     with call.output.progress(call.redacted_ref) as progress:
-        path = call.client.get(call.ref, target, force=call.options["--force"], progress=progress)
+        path = call.client.get(
+            call.ref, target, force=call.options["--force"], use_umask=call.options["--use-umask"], progress=progress
+        )
     call.output.result({"ref": call.ref, "path": str(path)}, str(path))
     return 0
 
@@ -54,16 +58,27 @@ def get(call: Invocation) -> int:
 def update(call: Invocation, target: str | None) -> int:
     """Update an existing directory, and count the new, changed, unchanged, deleted and kept files and links."""
     dry_run = call.options["--dry-run"]
-    if call.options["--force"] or is_stdout(target):
-        raise errors.UsageError("--update synchronizes a directory; it cannot be used with --force or standard output")
+    if is_stdout(target):
+        raise errors.UsageError("--update synchronizes a directory; it cannot be used with standard output")
+    if call.options["--force"] and not call.options["--delete"]:
+        raise errors.UsageError("--update replaces files anyway; it takes --force only with --delete")
     if _is_bucket_folder(call):
         return _get_folder(call, target)
     with call.output.progress(call.redacted_ref) as progress:
         result = call.client.get(
-            call.ref, target, update=True, delete=call.options["--delete"], dry_run=dry_run, progress=progress
+            call.ref, target, update=True, delete=call.options["--delete"], dry_run=dry_run, progress=progress,
+            force=call.options["--force"], use_umask=call.options["--use-umask"],
         )
     _report_update(call, result)
-    return 0
+    return 0 if _report_left_out(call, result.path, result.left_out) else SKIPPED_EXIT
+
+
+def _report_left_out(call: Invocation, path: str, left_out: list[SkippedEntry]) -> bool:
+    """Like `report_skipped`, but also count what --delete has spared."""
+    if count := sum(entry.kind == "excluded" for entry in left_out):
+        entries = "file or directory that" if count == 1 else "files or directories that"
+        call.output.remark(f"{path}: did not delete {count} {entries} a store leaves out; --json lists them")
+    return report_skipped(call, path, left_out)
 
 
 def _get_shared(call: Invocation, target: str | None) -> int:
@@ -71,7 +86,8 @@ def _get_shared(call: Invocation, target: str | None) -> int:
     left_out: list[SkippedEntry] = []
     with call.output.progress(call.redacted_ref) as progress:
         path = str(call.client.get(
-            call.ref, target, force=call.options["--force"], progress=progress, on_left_out=left_out.append
+            call.ref, target, force=call.options["--force"], use_umask=call.options["--use-umask"], progress=progress,
+            on_left_out=left_out.append,
         ))
     call.output.result({"ref": call.redacted_ref, "path": path, "left_out": jsonable(left_out)}, path)
     return 0 if report_skipped(call, path, left_out) else SKIPPED_EXIT
@@ -87,7 +103,7 @@ def _get_folder(call: Invocation, target: str | None) -> int:
     with call.output.progress(call.ref) as progress:
         result = call.client.get_objects(
             call.ref, target, update=options["--update"], delete=options["--delete"], dry_run=options["--dry-run"],
-            progress=progress,
+            progress=progress, force=options["--force"], use_umask=options["--use-umask"],
         )
     if options["--update"]:
         _report_update(call, result)
@@ -95,7 +111,7 @@ def _get_folder(call: Invocation, target: str | None) -> int:
         call.output.result({"ref": call.ref, **jsonable(result)}, result.path)
     if result.folder_markers:
         call.output.remark(f"{call.ref}: {plural(result.folder_markers, 'folder marker')} taken as directories")
-    return 0 if report_skipped(call, call.ref, result.left_out) else SKIPPED_EXIT
+    return 0 if _report_left_out(call, call.ref, result.left_out) else SKIPPED_EXIT
 
 
 def _report_update(call: Invocation, result: Updated | FetchedObjects) -> None:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors
 from p2pfs.cli.commands.store_folder import is_store_into_bucket, store_folder
-from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size
+from p2pfs.cli.invocation import Invocation, jsonable, number, size
 from p2pfs.cli.output import one_line, print_stderr
 from p2pfs.terminal import printable
 
@@ -53,7 +53,7 @@ def store(call: Invocation) -> int:
                 source, name=name, replicas=replicas, chunker=call.options["--chunker"], hash=call.options["--hash"],
                 dry_run=call.options["--dry-run"], encrypt=call.encrypt, progress=progress,
                 strict=bool(call.options["--strict"]), preserve=preserve, keep=call.count("--keep"),
-                expires_s=call.duration("--expires"), sha256=not call.options["--no-sha256"],
+                expires_s=call.age("--expires"), sha256=not call.options["--no-sha256"],
                 parity=call.options["--parity"], **exclude_options(call),
             )
         call.output.result({**jsonable(stored), "path": path}, f"{stored.link or stored.cid}  {path}")
@@ -137,14 +137,18 @@ def report_excluded(call: Invocation, path: str, result: Stored | StoredObjects 
 
 
 def report_skipped(call: Invocation, path: str, skipped: list[SkippedEntry]) -> bool:
-    """Report skipped and changed entries. Returns True if there are none other than special files."""
-    notable = [entry for entry in skipped if entry.kind != "special"]
+    """Report skipped and changed entries. Returns True if there are none but those that no store takes."""
+    for entry in skipped:
+        if entry.kind == "node":
+            call.output.finding(entry.reason)
+    notable = [entry for entry in skipped if entry.is_flaw]
     for entry in notable[:MAX_LISTED]:
         call.output.finding(entry.reason)
     if len(notable) > MAX_LISTED:
-        call.output.finding(f"{path}: {plural(len(notable) - MAX_LISTED, 'more like this')}; --json lists all")
-    if special := len(skipped) - len(notable):
-        call.output.remark(f"{path}: left out {plural(special, 'socket, FIFO or device')}")
+        call.output.finding(f"{path}: {len(notable) - MAX_LISTED} more like this; --json lists all")
+    if special := sum(entry.kind == "special" for entry in skipped):
+        kinds = "socket, FIFO or device" if special == 1 else "sockets, FIFOs or devices"
+        call.output.remark(f"{path}: left out {special} {kinds}")
     if notable:
         changed = sum(entry.kind == "changed" for entry in notable)
         suffix = f", and {changed} that changed meanwhile" if changed else ""

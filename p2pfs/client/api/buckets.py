@@ -110,22 +110,25 @@ class BucketsApi(NamesApi):
 
     def get_objects(
         self, name: str, path: str | os.PathLike[str] | None = None, *, update: bool = False, delete: bool = False,
-        dry_run: bool = False, progress: OnProgress | None = None,
+        dry_run: bool = False, progress: OnProgress | None = None, force: bool = False, use_umask: bool = False,
     ) -> FetchedObjects:
         """Download the objects below `s3://BUCKET/PREFIX/` into the directory `path`, by default named like the folder.
 
         The directory must be new or empty unless `update` is set. The options are those of `get`. Objects that cannot
-        be files are skipped and listed in the result. Raises NotFound if no key has the prefix, and what `get` raises.
+        be files are skipped and listed in the result. A bucket knows neither modes nor what a store left out, so new
+        files are private unless `use_umask` is set, and `delete` needs `force`.
+
+        Raises NotFound if no key has the prefix, and what `get` raises.
         """
         from p2pfs.client.download.get_objects import get_objects
+        from p2pfs.client.download.get_options import GetOptions
 
         if (delete or dry_run) and not update:
             raise errors.UsageError("delete and dry_run require update=True")
         name, target = _folder_name(name), None if path is None else local_path(path)
+        options = GetOptions(force, delete, dry_run, use_umask)
         with local_errors(target=target):
-            return get_objects(
-                self._calls, name, target, self._deadline(), progress, update=update, delete=delete, dry_run=dry_run
-            )
+            return get_objects(self._calls, name, target, self._deadline(), progress, update=update, options=options)
 
     def is_in_bucket(self, name: str) -> bool:
         """Return whether a name has the form `s3://BUCKET[/KEY]`, and is not a pin's, as older versions allowed."""

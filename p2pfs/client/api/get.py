@@ -13,6 +13,7 @@ from p2pfs.client.answers import OnProgress, ReadEnd
 from p2pfs.client.api.shared_state import ClientBase
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.download import special_files
+from p2pfs.client.download.get_options import GetOptions
 from p2pfs.client.part_files import Sha256, local_errors, local_path
 from p2pfs.client.share import is_share_link
 from p2pfs.core.file_selection import SkippedEntry
@@ -39,19 +40,20 @@ class GetApi(ClientBase):
     def get(
         self, ref: Ref, path: str | os.PathLike[str] | None = None, *, force: bool = False,
         progress: OnProgress | None = None, update: Literal[False] = False,
-        on_left_out: Callable[[SkippedEntry], object] | None = None,
+        on_left_out: Callable[[SkippedEntry], object] | None = None, use_umask: bool = False,
     ) -> Path: ...
 
     @overload
     def get(
         self, ref: Ref, path: str | os.PathLike[str] | None = None, *, progress: OnProgress | None = None,
-        update: Literal[True], delete: bool = False, dry_run: bool = False,
+        update: Literal[True], delete: bool = False, dry_run: bool = False, force: bool = False,
+        use_umask: bool = False,
     ) -> Updated: ...
 
     def get(
         self, ref: Ref, path: str | os.PathLike[str] | None = None, *, force: bool = False,
         progress: OnProgress | None = None, update: bool = False, delete: bool = False, dry_run: bool = False,
-        on_left_out: Callable[[SkippedEntry], object] | None = None,
+        on_left_out: Callable[[SkippedEntry], object] | None = None, use_umask: bool = False,
     ) -> Path | Updated:
         """Download and verify a file or directory, and return its local path.
 
@@ -62,54 +64,59 @@ class GetApi(ClientBase):
 
         `update` synchronizes the directory `path`, which may exist. Only differences are fetched, and each file is
         replaced atomically. Extra local files are kept unless `delete` is set. `dry_run` only reports the changes,
-        and lists them in `changes`.
+        and lists them in `changes`. `delete` keeps what the store left out. Where the version does not say what that
+        was, it keeps everything unless `force` is set. `left_out` lists these entries.
+
+        What other users could not read at the source is created for its owner alone, and so is all content that does
+        not say. `use_umask` leaves that to the umask. A replaced file keeps its owner and rights.
+
+        If some files of a directory are out of reach, Unavailable or NotFound is raised once the others are in place.
+        The same call then fetches the rest.
 
         A share link needs no node. What its folder has besides files with valid paths is passed to `on_left_out`.
         Without that function, Refused is raised once the rest is in place.
         """
         from pathlib import Path
 
-        ref = ref_text(ref)
+        ref, options = ref_text(ref), GetOptions(force, delete, dry_run, use_umask)
         if update and is_share_link(ref):
             raise errors.Unsupported("a directory cannot be updated from a share link; get it under a new name")
         if update:
-            return self._update(ref, None if path is None else local_path(path), delete, dry_run, progress)
+            return self._update(ref, None if path is None else local_path(path), options, progress)
         if delete or dry_run:
             raise errors.UsageError("delete and dry_run require update=True")
         if path is not None and special_files.is_special(local_path(path)):
             special_files.write(local_path(path), self.read(ref), force, self._deadline(), progress)
             return Path(path)
+        target = None if path is None else local_path(path)
         if is_share_link(ref):
-            return Path(self._get_shared(ref, None if path is None else local_path(path), force, progress, on_left_out))
+            return Path(self._get_shared(ref, target, options, progress, on_left_out))
         if is_link(ref):
-            return Path(self._encrypted(ref).get(None if path is None else local_path(path), force, progress))
+            return Path(self._encrypted(ref).get(target, options, progress))
         from p2pfs.client.download import get as download_get
 
-        target = None if path is None else local_path(path)
-        return Path(download_get.get(self._calls, ref, target, force, self._deadline(), progress))
+        return Path(download_get.get(self._calls, ref, target, options, self._deadline(), progress))
 
     def _get_shared(
-        self, link: str, path: str | None, force: bool, progress: OnProgress | None,
+        self, link: str, path: str | None, options: GetOptions, progress: OnProgress | None,
         on_left_out: Callable[[SkippedEntry], object] | None,
     ) -> str:
         from p2pfs.client.share import get as share_get
 
-        target, left_out = share_get.get(link, path, force, self._deadline(), progress)
+        target, left_out = share_get.get(link, path, options, self._deadline(), progress)
         for entry in left_out:
             if on_left_out is None:
                 raise errors.Refused(f"{target} was downloaded without {len(left_out)} of its entries: {entry.reason}")
             on_left_out(entry)
         return target
 
-    def _update(
-        self, ref: str, path: str | None, delete: bool, dry_run: bool, progress: OnProgress | None
-    ) -> Updated:
+    def _update(self, ref: str, path: str | None, options: GetOptions, progress: OnProgress | None) -> Updated:
         from p2pfs.client.download import get as download_get
 
         with local_errors(target=path):
             if is_link(ref):
-                return self._encrypted(ref).update(path, delete, dry_run, progress)
-            return download_get.update(self._calls, ref, path, delete, dry_run, self._deadline(), progress)
+                return self._encrypted(ref).update(path, options, progress)
+            return download_get.update(self._calls, ref, path, options, self._deadline(), progress)
 
     def open(self, ref: Ref) -> io.BufferedReader:
         """Open a stored file as a seekable binary file object that fetches only the ranges that are read.
@@ -217,7 +224,8 @@ class GetApi(ClientBase):
         """
         from p2pfs.client.download import export_car as download_export_car
 
-        end = download_export_car.export_car(self._calls, self._node_ref(ref), file, force, self._deadline(), progress)
+        node_ref, options = self._node_ref(ref), GetOptions(force)
+        end = download_export_car.export_car(self._calls, node_ref, file, options, self._deadline(), progress)
         if end.encrypted and on_ciphertext is not None:
             on_ciphertext()
         return end.blocks

@@ -45,15 +45,16 @@ class StoreApi(BucketsApi):
         `exclude` gives patterns in .gitignore syntax, and `exclude_from` gives files of such patterns. A `.p2pfsignore`
         file applies to the directory that contains it. `one_file_system` skips other mounted file systems. With
         `strict=False`, unreadable entries and files that keep changing are not errors: `Stored.left_out` lists them,
-        and the rest is stored. A pattern that matches nothing because it has the form of tar, restic or rsync gives a
-        UserWarning, and is in `Stored.unmatched`.
+        and the rest is stored. It also lists the files of p2pfs nodes, which are never stored. A pattern in the form
+        of tar, restic or rsync that misses the entry that it means raises UsageError. If there is no such entry, it
+        gives a UserWarning, and is in `Stored.unmatched`.
 
         `preserve` stores the modes and times of files, directories and symbolic links, which `get` restores. This
         changes the CIDs. None uses the setting in client.ini.
 
-        `keep` retains that many versions of the name: this one and the newest others. `expires_s` removes the pin after
-        that many seconds. With `sha256=False`, a file does not get the name `sha256:HEX`, which requires hashing even
-        its holes.
+        `keep` retains that many versions of the name: this one and the newest others. One with skipped files never
+        replaces a complete one. `expires_s` removes the pin after that many seconds. With `sha256=False`, a file does
+        not get the name `sha256:HEX`, which requires hashing even its holes.
 
         `encrypt` encrypts the content before it leaves this process (docs/ENCRYPTION.md). Pass True, False, None (use
         client.ini) or the source of the key: "link" (the link contains it), "key-file", "passphrase" or "convergent".

@@ -109,7 +109,7 @@ def without_excluded(changes: list[Change], folder: str, selection: FileSelectio
     for event in local_tree.scan(folder, selection):
         excluded.discard(event.path[start:].decode("utf-8", "surrogateescape"))
     # What cannot be read is not stored either, but the user did not ask for that.
-    unread = {os.fsdecode(os.fsencode(it.path)[start:]) for it in selection.skipped if it.kind != "special"}
+    unread = {os.fsdecode(os.fsencode(it.path)[start:]) for it in selection.skipped if it.is_flaw}
     excluded -= unread
     return [it for it in changes if it.change != "removed" or it.path not in excluded]
 

@@ -11,13 +11,17 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.protocol import wire
 
 if TYPE_CHECKING:
-    from p2pfs.client.download.atomic_replace import Destination
+    from p2pfs.client.download.update.atomic_replace import Destination
     from p2pfs.crypt.directory_index import IndexRow
     from p2pfs.crypt.encrypted_content import EncryptedContent
 
 
 class TreeBuilder(Protocol):
     """Creates local entries as a directory listing is walked."""
+
+    @property
+    def names(self) -> tuple[bytes, ...]:
+        """The path components from the target to the current directory."""
 
     def enter(self, name: bytes, attrs: FileAttrs = NO_ATTRS) -> None:
         """Enter a directory, creating it if necessary."""
@@ -46,6 +50,8 @@ class FileJob(NamedTuple):
     """The destination in an update. `fd` is then opened only if the file differs."""
     encrypted: EncryptedContent | None = None
     """Set for an encrypted object. `size` is then that of the plaintext."""
+    names: tuple[bytes, ...] = ()
+    """The path components from the target to the file."""
 
     @property
     def is_small(self) -> bool:

@@ -43,24 +43,29 @@ class EncryptedDirDownload(DirDownload):
             if row.kind == "enter":
                 writer.enter(name, attrs)
             elif row.kind == "leave":
-                writer.sync()
+                self.end_listing(writer)
                 writer.leave()
             elif row.kind == "symlink":
                 writer.symlink(name, os.fsencode(row.target), attrs)
             else:
-                entry = self._entry(cid, row)
-                self.add_file(writer, name, FileJob(-1, entry.cid, entry.size, row, attrs))
-        writer.sync()
+                try:
+                    entry = self._entry(cid, row)
+                except errors.Unavailable as error:
+                    self._missing.entries.append(((*writer.names, name), error))
+                else:
+                    self.add_file(writer, name, FileJob(-1, entry.cid, entry.size, row, attrs))
+        self.end_listing(writer)
 
     def _entry(self, root: CID, row: IndexRow) -> Entry:
         """Return the stored entry for a file. The listing of its group is cached for the following rows."""
         folder, _, name = directory_index.stream_path(row.number).rpartition("/")
         if row.number // GROUP != self._group_number:
-            self._group, self._group_number = {}, row.number // GROUP
+            self._group, self._group_number = {}, -1
             for entry in self.list_group(root, folder):
                 self._group[entry.name] = entry
                 if len(self._group) > GROUP:
                     raise errors.Malformed(f"{root}/{folder}: no encrypted directory has over {GROUP} entries there")
+            self._group_number = row.number // GROUP
         if name not in self._group:
             raise errors.Malformed(f"{root}/{folder}/{name}: listed in the index, but missing")
         return self._group[name]

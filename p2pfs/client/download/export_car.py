@@ -10,12 +10,15 @@ from p2pfs import errors
 from p2pfs.client import part_files
 from p2pfs.client.answers import ExportEnd, OnProgress, Progress
 from p2pfs.client.download import special_files
+from p2pfs.client.download.access import saving
+from p2pfs.client.download.get_options import GetOptions
+from p2pfs.client.download.modes_and_times import NO_ATTRS
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 
 
 def export_car(
-    calls: Calls, ref: str, file: str | os.PathLike[str] | IO[bytes], force: bool, deadline: Deadline,
+    calls: Calls, ref: str, file: str | os.PathLike[str] | IO[bytes], options: GetOptions, deadline: Deadline,
     progress: OnProgress | None,
 ) -> ExportEnd:
     """Write a CARv1 to a path or binary file object."""
@@ -25,24 +28,22 @@ def export_car(
     if not target:
         raise errors.UsageError("the output path is empty; - is standard output")
     if special_files.is_special(target):
-        with special_files.open_special(target, force, deadline) as opened:
+        with special_files.open_special(target, options.force, deadline) as opened:
             return _write(calls, ref, opened, deadline, progress)
     if os.path.isdir(target):
         raise errors.Refused(f"{target} is a folder; name a file")
-    part = part_files.part_path(target, "car")
     with part_files.local_errors():
-        part_files.check_target(target, "file", force)
-    with part_files.local_errors(target=target), part_files.part_file(part) as fd:
+        part_files.check_target(target, "file", options.force)
+    origin = options.find_origin(calls, ref, None, deadline)
+    with part_files.local_errors(target=target), saving(target, "car", origin, NO_ATTRS, options.force) as fd:
         os.ftruncate(fd, 0)
         try:
             with open(fd, "wb", closefd=False) as car:
                 end = _write(calls, ref, car, deadline, progress)
-            os.fsync(fd)
         except BaseException:
             # A partial CAR cannot be resumed.
             os.ftruncate(fd, 0)
             raise
-        part_files.publish(part, target, force)
     return end
 
 

@@ -8,14 +8,18 @@ from typing import TYPE_CHECKING, NamedTuple
 from p2pfs import errors
 from p2pfs.client import part_files
 from p2pfs.client.answers import OnProgress, Stat
+from p2pfs.client.download.access import saving
 from p2pfs.client.download.get_file import fetch_into, read_into, symlink_target
+from p2pfs.client.download.get_options import GetOptions
 from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs, parse_attrs
+from p2pfs.client.download.staging_dir import is_unfinished
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.buckets.names import split_version
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
+from p2pfs.core.source.origin import Origin
 
 if TYPE_CHECKING:
     from p2pfs.client.download.update_directory import Updated
@@ -31,7 +35,7 @@ class Resolved(NamedTuple):
 
 
 def get(
-    calls: Calls, ref: str, path: str | None, force: bool, deadline: Deadline, progress: OnProgress | None
+    calls: Calls, ref: str, path: str | None, options: GetOptions, deadline: Deadline, progress: OnProgress | None
 ) -> str:
     """Download a REF and return its local path."""
     encrypted = None
@@ -46,24 +50,46 @@ def get(
     sha256 = part_files.Sha256.from_ref(ref)
     if sha256 is not None and info.type != "file":
         raise errors.Corrupt(f"{ref}: the catalog maps this SHA-256 to a {info.type}, not to a file")
-    target = choose_target(split_version(ref)[0], info, path)
+    target = choose_target(split_version(ref)[0], info, path, str(info.cid))
+    origin = options.find_origin(calls, ref, info.cid, deadline)
     with part_files.local_errors(target=target):
-        part_files.check_target(target, info.type, force)
         if info.type == "directory":
-            # Imported late, because only directories need threads and queues.
-            from p2pfs.client.download.get_directory import get_directory
-
-            get_directory(calls, info, target, deadline, progress, attrs)
-        elif info.type == "symlink":
-            get_symlink(info, target, force, attrs)
-        else:
-            get_file(calls, info, target, force, deadline, progress, sha256, attrs, encrypted)
+            _get_directory(calls, info, target, origin, attrs, deadline, progress)
+            return target
+        part_files.check_target(target, info.type, options.force)
+        if info.type == "symlink":
+            get_symlink(info, target, options.force, attrs)
+            return target
+        with saving(target, str(info.cid), origin, attrs, options.force) as fd:
+            # A sparse or repetitive file takes fewer stored bytes than its size.
+            part_files.check_space(part_files.part_path(target, str(info.cid)), target, min(info.size or 0, info.bytes))
+            _fill(calls, fd, info, encrypted, target, deadline, progress)
+            if sha256 is not None:
+                verify_sha256(fd, sha256, deadline)
     return target
 
 
-def update(
-    calls: Calls, ref: str, path: str | None, delete: bool, dry_run: bool, deadline: Deadline,
+def _get_directory(
+    calls: Calls, info: Stat, target: str, origin: Origin, attrs: FileAttrs, deadline: Deadline,
     progress: OnProgress | None,
+) -> int:
+    """Download a tree, resuming any earlier attempt. Return the number of files and symbolic links written."""
+    # Imported late, because only directories need threads and queues.
+    from p2pfs.client.download.get_directory import DirDownload
+
+    key = str(info.cid)
+    if is_unfinished(target, key):
+        from p2pfs.client.download.update_directory import DirUpdate
+
+        rest = DirUpdate(calls, deadline, progress, None)
+        return rest.update(info.cid, target, key, origin, GetOptions(only_adds=True)).new
+    part_files.check_target(target, "directory", force=False)
+    download = DirDownload(calls, deadline, progress, info.bytes)
+    return download.download(info.cid, target, key, origin, attrs, info.total_size)
+
+
+def update(
+    calls: Calls, ref: str, path: str | None, options: GetOptions, deadline: Deadline, progress: OnProgress | None
 ) -> Updated:
     """Synchronize a local directory with a REF."""
     from p2pfs.client.download.update_directory import DirUpdate, Updated, should_update
@@ -77,52 +103,41 @@ def update(
         raise errors.UsageError(f"{ref} is a file; only directories are updated, --force overwrites a file") from None
     if root.type != "directory":
         raise errors.UsageError(f"{ref} is a {root.type}; only directories are updated, --force overwrites a file")
-    if path is not None and should_update(path, delete, dry_run):
-        return DirUpdate(calls, deadline, progress, None).update(root.cid, path, delete, dry_run)
+    origin = options.find_origin(calls, ref, root.cid, deadline)
+    if path is not None and should_update(path, options):
+        return DirUpdate(calls, deadline, progress, None).update(root.cid, path, str(root.cid), origin, options)
     row = calls.object(deadline, "STAT", str(root.cid))
     info = decode(Stat, row)
     target = part_files.name_for(ref, info.cid, info.pins) if path is None else path.rstrip("/")
-    if path is None and should_update(target, delete, dry_run):
-        return DirUpdate(calls, deadline, progress, None).update(root.cid, target, delete, dry_run)
-    from p2pfs.client.download.get_directory import get_directory
-
-    part_files.check_target(target, "directory", force=False)
-    return Updated(target, get_directory(calls, info, target, deadline, progress, parse_attrs(row)), 0, 0, 0, 0)
+    if path is None and should_update(target, options):
+        return DirUpdate(calls, deadline, progress, None).update(root.cid, target, str(root.cid), origin, options)
+    files = _get_directory(calls, info, target, origin, parse_attrs(row), deadline, progress)
+    return Updated(target, files, 0, 0, 0, 0)
 
 
-def choose_target(ref: str, info: Stat, path: str | None) -> str:
+def choose_target(ref: str, info: Stat, path: str | None, part_key: str) -> str:
     """Return `path`, or a name inside it if it is a directory. The default is a name in the current directory."""
     if path is None:
         return part_files.name_for(ref, info.cid, info.pins)
     if not path:
         raise errors.UsageError("the output path is empty; omit it for the current folder")
-    if os.path.isdir(path) or path.endswith("/"):
+    if (os.path.isdir(path) or path.endswith("/")) and not is_unfinished(path, part_key):
         return os.path.join(path, part_files.name_for(ref, info.cid, info.pins))
     return path
 
 
-def get_file(
-    calls: Calls, info: Stat, target: str, force: bool, deadline: Deadline, progress: OnProgress | None,
-    sha256: part_files.Sha256 | None = None, attrs: FileAttrs = NO_ATTRS, encrypted: EncryptedContent | None = None,
+def _fill(
+    calls: Calls, fd: int, info: Stat, encrypted: EncryptedContent | None, target: str, deadline: Deadline,
+    progress: OnProgress | None,
 ) -> None:
-    """Download a file into its part file, then rename it into place."""
-    part = part_files.part_path(target, str(info.cid))
-    with part_files.part_file(part, attrs.mode is not None) as fd:
-        # A sparse or repetitive file takes fewer stored bytes than its size.
-        part_files.check_space(part, target, min(info.size or 0, info.bytes))
-        if encrypted is not None:
-            from p2pfs.client.download import decrypt
+    if encrypted is not None:
+        from p2pfs.client.download import decrypt
 
-            decrypt.read_into(calls, encrypted, fd, deadline, progress)
-        elif calls.pool.is_local:
-            fetch_into(calls, fd, info.cid, target, deadline, progress)
-        else:
-            read_into(calls, fd, info.cid, info.size, deadline, progress)
-        if sha256 is not None:
-            verify_sha256(fd, sha256, deadline)
-        attrs.apply(fd)
-        os.fsync(fd)
-        part_files.publish(part, target, force)
+        decrypt.read_into(calls, encrypted, fd, deadline, progress)
+    elif calls.pool.is_local:
+        fetch_into(calls, fd, info.cid, target, deadline, progress)
+    else:
+        read_into(calls, fd, info.cid, info.size, deadline, progress)
 
 
 def verify_sha256(fd: int, sha256: part_files.Sha256, deadline: Deadline) -> None:

@@ -19,10 +19,11 @@ from p2pfs.client.answers import Entry, OnProgress, Progress, Stat
 from p2pfs.client.download.dir_blocks import DirectoryBlocks
 from p2pfs.client.download.dir_cache import DirectoryCache
 from p2pfs.client.download.directory_job_types import Batch, FileJob, TreeBuilder, close_batch, write_small
+from p2pfs.client.download.failures import UNDELIVERED, Missing, listed
 from p2pfs.client.download.get_file import fetch_into, read_into, symlink_target
 from p2pfs.client.download.hash_cache import ATTRS_UNKNOWN, HashCache, content_tag
 from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs, parse_attrs
-from p2pfs.client.download.staging_dir import TREE, staging_folder
+from p2pfs.client.download.staging_dir import TREE, mark_finished, mark_unfinished, staging_folder
 from p2pfs.client.download.tree_writer import TreeWriter
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.connection_pool import AbortablePool
@@ -30,10 +31,12 @@ from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.ipld import branch
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.dagpb import PBLink
+from p2pfs.core.ipld.directory import quote_name
 from p2pfs.core.ipld.unixfs import TYPE_DIRECTORY, UnixFs
 from p2pfs.core.json_records import decode
 from p2pfs.core.meta.pins import MAX_COUNT
 from p2pfs.core.protocol import block_batch, wire
+from p2pfs.core.source.origin import Origin
 
 CONCURRENT_FETCHES = 4
 """Number of concurrent fetches, each over its own connection."""
@@ -43,15 +46,6 @@ BATCH_SIZE = 64
 """Small files per request. All files of a batch are open at the same time."""
 SPOOL_BYTES = 256 * 1024
 """A listing larger than this spills from memory to a file. There is one listing per directory level."""
-
-
-def get_directory(
-    calls: Calls, info: Stat, target: str, deadline: Deadline, progress: OnProgress | None,
-    attrs: FileAttrs = NO_ATTRS,
-) -> int:
-    """Download a directory tree, resuming any earlier attempt. Return the number of files and symbolic links."""
-    download = DirDownload(calls, deadline, progress, info.bytes)
-    return download.download(info.cid, target, str(info.cid), attrs, info.total_size)
 
 
 class DirDownload:
@@ -74,16 +68,21 @@ class DirDownload:
         self._lock = threading.Lock()
         self._done_bytes = 0
         self._error: BaseException | None = None
+        self._missing = Missing()
+        self._unfilled: list[tuple[bytes, ...]] = []
+        """The files that were created, and whose content is missing."""
         self._target = ""
         self._tag_suffix = b""
         """Tag suffix for files whose mode and time the node may not have reported."""
 
     def download(
-        self, root: CID, target: str, part_key: str, attrs: FileAttrs = NO_ATTRS, total_bytes: int | None = None
+        self, root: CID, target: str, part_key: str, origin: Origin, attrs: FileAttrs = NO_ATTRS,
+        total_bytes: int | None = None,
     ) -> int:
         """Download the directory and rename it to `target`. `part_key` identifies its staging directory.
 
-        `total_bytes` is the size of all files, if known. Returns the number of files and symbolic links.
+        `total_bytes` is the size of all files, if known. Returns the number of files and symbolic links. Entries that
+        cannot be fetched or written raise their error once the others are in place.
         """
         self._target, self._total_bytes = target, total_bytes
         part = part_files.part_path(target, part_key)
@@ -94,18 +93,28 @@ class DirDownload:
             tree = os.path.join(part, TREE)
             self._hash_cache = HashCache(target)
             self._load = DirectoryCache(DirectoryBlocks(self._worker_calls, self._deadline), target)
-            with TreeWriter(tree, 0o777 if attrs.mode is None else part_files.PRIVATE_MODE) as writer:
+            with TreeWriter(tree, origin, attrs) as writer:
                 def walk() -> None:
                     self.walk(writer, root)
                     writer.check_no_extras()
 
                 self.run(walk)
+                for names in self._unfilled:
+                    writer.remove_file(names)
+                if self._missing.entries:
+                    mark_unfinished(target, part_key)
+                else:
+                    mark_finished(target, part_key)
                 self._hash_cache.save(writer.clock_ns())
                 part_files.publish(tree, target, force=False)
                 # Set the modes after the rename, because a read-only directory cannot be moved.
                 writer.finish(attrs)
                 self._load.save()
-                return writer.files
+        problems = [f"{quote_name(path)}: {problem}" for path, problem in writer.problems]
+        self._missing.check(target, problems)
+        if problems:
+            raise errors.Refused(f"{target} got everything but {listed(problems)}")
+        return writer.files
 
     def run(self, walk: Callable[[], None]) -> None:
         """Call `walk`, and durably fetch all files that it queues. Raises the first error from any thread."""
@@ -151,14 +160,30 @@ class DirDownload:
 
     def walk_links(self, writer: TreeBuilder, cid: CID, links: list[PBLink], node: UnixFs) -> None:
         """Create the entries from the directory's blocks, which are verified locally and fetched only if not cached."""
-        is_flat = node.type == TYPE_DIRECTORY  # a large directory is sharded
-        for hash, name, tsize in self.filter_stale(links if is_flat else self._load.entries(cid)):
+        try:
+            self._walk_entries(writer, cid, links if node.type == TYPE_DIRECTORY else self._load.entries(cid))
+        except UNDELIVERED as error:  # a shard of a large directory
+            self._missing.entries.append((writer.names, error))
+        self.end_listing(writer)
+
+    def end_listing(self, writer: TreeBuilder) -> None:
+        """Signal that all entries of the current directory that could be listed have been created."""
+        if self._missing.entries and isinstance(writer, TreeWriter):
+            writer.drop_unseen()
+        writer.sync()
+
+    def _walk_entries(self, writer: TreeBuilder, cid: CID, links: Iterable[PBLink]) -> None:
+        for hash, name, tsize in self.filter_stale(links):
             child = branch.child(cid, hash)
             if branch.is_plain(child):
                 # A link need not give the size of a leaf, in which case it is 0.
                 self._sync_file(writer, name, FileJob(-1, child, tsize or None))
                 continue
-            child_links, node = branch.parse(child, self._load(child))
+            try:
+                child_links, node = branch.parse(child, self._load(child))
+            except UNDELIVERED as error:
+                self._missing.entries.append(((*writer.names, name), error))
+                continue
             kind, attrs = branch.kind(child, node), FileAttrs(node.mode, node.mtime)
             if kind == "directory":
                 writer.enter(name, attrs)
@@ -170,7 +195,6 @@ class DirDownload:
                 self._sync_file(
                     writer, name, FileJob(-1, child, branch.file_size(child, child_links, node), attrs=attrs)
                 )
-        writer.sync()
 
     def _sync_file(self, writer: TreeBuilder, name: bytes, job: FileJob) -> None:
         if not self.is_up_to_date(name, job):
@@ -202,7 +226,8 @@ class DirDownload:
     def add_file(self, writer: TreeBuilder, name: bytes, job: FileJob) -> None:
         """Create a file and queue it for fetching."""
         assert isinstance(writer, TreeWriter)
-        self.queue_file(job._replace(fd=writer.open_file(name, 0o666 if job.attrs.mode is None else 0o600)))
+        if (fd := writer.open_file(name, job.attrs)) is not None:
+            self.queue_file(job._replace(fd=fd, names=(*writer.names, name)))
 
     def _entries(self, cid: CID) -> Iterator[tuple[Entry, FileAttrs]]:
         # Read the whole listing first, because the node would not wait while the files of a long one are fetched.
@@ -276,14 +301,21 @@ class DirDownload:
 
     def _fetch(self, batch: Batch) -> None:
         blocks = self._fetch_small(batch) if batch[0].is_small else {}
+        filled = []
         for job in batch:
             if (data := blocks.get(job.cid)) is not None:
                 content = self.decode(job, data)
                 write_small(job.fd, content)
                 self._advance(len(content))
             else:
-                self.fetch_one(job)
-        for job in batch:
+                try:
+                    self.fetch_one(job)
+                except UNDELIVERED as error:
+                    self._missing.entries.append((job.names, error))
+                    self._unfilled.append(job.names)
+                    continue
+            filled.append(job)
+        for job in filled:
             job.attrs.apply(job.fd)
             os.fsync(job.fd)
             self._hash_cache.add(os.fstat(job.fd), self.tag(job))
@@ -291,7 +323,10 @@ class DirDownload:
     def _fetch_small(self, batch: Batch) -> dict[CID, memoryview]:
         """Fetch small files in one request. The node omits those that are larger than listed or hard to find."""
         body = block_batch.pack_cids(dict.fromkeys(job.cid for job in batch))
-        return dict(block_batch.unpack(memoryview(self._worker_calls.request(self._deadline, "READS", body=body))))
+        try:
+            return dict(block_batch.unpack(memoryview(self._worker_calls.request(self._deadline, "READS", body=body))))
+        except UNDELIVERED:  # fetching them singly shows which ones
+            return {}
 
     def decode(self, job: FileJob, data: memoryview) -> memoryview:
         """Return a small file's content, given its block. Encrypted downloads override this."""

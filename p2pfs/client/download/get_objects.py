@@ -16,8 +16,10 @@ from p2pfs.client.bucket_answers import FetchedObjects, ObjectVersion
 from p2pfs.client.download import decrypt
 from p2pfs.client.download.directory_job_types import FileJob, TreeBuilder
 from p2pfs.client.download.get_directory import SPOOL_BYTES, DirDownload
+from p2pfs.client.download.get_options import GetOptions
 from p2pfs.client.download.hash_cache import content_tag
 from p2pfs.client.download.matching_ranges import BlockRange
+from p2pfs.client.download.staging_dir import is_unfinished
 from p2pfs.client.download.update_directory import DirUpdate, Updated, should_update
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
@@ -37,29 +39,32 @@ Listed = tuple[ObjectVersion, object, str]
 
 def get_objects(
     calls: Calls, name: str, path: str | None, deadline: Deadline, progress: OnProgress | None, *, update: bool,
-    delete: bool, dry_run: bool,
+    options: GetOptions,
 ) -> FetchedObjects:
     """Download the folder `name` into a directory."""
     target = _choose_target(name, path)
-    exists = should_update(target, delete, dry_run)
-    if exists and not update and os.listdir(target):
-        raise errors.Refused(f"{target} is not empty; --update synchronizes it, or give another name")
+    exists = should_update(target, options)
+    origin = options.without_notes(has_links=False)
     with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool:
         listing = Listing(spool, split_name(name)[1], _list(calls, name, deadline))
+        key = str(listing.id)
+        if exists and not update and os.listdir(target) and not is_unfinished(target, key):
+            raise errors.Refused(f"{target} is not empty; --update synchronizes it, or give another name")
         if listing.is_empty and split_name(name)[1]:
             raise errors.NotFound(f"there are no objects in {name}")
-        if delete and listing.is_empty:  # a bucket may have been lost and created again
+        if options.delete and listing.is_empty:  # a bucket may have been lost and created again
             raise errors.Refused(f"there are no objects in {name}, so --delete would remove everything in {target}")
-        if delete and listing.left_out:
+        if options.delete and listing.left_out:
             raise errors.Refused(f"--delete needs a complete download, but {listing.left_out[0].reason}")
         if exists:
-            it = _ObjectsUpdate(calls, deadline, progress, listing).update(listing.id, target, delete, dry_run)
+            options = options._replace(only_adds=not update)
+            it = _ObjectsUpdate(calls, deadline, progress, listing).update(listing.id, target, key, origin, options)
         else:
             part_files.check_target(target, "directory", force=False)
             download = _ObjectsDownload(calls, deadline, progress, listing)
-            files = download.download(listing.id, target, str(listing.id), total_bytes=listing.size)
+            files = download.download(listing.id, target, key, origin, total_bytes=listing.size)
             it = Updated(target, files, 0, 0, 0, 0)
-    return FetchedObjects(**it._asdict(), folder_markers=listing.folder_markers, left_out=listing.left_out)
+    return FetchedObjects(*it, listing.folder_markers, listing.left_out + it.left_out, it.changes)
 
 
 def _list(calls: Calls, name: str, deadline: Deadline) -> Iterator[Listed]:

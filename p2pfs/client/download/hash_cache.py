@@ -68,7 +68,8 @@ class HashCache:
 
     def add(self, st: os.stat_result, tag: bytes) -> None:
         """Like `add_if_stable`, but unconditional, for a file that no other process could write to."""
-        self._next_rows[st.st_ino] = st.st_size, st.st_mtime_ns, st.st_ctime_ns, tag
+        if max(abs(st.st_mtime_ns), abs(st.st_ctime_ns)) < 1 << 63:  # a row holds the years 1678 to 2262
+            self._next_rows[st.st_ino] = st.st_size, st.st_mtime_ns, st.st_ctime_ns, tag
 
     def save(self, before_ns: int | None = None) -> None:
         """Write the cache, omitting files that changed at or after `before_ns`."""
@@ -79,9 +80,12 @@ class HashCache:
 
 
 def clock_ns(fd: int) -> int:
-    """Return the current time at the file system's clock and granularity, or 0 if `fd` cannot be touched."""
+    """Return the current time at the file system's clock and granularity, or 0 if `fd` does not show it."""
     with contextlib.suppress(OSError):
         st = os.fstat(fd)
         os.utime(fd, ns=(st.st_atime_ns, st.st_mtime_ns))
-        return os.fstat(fd).st_ctime_ns
+        st = os.fstat(fd)
+        # FAT and exFAT have no ctime and repeat the mtime, in steps of 10 ms or more, so a write can go unnoticed.
+        if st.st_ctime_ns != st.st_mtime_ns or st.st_ctime_ns % 10_000_000:
+            return st.st_ctime_ns
     return 0

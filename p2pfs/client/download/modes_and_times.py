@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 import time
@@ -10,8 +11,9 @@ from typing import NamedTuple
 
 from p2pfs import errors
 
-PERMISSIONS = 0o777
-"""Like tar for ordinary users, drop the setuid, setgid and sticky bits, which are unsafe on untrusted files."""
+PERMISSIONS = 0o777 | stat.S_ISVTX
+"""The setuid and setgid bits are unsafe on untrusted files, so a download never adds them."""
+SET_ID = stat.S_ISUID | stat.S_ISGID
 MAX_SECONDS = 1 << 62
 """The limit of the system call. File systems clamp a time to their own range."""
 
@@ -23,10 +25,17 @@ class FileAttrs(NamedTuple):
     mtime: tuple[int, int] | None = None
     """Seconds and nanoseconds."""
 
+    def mode_over(self, local: int) -> int:
+        """Return the mode for an entry that has the `st_mode` `local` now. A directory keeps its special bits."""
+        if self.mode is None:
+            return stat.S_IMODE(local)
+        kept = SET_ID | stat.S_ISVTX if stat.S_ISDIR(local) else SET_ID & self.mode
+        return self.mode & PERMISSIONS | local & kept
+
     def apply(self, fd: int) -> None:
         """Apply the attributes to an open file or directory, ignoring the umask. The next sync makes them durable."""
         if self.mode is not None:
-            os.fchmod(fd, self.mode & PERMISSIONS)
+            set_mode(fd, self.mode_over(os.fstat(fd).st_mode))
         if self.mtime is not None:
             os.utime(fd, ns=self.times)
 
@@ -36,8 +45,8 @@ class FileAttrs(NamedTuple):
             os.utime(name, ns=self.times, dir_fd=folder, follow_symlinks=False)
 
     def matches(self, st: os.stat_result) -> bool:
-        """Return whether a file already has these attributes."""
-        return (self.mode is None or stat.S_IMODE(st.st_mode) == self.mode & PERMISSIONS) and (
+        """Return whether an entry already has these attributes."""
+        return stat.S_IMODE(st.st_mode) == self.mode_over(st.st_mode) and (
             self.mtime is None or st.st_mtime_ns == self.times[1]
         )
 
@@ -49,6 +58,18 @@ class FileAttrs(NamedTuple):
 
 
 NO_ATTRS = FileAttrs()
+
+
+def set_mode(fd: int, mode: int) -> None:
+    """Change a mode. A file system without modes, such as exFAT, may refuse even the owner, which is ignored."""
+    st = os.fstat(fd)
+    if stat.S_IMODE(st.st_mode) != mode:
+        try:
+            os.fchmod(fd, mode)
+        except OSError as error:
+            is_unsupported = error.errno == errno.EPERM and st.st_uid == os.geteuid()
+            if not is_unsupported and error.errno not in (errno.EOPNOTSUPP, errno.ENOSYS):
+                raise
 
 
 def parse_attrs(row: object) -> FileAttrs:

@@ -12,6 +12,8 @@ from p2pfs import errors
 from p2pfs.client import part_files
 
 TREE = "tree"
+UNFINISHED = "unfinished"
+"""A file in the staging directory of a tree that is in place without some of its files. It holds the tree's inode."""
 
 
 @contextlib.contextmanager
@@ -31,6 +33,30 @@ def staging_folder(path: str) -> Iterator[None]:
             os.close(fd)
 
 
+def mark_unfinished(target: str, key: str) -> None:
+    """Remember that the tree about to be published lacks files, so that the same get may complete it."""
+    part = part_files.part_path(target, key)
+    with open(os.path.join(part, UNFINISHED), "w", encoding="ascii") as file:
+        file.write(str(os.stat(os.path.join(part, TREE)).st_ino))
+
+
+def is_unfinished(target: str, key: str) -> bool:
+    """Return whether a directory is what a get of the same content left unfinished."""
+    target = target.rstrip("/")
+    with contextlib.suppress(OSError), open(os.path.join(part_files.part_path(target, key), UNFINISHED), "rb") as file:
+        st = os.lstat(target)
+        return os.fstat(file.fileno()).st_uid == st.st_uid and file.read(32) == b"%d" % st.st_ino
+    return False
+
+
+def mark_finished(target: str, key: str) -> None:
+    """Undo `mark_unfinished`, if it was called."""
+    part = part_files.part_path(target.rstrip("/"), key)
+    with contextlib.suppress(OSError):
+        os.unlink(os.path.join(part, UNFINISHED))
+        os.rmdir(part)
+
+
 def _open_staging(path: str) -> int:
     while True:
         with contextlib.suppress(FileExistsError):
@@ -46,7 +72,8 @@ def _open_staging(path: str) -> int:
         try:
             part_files.lock(fd, path)
             st = os.fstat(fd)
-            if st.st_uid != os.geteuid() or stat.S_IMODE(st.st_mode) & 0o077:
+            is_private = st.st_uid == os.geteuid() and not stat.S_IMODE(st.st_mode) & 0o077
+            if not is_private and part_files.keeps_rights(os.path.dirname(path)):
                 raise errors.Refused(f"{path} is in the way: not a private folder of yours; remove it")
             if part_files.is_same_file(fd, path):
                 return fd

@@ -14,16 +14,22 @@ from p2pfs.client.download.dir_blocks import DirectoryBlocks
 from p2pfs.client.download.dir_cache import DirectoryCache
 from p2pfs.client.download.directory_job_types import Batch, FileJob, TreeBuilder, write_small
 from p2pfs.client.download.encrypted_dir import EncryptedDirDownload
+from p2pfs.client.download.failures import UNDELIVERED, listed
 from p2pfs.client.download.get_directory import DirDownload
+from p2pfs.client.download.get_options import GetOptions
 from p2pfs.client.download.hash_cache import ATTRS_UNKNOWN, HashCache, content_tag
 from p2pfs.client.download.matching_ranges import BlockRange
 from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs
-from p2pfs.client.download.tree_updater import TreeUpdater
+from p2pfs.client.download.staging_dir import mark_finished
+from p2pfs.client.download.update.tree_updater import TreeUpdater
 from p2pfs.core.extra_fields import ExtraFields
+from p2pfs.core.file_selection import SkippedEntry
 from p2pfs.core.ipld import branch, dag
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.dagpb import PBLink
 from p2pfs.core.ipld.tree_change import Change
+from p2pfs.core.source.origin import Origin
+from p2pfs.local_tree import check_not_of_node
 
 Ranges = list[tuple[int, int]]
 """(start, stop) byte ranges of a file."""
@@ -45,37 +51,51 @@ class Updated(ExtraFields, _Updated):
     changes: list[Change] | None = None
     """In a dry run, what would be written and deleted, sorted by path."""
 
+    left_out: list[SkippedEntry] = []  # noqa: RUF012 - each result brings its own
+    """The files of nodes, which were not touched, and what `delete` kept because it is not known to be deleted."""
 
-def should_update(target: str, delete: bool, dry_run: bool) -> bool:
+
+def should_update(target: str, options: GetOptions) -> bool:
     """Return whether to update, because the target exists or this is a dry run. Otherwise a plain get suffices.
 
-    Raises Refused if the target is not a directory, and for `delete` on the home or root directory, where one mistake
-    would erase everything else.
+    Raises Refused if the target is not a directory or is a node's, and for `delete` on the home or root directory,
+    where one mistake would erase everything else.
     """
-    if delete and os.path.realpath(target) in ("/", os.path.realpath(os.path.expanduser("~"))):
+    if options.delete and os.path.realpath(target) in ("/", os.path.realpath(os.path.expanduser("~"))):
         raise errors.Refused(f"{target}: --delete would remove everything else there; name a subdirectory")
     if os.path.lexists(target) and not os.path.isdir(target):
         raise errors.Refused(f"{target} is not a directory, but the source is; move it away")
-    return dry_run or os.path.lexists(target)
+    if os.path.lexists(target):
+        check_not_of_node(target)
+    return options.dry_run or os.path.lexists(target)
 
 
 class DirUpdate(DirDownload):
     """Updates an existing directory: compares it with the listing and fetches differing files into part files."""
 
-    def update(self, root: CID, target: str, delete: bool, dry_run: bool, attrs: FileAttrs = NO_ATTRS) -> Updated:
-        """Run the update. At the end, raise Refused if there is anything that this user may not change."""
-        return self._update(root, target, delete, dry_run, attrs, may_record=not dry_run)
+    def update(
+        self, root: CID, target: str, part_key: str, origin: Origin, options: GetOptions, attrs: FileAttrs = NO_ATTRS
+    ) -> Updated:
+        """Run the update. At the end, raise an error for anything that could not be fetched or changed.
+
+        `part_key` is that of a `download` of the same content, which this may complete.
+        """
+        result = self._update(root, target, origin, options, attrs, may_record=not options.dry_run)
+        if not options.dry_run:
+            mark_finished(target, part_key)
+        return result
 
     def compare(self, root: CID, target: str) -> list[Change]:
-        """Return what an update with `delete` would change. Unlike a dry run, cache what was read for the next time."""
-        return self._update(root, target, True, True, NO_ATTRS, may_record=True).changes or []
+        """Return the differences. Unlike a dry run, cache what was read for the next time."""
+        options = GetOptions(delete=True, dry_run=True)
+        return self._update(root, target, None, options, NO_ATTRS, may_record=True).changes or []
 
     def _update(
-        self, root: CID, target: str, delete: bool, dry_run: bool, attrs: FileAttrs, may_record: bool
+        self, root: CID, target: str, origin: Origin | None, options: GetOptions, attrs: FileAttrs, may_record: bool
     ) -> Updated:
-        self._root_attrs = attrs
+        self._target, self._root_attrs, dry_run = target, attrs, options.dry_run
         self._load = DirectoryCache(DirectoryBlocks(self._worker_calls, self._deadline), target)
-        with TreeUpdater(target, HashCache(target), delete=delete, dry_run=dry_run, may_record=may_record) as updater:
+        with TreeUpdater(target, HashCache(target), origin, options, may_record=may_record) as updater:
             self._updater = updater
 
             def walk() -> None:
@@ -90,18 +110,21 @@ class DirUpdate(DirDownload):
                 raise
             if may_record:
                 self._load.save()
-            updater.finish(self._root_attrs)
-            result = Updated(target, updater.new, updater.changed, updater.same, updater.deleted, updater.kept)
-            result.changes = sorted(updater.changes, key=Change.sort_key) if dry_run else None
-            return result
+            updater.finish(is_whole=not self._missing.entries)
+        self._missing.check(target, updater.problems)
+        if updater.problems:
+            start = "cannot compare" if dry_run else "everything else is up to date, but this user may not change"
+            raise errors.Refused(f"{start} {listed(updater.problems)}")
+        return Updated(
+            target, updater.new, updater.changed, updater.same, updater.deleted, updater.kept
+        )._replace(changes=sorted(updater.changes, key=Change.sort_key) if dry_run else None, left_out=updater.left_out)
 
     # --- listing: from locally verified blocks, which are fetched only if they are not cached ---------
 
     def walk(self, writer: TreeBuilder, cid: CID) -> None:
         """Compare a directory's entries, and queue the files that differ or are slow to compare."""
         links, node = branch.parse(cid, self._load(cid))
-        self._root_attrs = FileAttrs(node.mode, node.mtime)
-        self._updater.make_writable(self._root_attrs)
+        self._updater.set_attributes(FileAttrs(node.mode, node.mtime))
         self.walk_links(writer, cid, links, node)
 
     def filter_stale(self, links: Iterable[PBLink]) -> Iterable[PBLink]:
@@ -126,7 +149,7 @@ class DirUpdate(DirDownload):
         if differs and self._updater.dry_run:
             self._updater.count_changed(dest)
         else:
-            self.queue_file(job._replace(dest=dest))
+            self.queue_file(job._replace(dest=dest, names=dest.names))
 
     # --- fetching ------------------------------------------------------------------------------------
 
@@ -134,7 +157,14 @@ class DirUpdate(DirDownload):
         blocks = self._fetch_small(batch) if batch[0].is_small else {}
         for number, job in enumerate(batch):
             data = blocks.get(job.cid)
-            self._prepare(batch, number, None if data is None else self.decode(job, data))
+            try:
+                self._prepare(batch, number, None if data is None else self.decode(job, data))
+            except UNDELIVERED as error:
+                self._missing.entries.append((job.names, error))
+                if (fd := batch[number].fd) >= 0 and job.dest is not None:
+                    self._updater.drop_empty_part(job.dest, str(job.cid), fd)
+                    batch[number] = job
+                    os.close(fd)
         folders = set()
         for job in batch:
             if job.fd >= 0 and job.dest is not None:
@@ -157,7 +187,8 @@ class DirUpdate(DirDownload):
                     is_same = sum(stop - start for start, stop in valid) == size == st.st_size
                 else:
                     is_same = read_small(old_fd, len(data)) == data
-                if is_same:
+                # A change of mode would also reach the file's other names, which may be outside the target.
+                if is_same and (st.st_nlink == 1 or FileAttrs(job.attrs.mode).matches(st)):
                     self._keep_file(job, old_fd, st)
                     return
             if updater.dry_run:
@@ -212,7 +243,7 @@ class EncryptedDirUpdate(DirUpdate, EncryptedDirDownload):
 
     def walk(self, writer: TreeBuilder, cid: CID) -> None:
         """Compare the entries in the encrypted index."""
-        self._updater.make_writable(self._root_attrs)
+        self._updater.set_attributes(self._root_attrs)
         EncryptedDirDownload.walk(self, writer, cid)
 
     def add_file(self, writer: TreeBuilder, name: bytes, job: FileJob) -> None:

@@ -71,6 +71,8 @@ class Calls:
 
     def __init__(self, pool: Pool) -> None:
         self.pool = pool
+        self.knows_notes = False
+        """Whether the node has shown that it keeps the notes of versions."""
 
     def request(self, deadline: Deadline, verb: str, *args: Any, body: bytes | None = None) -> bytes:
         """Send a non-streaming request and return the response's bytes."""

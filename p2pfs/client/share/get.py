@@ -8,8 +8,10 @@ import os
 from p2pfs import errors
 from p2pfs.client import part_files
 from p2pfs.client.answers import OnProgress, Progress
+from p2pfs.client.download.access import saving
 from p2pfs.client.download.get_file import write_at
-from p2pfs.client.download.modes_and_times import FileAttrs
+from p2pfs.client.download.get_options import GetOptions
+from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs
 from p2pfs.client.download.staging_dir import TREE, staging_folder
 from p2pfs.client.download.tree_writer import TreeWriter
 from p2pfs.client.rpc.deadline import Deadline
@@ -17,12 +19,13 @@ from p2pfs.client.share.listing import Folder, Listing, missing, skipped
 from p2pfs.client.share.remote import Remote
 from p2pfs.core.file_selection import SkippedEntry
 from p2pfs.core.protocol.share_transfer import Entry, Head
+from p2pfs.core.source.origin import Origin
 
 DEFAULT_NAME = "shared"
 
 
 def get(
-    link: str, path: str | None, force: bool, deadline: Deadline, progress: OnProgress | None
+    link: str, path: str | None, options: GetOptions, deadline: Deadline, progress: OnProgress | None
 ) -> tuple[str, list[SkippedEntry]]:
     """Download a shared file or folder. Return its local path, and what was left out."""
     if path == "":
@@ -33,16 +36,16 @@ def get(
             path = os.path.join(path or "", _local_name(remote.url.path, head))
         kind = "directory" if head.size is None else "file"
         # The part is checked by its content, so a new link can resume what an expired one began.
-        part = part_files.part_path(path, f"shared-{kind}")
-        download = _Download(remote, progress)
+        key = f"shared-{kind}"
+        download = _Download(remote, options.without_notes(), progress)
         with part_files.local_errors(target=path):
             if head.size is None and os.path.lexists(path):  # `check_target` would suggest --update
                 raise errors.Refused(f"{path} exists; give another name")
-            part_files.check_target(path, kind, force)
+            part_files.check_target(path, kind, options.force)
             if head.size is None:
-                download.get_folder(head, part, path)
+                download.get_folder(head, part_files.part_path(path, key), path)
             else:
-                download.get_file(Entry(remote.url.path, kind, head.size, head.modified), part, path, force)
+                download.get_file(Entry(remote.url.path, kind, head.size, head.modified), key, path, options.force)
     return path, download.left_out
 
 
@@ -58,27 +61,28 @@ def _attrs(item: Folder | Entry) -> FileAttrs:
 
 
 class _Download:
-    def __init__(self, remote: Remote, progress: OnProgress | None) -> None:
+    def __init__(self, remote: Remote, origin: Origin, progress: OnProgress | None) -> None:
         self.left_out: list[SkippedEntry] = []
         self._remote = remote
+        self._origin = origin
         self._progress = progress
         self._done = self._total = 0
 
-    def get_file(self, file: Entry, part: str, target: str, force: bool) -> None:
+    def get_file(self, file: Entry, key: str, target: str, force: bool) -> None:
         self._total = file.size
-        with part_files.part_file(part) as fd:
-            part_files.check_space(part, target, file.size)
+        with saving(target, key, self._origin, NO_ATTRS, force) as fd:
+            part_files.check_space(part_files.part_path(target, key), target, file.size)
             self._fill(fd, file)
-            part_files.publish(part, target, force)
 
     def get_folder(self, first: Head, part: str, target: str) -> None:
         listing = Listing(self._remote, first, self.left_out)
         self._total, tree = listing.size, os.path.join(part, TREE)
-        with staging_folder(part), TreeWriter(tree) as writer:
+        with staging_folder(part), TreeWriter(tree, self._origin) as writer:
             part_files.check_space(part, target, listing.size)
             self._write(writer, listing.root)
             writer.finish(_attrs(listing.root))
             part_files.publish(tree, target, force=False)
+        self.left_out += (skipped(os.fsdecode(path), problem) for path, problem in writer.problems)
 
     def _write(self, writer: TreeWriter, folder: Folder) -> None:
         for name, is_directory in writer.existing():  # the folder may have changed since an earlier run
@@ -90,7 +94,8 @@ class _Download:
                 self._write(writer, child)
                 writer.leave()
                 continue
-            fd = writer.open_file(name)
+            if (fd := writer.open_file(name)) is None:
+                continue
             try:
                 self._fill(fd, child)
             except errors.NotFound as error:

@@ -17,6 +17,7 @@ from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
 from p2pfs.client.thread_map import SegmentJob, map_ordered
+from p2pfs.client.upload import notes
 from p2pfs.client.upload import send as upload_send
 from p2pfs.client.upload.changing_files import InlineSender, check_any_readable, skip_unreadable, steadily
 from p2pfs.client.upload.encrypt_file import SPOOL_BYTES, FileEncryptor, new_header
@@ -27,6 +28,7 @@ from p2pfs.core.ipld.directory import quote_name
 from p2pfs.crypt import attributes, directory_index, keys, segments
 from p2pfs.crypt.directory_index import IndexRow
 from p2pfs.crypt.links import EncryptedLink
+from p2pfs.crypt.notes import NONCE_BYTES, seal
 from p2pfs.crypt.segments import KEY_BYTES, Cipher, Segment
 from p2pfs.local_tree import (
     Event,
@@ -76,19 +78,24 @@ def store(
     secret = secrets.key_file() if kind == "convergent" else None
     options = {**options, "name": options["name"] or "", "chunker": options["chunker"] or CHUNKER}
     if not isinstance(source, (str, os.PathLike)):
+        selection.keeps_attributes = False
+        upload_send.record_file_object(selection, source)
+        options = notes.announce(calls, options, deadline)
         with open_request(calls, "STORE", options, deadline, progress) as out:
-            return _finish(out, EncryptingSender(out, secret, selection).send_file_object(source, root), selection)
+            sent = EncryptingSender(out, secret, selection).send_file_object(source, root)
+            return _finish(out, options, sent, selection)
     path = local_path(source)
     events = scan(path, selection)
     first = next(events)
     size = upload_send.total_size(path, selection) if progress is not None else None
     if first.kind == "file":
         selection.keeps_attributes = False  # a single file has no encrypted metadata to hold them
+    options = notes.announce(calls, options, deadline)
     with open_request(calls, "STORE", options, deadline, progress) as out:
         out.size = size
         sender = EncryptingSender(out, secret, selection)
         sent = sender.path(first.path, root) if first.kind == "file" else sender.send_tree(first, events, root)
-        return _finish(out, sent, selection)
+        return _finish(out, options, sent, selection)
 
 
 def store_object(
@@ -105,15 +112,16 @@ def store_object(
             sent = sender.path(file.path, root)
         else:
             sent = sender.send_file_object(file, root)
-        stored = _finish(out, sent, selection)
+        stored = _finish(out, options, sent, selection)
     if not options.get("dry_run"):
         _ = calls.stream(deadline, "OBJECTWITHKEY", stored.cid, name, body=root.key).end
     return stored._replace(name=name, link=None)
 
 
-def _finish(out: RequestStream, sent: tuple[RootKey, int], selection: FileSelection) -> Stored:
-    stored = parse_receipt(out.end(), selection)
+def _finish(out: RequestStream, options: dict[str, Any], sent: tuple[RootKey, int], selection: FileSelection) -> Stored:
     root, size = sent
+    notes.send(out, options, selection, partial(seal, root.key, os.urandom(NONCE_BYTES)))
+    stored = parse_receipt(out.end(), selection)
     return stored._replace(size=size, sha256=None, link=str(root.link(stored.cid)))
 
 

@@ -17,10 +17,10 @@ class Stored(ExtraFields, answers.Stored):
     """The result of a store: what was written durably, and where."""
 
     left_out: list[SkippedEntry] = []  # noqa: RUF012 - each receipt brings its own
-    """Selected entries of a directory that could not be stored, and files that kept changing."""
+    """Selected entries of a directory that could not be stored or belong to a node, and files that kept changing."""
 
     lost: list[str] = []  # noqa: RUF012
-    """Properties of some files (`executable`, `private`) that a download will not restore unless `preserve` is used."""
+    """Properties of some files (`executable`) that a download will not restore unless `preserve` is used."""
 
     disk_replicas: int | None = None
     """The replicas that the nodes aim for by using several disks each, if any do. `replicas` then counts nodes."""

@@ -19,6 +19,7 @@ from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
+from p2pfs.client.upload import notes
 from p2pfs.client.upload.changing_files import SMALL_BYTES as SMALL_BYTES
 from p2pfs.client.upload.receipts import Stored, parse_receipt
 from p2pfs.client.upload.send_tree import TreeSender
@@ -64,11 +65,13 @@ def _store_path(
     # Reject a path that cannot be stored at all before contacting a node.
     first = next(events)
     size = total_size(path, selection) if progress is not None else None
+    options = notes.announce(calls, options, deadline)
     with open_request(calls, "STORE", options, deadline, progress) as out:
         out.size = size
         if is_live:
             out.record("LIVE")
         TreeSender(out, selection).send(itertools.chain([first], events))
+        notes.send(out, options, selection)
         return parse_receipt(out.end(), selection, first.path)
 
 
@@ -88,13 +91,17 @@ def _store_open_file(
     calls: Calls, file: IO[bytes], options: dict[str, Any], deadline: Deadline, progress: OnProgress | None,
     selection: FileSelection, is_live: bool,
 ) -> Stored:
+    options = notes.announce(calls, options, deadline)
     with open_request(calls, "STORE", options, deadline, progress) as out:
         fd = regular_file_fd(file)
         if is_live and fd is not None:
             out.record("LIVE")
         if selection.keeps_attributes and fd is not None:
             out.buffer_record("META", *stat_attributes(os.fstat(fd)))
+        record_file_object(selection, file)
+        selection.keeps_attributes &= fd is not None
         send_open_file(out, file)
+        notes.send(out, options, selection)
         return parse_receipt(out.end(), selection)
 
 
@@ -154,6 +161,12 @@ def regular_file_fd(file: IO[bytes]) -> int | None:
     st = os.fstat(fd)
     is_whole = stat.S_ISREG(st.st_mode) and file.tell() == 0 and not has_unsized_content(fd, st.st_size)
     return fd if is_whole else None
+
+
+def record_file_object(selection: FileSelection, file: IO[bytes]) -> None:
+    """Record the mode of an open regular file. What comes from a pipe has none to lose."""
+    if (raw := _raw_file(file)) is not None and stat.S_ISREG(mode := os.fstat(raw.fileno()).st_mode):
+        selection.record_mode(b"", mode)
 
 
 def _raw_file(file: IO[bytes]) -> io.FileIO | None:

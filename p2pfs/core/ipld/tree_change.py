@@ -13,7 +13,9 @@ class Change(NamedTuple):
     """One difference between two trees. An entry whose type differs is removed and added."""
 
     change: str
-    """`added`, `removed`, `changed`, or `attributes` if only a file's mode or time differs."""
+    """`added`, `removed`, `changed`, `attributes` if only a mode or time differs, or `renamed` if only the case of the
+    name does, on a file system that ignores it.
+    """
     path: str
     type: str
     """`file`, `directory` or `symlink`."""

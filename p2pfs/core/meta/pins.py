@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from json.encoder import encode_basestring_ascii as _quote
 from typing import Any, NamedTuple
 
@@ -18,6 +18,7 @@ import xxhash
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.hlc import MAX_STAMP, ms_of
+from p2pfs.core.meta.pin_notes import PinNotes
 from p2pfs.core.redundancy import Coding
 
 PARTITIONS = 256
@@ -29,6 +30,9 @@ CLOCK_SLACK_MS = 60_000
 """Clock skew allowed when a timestamp is compared with a time from another node's clock."""
 MAX_COUNT = 2**53 - 1
 """Limit for counts of bytes, blocks and seconds: the largest integer that every JSON parser reads exactly."""
+BATCH_NOTES_BYTES = 96 * 1024
+"""What a message has left for notes beside a full batch of records with the longest names."""
+_OPTIONAL = ("expires", "coding", "notes")
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _ORIGIN = re.compile(r"[0-9A-Za-z._-]{1,128}")
 
@@ -65,11 +69,18 @@ class Pin(NamedTuple):
     """
     coding: Coding | None = None
     """How the content is erasure-coded. It is optional in the same way; an older version then keeps `replicas`."""
+    notes: PinNotes | None = None
+    """What its store left out, and what was private. It is optional in the same way; None means that nobody knows."""
 
     @property
     def key(self) -> Key:
         """The record's unique key in a catalog."""
         return self.cid, self.name
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether its store is known to have skipped files."""
+        return self.notes is not None and not self.notes.is_complete
 
     @property
     def removed_ms(self) -> int:
@@ -82,7 +93,9 @@ class Pin(NamedTuple):
 
     def to_wire(self) -> dict[str, Any]:
         """Encode as a JSON object."""
-        row = self._asdict() | {"cid": str(self.cid), "coding": str(self.coding)}
+        row = self._asdict() | {"cid": str(self.cid), "coding": str(self.coding), "notes": str(self.notes)}
+        if self.notes is None:
+            del row["notes"]
         if self.coding is None:
             del row["coding"]
         if self.expires is None:
@@ -96,12 +109,14 @@ class Pin(NamedTuple):
         """Validate and decode a parsed JSON value, ignoring unknown fields. Raises ProtocolError."""
         if not isinstance(value, dict):
             raise errors.ProtocolError("a catalog record is not a JSON object")
-        missing = [field for field in cls._fields if field not in value and field not in ("expires", "coding")]
+        missing = [field for field in cls._fields if field not in value and field not in _OPTIONAL]
         if missing:
             raise errors.ProtocolError(f"a catalog record lacks {', '.join(missing)}")
         pin = cls(**{field: check(field, value[field]) for field, check in _CHECKS.items()})
         if "coding" in value:
             pin = pin._replace(coding=Coding.parse(value["coding"]))
+        if "notes" in value:
+            pin = pin._replace(notes=PinNotes.parse(value["notes"]))
         expires = value.get("expires")
         if expires is None:
             return pin
@@ -115,10 +130,11 @@ class Pin(NamedTuple):
         """
         expires = "" if self.expires is None else f'"expires":{self.expires},'
         coding = "" if self.coding is None else f'"coding":"{self.coding}",'
+        notes = "" if self.notes is None else f'"notes":"{self.notes}",'
         removed = "true" if self.removed and self.expires is None else "false"
         return (
             f'{{"blocks":{self.blocks},"cid":"{self.cid}",{coding}"created":{self.created},{expires}'
-            f'"name":{_quote(self.name)},"origin":{_quote(self.origin)},"removed":{removed},'
+            f'"name":{_quote(self.name)},{notes}"origin":{_quote(self.origin)},"removed":{removed},'
             f'"replicas":{self.replicas},'
             f'"sha256":{"null" if self.sha256 is None else _quote(self.sha256)},"size":{self.size},'
             f'"stamp":{self.stamp}}}'
@@ -130,10 +146,36 @@ def supersedes(a: Pin, b: Pin) -> bool:
 
     The optional fields count because older versions drop them when they forward a record.
     """
-    ours, theirs = ((it.stamp, it.origin, it.expires is not None, it.coding is not None) for it in (a, b))
+    ours, theirs = (
+        (it.stamp, it.origin, it.expires is not None, it.coding is not None, it.notes is not None) for it in (a, b)
+    )
     if ours != theirs:
         return ours > theirs
     return a != b and a.to_bytes() > b.to_bytes()
+
+
+def beyond_newest(versions: Iterable[Pin], count: int) -> Iterator[Pin]:
+    """Yield the versions, given newest first, that `count` newer ones replace. A partial one replaces no other kind."""
+    complete = 0
+    for newer, pin in enumerate(versions):
+        if (newer if pin.is_partial else complete) >= count:
+            yield pin
+        complete += not pin.is_partial
+
+
+def in_batches(records: Iterable[Pin], count: int) -> Iterator[list[Pin]]:
+    """Split records into lists of at most `count`, each of which fits into a message."""
+    batch: list[Pin] = []
+    size = 0
+    for pin in records:
+        notes_bytes = len(pin.notes.data) if pin.notes else 0
+        if len(batch) == count or size + notes_bytes > BATCH_NOTES_BYTES:
+            yield batch
+            batch, size = [], 0
+        batch.append(pin)
+        size += notes_bytes
+    if batch:
+        yield batch
 
 
 def partition_of(key: Key) -> int:

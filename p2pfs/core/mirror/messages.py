@@ -30,6 +30,8 @@ class Follow(NamedTuple):
     keys: Annotated[tuple[WireRow, ...], at_most(MAX_LOOKUPS)] = ()
     """Rows without values: those to look up, or the one after which to scan."""
     lag_ms: Number = 0
+    knows_notes: bool = False
+    """An older mirror rejects a pin that has notes."""
 
 
 class Page(NamedTuple):

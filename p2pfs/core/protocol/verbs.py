@@ -122,6 +122,7 @@ VERBS: dict[str, Verb] = table(
     Verb("STAT", (("ref", TEXT),), READ, "statistics of a root or of a path inside it"),
     Verb("RESOLVE", (("ref", TEXT),), READ, "what a REF means, with all that leads there; a small file as a whole",
          streams_out=True),
+    Verb("NOTES", (("ref", TEXT),), READ, "what the store of a version left out, and what was private"),
     Verb("BLOCK", (("cid", CID_WORD),), READ, "that block's bytes, from whichever member has them"),
     Verb("EXPLAIN", (("ref", TEXT),), READ, "where each block should be and is", streams_out=True),
     Verb("UNPIN", (("ref", TEXT),), ADMINISTER, "remove a name with its versions, or the pins of a CID"),

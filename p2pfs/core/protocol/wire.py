@@ -27,6 +27,7 @@ from p2pfs.core.protocol.verbs import MAX_RUN as MAX_RUN
 from p2pfs.core.protocol.verbs import MAX_SMALL as MAX_SMALL
 from p2pfs.core.protocol.verbs import VERBS as VERBS
 from p2pfs.core.protocol.verbs import Verb as Verb
+from p2pfs.core.source import notes as source_notes
 
 VERSION = "p2pfs/1"
 MAX_LINE = 8192
@@ -56,6 +57,8 @@ RECORDS: dict[str, Verb] = table(
          "the mode (- for a symbolic link) and mtime of the next entry"),
     Verb("DROP", (), STORE, "replaces a file's END: discard the file, which may be sent again"),
     Verb("LIVE", (), STORE, "before all others: files whose descriptors come may be written to, or not be readable"),
+    Verb("NOTES", (("skipped", INT),), STORE, "after the root, if the options say so: the notes of the version",
+         source_notes.MAX_BYTES),
 )
 """The records inside a STORE or IMPORT request. Their rights are checked in the same place as the request's."""
 

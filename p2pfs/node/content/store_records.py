@@ -11,6 +11,7 @@ from p2pfs import errors
 from p2pfs.core.ipld.balanced import DagLink
 from p2pfs.core.ipld.directory import quote_name
 from p2pfs.core.ipld.unixfs import encode_attributes
+from p2pfs.core.meta.pin_notes import PinNotes
 from p2pfs.core.protocol.wire import Line
 from p2pfs.local_tree import ReadFailed, stat_attributes
 from p2pfs.net.server import Session
@@ -56,6 +57,16 @@ class RecordParser:
                 break
         self._ingest.join()
         return self._root[0]
+
+    def read_notes(self) -> PinNotes:
+        """Read the record that follows the root, and add the files that this node had to skip."""
+        while (record := next_record(self._session, self._intake)).verb.name != "NOTES":
+            if record.verb.name != "PART" or record.length:
+                raise errors.ProtocolError(f"{record.verb.name} is not allowed here")
+        notes = PinNotes(not record.args[0], self._session.record_body(record))
+        if skipped := self._ingest.skipped:
+            return notes.with_gaps([it["path"].partition("/")[2] for it in skipped if it["kind"] == "unread"])
+        return notes
 
     def _handle(self, record: Line) -> None:
         kind = record.verb.name

@@ -326,8 +326,8 @@ class AntiEntropy(Worker):
         purgeable = [pin for pin in records if pins.is_purgeable(pin, cutoff_ms)]
         needed = [pin for pin in records if not pins.is_purgeable(pin, cutoff_ms)]
         for group in (needed, purgeable):
-            for start in range(0, len(group), BATCH):
-                body = wire.dump_json([pin.to_wire() for pin in group[start : start + BATCH]])
+            for batch in pins.in_batches(group, BATCH):
+                body = wire.dump_json([pin.to_wire() for pin in batch])
                 try:
                     rejection = send_pins(peer, body).rejection
                 except (errors.NoSpace, errors.ReadOnly) as error:  # its own records can still be read

@@ -99,6 +99,8 @@ def _replacing(existing: Pin, pin: Pin, may_lower: bool) -> Pin:
     pin = pin._replace(stamp=max(pin.stamp, existing.stamp + 1), sha256=pin.sha256 or existing.sha256)
     if existing.removed or pin.removed:
         return pin
+    if pin.notes is not None and not existing.is_partial:  # the same content must not make a complete version partial
+        pin = pin._replace(notes=pin.notes._replace(is_complete=True))
     pin = Protection.of(existing).stored_again(Protection.of(pin), may_lower).apply(pin)
     return pin if may_lower else pin._replace(expires=_later(pin.expires, existing.expires))
 
@@ -346,8 +348,7 @@ class ReplicatedCatalog(Worker):
         """
         holders: list[str] = []
         tombstones = [0]
-        rows = [pin.to_wire() for pin in records]
-        bodies = [wire.dump_json(rows[start : start + BATCH]) for start in range(0, len(rows), BATCH)]
+        bodies = [wire.dump_json([pin.to_wire() for pin in batch]) for batch in pins.in_batches(records, BATCH)]
 
         def push(peer: PeerClient) -> None:
             remote_stamp, rejection = 0, None

@@ -78,7 +78,7 @@ class ClusterLink:
         """Yield the rows of one kind and group in order. Raises ProtocolError if others arrive."""
         after, has_more = RowKey(kind, group, "", MIN_VERSION), True
         while has_more:
-            page = self.ask("scan", [after])
+            page = self.ask("scan", [after], knows_notes=True)
             if (has_more := page.has_more) and not page.rows:
                 raise errors.ProtocolError("the source sent an empty page")
             for row in page.rows:

@@ -47,12 +47,13 @@ def changes(services: Services, cursor: Cursor) -> Page:
     return services.raft_node.read(read)
 
 
-def scan(services: Services, after: RowKey) -> Page:
+def scan(services: Services, after: RowKey, with_notes: bool) -> Page:
     """Return the next rows of one kind and group. Those of pins include tombstones."""
     catalog = services.replicated_catalog
 
     def read_pins() -> list[Row]:
-        rows = map(pin_row, catalog.catalog.bucket(PIN_GROUPS.index(after.bucket)))
+        pins = catalog.catalog.bucket(PIN_GROUPS.index(after.bucket))
+        rows = (pin_row(it if with_notes else it._replace(notes=None)) for it in pins)
         return sorted(row for row in rows if row.row_key > after)[:PAGE_ROWS]
 
     if after.kind == PIN and after.bucket in PIN_GROUPS:

@@ -1,20 +1,22 @@
-"""Implements the retention options of STORE: expiry of the new pin, and pruning of older versions."""
+"""Implements what STORE does for a version: its expiry and notes, and the pruning of older ones."""
 
 from __future__ import annotations
 
-from itertools import islice
 from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right, denial_reason
-from p2pfs.core.features import Feature
+from p2pfs.core.features import Feature, lacking
+from p2pfs.core.meta.pin_notes import PinNotes
+from p2pfs.core.meta.pins import Pin, beyond_newest
 from p2pfs.node.members.features import find_support
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.services import Services
 
-OPTIONS: dict[str, type] = {"keep": int, "expires_s": float}
-"""`prune_versions`: the number of versions of the name to keep, including the new one.
+OPTIONS: dict[str, type] = {"keep": int, "expires_s": float, "notes": bool}
+"""`keep`: the number of versions of the name to keep, including the new one.
 `expires_s`: the number of seconds after which the pin is removed automatically.
+`notes`: a NOTES record follows the root.
 """
 MAX_EXPIRES_S = 100 * 366 * 24 * 3600
 
@@ -22,7 +24,7 @@ MAX_EXPIRES_S = 100 * 366 * 24 * 3600
 def check(services: Services, rights: Right, options: dict[str, Any]) -> None:
     """Validate the retention options before any content is sent.
 
-    Raises UsageError; Forbidden if `prune_versions` is given by a caller who may not remove; Refused if a member is too
+    Raises UsageError; Forbidden if `keep` is given by a caller who may not remove; Refused if a member is too
     old to support expiry.
     """
     count, expires_s = options.get("keep"), options.get("expires_s")
@@ -42,7 +44,13 @@ def check(services: Services, rights: Right, options: dict[str, Any]) -> None:
             raise errors.Refused(f"{older} runs an older version and would never expire it; update it first")
 
 
-def prune_versions(services: Services, name: str, count: int) -> None:
-    """Remove all but the newest `count` versions of a name."""
-    older = islice(pin_versions.live(services.replicated_catalog, name), count, None)
-    pin_versions.remove_versions(services.replicated_catalog, list(older), services.cluster.id)
+def with_notes(services: Services, pin: Pin, notes: PinNotes | None) -> Pin:
+    """Add the notes, unless a member is too old: it would drop them, and its catalog would never equal the others."""
+    return pin if lacking(Feature.NOTES, services.cluster.members()) else pin._replace(notes=notes)
+
+
+def prune_versions(services: Services, pin: Pin, count: int, is_complete: bool) -> None:
+    """Remove the versions of a new pin's name that `count` newer ones replace."""
+    if is_complete or pin.is_partial:  # otherwise it would count as complete
+        older = beyond_newest(pin_versions.live(services.replicated_catalog, pin.name), count)
+        pin_versions.remove_versions(services.replicated_catalog, list(older), services.cluster.id)

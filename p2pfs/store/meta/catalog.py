@@ -37,7 +37,7 @@ LOAD_CACHE_KIB = 32 * 1024
 """SQLite's page cache during `load`. A page that does not fit is written to the WAL several times."""
 MAX_IDLE_WAL_BYTES = 16 * 1024 * 1024
 """The WAL shrinks to this size when it is reused after a `load`."""
-_INTO_PINS = f"INTO pins ({COLUMNS}, bucket, digest) VALUES (?,?,?,?,?,?,?,?,?,?,?,?,?,?)"
+_INTO_PINS = f"INTO pins ({COLUMNS}, bucket, digest) VALUES (?,?,?,?,?,?,?,?,?,?,?,?,?,?,?)"
 MAX_RECORDS = 2_000_000
 """The default limit on the number of records."""
 PAGE = 1000
@@ -494,4 +494,5 @@ def _parse_ms(text: str) -> int:
 
 
 def _row(pin: Pin, bucket: int, digest: int) -> tuple[object, ...]:
-    return pin.cid.encode(), *pin[1:-1], pin.coding and str(pin.coding), bucket, digest.to_bytes(16, "big")
+    texts = (it and str(it) for it in (pin.coding, pin.notes))
+    return pin.cid.encode(), *pin[1:-2], *texts, bucket, digest.to_bytes(16, "big")

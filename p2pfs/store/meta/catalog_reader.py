@@ -18,6 +18,7 @@ from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.folder_scan import MAX_VERSIONS
 from p2pfs.core.meta.hlc import stamp_of
+from p2pfs.core.meta.pin_notes import PinNotes
 from p2pfs.core.meta.pins import DIGEST_BYTES, Key, Pin, partition_of, record_digest
 from p2pfs.core.redundancy import Coding
 from p2pfs.store.meta.catalog_schema import IS_HIDDEN, IS_HIDDEN_BY_EXPIRY, SQLITE_ERRORS, catalog_error
@@ -29,7 +30,7 @@ _LIVE_AND_REMOVED = ("NOT removed", "removed")
 """Conditions for live pins and tombstones. Each has its own index by stamp."""
 CHECK_BATCH = 250
 """Records per step of `check`."""
-COLUMNS = "cid, name, size, sha256, replicas, blocks, created, stamp, origin, removed, expires, coding"
+COLUMNS = "cid, name, size, sha256, replicas, blocks, created, stamp, origin, removed, expires, coding, notes"
 _ROW = f"{COLUMNS}, digest, {IS_HIDDEN_BY_EXPIRY}"
 """The columns that `_verified` expects, for a record aliased as `row`."""
 _NEWEST_FIRST = "ORDER BY stamp DESC, cid, name LIMIT ?"
@@ -286,7 +287,7 @@ class CatalogReader:
     def _verified(self, row: tuple[Any, ...]) -> Pin:
         """Verify and return the record in a row that starts with _ROW. Raises Corrupt."""
         pin = _intact(row)
-        if pin is None or row[13]:
+        if pin is None or row[14]:
             raise self._damage(f"the record {ascii(row[1])[:80]} is corrupt")
         return pin
 
@@ -352,11 +353,14 @@ class CatalogReader:
 
 def _intact(row: tuple[Any, ...]) -> Pin | None:
     """Return the record in a row of COLUMNS and `digest`, or None if it does not match the digest."""
-    name, size, sha256, replicas, blocks, created, stamp, origin, removed, expires, coding, digest = row[1:13]
+    name, size, sha256, replicas, blocks, created, stamp, origin, removed, expires, coding, notes, digest = row[1:14]
     try:
         cid = CID.decode(row[0])
         coding = None if coding is None else Coding.parse(coding)
-        pin = Pin(cid, name, size, sha256, replicas, blocks, created, stamp, origin, bool(removed), expires, coding)
+        notes = None if notes is None else PinNotes.parse(notes)
+        pin = Pin(
+            cid, name, size, sha256, replicas, blocks, created, stamp, origin, bool(removed), expires, coding, notes
+        )
         return pin if removed in (0, 1) and record_digest(pin).to_bytes(DIGEST_BYTES, "big") == digest else None
     except (errors.BadCid, errors.ProtocolError, TypeError, UnicodeEncodeError):  # damage can change a column's type
         return None
@@ -368,8 +372,8 @@ def salvage(path: Path) -> Iterator[Pin]:
         try:
             with closing(sqlite3.connect(f"{path.absolute().as_uri()}?immutable=1", uri=True)) as db:
                 db.text_factory = lambda text: text.decode(errors="replace")
-                has_coding = any(row[1] == "coding" for row in db.execute("PRAGMA table_info(pins)"))
-                columns = COLUMNS if has_coding else COLUMNS.replace("coding", "NULL")
+                absent = {"coding", "notes"} - {row[1] for row in db.execute("PRAGMA table_info(pins)")}
+                columns = ", ".join("NULL" if it in absent else it for it in COLUMNS.split(", "))
                 rows = db.execute(f"SELECT {columns}, digest FROM pins ORDER BY {order}")
                 yield from filter(None, map(_intact, rows))
             return

@@ -103,6 +103,8 @@ def open_database(path: Path) -> tuple[sqlite3.Connection, bool]:
             _run(db, _EXPIRY)
         if "coding" not in columns:  # an older version refuses the data directory once a record has it
             db.execute("ALTER TABLE pins ADD COLUMN coding TEXT")
+        if "notes" not in columns:
+            db.execute("ALTER TABLE pins ADD COLUMN notes TEXT")
         if is_new:
             db.execute("INSERT INTO meta VALUES (?, 'yes')", (FRESH_KEY,))
         db.execute("COMMIT")

@@ -96,9 +96,9 @@ def test_a_directory_goes_to_a_bucket_and_back(node: Node, s3: Any, remote: Clie
     write(back, {"a.txt": b"edit", "extra": b""})
     with pytest.raises(errors.Refused, match="not empty"):
         remote.get_objects("s3://both/p/", back)
-    planned = node.cli("get", "--update", "--delete", "--dry-run", "s3://both/p/", str(back)).stderr
+    planned = node.cli("get", "--update", "--delete", "--force", "--dry-run", "s3://both/p/", str(back)).stderr
     assert [line.split()[-1] for line in planned.splitlines()] == ["a.txt", "extra"]
-    result = remote.get_objects("s3://both/p/", back, update=True, delete=True)
+    result = remote.get_objects("s3://both/p/", back, update=True, delete=True, force=True)
     assert (result.new, result.changed, result.same, result.deleted) == (0, 1, 152, 1)
     assert files_in(back) == files
     assert remote.store_objects(back / "a", "s3://both/q/").objects == 2

@@ -13,8 +13,9 @@ import pytest
 
 from devtools.harness.cluster import Cluster, Node
 from p2pfs import Client, errors
-from p2pfs.client.download import hash_cache, tree_updater
+from p2pfs.client.download import hash_cache
 from p2pfs.client.download.matching_ranges import BlockRange
+from p2pfs.client.download.update import tree_updater
 from p2pfs.core.ipld.tree_change import Change
 
 BIG = random.Random(1).randbytes(2 * 1024 * 1024 + 5)

@@ -17,7 +17,7 @@ from p2pfs import Client, errors
 from p2pfs.client import part_files
 from p2pfs.client.download import hash_cache
 from p2pfs.client.download import update_directory as download_update
-from p2pfs.client.download.atomic_replace import PART_SUFFIX
+from p2pfs.client.download.update.atomic_replace import PART_SUFFIX
 from p2pfs.client.download.update_directory import Updated
 from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.core.ipld import car, dagpb, varint

@@ -228,7 +228,8 @@ class FakeNode:
         try:
             while True:
                 line = wire.parse_request(conn.line())
-                self.requests.append((line.verb.name, *map(str, line.args)))
+                if line.verb.name != "NOTES":
+                    self.requests.append((line.verb.name, *map(str, line.args)))
                 handler = self.hooks.get(line.verb.name) or getattr(self, "_" + line.verb.name.lower())
                 try:
                     handler(conn, line)
@@ -264,6 +265,10 @@ class FakeNode:
     def _block(self, conn: FakeConnection, line: wire.Line) -> None:
         raise errors.UnknownVerb("this node keeps trees, not blocks, and is as old as those that cannot give them")
 
+    def _notes(self, conn: FakeConnection, line: wire.Line) -> None:
+        ref = line.args[0]
+        conn.ok({"cid": ref if ref == "bafkqaaa" else self.resolve(ref)[0], "path": [], "notes": ["complete"]})
+
     def _hello(self, conn: FakeConnection, line: wire.Line) -> None:
         conn.ok({"version": wire.VERSION, "id": "n", "instance": "0" * 16, "time_ms": 0, "name": "fake"})
 
@@ -271,6 +276,9 @@ class FakeNode:
         self.options = json.loads(conn.body(line.length))
         conn.stored_bytes = 0
         tree = self._node(conn, conn.record())
+        if self.options.pop("notes", False):
+            conn.body(conn.record().length)
+            self.records.pop()
         cid = self.put(tree) if self.options.get("dry_run") else self.put(tree, self.options.get("name", ""))
         conn.ok({
             "cid": cid, "name": self.options.get("name", ""), "size": conn.stored_bytes,

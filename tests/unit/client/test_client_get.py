@@ -290,11 +290,11 @@ def test_a_directory_continues_from_its_part(node: FakeNode, client: Client, her
         fetched += 1
         if fetched > 10:
             os.close(conn.fd())
-            raise errors.NotFound("nobody has it")
+            raise errors.Busy("not now")
         original(conn, line)
 
     node.hooks["FETCH"] = fail_late
-    with pytest.raises(errors.NotFound):
+    with pytest.raises(errors.Busy):
         client.get(cid, "t")
     assert not os.path.lexists("t")
     del node.hooks["FETCH"]
@@ -388,11 +388,11 @@ def test_small_files_are_batched_and_resumed(
         if next(requests):
             conn.body(line.length)
             has_written.wait(WAIT_S)  # an earlier failure would cut off the first batch, too
-            raise errors.NotFound("nobody has it")
+            raise errors.Busy("not now")
         original(conn, line)
 
     node.hooks["READS"] = fail_late
-    with pytest.raises(errors.NotFound):
+    with pytest.raises(errors.Busy):
         client.get(cid, "t", progress=lambda it: it.bytes and has_written.set())
     assert not os.path.lexists("t")
     (part,) = here.iterdir()
@@ -538,7 +538,7 @@ def test_failed_directory_get_leaves_no_threads(
     def read(conn: FakeConnection, line: wire.Line) -> None:
         if line.args[0] == fake_cid(failing):
             assert has_begun.wait(WAIT_S)
-            raise errors.NotFound("nobody has it")
+            raise errors.Busy("not now")
         conn.part(hanging[:100_000])
         has_begun.set()
         may_end.wait(WAIT_S)  # simulates a hung node
@@ -546,7 +546,7 @@ def test_failed_directory_get_leaves_no_threads(
     node.hooks["READ"] = read
     try:
         begin = time.monotonic()
-        with pytest.raises(errors.NotFound):
+        with pytest.raises(errors.Busy):
             client.get("dir")
         assert time.monotonic() - begin < 4, "it waited for the node that hangs"
         left = [thread.name for thread in threading.enumerate() if thread.name.startswith("get-")]

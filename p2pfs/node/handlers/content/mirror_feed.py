@@ -30,7 +30,7 @@ def follow(services: Services, session: Session, line: Line) -> None:
     elif request.do == "report":
         feed.record_report(services, session.peer.name, session.peer.id or "", request.lag_ms)
     elif len(row_keys) == 1:
-        page = feed.scan(services, row_keys[0])
+        page = feed.scan(services, row_keys[0], request.knows_notes)
     else:
         raise errors.ProtocolError("a scan starts after one key")
     session.reply(wire.dump_json(page._asdict()))

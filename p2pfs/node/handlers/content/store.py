@@ -44,6 +44,7 @@ def store(services: Services, session: Session, line: Line) -> None:
         _preload_previous_version(services, options.get("name", ""))
         parser = RecordParser(session, ingest, intake, options.get("sha256", True), options.get("md5", False))
         link, sha256 = parser.read()
+        notes = parser.read_notes() if options.get("notes") else None
         ingest.join()
         renew_leases(services, ingest)
         # A directory's size is the total size of its files.
@@ -60,10 +61,11 @@ def store(services: Services, session: Session, line: Line) -> None:
             if not options.get("dry_run"):
                 await_row(services, receipt, ingest.relied_since, policy.replicas)
         elif not options.get("dry_run"):
-            pin = new_pin(services, link, ingest.blocks, options, sha256)
+            pin = retention.with_notes(services, new_pin(services, link, ingest.blocks, options, sha256), notes)
             publish_pins(services, ingest, [pin], effective_rights(session, options))
             if "keep" in options:
-                retention.prune_versions(services, pin.name, options["keep"])
+                is_complete = notes.is_complete if notes else not ingest.skipped
+                retention.prune_versions(services, pin, options["keep"], is_complete)
             receipt["nodes"] = sorted(services.cluster.name_of(id) for id in ingest.nodes)
             if replicas := written_replicas(services, ingest):
                 receipt["disk_replicas"] = replicas

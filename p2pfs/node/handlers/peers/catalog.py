@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from p2pfs import errors, green
-from p2pfs.core.meta.pins import PARTITIONS, split_digests
+from p2pfs.core.meta.pins import PARTITIONS, in_batches, split_digests
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
@@ -45,8 +45,8 @@ def partition(services: Services, session: Session, line: Line) -> None:
     peer_digests = split_digests(session.body())
     catalog = services.replicated_catalog
     records, peer_only = catalog.run(catalog.catalog.differences, number, peer_digests)
-    for start in range(0, len(records), BATCH):
-        session.part(wire.dump_json([record.to_wire() for record in records[start : start + BATCH]]))
+    for batch in in_batches(records, BATCH):
+        session.part(wire.dump_json([record.to_wire() for record in batch]))
         green.sleep(0)
     session.reply(b"".join(peer_only))
 
@@ -58,6 +58,7 @@ def catalog_page(services: Services, session: Session, line: Line) -> None:
     records_left, bytes_left = catalog_snapshot.PAGE_RECORDS, catalog_snapshot.PAGE_BYTES
     while records_left and bytes_left > 0:
         records = replicated_catalog.run(replicated_catalog.catalog.records_after, last, min(BATCH, records_left))
+        records = next(in_batches(records, BATCH), [])
         if not records:
             break
         part = b"[%s]" % b",".join(record.to_bytes() for record in records)

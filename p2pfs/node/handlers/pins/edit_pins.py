@@ -111,7 +111,8 @@ def _add_version(services: Services, session: Session, options: dict[str, Any]) 
         pin = base = _base(services, options)
         if "changes" in options:
             root = _edited(services, ingest, base.cid, [_parse_change(services, it) for it in options["changes"]])
-            pin = base._replace(cid=root, size=content_size(services.fetcher.branch, root), sha256=None)
+            size = content_size(services.fetcher.branch, root)
+            pin = base._replace(cid=root, size=size, sha256=None, notes=None)  # their paths may have moved
         blocks = ensure_replicated(services, ingest, pin.cid)
         renew_leases(services, ingest)
         if _base(services, options).cid != base.cid:

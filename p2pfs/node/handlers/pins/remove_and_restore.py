@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import math
 from collections.abc import Iterable, Iterator
-from itertools import islice
 from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors
@@ -13,7 +12,7 @@ from p2pfs.core.buckets.names import SCHEME, split_version
 from p2pfs.core.conversion import Protection
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.json_records import between, decode
-from p2pfs.core.meta.pins import Pin
+from p2pfs.core.meta.pins import Pin, beyond_newest
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Redundancy
@@ -116,7 +115,7 @@ def _write_tombstones(services: Services, request: RemoveRequest, pins: Iterable
     replicated_catalog = services.replicated_catalog
     cutoff = services.clock.require_ms() / 1000 - request.older_than_s if request.older_than_s else 0
     selected = [
-        pin for pin in islice(pins, request.keep_last, None) if not request.older_than_s or pin.created < cutoff
+        pin for pin in beyond_newest(pins, request.keep_last) if not request.older_than_s or pin.created < cutoff
     ]
     until = None
     if not request.dry_run:

@@ -9,12 +9,14 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
-from p2pfs.client.download import atomic_replace, tree_updater
+from p2pfs.client.download.get_options import GetOptions
 from p2pfs.client.download.hash_cache import HashCache, content_tag
 from p2pfs.client.download.modes_and_times import NO_ATTRS
-from p2pfs.client.download.tree_updater import TreeUpdater
+from p2pfs.client.download.update import atomic_replace, tree_updater
+from p2pfs.client.download.update.tree_updater import TreeUpdater
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.core.source.origin import Origin
 
 TAG = content_tag(CID(RAW, multihash(SHA2_256, b"1")))
 
@@ -24,7 +26,7 @@ def updater(here: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TreeUpdater
     monkeypatch.setenv("XDG_CACHE_HOME", str(here / "cache"))
     (here / "copy").mkdir()
     (here / "copy" / "a").write_bytes(b"1")
-    with TreeUpdater("copy", HashCache("copy"), delete=False, dry_run=False, may_record=True) as updater:
+    with TreeUpdater("copy", HashCache("copy"), Origin(), GetOptions(), may_record=True) as updater:
         yield updater
 
 
@@ -49,8 +51,9 @@ def test_duplicate_name_is_rejected(updater: TreeUpdater) -> None:
 
 def test_case_collision_is_rejected(updater: TreeUpdater, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tree_updater, "exists", lambda name, folder: name.lower() == b"a")
-    with pytest.raises(errors.Refused, match="ignores case"):
-        updater.claim(b"A")
+    updater.claim(b"a")
+    assert updater.claim(b"A") is None
+    assert "ignores case" in updater.problems[0]
 
 
 def test_a_folder_that_became_a_link_meanwhile_is_not_followed(updater: TreeUpdater, here: Path) -> None:

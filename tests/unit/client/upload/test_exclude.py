@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 from typing import Any
 
@@ -73,38 +74,68 @@ def scanned(path: str | Path, **options: Any) -> FileSelection:
 
 
 @pytest.mark.parametrize(("pattern", "instead"), [
-    ("home/cache", "/cache"), ("./home/src/main.c", "/src/main.c"), ("./cache/", "/cache/"), ("/home/a.o", "/a.o"),
+    ("home/cache", "/cache"), ("./home/src/main.c", "/src/main.c"), ("/home/a.o", "/a.o"),
     ("../home/cache", "/cache"), ("$HOME/cache", "/cache"), ("~/home/cache", "/cache"), ("**/home/cache", "/cache"),
     ("home/*.c", "/**/*.c"), ("cache/y", "**/cache/y"), ("*/y", "**/y"), ("- *.o", "*.o"), ("- /home/a.o", "/a.o"),
     ("- cache/***", "cache/"), ("exclude *.o", "*.o"), ("--exclude=*.o", "*.o"), ("'*.o'", "*.o"), ("  *.o", "*.o"),
     ("*.o # objects", "*.o"), ("src\\main.c", "src/main.c"),
 ])
-def test_patterns_of_other_tools_are_named_with_a_form_that_works(home: Path, pattern: str, instead: str) -> None:
-    (unmatched,) = scanned("home", exclude=pattern).unmatched
-    assert (unmatched.instead, unmatched.is_mistake) == (instead, True)
+def test_patterns_of_other_tools_are_refused_with_a_form_that_works(home: Path, pattern: str, instead: str) -> None:
+    with pytest.raises(errors.UsageError, match=re.escape(f"write {instead!r}, which matches")):
+        scanned("home", exclude=pattern)
     mended = scanned("home", exclude=instead)
     assert mended.excluded and not mended.unmatched
+
+
+@pytest.mark.parametrize(("pattern", "name"), [
+    ("./secret", "secret"), (".//secret", "secret"), ("caf\u00e9", "cafe\u0301"), ("cafe\u0301", "caf\u00e9"),
+    ("caf?", "cafe\u0301"),
+])
+def test_a_typed_pattern_excludes_the_file_that_it_means(
+    client: Client, node: FakeNode, home: Path, pattern: str, name: str
+) -> None:
+    (home / name).touch()
+    result = client.store(home, exclude=pattern)
+    assert result.excluded == 1
+    assert name not in stored(node, str(result.cid))
+
+
+def test_a_missed_file_is_never_sent(home: Path) -> None:
+    sent: list[bytes] = []
+    with pytest.raises(errors.UsageError):
+        sent.extend(it.name for it in local_tree.scan(home, build_selection(home, exclude="home/notes.txt")))
+    assert b"a.o" in sent
+    assert b"notes.txt" not in sent
+
+
+def test_a_pattern_that_matches_further_on_is_no_mistake(home: Path) -> None:
+    (home / "cache" / "src").mkdir()
+    (home / "cache" / "src" / "main.c").touch()
+    assert scanned("home", exclude="src/main.c").excluded == 1
 
 
 def test_files_of_patterns_report_only_mistakes(home: Path) -> None:
     (home / "src" / ".p2pfsignore").write_text("*.absent\nno/such\nsrc/main.c\n+ main.o\n- *.tmp\n")
     (home.parent / "lines").write_text("*.o\n/a.o\nabsent/\nhome/notes.txt\n")
-    unmatched = scanned(home, exclude_from="lines").unmatched
-    assert [it.instead for it in unmatched] == ["/notes.txt", "/main.c", "!main.o", "*.tmp"]
-    assert "line 3: 'src/main.c' matches nothing; write '/main.c', which matches main.c" in unmatched[1].reason
+    with pytest.raises(errors.UsageError, match=r"write '/notes\.txt'") as raised:
+        scanned(home, exclude_from="lines")
+    assert "line 3: 'src/main.c' matches nothing; write '/main.c', which matches main.c" in raised.value.__notes__[0]
+    assert ["write '!main.o'" in it for it in raised.value.__notes__] == [False, True]
 
 
 def test_overridden_absent_and_named_paths_are_told_apart(home: Path) -> None:
-    unmatched = scanned("home", exclude=["a.o", "*.o", "absent", "home"]).unmatched
-    assert [(it.pattern, it.is_mistake) for it in unmatched] == [("absent", False), ("home", True)]
-    assert "never excluded" in scanned("home/a.o", exclude=["*.o", "*.c"]).unmatched[0].reason
+    unmatched = scanned("home", exclude=["a.o", "*.o", "absent"]).unmatched
+    assert [(it.pattern, it.is_mistake) for it in unmatched] == [("absent", False)]
+    for path, pattern in (("home", "home"), ("home/a.o", "*.o")):  # as after `store --exclude=*.o *`
+        with pytest.raises(errors.UsageError, match="but the path that you name"):
+            scanned(path, exclude=pattern)
     with pytest.raises(errors.UsageError, match="not a valid pattern"):
         scanned("home", exclude="[z-a]")
 
 
-def test_client_warns_of_a_mistaken_pattern(client: Client, home: Path) -> None:
-    with pytest.warns(UserWarning, match="write '/cache'") as caught:
-        result = client.store(home, exclude=["home/cache", "*.o"])
+def test_client_warns_of_a_mistaken_pattern_that_misses_nothing(client: Client, home: Path) -> None:
+    with pytest.warns(UserWarning, match=r"write '\*\.tmp'") as caught:
+        result = client.store(home, exclude=["- *.tmp", "*.o"])
     assert (result.excluded, result.excluded_paths, caught[0].filename) == (3, None, __file__)
 
 
@@ -112,10 +143,13 @@ def test_client_warns_of_a_mistaken_pattern(client: Client, home: Path) -> None:
 def test_commands_name_patterns_and_a_dry_run_lists_what_is_excluded(run: Runner) -> None:
     (run.folder / "proj" / "cache").mkdir(parents=True)
     (run.folder / "proj" / "secret").touch()
-    words = ("--exclude=proj/secret", "--exclude=cache", "proj")
-    hint = "p2pfs-cli: proj: the exclude pattern 'proj/secret' matches nothing; write '/secret', which matches secret\n"
-    assert run("store", *words).stderr.decode() == run("id", *words).stderr.decode() == hint
-    assert run("store", "--dry-run", *words).stderr.decode() == f"excluded  proj/cache/\n{hint}"
+    hint = "the exclude pattern 'proj/secret' matches nothing; write '/secret', which matches secret\n"
+    for command in ("store", "id"):
+        refused = run(command, "--exclude=proj/secret", "proj")
+        assert (refused.returncode, refused.stdout) == (2, b"")
+        assert refused.stderr.decode().endswith(hint)
+    words = ("--exclude=cache", "proj")
+    assert run("store", "--dry-run", *words).stderr.decode() == "excluded  proj/cache/\n"
     assert run.json("store", "--dry-run", *words)[0]["excluded_paths"] == ["proj/cache/"]
     assert "proj: excluded 1 file or directory" in on_terminal(run, "store", *words)[1]
 

@@ -176,7 +176,7 @@ def test_lost_modes_warning_is_shown_once(run: Runner, node: FakeNode) -> None:
         (run.folder / name).chmod(mode)
     assert "will not be" not in on_terminal(run, "store", "notes")[1]
     messages = on_terminal(run, "store", "tool", "notes", "diary")[1]
-    assert messages.count("some files are executable or private, which they will not be when you get them back") == 1
+    assert messages.count("some files are executable, which they will not be when you get them back") == 1
     assert run("store", "tool").stderr == b""
 
 
@@ -218,4 +218,4 @@ def test_an_encrypted_directory_keeps_modes_and_times_where_no_node_sees_them(
     assert len(table) == 6
     plain = client.store(here / "d", encrypt=True)
     assert read_attributes(client._calls, plain.cid, SealedLink.parse(str(plain.link)).value, deadline) is None
-    assert client.store(here / "d/a/x", encrypt=True, preserve=True).lost == ["private"]
+    assert client.store(here / "d/a/x", encrypt=True, preserve=True).lost == []

@@ -236,7 +236,7 @@ def test_expiry_leaves_digests_unchanged(catalog: Catalog, path: Path) -> None:
 def test_version_without_expiry_can_use_file(path: Path) -> None:
     catalog = Catalog(path)
     catalog.merge([pin(1, "a", 5, expires=7), pin(2, "a", 6, expires=7)])
-    known = ", ".join(COLUMNS.split(", ")[:-2])
+    known = ", ".join(COLUMNS.split(", ")[:-3])
     same = f"SELECT {known}, bucket, ? FROM pins WHERE stamp = 5"
     digest = record_digest(pin(1, "a", 5)).to_bytes(16, "big")
     catalog._db.execute(f"INSERT OR REPLACE INTO pins ({known}, bucket, digest) {same}", (digest,))

@@ -116,7 +116,7 @@ def test_a_record_that_changes_while_the_node_runs_is_not_returned(files: Catalo
 def test_a_flipped_removed_flag_of_a_pin_that_expires_is_noticed(files: CatalogFiles) -> None:
     """The digest omits this flag. In an SQLite record header, serial type 8 is the integer 0 and 9 is 1."""
     key = re.escape(PINS[10].cid.encode() + b"expires")
-    found = re.search(rb"\x08....(?=%s\x0a)" % key, files.saved[files.database], re.DOTALL)
+    found = re.search(rb"\x08.....(?=%s\x0a)" % key, files.saved[files.database], re.DOTALL)
     assert found
     files.flip(files.database, 8 * found.start())
     with files.opened() as catalog:

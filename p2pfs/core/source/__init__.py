@@ -1,0 +1,1 @@
+"""What is known about the local tree that a version was stored from."""
