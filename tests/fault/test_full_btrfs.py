@@ -6,6 +6,7 @@ import os
 import pytest
 
 from devtools.harness import loop_disk
+from p2pfs.store.meta.ledger_reserve import SLICE_BYTES, LedgerReserve
 from tests.unit.store.packs.packed_disk import PackedDisk
 
 pytestmark = pytest.mark.trouble
@@ -56,6 +57,13 @@ def test_marks_follow_when_there_is_space(disk):
     os.unlink(disk.folder / "ballast")
     disk.compact()
     disk.check()
+
+
+def test_the_ledger_gets_its_reserve_a_slice_at_a_time(disk):
+    (reserve := LedgerReserve(disk.folder / "ledger.sqlite")).refill()
+    before = loop_disk.used(disk.folder)
+    assert all(reserve.release() for _ in range(8))
+    assert before - loop_disk.used(disk.folder) == pytest.approx(8 * SLICE_BYTES, rel=0.1)
 
 
 def test_a_crash_only_undoes_removals(disk):

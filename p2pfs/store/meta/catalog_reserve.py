@@ -2,6 +2,7 @@
 
 A change is written to SQLite's WAL and from there to the database file. Reusing preallocated pages in both allows
 thousands of changes. A clean shutdown deletes the WAL, so there is also a reserve file, which the next start deletes.
+A copy-on-write file system reuses no page, so there removals draw on that file.
 """
 
 from __future__ import annotations
@@ -9,13 +10,18 @@ from __future__ import annotations
 import contextlib
 import os
 import sqlite3
+from collections.abc import Callable
 from pathlib import Path
+from typing import TypeVar
 
+from p2pfs.store.reserve import Reserve
 from p2pfs.store.sqlite_shrink import shrink
 
+T = TypeVar("T")
 RESERVE_PAGES = 128
 """The number of free pages to keep in the database, and of WAL pages to fill before the WAL is reused."""
 RESERVE_BYTES = 2 * 1024 * 1024
+COPY_ON_WRITE_BYTES = 8 * 1024 * 1024
 _PAGE_BYTES = 4096
 _SPARE_PAGES = 16
 """The overhead of preallocation itself, in the WAL and its index."""
@@ -25,13 +31,20 @@ _MIN_PAGES = 16
 
 def reserve_space(db: sqlite3.Connection, path: Path) -> None:
     """Preallocate space in the database and its WAL, then for the reserve file, as far as the disk allows."""
-    reserve = reserve_of(path)
     db.execute(f"PRAGMA wal_autocheckpoint = {RESERVE_PAGES}")
     with contextlib.suppress(sqlite3.OperationalError):  # the disk is already full
         db.execute("DROP TABLE IF EXISTS room")  # left over if a node was killed in `_preallocate`
         if _has_space(db, path) or _preallocate(db, _affordable_pages(db, path)):
-            with contextlib.suppress(OSError), reserve.open("wb") as file:
-                os.posix_fallocate(file.fileno(), 0, RESERVE_BYTES)
+            _reserve(path).fill()
+
+
+def with_reserve(path: Path, write: Callable[[], T]) -> T:
+    """Call `write`, and while SQLite finds the disk full, again with more of the reserve file."""
+    return _reserve(path).lend_to(write, lambda it: getattr(it.__cause__, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL)
+
+
+def _reserve(path: Path) -> Reserve:
+    return Reserve(str(reserve_of(path)), RESERVE_BYTES, COPY_ON_WRITE_BYTES)
 
 
 def release_unused(db: sqlite3.Connection, path: Path) -> bool:

@@ -6,6 +6,8 @@ import contextlib
 import os
 from pathlib import Path
 
+from p2pfs.store.reserve import allocate
+
 RESERVE_BYTES = 16 * 1024**2
 SLICE_BYTES = 256 * 1024
 """The amount released at a time. Whatever filled the disk may take any space that is not used immediately."""
@@ -51,10 +53,15 @@ class LedgerReserve:
 
         SQLite's WAL is preallocated too, because on a disk that root has filled, other users cannot use freed blocks.
         """
-        for path, target_bytes, flags in ((self._path, RESERVE_BYTES, os.O_CREAT), (self._wal, WAL_BYTES, 0)):
-            if 0 < 2 * (target_bytes - _size(path)) <= self.free_bytes():
-                with contextlib.suppress(OSError), open(os.open(path, os.O_WRONLY | flags, 0o600), "wb") as file:
-                    os.posix_fallocate(file.fileno(), 0, target_bytes)
+        if self._can_grow(self._path, RESERVE_BYTES):
+            with contextlib.suppress(OSError):
+                allocate(str(self._path), RESERVE_BYTES)
+        if self._can_grow(self._wal, WAL_BYTES):
+            with contextlib.suppress(OSError), open(os.open(self._wal, os.O_WRONLY), "wb") as file:
+                os.posix_fallocate(file.fileno(), 0, WAL_BYTES)
+
+    def _can_grow(self, path: Path, target_bytes: int) -> bool:
+        return 0 < 2 * (target_bytes - _size(path)) <= self.free_bytes()
 
 
 def _size(path: Path) -> int:

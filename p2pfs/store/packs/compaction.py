@@ -19,7 +19,7 @@ from p2pfs.store.packs.appender import Appender, NewRecord
 from p2pfs.store.packs.pack_check import PackCheck, packed_bytes
 from p2pfs.store.packs.pack_format import Record, Window
 from p2pfs.store.packs.records import Records
-from p2pfs.store.packs.reserve import FULL_ERRNOS
+from p2pfs.store.reserve import FULL_ERRNOS
 
 log = logging.getLogger(__name__)
 

@@ -19,8 +19,11 @@ from p2pfs.store.index.places import ID_BYTES, PackId
 from p2pfs.store.packs import pack_format
 from p2pfs.store.packs.pack_format import MAX_RECORD_BYTES, WINDOW_BYTES, Window
 from p2pfs.store.packs.pending_marks import PendingMarks
-from p2pfs.store.packs.reserve import FULL_ERRNOS, Reserve
+from p2pfs.store.reserve import FULL_ERRNOS, Reserve
 
+RESERVE_BYTES = 512 * 1024
+COPY_ON_WRITE_RESERVE_BYTES = 20 * 1024 * 1024
+"""Btrfs frees an extent only when all of it is cut off, and a whole pack may be one."""
 _NAME = re.compile(rf"[0-9a-f]{{{2 * ID_BYTES}}}\.pack")
 _UNREADABLE = b"(unread)" * (PAGE_BYTES // 8)
 """Stands for a page that cannot be read. Zeros would let a block of zeros seem intact."""
@@ -41,7 +44,7 @@ class PackFolder:
     def __init__(self, root: str, is_mounted: Callable[[], bool]) -> None:
         self._root, self._is_mounted = root, is_mounted
         self.folder = os.path.join(root, layout.PACKS)
-        self.reserve = Reserve(self.folder)
+        self.reserve = Reserve(os.path.join(self.folder, "reserve"), RESERVE_BYTES, COPY_ON_WRITE_RESERVE_BYTES)
         self.pending_marks = PendingMarks()
         self._bad_sectors = BadSectors()
 
