@@ -59,8 +59,8 @@ def _decode_cid(word: str) -> CID:
 
 
 def _decode_mode(word: str) -> str:
-    if word not in ("check", "renew", "count", "index", "cuts"):
-        raise errors.ProtocolError(f"{word[:40]!r} is not check, renew, count, index or cuts")
+    if word not in ("check", "renew", "verify", "count", "index", "cuts"):
+        raise errors.ProtocolError(f"{word[:40]!r} is not check, renew, verify, count, index or cuts")
     return word
 
 

@@ -291,6 +291,8 @@ class PeerClient:
             return connection.request(verb, mode, body=body, first_byte_s=BULK_TIMEOUT_S)
 
         body = block_batch.pack_cids(cids)
+        if mode == "verify" and not Feature.VERIFIED_REMOVALS.is_in(self.member.version):
+            mode = "renew"
         if mode == "index":
             if self._refused_index != (incarnation := self.member.incarnation):
                 with contextlib.suppress(errors.ProtocolError):

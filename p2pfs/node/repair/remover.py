@@ -178,11 +178,17 @@ class Remover:
         return found._replace(members=count_elsewhere(self._cluster, view, unconfirmed, "check"))
 
     def _confirm(self, view: View, proposals: Collection[Proposal], found: Found) -> Found:
-        """Renew the copies on other members that these removals count on, and return those that are still there."""
+        """Renew the copies on other members that these removals count on, and return those that are still there.
+
+        The members also read the copies of the same content. The rest of its stripes would multiply that work.
+        """
         stripes = {stripe for it in proposals if not it.disk for stripe in view.stripes.get(it.block, ())}
         pairs = {pair for it in stripes for pair in zip(found.assessments[it].members, it.blocks, strict=True)}
-        renewed = self._exchange.ask(pairs, "renew")
-        members = count_elsewhere(self._cluster, view, [it for it in proposals if it.block in found.members], "renew")
+        leaving = {it.block for it in proposals if not it.disk}
+        same = leaving.union(*(it.data for it in stripes if it.cut in leaving))
+        renewed = self._exchange.ask([it for it in pairs if it[1] not in same], "renew")
+        renewed.copies.update(self._exchange.ask([it for it in pairs if it[1] in same], "verify").copies)
+        members = count_elsewhere(self._cluster, view, [it for it in proposals if it.block in found.members], "verify")
         return found._replace(members=members, locations={**found.locations, **{it: renewed.of(it) for it in stripes}})
 
     def _unconfirmed_here(self, proposals: Collection[Proposal]) -> list[Proposal]:

@@ -25,7 +25,7 @@ PlacementLookup = Callable[[int], ShardView]
 def count_elsewhere(
     cluster: Cluster, view: View, proposals: Iterable[Proposal], mode: str
 ) -> dict[Multihash, dict[str, int]]:
-    """Return the copies of the proposed blocks on each other member. With the `mode` "renew", they are renewed.
+    """Return the copies of the proposed blocks on each other member. `mode` is that of HAVE.
 
     The owners are asked first, and the next ranks only if the owners that lack a block are full.
     """

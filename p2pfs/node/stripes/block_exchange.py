@@ -23,6 +23,7 @@ from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.features import Support, find_support
 from p2pfs.node.members.own_disks import current_members
 from p2pfs.node.stripes.local_stripes import LocalStripes
+from p2pfs.node.transfer.have_queries import limits_for
 from p2pfs.store.disks.stripe_disks import Placed, StripeBlock
 
 T = TypeVar("T")
@@ -108,15 +109,16 @@ class StripeExchange:
         return Located(located.copies, located.unresponsive | more.unresponsive)
 
     def ask(self, pairs: Iterable[tuple[str, Multihash]], mode: str, timeout_s: float = LOCATE_TIMEOUT_S) -> Located:
-        """Ask for each block on the member that it is paired with. With `mode` "renew", its lease is renewed."""
+        """Ask for each block on the member that it is paired with. `mode` is that of LOCATE."""
         queries: dict[str, list[Multihash]] = collections.defaultdict(list)
         for id, block in pairs:
             queries[id].append(block)
         located = Located(collections.defaultdict(set), set(queries))
+        size, timeout_s = limits_for(mode, queries.values(), stripe_messages.MAX_LOCATED, timeout_s)
 
         def ask_member(id: str) -> None:
-            for first in range(0, len(queries[id]), stripe_messages.MAX_LOCATED):
-                blocks = queries[id][first : first + stripe_messages.MAX_LOCATED]
+            for first in range(0, len(queries[id]), size):
+                blocks = queries[id][first : first + size]
                 if id == self.cluster.id:
                     disks = self.here.locate(blocks, mode)
                 else:

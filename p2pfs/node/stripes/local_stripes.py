@@ -121,10 +121,20 @@ class LocalStripes:
         """Return the ids of the disks that have each block, in one of the modes of LOCATE."""
         if mode == "index" and not self.local.run(self.local.store.fault):
             return self.local.run(self._listing_disks, blocks)
+        if mode == "verify":
+            intact = [it for it in blocks if self._is_intact(it)]
+            found = dict(zip(intact, self.locate(intact, "renew"), strict=True))
+            return [found.get(it, []) for it in blocks]
         renew = mode == "renew"
         if not (disks := self.several_disks):
             return [[DATA_DIR_ID] * is_here for is_here in self.local.have(blocks, renew)]
         return self.local.run(disks.locate, blocks, renew)
+
+    def _is_intact(self, block: Multihash) -> bool:
+        with contextlib.suppress(errors.P2pfsError), self.buffers.borrowed() as buffer:
+            self.local.verify(block, buffer)
+            return True
+        return False
 
     def _listing_disks(self, blocks: Sequence[Multihash]) -> list[list[str]]:
         if isinstance(store := self.local.store, MultiDiskStore):

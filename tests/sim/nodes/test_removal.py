@@ -8,6 +8,7 @@ import pytest
 
 from devtools.sim.census import Losses
 from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, Cluster, pass_time, until
+from devtools.sim.drives import DRIVES
 from devtools.sim.gate import Gate, before
 from devtools.sim.loop import in_background
 from p2pfs.core.placement import Candidate, Placement
@@ -15,6 +16,7 @@ from p2pfs.core.repair.removal import Hold, Proposal
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.node.mark.mark_cache import MarkCache
 from p2pfs.node.repair import live_set
+from tests.sim.nodes.blocks import flip_bit
 from tests.sim.nodes.buckets import by_role, put, with_bucket, without_rows
 from tests.sim.nodes.catalogs import hide_oldest_of_three_pins
 from tests.sim.nodes.clusters import LEAF_BYTES, block_of, leaf_on, leaves, promise, start, store, survival
@@ -47,6 +49,27 @@ def test_audit_reports_the_surplus_replicas_that_it_has_removed(folder):
     gevent.sleep(10)
     count = len(cluster[0].system.blocks)
     assert cluster[0].ask("audit", wait=True).given_up_blocks == count - len(cluster[0].system.blocks) > 0
+
+
+@pytest.mark.parametrize("policy", [{"replicas": 1}, {"parity": "2+1"}])
+@pytest.mark.parametrize("disks", [0, 2])
+def test_no_copy_goes_for_one_that_another_member_has_garbled(folder, policy, disks):
+    def garble(drive, block, is_added):
+        if is_added and block in leaving:
+            leaving.remove(block)
+            flip_bit(drive, block)
+
+    a, *_ = cluster = start(folder, [0, disks, disks, disks], cluster__replicas="1", cluster__write_quorum="1")
+    store(a, leaves(24), **policy)
+    cluster.settle()
+    contents = {it: a.system.read(it) for it in a.system.blocks}
+    drives = [it for it in cluster.drives if it is not a.system]
+    leaving = set(contents).difference(*(it.blocks for it in drives))
+    assert leaving
+    DRIVES.observers.append(garble)
+    until(lambda: a.ask("drain", wait=False).is_drained, "it is drained", 600)
+    assert not leaving
+    assert all(it.read(block) == contents[block] for it in drives for block in contents.keys() & it.blocks)
 
 
 def test_a_drain_keeps_its_replicas_while_the_only_other_place_is_a_dead_member(folder):

@@ -37,7 +37,7 @@ def have(services: Services, session: Session, line: Line) -> None:
         session.reply(b"".join(b"%d" % min(9, it) for it in services.local.count_copies([it.multihash for it in cids])))
         return
     blocks, mode = [cid.multihash for cid in cids], line.args[0]
-    if mode == "index":
+    if mode in ("index", "verify"):
         flags = [bool(disks) for disks in services.stripes.here.locate(blocks, mode)]
     else:
         flags = services.local.have(blocks, renew=mode == "renew")
