@@ -38,7 +38,7 @@ class PackWorker(Worker):
 
     def progress(self) -> str:
         """Return how much is left to pack."""
-        left = max((_unpacked(store) for disk in self._disks.disks if (store := disk.store)), default=0)
+        left = max(map(_unpacked, self._disks.disks))
         return f"{left} of {SHARDS} shards to pack" if left else ""
 
     def problems(self) -> list[Problem]:
@@ -56,7 +56,7 @@ class PackWorker(Worker):
         for disk in self._disks.readable():
             if (store := disk.store) is None or disk in self._busy or disk in self._retry_at or disk.is_resting:
                 continue
-            if (_unpacked(store) and disk.is_writable) or store.packs.has_work():
+            if _unpacked(disk) or store.packs.has_work():
                 self._busy.add(disk)
                 self._group.spawn("disk", self._work, disk, store)
             else:
@@ -70,7 +70,7 @@ class PackWorker(Worker):
             if store.index.packs.dead_bytes < dead_bytes:
                 self._audit.passes.space_freed()
             until = time.monotonic() + ROUND_S  # then compaction has its turn again
-            while _unpacked(store) and disk.is_writable and disk.store is store and time.monotonic() < until:
+            while _unpacked(disk) and disk.store is store and time.monotonic() < until:
                 self._run(disk, store, lambda it: it.packer.steps())
         except errors.P2pfsError as error:
             self._errors[disk] = f"the packs of {disk.path} have to wait: {error}"
@@ -87,8 +87,9 @@ class PackWorker(Worker):
             self._audit.pace.throttle(moved_bytes)
 
 
-def _unpacked(store: DiskStore) -> int:
-    return len(store.index.unpacked_shards) if store.is_packing else 0
+def _unpacked(disk: Disk) -> int:
+    """A disk that takes no blocks, such as an unlisted `data_dir`, packs none."""
+    return len(store.index.unpacked_shards) if (store := disk.store) and store.is_packing and disk.is_writable else 0
 
 
 def _while_mounted(store: DiskStore, steps: Iterator[int]) -> Iterator[int]:

@@ -1,9 +1,11 @@
 """Packs on whole nodes: the upgrade, compaction, lost packs and indexes, and the order of a repair."""
 
+import contextlib
 import errno
 import itertools
 import os
 import shutil
+import sqlite3
 from unittest import mock
 
 import gevent
@@ -42,6 +44,18 @@ def test_an_upgraded_cluster_packs_only_after_the_command(folder):
     until(lambda: not found(cluster.drives, "blocks/*/*"), "all blocks are packed")
     assert all(are_readable(it, files) for it in cluster) and "disk upgrade" not in a.cli("doctor", code=None).out
     assert ['"version": 2' in it.read_text() for it in found(cluster.drives, "disk.*")] == [True] * 4
+
+
+def test_a_data_dir_without_blocks_has_nothing_to_pack(folder):
+    Cluster.has_packs = False
+    (a,) = start(folder, [2])
+    store_files(a, folder, "old")
+    stop(a)
+    with contextlib.closing(sqlite3.connect(a.system.path / "index/data_dir.sqlite")) as db, db:
+        db.execute("UPDATE state SET first_unpacked = 0")  # as in the index of a version without packs
+    a.start()
+    a.cli("disk", "upgrade")
+    until(lambda: "to pack" not in a.cli("--json", "status", code=None).out, "nothing is left to pack")
 
 
 @pytest.mark.parametrize("disks", [0, 2])
