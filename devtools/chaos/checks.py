@@ -241,6 +241,9 @@ class ClusterChecker:
         try:
             for node in nodes:
                 self._objects(node)  # brings its ledger up to date
+                with Client(str(node.control), timeout_s=20) as client:
+                    for disk in (it for it in client.disks(cluster=False) if it.failing):  # the damage was ours
+                        client.accept_disk(disk.id)
         except errors.P2pfsError:
             return False
         return all(map(_is_settled, nodes))

@@ -73,6 +73,7 @@ Usage:
   p2pfs-cli [options] disk replace [--] OLD NEW
   p2pfs-cli [options] disk drain [--wait | --cancel] [--] DISK
   p2pfs-cli [options] disk forget [--dry-run] [--] DISK
+  p2pfs-cli [options] disk accept [--] DISK
   p2pfs-cli [options] disk recover [--] PATH...
   p2pfs-cli [options] disk upgrade
   p2pfs-cli [options] recovery-kit [--passphrase] [--] FILE
@@ -183,6 +184,7 @@ Verbs for the cluster (work that they start continues on the node if you do not 
             with --wait, exit code 0 means that the disk can be removed
   disk forget  stop expecting a drained, failed or missing disk of this node; disk drain --cancel undoes it.
             It first names the files that cannot be read without the disk; in a large store, use --dry-run
+  disk accept  use a disk that status calls failing as a sound one again, until it gives a new reason
   disk recover  read the disks of a dead member, mounted at PATHs on this node's machine, and copy the
             blocks that the cluster lacks; nothing is written to them
   disk upgrade  let all nodes keep small blocks in packs, as new installations do. Older versions can then

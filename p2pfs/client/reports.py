@@ -504,6 +504,8 @@ class Status(ExtraFields, _Status):
 
     scarce_pins: int | None = None
     """Pins whose replica count is lower than `replicas`."""
+    replicas_kept: int | None = None
+    """Like `replicas_possible`, for what is stored already: full disks count."""
     problems: list[Problem] | None = None
     """Faults that nodes report about themselves, worst first. Their messages are also in `reasons`."""
     shortage: str | None = None

@@ -83,6 +83,8 @@ class DiskReport(ExtraFields, _DiskReport):
     smart_reason: _Name = None
     device_group: _Name = None
     """If other disks of the node are on its drive too, the first of all their paths."""
+    failing: _Name = None
+    """Why it is not to be trusted although it may work, until it is replaced or accepted."""
 
     @property
     def is_unreadable(self) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
+import re
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
@@ -16,7 +17,7 @@ from p2pfs.core.status.capacity import DiskSpace
 from p2pfs.setup.service_user import DATA_DIR, UNIT
 from p2pfs.setup.system_files import HIDDEN_DIRS
 from p2pfs.store.datadir import disk_error, disk_errors, sync_folder
-from p2pfs.store.disks.drives import Mount, mount_of, read_mounts, volume_of
+from p2pfs.store.disks.drives import Mount, bind_source, mount_of, read_mounts, volume_of
 from p2pfs.store.disks.registry import mount_point, read_marker
 from p2pfs.store.metadata_copy.restore import used_disks
 
@@ -78,7 +79,8 @@ def inspect_mounted(text: str, reserve_bytes: int, is_for_service: bool) -> NewD
 def _steps_to_mount(path: Path) -> Iterator[str]:
     """systemd may unmount a disk at once if /etc/fstab names another one for that path."""
     where, listed = shlex.quote(str(path)), _in_fstab(path)
-    if listed.source.startswith("LABEL=") and listed.kind in ("ext4", "xfs", "btrfs"):
+    is_whole = listed.kind in ("ext4", "xfs", "btrfs") and "subvol" not in listed.options
+    if listed.source.startswith("LABEL=") and is_whole:
         label = shlex.quote(listed.source.removeprefix("LABEL=").strip('"'))
         yield "# take the old disk out first, since the new one gets its label"
         yield f"mkfs.{listed.kind} -L {label} /dev/sdX    # this erases it"
@@ -181,12 +183,12 @@ def _fits_config(folder: Path) -> bool:
 def _drives(mount_point: Path) -> set[str]:
     """Return the drives below a file system, or else its number."""
     device = mount_point.stat().st_dev
-    return set(volume_of(mount_point, device).names) or {f"the device {os.major(device)}:{os.minor(device)}"}
+    return set(volume_of(mount_point, device).shares) or {f"the device {os.major(device)}:{os.minor(device)}"}
 
 
 def boot_advice(disks: Sequence[NewDisk]) -> str:
     """Say what /etc/fstab lacks for these disks, or return "". For a new disk, it may still name the predecessor."""
-    lines = {it.mount_point: line for it in disks if (line := _missing_line(it.mount_point))}
+    lines = dict(line for it in disks for line in _missing_lines(it.mount_point))
     if not lines:
         return ""
     listed = ", ".join(str(it) for it in lines if _in_fstab(it).source)
@@ -196,17 +198,48 @@ def boot_advice(disks: Sequence[NewDisk]) -> str:
     return "\n  ".join([f"To have {what}{listed and f', and no other for {listed}'}:", *lines.values()])
 
 
-def _missing_line(mount_point: Path) -> str:
-    source, _, kind = mount_of(mount_point)
-    if mount_point == Path("/") or not Path(source).is_block_device():  # as with ZFS, which mounts by itself
-        return ""
+def _missing_lines(point: Path) -> Iterator[tuple[Path, str]]:
+    """Yield the lines for a mount point, and first for the one that it is bound to."""
+    mount, listed, bound = mount_of(point), _in_fstab(point), bind_source(point)
+    is_listed_bind = not {"bind", "rbind"}.isdisjoint(listed.options.split(",")) and _is_same(listed.source, point)
+    if point in (Path("/"), bound):
+        return
+    if origin := Path(os.path.realpath(listed.source)) if is_listed_bind else bound:
+        if (below := Path(mount_of(origin).point)) != point and "bind" not in _in_fstab(below).options:
+            yield from _missing_lines(below)
+        if not is_listed_bind:
+            yield point, f"{_escaped(origin)} {_escaped(point)} none bind,{MOUNT_OPTIONS} 0 0"
+    elif Path(mount.source).is_block_device():  # not so with ZFS, which mounts by itself
+        names = _names_of(mount.source)
+        is_device = listed.source.replace('"', "") in names or _is_same(listed.source, mount.source)
+        if not (is_device and _is_subvolume_listed(mount, listed)):
+            name = _escaped(names[0]) if names else f"UUID=(see `blkid {mount.source}`)"
+            options = f"subvol={_escaped(mount.subvolume)},{MOUNT_OPTIONS}" if mount.subvolume else MOUNT_OPTIONS
+            yield point, f"{name} {_escaped(point)} {mount.kind} {options} 0 {0 if mount.kind == 'btrfs' else 2}"
+
+
+def _names_of(device: str) -> list[str]:
+    """Return the ways to name a device in /etc/fstab. udev writes a space in a label as `\\x20`."""
     links = {f"{tag}={it.name}": it for tag in _TAGS for it in Path(f"/dev/disk/by-{tag.lower()}").glob("*")}
-    names = [name for name, link in links.items() if os.path.realpath(link) == os.path.realpath(source)]
-    listed = _in_fstab(mount_point).source.replace('"', "")
-    if listed in names or (listed.startswith("/") and os.path.realpath(listed) == os.path.realpath(source)):
-        return ""
-    name = next(iter(names), f"UUID=(see `blkid {source}`)")
-    return " ".join([name, str(mount_point).replace(" ", r"\040"), kind, MOUNT_OPTIONS, "0 2"])
+    return [
+        re.sub(r"\\x([0-9a-f]{2})", lambda it: chr(int(it[1], 16)), name)
+        for name, link in links.items() if _is_same(str(link), device)
+    ]
+
+
+def _is_subvolume_listed(mount: Mount, listed: Mount) -> bool:
+    ids = {it for it in mount.options.split(",") if it.startswith("subvolid=")}
+    return mount.subvolume in (None, listed.subvolume or "/") or not ids.isdisjoint(listed.options.split(","))
+
+
+def _is_same(path: str, other: str | Path) -> bool:
+    with contextlib.suppress(OSError):
+        return path.startswith("/") and (path == str(other) or os.path.samefile(path, other))
+    return False
+
+
+def _escaped(word: str | Path) -> str:
+    return re.sub(r"[ \t\\]", lambda it: f"\\{ord(it[0]):03o}", str(word))
 
 
 def _in_fstab(mount_point: Path) -> Mount:

@@ -1,4 +1,4 @@
-"""Implements `disk ls`, `disk drain`, `disk forget`, `disk recover` and `disk upgrade`."""
+"""Implements `disk ls`, `disk drain`, `disk forget`, `disk accept`, `disk recover` and `disk upgrade`."""
 
 from __future__ import annotations
 
@@ -34,6 +34,8 @@ def disk(call: Invocation) -> int:
         return _recover(call)
     if call.options["forget"]:
         return _forget(call)
+    if call.options["accept"]:
+        return _accept(call)
     if call.options["upgrade"]:
         return _upgrade(call)
     return _list(call)
@@ -43,9 +45,10 @@ def _list(call: Invocation) -> int:
     """A column about the hardware is left out if it would be empty, since the table is wide."""
     def cells(it: DiskReport) -> list[str]:
         return [
-            it.node, it.id or "-", it.path or "-", it.state, size(it.size or None), *disk_space(it),
+            it.node, it.id or "-", it.path or "-", _state(it), size(it.size or None), *disk_space(it),
             str(it.blocks) if _is_counted(it) else "-",
-            *("-" if (value := getattr(it, name)) is None else str(value) for name in known), it.reason,
+            *("-" if (value := getattr(it, name)) is None else str(value) for name in known),
+            it.reason or it.failing or "",
         ]
 
     disks = call.client.disks()
@@ -56,6 +59,10 @@ def _list(call: Invocation) -> int:
     for warning in () if call.output.is_json else _hardware_warnings(disks):
         call.output.finding(f"warning: {warning}")
     return 0
+
+
+def _state(report: DiskReport) -> str:
+    return "failing" if report.failing and report.is_working else report.state
 
 
 def _hardware_warnings(disks: Sequence[DiskReport]) -> Iterator[str]:
@@ -79,6 +86,12 @@ def _upgrade(call: Invocation) -> int:
     for name, reason in result.failed.items():
         call.output.finding(f"{name} is not upgraded: {reason}. Run this again later")
     return int(bool(result.failed))
+
+
+def _accept(call: Invocation) -> int:
+    change = call.client.accept_disk(call.options["DISK"])
+    call.output.result(jsonable(change), f"accepted {change.path}; it is reported again if it gives a new reason")
+    return 0
 
 
 def _forget(call: Invocation) -> int:
@@ -141,8 +154,8 @@ def disk_lines(disks: Sequence[DiskReport], node_id: str) -> Iterator[tuple[str,
     for it in disks:
         if it.node_id == node_id:
             space = f", {format_blocks(it.blocks, it.used_bytes)}, {size(it.free_bytes)} free"
-            yield "disk", f"{it.path} {it.state}{space if _is_counted(it) else ''}"
-    if others := collections.Counter(it.state for it in disks if it.node_id != node_id):
+            yield "disk", f"{it.path} {_state(it)}{space if _is_counted(it) else ''}"
+    if others := collections.Counter(_state(it) for it in disks if it.node_id != node_id):
         states = ", ".join(f"{count} {state}" for state, count in others.most_common())
         yield "other disks", f"{states}; p2pfs-cli disk ls lists them"
 

@@ -50,6 +50,17 @@ class DisksApi(ClientBase):
         request = {"do": "forget", "disk": _reject_link(disk)}
         return self._calls.run_task(self._deadline(), "DISK", request, DiskChange, None, DiskChange)
 
+    def accept_disk(self, disk: str) -> DiskChange:
+        """Stop reporting a disk as failing, until it damages more blocks or its drive raises a new alarm.
+
+        Raises NotFound; Refused for a disk of another node, or if the node is too old.
+        """
+        request = {"do": "accept", "disk": _reject_link(disk)}
+        try:
+            return self._calls.run_task(self._deadline(), "DISK", request, DiskChange, None, DiskChange)
+        except (errors.UnknownVerb, errors.UsageError):
+            raise errors.Refused("the node is of an older version, which reports no disk as failing") from None
+
     def reload_disks(self) -> DiskSettings:
         """Have the node read its configuration again, as SIGHUP does, and wait until it has looked at every disk.
 

@@ -39,6 +39,20 @@ def disk_problems(disks: Iterable[DiskReport], foreign: Container[str] = ()) -> 
             yield Problem("degraded", f"{disk.title} is {disk.state} ({disk.reason}); {remedy}", _advice(disk))
 
 
+def failing_problems(disks: Iterable[DiskReport]) -> Iterator[Problem]:
+    """Yield a problem for each disk that still works, but has damaged blocks or predicts its failure."""
+    for disk in (it for it in disks if it.failing and not it.is_unreadable and it.state != "drained"):
+        path = shlex.quote(disk.path)
+        if disk.id == "data_dir":
+            replace = "replace its drive (`p2pfs-cli manual recovery`)"
+        else:
+            replace = f"mount a new disk at any directory NEW, and run `sudo p2pfs-cli disk replace {path} NEW`"
+        yield Problem("degraded", (
+            f"{disk.title}{disk.hardware and f' ({disk.hardware})'} is failing: {disk.failing}; {replace}. If the "
+            f"cause was another, such as a cable, run `p2pfs-cli disk accept {path}` there"
+        ), (Advice("inspect", disk.node, disk.path),))
+
+
 def has_wrong_owner(disk: DiskReport) -> bool:
     """Return whether the node may not open it, as after a move to a machine where its user has another ID."""
     return disk.reason.startswith(WRONG_OWNER)

@@ -22,6 +22,8 @@ class Safety(NamedTuple):
     members: dict[str, int] | None = None
     replicas: int = 0
     replicas_possible: int = 0
+    replicas_kept: int | None = None
+    """The same for what is stored already: a full disk takes no new block, but keeps the old ones."""
     scarce_pins: int | None = None
     health: AuditCounts | None = None
     stripes: StripeCounts | None = None
@@ -70,10 +72,12 @@ def _full_redundancy(status: Safety, audited: Survival | None) -> Iterator[str]:
     if status.parity and status.parity.survives:
         survival = status.parity.survives
     else:
-        policy = Redundancy.of_replicas(max(1, min(policy.replicas, status.replicas_possible)))
+        replicas = status.replicas_kept or status.replicas_possible  # an older node tells only the latter
+        policy = Redundancy.of_replicas(max(1, min(policy.replicas, replicas)))
         alive = (status.members or {}).get("alive", 1)
         survival = Survival(policy.parity, max(0, min(policy.parity, alive - 1)), 0)
-    yield f"Data with {policy.title} {survives(survival)}."
+    has_both = status.parity and not policy.is_coded and audited and audited.covers(survival)
+    yield f"Data with {'parity or ' * bool(has_both)}{policy.title} {survives(survival)}."
     if audited and not audited.covers(survival):
         yield f"Some data has less redundancy: it {survives(audited)}."
     if count := status.scarce_pins:

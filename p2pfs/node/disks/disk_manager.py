@@ -182,12 +182,18 @@ class DiskManager(Worker):
 
     def _check(self) -> float:
         self._needs.refresh()
+        self._notice_failing()
         if self.disks.is_used:
             self.disks.check()
             self._log_changes()
             self._countdown.note(time.monotonic(), self._work_left())
             self.notice_changes()
         return CHECK_INTERVAL_S
+
+    def _notice_failing(self) -> None:
+        self.disks.failing_reasons()
+        if not self.disks.failing.is_saved:
+            self.reports.hardware.disks_changed.set()
 
     def notice_changes(self) -> None:
         """See `Rebalancing.notice_changes`."""

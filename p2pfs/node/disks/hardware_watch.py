@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import time
 
-from p2pfs import green
+from p2pfs import errors, green
 from p2pfs.core.status.disk_health import shared_devices
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.disks.disk_set import DiskSet
@@ -30,9 +31,12 @@ class HardwareWatch:
         self._local = local
 
     def step(self) -> float:
-        """Refresh the table, and wait until that is due again."""
+        """Refresh the table, save what speaks against the disks, and wait until that is due again."""
         self.disks_changed.clear()
         self._refresh()
+        if not self._disks.failing.is_saved:
+            with contextlib.suppress(errors.P2pfsError):  # the next step tries again, and `status` names the fault
+                self._local.run(self._disks.failing.save)
         if (shared := self._find_shared()) != self.shared:
             groups, with_data_dir = self.shared = shared
             for paths in groups:
@@ -51,6 +55,6 @@ class HardwareWatch:
 
         data_dir, volumes = self._disks.data_dir, self.table.volumes
         disks = [it for it in self._disks.disks if it.id and it.device and (it is not data_dir or data_dir.is_listed)]
-        names = {it: set(volume.names if (volume := volumes.get(it.id)) else ()) for it in disks}
+        names = {it: volume.shares if (volume := volumes.get(it.id)) else set() for it in disks}
         with_data_dir = [it.path for it in disks if it.device == data_dir.device and not data_dir.is_listed]
         return shared_devices({it.path: number(it) for it in disks}), sorted(with_data_dir)

@@ -10,7 +10,7 @@ from p2pfs.core.disk_report import MAX_DISKS, DiskReport, ReportedDisks, printab
 from p2pfs.core.problems import Problem
 from p2pfs.core.protocol import wire
 from p2pfs.core.redundancy import parity_replicas
-from p2pfs.core.status.disk_health import DiskCopies, copy_problems, disk_problems, space_problems
+from p2pfs.core.status.disk_health import DiskCopies, copy_problems, disk_problems, failing_problems, space_problems
 from p2pfs.core.status.disk_replicas import replicas_on_disks
 from p2pfs.core.status.foreign_disks import Owner, foreign_problems
 from p2pfs.node.disks.hardware_watch import HardwareWatch
@@ -56,18 +56,20 @@ class DiskReports:
 
     def of_node(self) -> list[DiskReport]:
         """Like `own`, but `data_dir` counts as a disk if there is no other."""
-        if disks := self.own():
-            return disks
+        return self.own() or [self._data_dir()]
+
+    def _data_dir(self) -> DiskReport:
         me, usage = self._cluster.membership.me, self._local.usage()
         state = "failed" if me.fault else "ok" if me.has_space(wire.MAX_BLOCK) else "full"
         path = printable_text(str(self._config().node.data_dir))
-        return [self._completed(
+        return self._completed(
             DiskReport(me.name, me.id, DATA_DIR_ID, path, state, me.fault, 0, usage.blocks, usage.bytes, me.free_bytes)
-        )]
+        )
 
     def _completed(self, report: DiskReport) -> DiskReport:
         for name, value in self.hardware.table.by_id.get(report.id, Hardware())._asdict().items():
             setattr(report, name, printable_text(value) if isinstance(value, str) else value)
+        report.failing = self._disks.failing_reasons().get(report.id)
         if store := next((it.store for it in self._disks.readable() if it.id == report.id), None):
             (report.inodes, report.free_inodes), report.reclaimable_bytes = store.inodes, store.index.packs.dead_bytes
             report.errors = (report.errors or 0) + report.quarantined
@@ -119,14 +121,24 @@ class DiskReports:
         members = current_members(self._cluster, self._disks)
         return replicas_on_disks(members, unresponsive, wanted or self._config().cluster.replicas)
 
+    def kept_replicas(self) -> int | None:
+        """Like `replicas`, for the blocks that are stored already: full disks count."""
+        members = (it._replace(full_disks=()) for it in current_members(self._cluster, self._disks))
+        wanted = self._config().cluster.replicas
+        return None if self._cluster.is_undiscovered else replicas_on_disks(members, (), wanted)
+
     def problems(self, short_blocks: int, single_blocks: int, has_unchecked_copies: bool) -> list[Problem]:
         """Return the problems of this node's disks and of the replicas on them. The arguments are the rebalancer's."""
-        if not (disks := self.own()):
-            return []
+        disks = self.own()
+        # Without blocks, `data_dir` is not among the disks, but it has the metadata.
+        is_left_out = DATA_DIR_ID in self._disks.failing_reasons() and all(it.id != DATA_DIR_ID for it in disks)
+        failing = list(failing_problems([*disks, self._data_dir()] if is_left_out else disks))
+        if not disks:
+            return failing
         name, owners, is_alone = self._cluster.membership.me.name, self._owners(), self._cluster.size == 1
         copies = DiskCopies(self.target_copies(), short_blocks, single_blocks * is_alone, has_unchecked_copies)
         return [
-            *foreign_problems(name, owners, self._restore_into()), *disk_problems(disks, owners),
+            *foreign_problems(name, owners, self._restore_into()), *disk_problems(disks, owners), *failing,
             *copy_problems(name, disks, copies),
             *(space_problems(name, disks, self.quorum()) if is_alone else ()),
         ]

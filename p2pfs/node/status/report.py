@@ -60,6 +60,7 @@ def status_report(services: Services) -> dict[str, Any]:
     ]
     advice = [*summary.health.advice, *((it.text, remedy) for it in remarks for remedy in it.advice)]
     shortage = find_shortage(members, summary.unresponsive, config.cluster.replicas)
+    replicas = possible_replicas(services, shortage)
     return {
         "verdict": summary.health.verdict, "reasons": [*summary.health.reasons, *(it.text for it in remarks)],
         "problems": [{"verdict": it.verdict, "text": it.text} for it in summary.problems], "ledger": ledger,
@@ -72,7 +73,8 @@ def status_report(services: Services) -> dict[str, Any]:
         "address": ",".join(cluster.membership.me.addresses),
         "uptime_s": round(time.time() - services.started, 1), "is_draining": cluster.membership.me.drains,
         "members": {state: sum(m.state == state for m in members) for state in sorted({m.state for m in members})},
-        "replicas": config.cluster.replicas, "replicas_possible": possible_replicas(services, shortage),
+        "replicas": config.cluster.replicas, "replicas_possible": replicas,
+        "replicas_kept": (not shortage and services.disk_reports.kept_replicas()) or replicas,
         "write_quorum": max(cluster.quorum(config.cluster.write_quorum), services.disk_reports.quorum()),
         "scarce_pins": services.audit.live_set.low_replica_pins.count,
         "pins": counts.live, "tombstones": counts.removed,

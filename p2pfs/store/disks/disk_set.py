@@ -18,6 +18,7 @@ from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.datadir import WITH_DISKS, WITH_PACKS, has_feature, upgrade_format
 from p2pfs.store.disks.disk_queue import DiskStalled, Job
 from p2pfs.store.disks.disk_sleep import DiskSleep
+from p2pfs.store.disks.failing_disks import FailingDisks
 from p2pfs.store.disks.mounted_disk import DATA_DIR_ID, READ_ONLY, DataDirDisk, Disk, DiskContext
 from p2pfs.store.disks.registry import ACTIVE, DRAINED, DRAINING, FORGOTTEN, DiskRecord, Registry
 
@@ -63,8 +64,11 @@ class DiskSet:
         self.copies: Callable[[int], Copies] = lambda shard: Copies()
         """Returns the copies for a shard. Any thread may call it."""
         self.sleep = DiskSleep()
+        self.failing = FailingDisks(data_dir)
         self._context = DiskContext(data_dir, self.registry, is_direct, self._claim, self._limits_of, self.sleep)
         self.data_dir = DataDirDisk(store, self._context, 0.0)
+        with contextlib.suppress(errors.P2pfsError):  # without other disks, it is never checked
+            self.data_dir.quarantined = store.quarantined()
         self.disks: tuple[Disk, ...] = (self.data_dir,)
         self._closing: tuple[Disk, ...] = ()
         """Disks that are no longer listed, and may still be open because they stall."""
@@ -151,6 +155,13 @@ class DiskSet:
                 disk.check()
         self.refresh()
 
+    def failing_reasons(self) -> dict[str, str]:
+        """Count the damage that was found since the last call, and return why disks are failing, by id. Does no I/O."""
+        for disk in self.disks:
+            if (id := disk.id) and (store := disk.store):
+                self.failing.note_damage(id, store.take_damaged(), disk.quarantined)
+        return self.failing.reasons
+
     def set_limits(self, max_size: int | None, reserve_free: int) -> None:
         """Set the node's limits. The disks share `max_size` by their sizes, and each keeps `reserve_free`."""
         self._limits = (max_size, reserve_free)
@@ -200,10 +211,13 @@ class DiskSet:
         return [*ranked, *writable.values()]  # one that has just returned has no rank before the next check
 
     def preferred(self, shard: int, holders: Container[Disk]) -> list[Disk]:
-        """Like `ranked`, for a block that is on `holders`: without full disks, and with the nearly full ones last."""
-        def cost(disk: Disk) -> tuple[int, bool]:
+        """Like `ranked`, for a block that is on `holders`: without full disks, and with the nearly full ones last.
+
+        After those come the failing disks that lack it. The others keep their blocks until the operator decides.
+        """
+        def cost(disk: Disk) -> tuple[bool, int, bool]:
             pressure = disk.fill.pressure(is_receiving := disk not in holders)
-            return pressure, bool(pressure) and is_receiving
+            return is_receiving and disk.id in self.failing.reasons, pressure, bool(pressure) and is_receiving
 
         return sorted((it for it in self.ranked(shard) if it in holders or not it.fill.is_full), key=cost)
 
@@ -264,7 +278,8 @@ class DiskSet:
 
     def pressures(self) -> object:
         """Return a value that changes when blocks may have to make room on a disk, or may return to it."""
-        return [disk.fill.pressure() // 2 for disk in self.disks if disk.is_writable]  # moves lower it by more
+        levels = [disk.fill.pressure() // 2 for disk in self.disks if disk.is_writable]  # moves lower it by more
+        return [*levels, *(disk.id for disk in self.disks if disk.id in self.failing.reasons)]
 
     def contents(self) -> object:
         """Return a value that changes whenever blocks may have appeared or vanished other than by a request."""
@@ -295,6 +310,15 @@ class DiskSet:
         self.sleep.note_use()  # the markers have the list too
         self.check()
         return self.registry.records[record.id]
+
+    def accept(self, name: str) -> DiskRecord:
+        """Trust a failing disk again, until it gives a new reason. Raises NotFound, Refused, NoSpace."""
+        is_data_dir = name == DATA_DIR_ID or os.path.normpath(name) == self.data_dir.path
+        record = DiskRecord(DATA_DIR_ID, self.data_dir.path, 0) if is_data_dir else self._find(name, False)
+        self.failing_reasons()
+        self.failing.accept(record.id)
+        self.failing.save()
+        return record
 
     def forget(self, name: str) -> DiskRecord:
         """Stop expecting a disk that is drained, failed or missing. Raises NotFound, Refused, NoSpace."""

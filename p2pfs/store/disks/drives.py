@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import os
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path("/")
 MAX_FILE_BYTES = 4 << 20
+CLOUD_CONTROLLERS = ("nvme_card", "MSFT NVMe Accelerator")
+"""How the models begin under which Google and Azure attach independent disks as namespaces."""
 
 
 class Mount(NamedTuple):
@@ -22,6 +25,13 @@ class Mount(NamedTuple):
     source: str = ""
     point: str = ""
     kind: str = ""
+    options: str = ""
+
+    @property
+    def subvolume(self) -> str | None:
+        """For Btrfs, the path that the options name."""
+        paths = (it.removeprefix("subvol=") for it in self.options.split(",") if it.startswith("subvol="))
+        return next((f"/{it.strip('/')}" for it in paths), None)
 
 
 class Volume(NamedTuple):
@@ -33,6 +43,13 @@ class Volume(NamedTuple):
     """The whole drives below them, through partitions, LVM, dm-crypt and RAID."""
     pool: str = ""
     """For ZFS, which tells its drives only through /dev/zfs."""
+    controllers: tuple[str, ...] = ()
+    """The NVMe devices of which those drives are namespaces."""
+
+    @property
+    def shares(self) -> set[str]:
+        """Two volumes fail together if they have one of these in common."""
+        return {*self.names, *(f"the NVMe drive {it}" for it in self.controllers)}
 
     @property
     def names(self) -> list[str]:
@@ -42,11 +59,27 @@ class Volume(NamedTuple):
 
 def read_mounts(table: Path) -> list[Mount]:
     """Read a file in the format of fstab(5)."""
+    return [Mount(*row[:4]) for row in _rows(table) if len(row) > 2 and not row[0].startswith("#")]
+
+
+def _rows(table: Path) -> list[list[str]]:
     def unescape(word: str) -> str:
         return re.sub(r"\\([0-3][0-7]{2})", lambda it: chr(int(it[1], 8)), word)
 
-    rows = (line.split() for line in os.fsdecode(_read(table)).split("\n"))
-    return [Mount(*map(unescape, row[:3])) for row in rows if len(row) > 2 and not row[0].startswith("#")]
+    return [[*map(unescape, line.split())] for line in os.fsdecode(_read(table)).split("\n")]
+
+
+def bind_source(point: Path, root: Path = ROOT) -> Path | None:
+    """Return the directory of which this is a bind mount, or `point` if no other mount shows it.
+
+    The result is None for the mount of a whole file system, or of a Btrfs subvolume.
+    """
+    mounts = {Path(it[4]): (it[2], Path(it[3])) for it in _rows(root / "proc/self/mountinfo") if len(it) > 4}
+    device, inside = mounts.get(point, ("", ROOT))
+    if inside == Path(mount_of(point, root).subvolume or "/"):
+        return None
+    above = [(top, path) for path, (number, top) in mounts.items() if number == device and top in inside.parents]
+    return next((path / inside.relative_to(top) for top, path in above), point)
 
 
 def mount_of(path: str | Path, root: Path = ROOT) -> Mount:
@@ -64,7 +97,17 @@ def volume_of(path: str | Path, device: int, root: Path = ROOT) -> Volume:
     else:  # Btrfs makes up a number for each subvolume, and FUSE one for each mount
         names = _source_devices(mount.source, root)
     devices = [it for it in (root / "sys/class/block" / name for name in sorted(names)) if os.path.exists(it)]
-    return Volume(tuple(it.name for it in devices), tuple(sorted({name for it in devices for name in _below(it)})))
+    below = tuple(sorted({name for it in devices for name in _below(it)}))
+    controllers = tuple(filter(None, (_controller(root / "sys/class/block" / it) for it in below)))
+    return Volume(tuple(it.name for it in devices), below, controllers=controllers)
+
+
+def _controller(drive: Path) -> str:
+    """With the kernel's multipathing, `device` is the subsystem, which has a link to each of its controllers."""
+    device = Path(os.path.realpath(drive / "device"))
+    links = sorted(it for it in (device, *list_folder(device)) if re.fullmatch(r"nvme\d+", it.name))
+    is_local = links and _text(links[0] / "transport") == "pcie"  # over a network, each may be on other drives
+    return links[0].name if is_local and not _text(device / "model").startswith(CLOUD_CONTROLLERS) else ""
 
 
 def _source_devices(source: str, root: Path) -> list[str]:
@@ -85,6 +128,12 @@ def _below(device: Path) -> Iterator[str]:
         device = device.parent
     parts = list_folder(device / "slaves")
     yield from (name for it in parts for name in _below(it)) if parts else [device.name]
+
+
+def serial_counts(root: Path = ROOT) -> Counter[str]:
+    """Return how many drives have each serial number. Cheap enclosures give all theirs the same."""
+    whole = (it.name for it in list_folder(root / "sys/class/block") if not os.path.exists(it / "partition"))
+    return Counter(model_and_serial(it, root)[1] for it in whole)
 
 
 def is_present(drive: str, root: Path = ROOT) -> bool:

@@ -32,6 +32,8 @@ class Drive(NamedTuple):
     """The kernel's, such as `sdc`."""
     model: str
     serial: str
+    is_unique: bool = True
+    """Whether no other drive of the machine had that serial number."""
 
 
 class Hardware(NamedTuple):
@@ -92,7 +94,9 @@ class HardwareTable:
         if not disk.is_readable:
             return None
         self._openings[id], volume = opening, drives.volume_of(path, opening[1], self._root)
+        counts = drives.serial_counts(self._root)
         found = [Drive(it, *drives.model_and_serial(it, self._root)) for it in volume.drives]
+        found = [it._replace(is_unique=counts[it.serial] == 1) for it in found]
         if volume.pool or any(it.serial for it in found) or not any(it.serial for it in self._drives.get(id, ())):
             self._drives[id] = found  # but a dying drive that tells nothing does not erase what is known
         return volume
@@ -100,8 +104,11 @@ class HardwareTable:
     def _describe(self, id: str, now: float) -> Hardware:
         own, volume = self._drives.get(id, []), self.volumes.get(id)
         names = (volume or Volume(drives=tuple(it.name for it in own if not self._is_taken(it)))).names
-        readings = [smart.read_smart(it.serial, now, self._root / smart.FOLDER.relative_to("/")) for it in own]
+        folder = self._root / smart.FOLDER.relative_to("/")
+        readings = [smart.read_smart(it.model, it.serial, now, folder) for it in own]
         worst = max(filter(None, readings), key=lambda it: smart.STATES.index(it.state), default=None)
+        if volume is not None:
+            self._disks.failing.note_alarm(id, worst.alarm if worst else "")
         if worst and worst.state == smart.PASSED and (None in readings or volume is None):
             worst = None
         return Hardware(
@@ -113,8 +120,10 @@ class HardwareTable:
         """Whether its name may be another's now, as after a reboot. Nobody should pull or format that one."""
         if any(drive.name in it.drives for it in self.volumes.values()):
             return True
-        is_present = drives.is_present(drive.name, self._root)
-        return is_present and drives.model_and_serial(drive.name, self._root)[1] != drive.serial
+        if not drives.is_present(drive.name, self._root):
+            return False
+        is_telling = drive.serial and drive.is_unique and drives.serial_counts(self._root)[drive.serial] == 1
+        return not is_telling or drives.model_and_serial(drive.name, self._root)[1] != drive.serial
 
     def _load(self) -> dict[str, list[Drive]]:
         try:

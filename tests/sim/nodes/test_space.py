@@ -75,6 +75,22 @@ def test_content_survives_two_disks_after_one_is_full(folder, sizes):
     assert site.disks_survived() == 2 and site.is_readable()
 
 
+@pytest.mark.parametrize(("options", "title"), [
+    ({"cluster__parity": "2+1"}, "parity or 2 replicas"), ({"cluster__replicas": "2"}, "2 replicas"),
+])
+def test_what_is_on_full_disks_still_survives_the_loss_of_one(folder, options, title):
+    site = Site(folder, [[40] * 3], **options)
+    site.store(12)
+    site.await_status("healthy")
+    for bay, drive in site.node.bays.items():
+        drive.ballast_bytes = drive.size_bytes
+        await_disk(site.node, bay, "full")
+    site.await_status("degraded")
+    text = site.node.cli("status", code=1).out
+    assert f"Data with {title} survives the loss of any 1 disk" in text
+    assert site.disks_survived() == 1
+
+
 def test_a_failed_disk_leaves_room_for_writes_and_its_replacement_makes_all_healthy(folder):
     site = Site(folder, [[60] * 4], cluster__parity="3+1")
     for _ in range(3):

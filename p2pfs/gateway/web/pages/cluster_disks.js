@@ -77,6 +77,7 @@ function Hardware({ disk }) {
     disk.smart === "passed" && "SMART passed",
   ].filter(Boolean);
   const warnings = [
+    disk.failing && ["bad", `Failing: ${disk.failing}`],
     disk.errors > 0 && ["warn", `${count(disk.errors)} ${disk.errors === 1 ? "error" : "errors"}`],
     disk.smart_reason && [disk.smart === "failing" ? "bad" : "warn", `SMART: ${disk.smart_reason}`],
     disk.device_group && ["warn", "On one device with another disk, so they fail together"],

@@ -31,7 +31,7 @@ _Path = Annotated[str, satisfies(lambda it: os.path.isabs(it) and "\0" not in it
 
 
 class _Change(NamedTuple):
-    do: Literal["drain", "cancel", "forget", "reload", "upgrade", "upgrade-node"]
+    do: Literal["drain", "cancel", "forget", "accept", "reload", "upgrade", "upgrade-node"]
     disk: str | None = None
     wait: bool = False
 
@@ -51,7 +51,7 @@ def list_disks(services: Services, session: Session, line: Line) -> None:
 
 
 def change_disk(services: Services, session: Session, line: Line) -> None:
-    """DISK: drain a disk of this node, cancel that or forget the disk; reload; upgrade all. `wait` is for a drain."""
+    """DISK: drain a disk of this node, cancel that, forget or accept it; reload; upgrade all. `wait` is for a drain."""
     action, name, should_wait = wire.decode_options(_Change, session.body())
     if should_wait and action != "drain":
         raise errors.UsageError("`wait` applies only to a drain")
@@ -63,8 +63,8 @@ def change_disk(services: Services, session: Session, line: Line) -> None:
         return
     disks = services.disk_manager.disks
     try:
-        if action == "forget":
-            record = services.local.run(disks.forget, name)
+        if action in ("forget", "accept"):
+            record = services.local.run(disks.forget if action == "forget" else disks.accept, name)
         else:
             if action == "drain":
                 _require_enough_disks(services, name)
@@ -155,8 +155,8 @@ def _refuse_foreign_disk(services: Services, name: str) -> None:
 
 
 def _progress(services: Services, record: DiskRecord) -> dict[str, Any]:
-    disks = services.disk_reports.own()
-    disk = next((it for it in disks if it.id == record.id), DiskReport("", "", record.id, record.path, "forgotten"))
+    disks, unlisted = services.disk_reports.of_node(), "ok" if record.id == DATA_DIR_ID else "forgotten"
+    disk = next((it for it in disks if it.id == record.id), DiskReport("", "", record.id, record.path, unlisted))
     mode = services.disk_manager.disks.registry.records.get(record.id, record).mode
     waits_for = ""
     if mode == DRAINING and disk.state not in (DRAINING, DRAINED):

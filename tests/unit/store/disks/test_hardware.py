@@ -9,9 +9,10 @@ import pytest
 
 from p2pfs.node.disks.hardware_watch import HardwareWatch
 from p2pfs.store.disks import drives
+from p2pfs.store.disks.failing_disks import FailingDisks
 from p2pfs.store.disks.hardware import FILE, Hardware, HardwareTable
 from p2pfs.store.disks.registry import DiskRecord
-from p2pfs.store.disks.smart import MAX_AGE_S, Smart, read_smart
+from p2pfs.store.disks.smart import MAX_AGE_S, REMINDER_S, Smart, read_smart
 
 NOW = 1_800_000_000
 STATE = "# smartd state file\nata-smart-attribute.3.id = 5\nata-smart-attribute.3.val = 200\n"
@@ -29,6 +30,7 @@ class Machine:
         self.data_dir = Disk(id="data_dir", path=str(root), store=None, device=0, is_listed=False)
         self.disks = [self.data_dir]
         self.registry = SimpleNamespace(records={}, mount_points={})
+        self.failing = FailingDisks(str(root))
         self.numbers: dict[str, int] = {}
 
     def write(self, path: str, text: str) -> None:
@@ -130,14 +132,56 @@ def test_a_damaged_file_is_written_anew(machine, text):
     assert machine.after_a_start()["a"].serial == "WD-A"
 
 
+@pytest.mark.parametrize("serial", ["", "0000"])
+def test_a_serial_that_tells_nothing_keeps_no_name(machine, serial):
+    machine.plug("sdy", serial=serial), machine.plug("sdz", serial=serial)
+    machine.open("y", "sdy")
+    assert machine.after_a_start()["y"].device == "/dev/sdy"
+    machine.disks.pop()
+    shutil.rmtree(machine.root / "sys/devices/sdz")  # after a reboot, this one is called sdy
+    assert machine.after_a_start()["y"].device is None
+
+
 def test_partitions_of_one_drive_fail_together(machine):
     machine.plug("sda/sda2")
-    for id, device in {"a": "sda1", "b": "sdb1", "c": "sda2"}.items():
+    assert shared(machine, a="sda1", b="sdb1", c="sda2") == [["/a/p2pfs", "/c/p2pfs"]]
+
+
+@pytest.mark.parametrize(("parent", "model", "transport", "is_shared"), [
+    ("nvme{}", "Samsung SSD 990", "pcie", True), ("nvme-subsys{}", "Samsung SSD 990", "pcie", True),
+    ("nvme{}", "nvme_card-pd", "pcie", False), ("nvme-subsys{}", "Linux", "tcp", False),
+])
+def test_so_do_namespaces_unless_they_are_virtual(machine, parent, model, transport, is_shared):
+    for number in "01":
+        machine.write(f"sys/devices/nvme{number}/transport", transport)
+        machine.write(f"sys/devices/{parent.format(number)}/model", model)
+        if "subsys" in parent:
+            (machine.root / f"sys/devices/nvme-subsys{number}/nvme{number}").symlink_to(f"../nvme{number}")
+    for name in ("nvme0n1", "nvme0n2", "nvme1n1"):
+        machine.plug(name, serial="SAME")
+        machine.link(f"sys/devices/{name}/device", parent.format(name[4]))
+    assert shared(machine, a="nvme0n1", b="nvme1n1", c="nvme0n2") == [["/a/p2pfs", "/c/p2pfs"]] * is_shared
+
+
+def shared(machine, **devices):
+    for id, device in devices.items():
         machine.open(id, device)
     watch = HardwareWatch(machine, SimpleNamespace(run=lambda call, *args: call(*args)))
     watch.table, watch.disks_changed = HardwareTable(machine, machine.root), SimpleNamespace(clear=bool, wait=bool)
     watch.step()
-    assert watch.shared == ([["/a/p2pfs", "/c/p2pfs"]], [])
+    assert not watch.shared[1]
+    return watch.shared[0]
+
+
+def mail(kind, age_s):
+    return f"mail.{kind}.count = 1\nmail.{kind}.last-sent-time = {NOW - age_s}\n"
+
+
+def line(*fields):
+    return "2027-01-01 10:00:00;" + "".join(f"\t{it};" for it in fields) + "\n"
+
+
+PREDICTS, UNREAD = "the drive predicts its failure", "smartd cannot read the drive's health"
 
 
 @pytest.mark.parametrize(("state", "log", "age_s", "expected"), [
@@ -145,14 +189,45 @@ def test_partitions_of_one_drive_fail_together(machine):
     (STATE, "", MAX_AGE_S, None),
     ("# smartd state file\nnvme-err-log-entries = 3\n", "", 0, None),
     (STATE + "ata-smart-attribute.3.raw = 8\n", "", MAX_AGE_S, Smart("warning", "reallocated sectors: 8")),
-    (STATE, "2027-01-01 10:00:00;\t197;200;9;\n2027-01-01 10:30:00;\t1;100;77;\t5;200;0;\t197;200;2;\n2027-01", 0,
+    (STATE, "2027-01-01 10:00:00;\t197;200;9;\n2027-01-01 10:30:00;\t10;100;0;\t5;200;0;\t197;200;2;\n2027-01", 0,
      Smart("warning", "pending sectors: 2")),
     (STATE + "self-test-errors = 1\nmail.1.count = 1\n", "", 0,
      Smart("failing", "the drive predicts its failure, failed self-tests: 1")),
+    (STATE + mail(1, 86400), line("5;200;0"), 0, Smart("failing", PREDICTS)),
+    (STATE + mail(1, REMINDER_S), line("5;200;0"), 0, Smart("passed")),
+    (STATE + mail(1, 0), line("5;200;0"), MAX_AGE_S, Smart("failing", PREDICTS)),  # it has not been checked since
+    (STATE + mail(1, REMINDER_S), line("5;1;900"), 0, Smart("failing", f"{PREDICTS}, reallocated sectors: 900")),
+    (mail(1, 0), None, 3600, Smart("failing", PREDICTS)),  # NVMe before smartd 7.5
+    (mail(1, 0), None, REMINDER_S, None),
+    (mail(1, 0), line("critical-warning;2", "temperature;85"), 0, Smart("warning", "the drive is too hot")),
+    (mail(1, 3600), line("critical-warning;0", "temperature;40"), 0, Smart("passed")),
+    ("", line("critical-warning;4", "media-errors;3"), 0, Smart("failing", f"{PREDICTS}, media errors: 3")),
+    (STATE + mail(2, 0), line("190;40;60"), 0, Smart("warning", "an attribute has crossed its threshold")),
+    (STATE + mail(9, REMINDER_S), line("5;200;0"), 0, Smart("warning", UNREAD)),
+    (STATE + mail(6, 0), line("5;200;0"), 0, Smart("warning", UNREAD)),
+    (STATE, line("197;100;7", "198;100;5120"), 0, Smart("passed")),  # an SSD that counts the gigabytes read
+    (STATE + mail(11, 0), line("198;100;5"), 0, Smart("warning", "uncorrectable sectors: 5")),
 ])
 def test_smart_health(machine, state, log, age_s, expected):
     machine.write("smart/smartd.MODEL-WD_1.ata.state", state)
-    machine.write("smart/attrlog.MODEL-WD_1.ata.csv", log)
+    if log is not None:
+        machine.write("smart/attrlog.MODEL-WD_1.ata.csv", log)
+    machine.write("smart/smartd.OTHER-WD_1.ata.state", "mail.1.count = 1\n")
     machine.write("smart/smartd.MODEL-WD_11.ata.state", "mail.2.count = 1\n")
-    assert read_smart("WD-1", NOW + age_s, machine.root / "smart") == expected
-    assert read_smart("", NOW, machine.root / "smart") is read_smart("WD-1", NOW, machine.root / "none") is None
+    assert read_smart("MODEL", "WD-1", NOW + age_s, machine.root / "smart") == expected
+    assert read_smart("", "", NOW, machine.root / "smart") is read_smart("", "WD-1", NOW, machine.root / "no") is None
+
+
+def test_a_new_state_file_does_not_say_that_the_drive_has_answered(machine):
+    machine.write("smart/smartd.MODEL-WD_1.ata.state", STATE)
+    machine.write("smart/attrlog.MODEL-WD_1.ata.csv", line("5;200;0"))
+    os.utime(machine.root / "smart/attrlog.MODEL-WD_1.ata.csv", (0, NOW - MAX_AGE_S))
+    assert read_smart("MODEL", "WD-1", NOW, machine.root / "smart") is None
+
+
+def test_a_predicted_failure_makes_the_disk_failing_for_as_long_as_it_lasts(machine):
+    machine.open("b", "sdb1")
+    for state, reasons in [(mail(1, 0), {"b": PREDICTS}), (mail(2, 0), {})]:
+        machine.write("var/lib/smartmontools/smartd.WDC_WD80EFZZ-WD_B.ata.state", STATE + state)
+        machine.after_a_start()
+        assert machine.failing.reasons == reasons
