@@ -80,6 +80,7 @@ AUDIT_STATUS: dict[str, Any] = {
         "is_running": True, "done": 3, "total": 4096,
     },
     "is_draining": False, "scarce_pins": 0, "problems": [], "shortage": "", "ledger": None, "disks": [],
+    "replicas_kept": 3,
     "stripes": None, "parity": None, "parity_notes": [], "conversions": None, "temporary_bytes": 0, "advice": [],
     "workers": [], "mirrors": [], "mirrored_by": [],
 }
