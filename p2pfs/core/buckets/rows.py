@@ -27,8 +27,10 @@ PARITY = "parity"
 DEFAULT_PARITY = "default"
 BUCKET_TTL_S = 1.5
 """How long a gateway may go on with a bucket's earlier settings, counted from the start of its read."""
+MAX_SHORT_PARTS = 100
+"""The sizes of more parts are run-length encoded, if that is shorter."""
 MAX_PLAIN_PARTS = 700
-"""Up to this many part sizes are stored individually."""
+"""Up to this many part sizes, or runs of equal ones, are stored."""
 MAX_PART_SUMS = 2000
 """The checksums of an object's parts are stored only if they total at most this many characters."""
 NULL_VERSION = "null"
@@ -280,9 +282,9 @@ def pack_sizes(sizes: list[int]) -> list[Any]:
 
     If even that does not fit, the result is empty and parts cannot be requested by number.
     """
-    if len(sizes) <= MAX_PLAIN_PARTS:
-        return list(sizes)
     runs = [[size, len(list(run))] for size, run in itertools.groupby(sizes)]
+    if len(sizes) <= min(MAX_PLAIN_PARTS, max(MAX_SHORT_PARTS, 2 * len(runs))):
+        return list(sizes)
     return runs if len(runs) <= MAX_PLAIN_PARTS else []
 
 

@@ -165,7 +165,7 @@ def test_policy_and_settings(s3: S3Client, node: Node) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_parts_of_an_object(s3: S3Client) -> None:
-    """All parts but the last need 5 MiB, so 10,000 would take 49 GiB. Test the highest part number instead."""
+    """The highest part number. `test_limits_coded.py` completes an upload with all of them."""
     upload = {"uploadId": s3("POST", "/public/parts", query={"uploads": ""}).texts("UploadId")[0]}
     last = xml_documents.MAX_PARTS
     assert s3("PUT", "/public/parts", b"x", {**upload, "partNumber": str(last + 1)}).status == 400

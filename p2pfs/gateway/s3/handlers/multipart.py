@@ -22,7 +22,7 @@ from p2pfs.core.buckets import encryption, rows
 from p2pfs.core.buckets.rows import Object, to_objects, upload_id, upload_number
 from p2pfs.core.buckets.transactions import rewrite
 from p2pfs.core.features import Feature
-from p2pfs.core.meta.ledger import ABSENT, EXISTS, RowKey, Txn
+from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_VALUE_BYTES, RowKey, Txn
 from p2pfs.gateway.buckets import sse, sse_c
 from p2pfs.gateway.buckets.backend import KEY_PAGE
 from p2pfs.gateway.buckets.object_headers import validators
@@ -54,6 +54,9 @@ from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
 from p2pfs.s3_formats.xml_documents import MAX_PARTS, CompletedPart, iso_time, read_complete
 
 MIN_PART_BYTES = 5 * 1024 * 1024
+PARTS_PER_READ = 500
+VERSION_BYTES = 512
+"""Room in a row for what the commit adds, such as the version's ID and its retention."""
 _RANGE = re.compile("bytes=([0-9]{1,15})-([0-9]{1,15})")
 _PART_ETAG = re.compile("(?:[0-9a-f]{2})+")
 SIZE = "x-amz-mp-object-size"
@@ -200,7 +203,7 @@ def complete(request: S3Request) -> S3Response:
 def _complete(request: S3Request, listed: list[CompletedPart]) -> Object:
     row_key, upload = _find_upload(request)
     _check_continuation(request, upload)
-    parts = _resolve_parts(listed, _read_parts(request, row_key))
+    parts = _resolve_parts(listed, _read_listed(request, row_key, listed))
     _check_size(request.headers, sum(it.length for it in parts))
     key: sse.Key | None = _optional_key(request, upload)
     if encryption.is_managed(upload.encryption):
@@ -222,6 +225,8 @@ def _complete(request: S3Request, listed: list[CompletedPart]) -> Object:
     if isinstance(key, sse.ManagedKey):  # the master key may have been rotated since the upload's row was read
         new = sse.with_metadata(request.node, new, sse.ManagedKey(key.key, upload.encryption), new.length)
     new = sse.bind(new, upload, key)
+    if not upload.encryption and len(new.value()) > MAX_VALUE_BYTES - VERSION_BYTES:
+        new = new.replace(parts=[], part_sums=[])  # only requests for a part by its number need them
 
     def check(current: Object | None) -> None:
         for headers in (upload.conditions, request.headers):
@@ -232,7 +237,7 @@ def _complete(request: S3Request, listed: list[CompletedPart]) -> Object:
         seq = _read_upload(request, row_key).seq
         if seq != upload.seq:  # a part may have been replaced
             composed_parts = [entry._replace(etag=it.etag) for entry, it in zip(listed, parts, strict=True)]
-            _resolve_parts(composed_parts, _read_parts(request, row_key))
+            _resolve_parts(composed_parts, _read_listed(request, row_key, listed))
         return Txn(((row_key, None),), ((row_key, seq),))
 
     written = request.backend.put(request.bucket, new, check, along_with=end_upload)
@@ -381,14 +386,29 @@ def _find_upload(request: S3Request) -> tuple[RowKey, Object]:
     return row_key, upload.replace(initiator="")  # the completed object does not keep it
 
 
-def _read_parts(request: S3Request, upload: RowKey, after: int = 0, limit: int = MAX_PARTS) -> list[Object]:
-    """Return the parts with numbers above `after`. Raises S3Error NoSuchUpload, as they are deleted after that row."""
+def _read_parts(request: S3Request, upload: RowKey, after: int, limit: int) -> list[Object]:
+    """Return the parts with numbers above `after`. Raises S3Error NoSuchUpload."""
     start = _parts_of(upload)._replace(version=after)
     pages = request.node.ledger.pages(start, min(limit, 1001), until=start.key + "\0")
     found = list(islice((part for page in pages for part in to_objects(page)), limit))
+    _check_still_there(request, upload)
+    return found
+
+
+def _read_listed(request: S3Request, upload: RowKey, listed: list[CompletedPart]) -> list[Object]:
+    """Like `_read_parts`, for the listed ones. So the memory follows the size of the request, not of the upload."""
+    first, found = _parts_of(upload), []
+    for start in range(0, len(listed), PARTS_PER_READ):
+        row_keys = [first._replace(version=it.number) for it in listed[start : start + PARTS_PER_READ]]
+        found += to_objects([it for it in request.node.ledger.rows_at(row_keys, allow_stale=True) if it])
+    _check_still_there(request, upload)
+    return found
+
+
+def _check_still_there(request: S3Request, upload: RowKey) -> None:
+    """Raise S3Error NoSuchUpload if parts may be missing because the upload has ended. Its own row goes first."""
     if request.node.ledger.rows_at([upload], allow_stale=True)[0] is None:
         raise _no_such_upload(request)
-    return found
 
 
 def _part_number(request: S3Request) -> int:

@@ -21,6 +21,10 @@ def test_the_sizes_of_many_parts(sizes: list[int]) -> None:
     assert json.loads(obj.value()).get("parts", []) == obj.parts
 
 
+def test_equal_sizes_leave_the_row_to_the_metadata() -> None:
+    assert pack_sizes([2**30] * 699 + [1]) == [[2**30, 699], [1, 1]]
+
+
 def test_too_many_distinct_sizes_are_dropped() -> None:
     assert pack_sizes(list(range(9_000))) == []
 
