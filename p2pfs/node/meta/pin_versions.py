@@ -42,14 +42,6 @@ def newest_restorable(removed: Iterable[Pin], since_s: float) -> Pin | None:
     return max((pin for pin in removed if pin.removed_ms >= since_s * 1000), key=_creation_order, default=None)
 
 
-def restorable_until(replicated_catalog: ReplicatedCatalog, name: str, grace_s: float) -> float | None:
-    """Return the Unix time until which `restore` can bring back a version of the name, or None if it cannot."""
-    last = replicated_catalog.run(
-        replicated_catalog.catalog.removed_since, replicated_catalog.now_ms() - int(grace_s * 1000), None, 1, name
-    )
-    return last[0].removed_ms / 1000 + grace_s if name and last else None
-
-
 def remove_versions(replicated_catalog: ReplicatedCatalog, pins: Sequence[Pin], origin: str) -> None:
     """Publish tombstones for `pins`, which are given newest first. `origin` is this node's id.
 
