@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 
 import docopt
 
-from p2pfs import errors, green, ini, linux, logs, spare_memory, terminal
+from p2pfs import errors, green, ini, linux, logs, out_of_memory, spare_memory, terminal
 from p2pfs.config import Config, absent_disks, load, merge_reloadable, new_secret, override_warnings, to_ini
 from p2pfs.config.loading import PROVISION_VARIABLES
 from p2pfs.core import abbreviations
@@ -314,6 +314,7 @@ def _run(path: str, overrides: list[str], on_ready: Callable[[Node], None] = lam
     for line in override_warnings(path, overrides):
         log.warning("%s", line)
     green.check_patched()
+    out_of_memory.exit_on_memory_error()
     _check_sqlite()
     _raise_fd_limit(config.node.max_connections)
     from p2pfs.node.node import Node  # imported late: other modes start faster and need no patching

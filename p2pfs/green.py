@@ -71,6 +71,16 @@ def check_patched() -> None:
         raise errors.InternalError("the standard library is not patched for gevent; start with bin/p2pfs-node")
 
 
+def on_uncaught(callback: Callable[[BaseException | None], None]) -> None:
+    """Tell `callback` first of each exception that reaches the hub, from a greenlet or from the event loop itself."""
+    def handle_error(context: Any, kind: Any, error: Any, traceback: Any) -> None:
+        callback(error)
+        handle(context, kind, error, traceback)
+
+    hub: Any = gevent.get_hub()
+    handle, hub.handle_error = hub.handle_error, handle_error
+
+
 def deadline(seconds: float, operation: str) -> contextlib.AbstractContextManager[None]:
     """Return a context manager that raises DeadlinePassed("what ...") if its block runs longer than `seconds`.
 

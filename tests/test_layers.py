@@ -56,6 +56,7 @@ LAYERS = {
     "net": Layer(LEAVES | {"core", "net"}, "net is blocking socket code: it knows neither store nor node nor green"),
     "green": Layer({"errors", "metrics"}, "green is the seam to gevent and knows nothing of what runs on it"),
     "patched": Layer(set(), "patched comes before all else"),
+    "out_of_memory": Layer({"green"}, "out_of_memory ends a server process, whatever runs in it"),
     "batcher": Layer({"errors", "green"}, "batcher knows how questions wait, and not what they are"),
     "pacing": Layer(
         {"errors", "green", "metrics", "net", "pacing"}, "pacing knows clients' sockets, and not what they carry"
@@ -76,10 +77,10 @@ LAYERS = {
                  "cli is a client, not a node; it prepares a new disk as setup does"),
     "setup": Layer(LEAVES | {"core", "store", "net", "node", "client", "setup"},
                    "setup makes a node's files, and runs none"),
-    "daemon": Layer(LEAVES | {"core", "green", "node", "setup", "logs", "systemd"},
+    "daemon": Layer(LEAVES | {"core", "green", "node", "setup", "logs", "out_of_memory", "systemd"},
                     "daemon runs a node, and nothing imports it"),
     "gateway": Layer({"errors", "units", "config", "core", "client", "crypt", "net", "green", "batcher", "logs",
-                      "metrics", "pacing", "terminal", "s3_formats", "gateway"},
+                      "out_of_memory", "metrics", "pacing", "terminal", "s3_formats", "gateway"},
                      "the gateway serves HTTP and is a client of the node: it knows no block store and no member"),
     "doors": Layer({"gateway"}, "doors only forwards to the gateway, for running nodes of older versions"),
     "__init__": Layer({"client", "core", "errors", "version"}, "the package offers the client and patches nothing"),

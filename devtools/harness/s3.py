@@ -67,7 +67,8 @@ class S3Response(NamedTuple):
 class S3Client:
     """An S3 client that sends its requests to several nodes in round-robin order."""
 
-    def __init__(self, ports: list[int], secret: str = SECRET, access: str = ACCESS) -> None:
+    def __init__(self, ports: list[int], secret: str = SECRET, access: str = ACCESS, timeout_s: float = 30) -> None:
+        self._timeout_s = timeout_s
         self._ports = itertools.cycle(ports)
         self._secret = secret
         self._access = access
@@ -77,7 +78,7 @@ class S3Client:
         """Send a signed request. `path` is not yet percent-encoded."""
         port = next(self._ports)
         fields = self.sign(port, method, path, hashlib.sha256(body).hexdigest(), query, headers)
-        return send(port, method, f"{quote(path)}?{_encode(query)}", body, fields)
+        return send(port, method, f"{quote(path)}?{_encode(query)}", body, fields, self._timeout_s)
 
     def sign(self, port: int, method: str, path: str, payload: str = UNSIGNED_PAYLOAD, query: Mapping[str, str] = {},
              headers: Mapping[str, str] = {}) -> dict[str, str]:
@@ -111,9 +112,11 @@ class S3Client:
         return key.hex()
 
 
-def send(port: int, method: str, target: str, body: bytes = b"", headers: Mapping[str, str] = {}) -> S3Response:
+def send(
+    port: int, method: str, target: str, body: bytes = b"", headers: Mapping[str, str] = {}, timeout_s: float = 30
+) -> S3Response:
     """Send one request to a node, without signing or encoding it."""
-    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=30)) as connection:
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=timeout_s)) as connection:
         connection.request(method, target, body, dict(headers))
         response = connection.getresponse()
         return S3Response(response.status, response.headers, response.read())

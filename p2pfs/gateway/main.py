@@ -11,7 +11,7 @@ import socket
 import sys
 from typing import TYPE_CHECKING, Any
 
-from p2pfs import green, logs
+from p2pfs import green, logs, out_of_memory
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.siblings import SIBLINGS
 from p2pfs.gateway.http.access_log import ACCESS_LOG
@@ -36,6 +36,7 @@ LISTENER_FD = 3
 def main() -> None:
     """Serve until the node closes our standard input, then finish the in-flight requests."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the node handles Ctrl-C and then stops this process
+    out_of_memory.exit_on_memory_error()
     parent_pipe = os.fdopen(0, "rb")
     config = _parse_config(parent_pipe.readline())
     if config is None:

@@ -20,6 +20,8 @@ NAMESPACE = "http://s3.amazonaws.com/doc/2006-03-01/"
 MAX_BYTES = 4 * 1024 * 1024
 """The size limit of a request document. It fits 10,000 parts with checksums, or 1000 fully escaped keys."""
 MAX_DEPTH = 12
+MAX_ELEMENTS = 150_000
+"""Enough for 10,000 parts with every checksum. MAX_BYTES of empty elements would take 70 MiB."""
 MAX_DELETE_KEYS = 1000
 MAX_PARTS = 10_000
 MAX_BUCKET_TAGS = 50
@@ -227,11 +229,13 @@ def read(body: bytes, name: str, elements: str | None = None) -> Element:
     """
     if len(body) > MAX_BYTES:
         raise S3Error("MalformedXML", f"The document is longer than {MAX_BYTES} bytes")
-    builder, depth = TreeBuilder(), 0
+    builder, depth, count = TreeBuilder(), 0, 0
 
     def start(tag: str, attributes: Mapping[str, str]) -> None:
-        nonlocal depth
-        depth += 1
+        nonlocal depth, count
+        depth, count = depth + 1, count + 1
+        if count > MAX_ELEMENTS:
+            raise S3Error("MalformedXML", f"The document has more than {MAX_ELEMENTS} elements")
         if depth > MAX_DEPTH:
             raise S3Error("MalformedXML", f"Elements are nested more than {MAX_DEPTH} deep")
         builder.start(tag.rpartition("}")[2], {})

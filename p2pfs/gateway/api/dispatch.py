@@ -17,6 +17,7 @@ from p2pfs.gateway.api.route_types import ApiCall, Route, StreamedRows
 from p2pfs.gateway.api.routes import ROUTES
 from p2pfs.gateway.common.error_status import error_response
 from p2pfs.gateway.common.request_context import RequestContext
+from p2pfs.gateway.http import turns
 from p2pfs.s3_formats.error_codes import S3Error
 
 CHUNK_BYTES = 64 * 1024
@@ -45,6 +46,8 @@ def handle(ctx: RequestContext) -> Response:
         ctx.require(route.required)
     query = _parse_query(route, ctx)
     body = None if route.json_body is None else read_body(ctx.request, route.json_body)
+    if any(it.name == "limit" for it in route.parameters):
+        turns.take_for_listing(ctx.request.environ)
     try:
         return _respond(route, route.handler(ApiCall(ctx, path_arg, query, body)))
     except errors.Corrupt as error:

@@ -9,7 +9,7 @@ from werkzeug.wrappers import Request
 
 from p2pfs import errors
 from p2pfs.core.json_records import decode
-from p2pfs.gateway.http.gather import gather
+from p2pfs.gateway.http.gather import gather_document
 
 MAX_BYTES = 1024 * 1024
 
@@ -17,7 +17,7 @@ MAX_BYTES = 1024 * 1024
 def read_body(request: Request, body_type: type) -> Any:
     """Read and parse a request's body. Raises UsageError, TooBig or Interrupted."""
     try:
-        data = gather(request.environ["wsgi.input"].read, MAX_BYTES + 1)
+        data = gather_document(request.environ, request.environ["wsgi.input"].read, MAX_BYTES + 1)
     except (OSError, ValueError) as error:
         raise errors.Interrupted(f"the body ended early: {error}") from None
     if len(data) > MAX_BYTES:

@@ -27,7 +27,7 @@ from werkzeug.http import http_date
 from p2pfs import errors, green
 from p2pfs.core.auth import share_links
 from p2pfs.core.fair_share import FairShare
-from p2pfs.gateway.http import metrics
+from p2pfs.gateway.http import metrics, turns
 from p2pfs.gateway.http.access_log import ACCESS_LOG
 from p2pfs.gateway.http.body import Body
 from p2pfs.gateway.http.gather import SMALL_BYTES
@@ -245,13 +245,19 @@ class HttpConnection:
 
     def _respond(self, environ: dict[str, Any], writer: ResponseWriter) -> None:
         try:
-            writer.write(self._server.application(environ, writer.start))
+            writer.write(self._call_application(environ, writer))
         except errors.P2pfsError as error:
             if not writer.is_pending:
                 raise
             log.warning("%s: the content cannot be read: %s", writer, error)  # it may name blocks and members
             environ[REFUSAL] = errors.Unavailable("the content cannot be read at the moment; try again later")
-            writer.write(self._server.application(environ, writer.start))
+            writer.write(self._call_application(environ, writer))
+
+    def _call_application(self, environ: dict[str, Any], writer: ResponseWriter) -> Iterable[bytes]:
+        try:
+            return self._server.application(environ, writer.start)
+        finally:
+            turns.release(environ)
 
     def _environ(self, head: Head, body: Body) -> dict[str, Any]:
         """Build the WSGI environ, adding the raw request target (RAW_URI) and the headers by their real names (FIELDS).

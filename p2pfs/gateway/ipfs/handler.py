@@ -19,6 +19,7 @@ from p2pfs.gateway.common.file_response import add_sandbox, set_etag
 from p2pfs.gateway.common.html_template import accepts_html
 from p2pfs.gateway.common.node_client import Resolved
 from p2pfs.gateway.common.request_context import RequestContext
+from p2pfs.gateway.http import turns
 from p2pfs.gateway.http.conditional import NOT_MODIFIED, Validators, failed_precondition, matches
 from p2pfs.gateway.http.streaming import CompositeBody
 from p2pfs.gateway.ipfs import car_response, content_path, dag_preview, dag_scope, headers, listing
@@ -268,6 +269,7 @@ def _directory(req: _IpfsRequest, resolved: Resolved) -> _Draft | Response:
         return _Draft(response, resolved.trail, etag)
     number = listing.number(ctx.request.args.get("page"))
     render = partial(listing.render, ctx.node, resolved.cid, address, number)
+    turns.take_for_listing(ctx.request.environ)
     text = render()
     if len(text) > _MAX_BUFFERED_BYTES:  # render the page again for a slow client instead of buffering it
         is_chunked = ctx.request.environ["SERVER_PROTOCOL"] != "HTTP/1.0"

@@ -11,7 +11,7 @@ from p2pfs import errors
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.credentials import Credentials
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.http import access_log, metrics
+from p2pfs.gateway.http import access_log, metrics, turns
 from p2pfs.gateway.http.server import refuse_overload
 from p2pfs.gateway.oidc.federation import Federation
 from p2pfs.gateway.s3 import access_log_fields, minio_endpoints, routing, sts
@@ -96,6 +96,8 @@ def _handle(request: S3Request, environ: dict[str, Any]) -> S3Response:
         authorization.authorize_inputs(request, operation.action)
     if request.method in ("PUT", "POST", "DELETE"):
         request.backend = request.backend.for_origin(request.origin(operation.name))
+    if operation.name.startswith("List"):
+        turns.take_for_listing(environ)
     return operation.handler(request)
 
 

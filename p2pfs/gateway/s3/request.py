@@ -16,7 +16,7 @@ from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.credentials import Credentials, SessionExpired, Signer, UnknownKey
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.body import Body
-from p2pfs.gateway.http.gather import gather
+from p2pfs.gateway.http.gather import gather_document
 from p2pfs.gateway.http.server import FIELDS
 from p2pfs.gateway.s3 import inputs
 from p2pfs.gateway.s3.addressing import S3Address, parse_address
@@ -153,7 +153,7 @@ class S3Request:
     def _read_document(self, ignore_prefix: str) -> bytes:
         headers = {name: value for name, value in self.headers.items() if not name.startswith(ignore_prefix)}
         payload = Payload(self.body, headers, self._chunk_key())
-        document = gather(lambda size: self.body.read(size, payload), MAX_BYTES + 1)
+        document = gather_document(self.environ, lambda size: self.body.read(size, payload), MAX_BYTES + 1)
         if len(document) > MAX_BYTES:
             raise S3Error("MalformedXML", f"The document is longer than {MAX_BYTES} bytes")
         return document

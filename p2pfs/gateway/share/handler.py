@@ -17,6 +17,7 @@ from p2pfs.gateway.common.file_response import add_sandbox
 from p2pfs.gateway.common.html_template import accepts_html
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.files.download import file_response, opaque_etag
+from p2pfs.gateway.http import turns
 from p2pfs.gateway.share import folder_listing, folder_walk, pages, transfer, zip_download
 from p2pfs.gateway.share.link_lookup import Opened, open_link
 
@@ -59,6 +60,7 @@ def _respond(ctx: RequestContext) -> Response:
         return folder_listing.as_archive(request, node, opened, names[-1] or opened.name)
     if "zip" in request.args:
         return zip_download.respond(node, opened, names[-1] or opened.name)
+    turns.take_for_listing(request.environ)
     after = request.args.get("after")
     items, next_after = folder_listing.page(node, opened, after)
     total = None if after else folder_walk.total(node, opened)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Any
 
 from p2pfs.core.auth.key_format import REGION
@@ -34,21 +35,29 @@ Fields = Iterable[tuple[str, Any]]
 def buckets(request: S3Request) -> S3Response:
     """Handle ListBuckets, returning only the buckets that the access key may see."""
     params = parse_list_buckets(request.query)
-    visible, after = [], params.marker
     is_our_region = request.query.get("bucket-region", "") in ("", REGION)
-    while is_our_region and (batch := request.backend.buckets(after)):
-        visible += [it for it in batch if it.name.startswith(params.prefix) and request.principal.is_in_scope(it.name)]
-        after = batch[-1].name
-    listed = visible[: params.max_entries]
+    visible = _visible_buckets(request, params) if is_our_region else iter(())
+    listed = [(it.name, it.at) for it in islice(visible, params.max_entries)]  # their settings may be large
     return xml_response("ListAllMyBucketsResult", [
         ("Owner", OWNER),
-        ("Buckets", [
-            ("Bucket", [("Name", it.name), ("CreationDate", iso_time(it.at)), ("BucketRegion", REGION)])
-            for it in listed
-        ]),
-        ("ContinuationToken", encode_token(listed[-1].name) if listed and len(visible) > len(listed) else None),
+        ("Buckets", (("Bucket", _bucket_xml(name, at)) for name, at in listed)),
+        ("ContinuationToken", encode_token(listed[-1][0]) if next(visible, None) else None),
         ("Prefix", params.prefix or None),
     ])
+
+
+def _visible_buckets(request: S3Request, params: ListRequest) -> Iterator[rows.BucketInfo]:
+    after = params.marker
+    while batch := request.backend.buckets(after):
+        yield from (it for it in batch if it.name.startswith(params.prefix) and request.principal.is_in_scope(it.name))
+        after = batch[-1].name
+
+
+def _bucket_xml(name: str, created_ms: int) -> RawXml:
+    return RawXml(
+        f"<Bucket><Name>{text(name)}</Name><CreationDate>{iso_time(created_ms)}</CreationDate>"
+        f"<BucketRegion>{REGION}</BucketRegion></Bucket>"
+    )
 
 
 def objects(request: S3Request) -> S3Response:
