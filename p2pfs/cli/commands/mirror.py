@@ -9,6 +9,8 @@ import time
 
 from p2pfs import errors
 from p2pfs.cli.invocation import Invocation, jsonable, plural, size, utc_date
+from p2pfs.cli.output import ProgressStep
+from p2pfs.client.answers import Progress
 from p2pfs.core.mirror.reports import MirrorEntry, MirrorResult, MirrorState
 from p2pfs.units import exact_duration, format_duration, parse_duration
 
@@ -61,11 +63,15 @@ def _list(call: Invocation, name: str | None) -> int:
     return 0
 
 
+def _sync_step(progress: Progress) -> ProgressStep:
+    return ProgressStep("mirror", progress.bytes, progress.size)
+
+
 def _sync(call: Invocation, name: str) -> int:
     is_verify, wait = call.options["verify"], call.options["--wait"]
     verify = functools.partial(call.client.verify_mirror, secret_file=call.options["--secret-file"])
     run = verify if is_verify else functools.partial(call.client.sync_mirror, wait=wait)
-    with call.output.progress("mirror") as progress:
+    with call.output.steps(_sync_step) as progress:
         result = run(name, report=functools.partial(_show, call), progress=progress)
     if not (wait or is_verify):
         call.output.result(jsonable(result), f"{name} starts a round")
