@@ -20,8 +20,8 @@ object whose key cannot be a path (`..`, `a` beside `a/b`), or that is encrypted
 FOLDER/p2pfs-renamed/; a line of JSON on standard output tells its key. The exit code is 1 if an object could not be
 recovered.
 
-Objects with SSE-S3 or SSE-KMS need `--master-keys` and the package `cryptography`. A node's file `master-keys` will do
-as FILE.
+Objects with SSE-S3 or SSE-KMS need `--master-keys` and the package `cryptography`. FILE is a recovery kit, an export
+of the keys, or a node's file `master-keys`.
 """
 
 import base64
@@ -51,7 +51,9 @@ LEDGERS = ("ledger.sqlite", "ledger.jsonl", "metadata/ledger.jsonl.*")
 RECORDS = ("catalog.jsonl", "ledger.jsonl", "metadata/*.jsonl.*")
 MAP_START = b'{"code":"rs-cauchy-gf256",'
 PACK_RECORD = re.compile(rb"\xf7pk1(?=.{8}(.{4})([\x12\x1e]\x20.{32}|\x13\x40.{64}))", re.DOTALL)
+KEY_KINDS = ("master", "master-foreign")
 MASTER_KEYS = {}
+RECOVERY_KEYS = []
 FOLDERS = []
 STRIPES = {}
 """By leaf, the set of its stripes found so far: (k, leaves or pieces, their sizes, parity blocks)"""
@@ -332,6 +334,27 @@ def check_row(row):
         raise ValueError("a row does not match its checksum")
 
 
+def ledger_lines(file):
+    """Each whole line with False; then, for a copy on a disk, the later ones in the tails of all disks with True"""
+    seq, later = 0, {}
+    for line in file:
+        if line.endswith(b"\n"):  # or else the node was writing it
+            seq = json.loads(line)["seq"] if line.startswith(b"{") else seq
+            yield line, False
+    for manifest in Path(file.name).parent.glob("manifest.?"):
+        for line in (it for folder in FOLDERS for tail in folder.glob("metadata/tail.?") for it in lines_of(tail)):
+            with contextlib.suppress(ValueError, LookupError, TypeError):  # most are partly overwritten
+                batch = json.loads(line)
+                if batch["sequence"] > json.loads(lines_of(manifest)[0])["covered"]:
+                    later.update((it["seq"], it["lines"]) for it in batch["ledger"] if it["seq"] > seq)
+    yield from ((line, True) for number in sorted(later) for line in later[number].splitlines())
+
+
+def lines_of(path):
+    """The lines of a small file"""
+    return path.read_bytes().splitlines()
+
+
 def read_jsonl(path, bucket):
     """(number of the last change, {(kind, key): value} of the bucket and its objects), as of the last checkpoint"""
     seq, rows, pending, checksums = None, {}, {}, {}
@@ -340,12 +363,13 @@ def read_jsonl(path, bucket):
         if (header["format"], header["version"]) != ("p2pfs-ledger", 1):
             raise ValueError("not a ledger of version 1")
         digest = 0
-        for line in file:
-            if not line.endswith(b"\n"):  # the node was writing it
-                break
+        for line, is_in_tail in ledger_lines(file):
             row = json.loads(line)
             if isinstance(row, dict):
                 if row["digest"] != digest % 2**63:
+                    if is_in_tail:
+                        sys.stderr.write(f"the changes after {seq} cannot be added to {path}: one is missing\n")
+                        break
                     raise ValueError("rows are missing before a checkpoint")
                 rows.update(pending)
                 seq, pending = row["seq"], {}
@@ -356,7 +380,7 @@ def read_jsonl(path, bucket):
             if row[5] is not None:
                 checksums[place] = row[6]
                 digest += row[6]
-            if place[:2] == ("object", bucket) or place[:3] == ("bucket", "", bucket):
+            if place[:2] == ("object", bucket) or place[:3] == ("bucket", "", bucket) or row[0] in KEY_KINDS:
                 pending[row[0], row[2]] = row[5]
     if seq is None:
         raise ValueError("it has no checkpoint")
@@ -375,7 +399,8 @@ def read_sqlite(path, bucket):
             has_checksums = db.execute("PRAGMA user_version").fetchone()[0] > 1
             select = f"SELECT kind, bucket, key, version, seq, value{', checksum' * has_checksums} FROM rows WHERE "  # noqa: S608
             rows = {}
-            for where in ("kind = 'object' AND bucket = ?", "kind = 'bucket' AND bucket = '' AND key = ?"):
+            wanted = "kind = 'object' AND bucket = ?", "kind = 'bucket' AND bucket = '' AND key = ?"
+            for where in (*wanted, f"kind IN {KEY_KINDS} AND ? NOT NULL"):
                 for row in db.execute(select + where, (bucket,)):
                     if has_checksums:
                         check_row(row)
@@ -400,7 +425,20 @@ def read_bucket(bucket, ledgers):
     if newest is None:
         raise Lost(f"no readable ledger has the bucket {bucket}")
     sys.stderr.write(f"using {newest[1]}, as of change {newest[0]}\n")
+    for (kind, fingerprint), value in newest[2].items():
+        if kind in KEY_KINDS and RECOVERY_KEYS:
+            open_escrow(fingerprint, json.loads(value).get("escrow", []))
     return {key: value for (kind, key), value in newest[2].items() if kind == "object"}
+
+
+def open_escrow(fingerprint, wraps):
+    """A ledger has each master key wrapped under the secrets of a kit"""
+    from cryptography.hazmat.primitives import keywrap
+
+    for key in RECOVERY_KEYS:
+        for wrap in wraps:
+            with contextlib.suppress(keywrap.InvalidUnwrap):
+                MASTER_KEYS[fingerprint] = keywrap.aes_key_unwrap(key, base64.b64decode(wrap))
 
 
 def move_to_key(part, target, key):
@@ -421,11 +459,17 @@ def move_to_key(part, target, key):
 
 
 def read_master_keys(path):
-    """Each line has a key and its fingerprint"""
-    for material, fingerprint in re.findall(rb"([0-9a-f]{64}) ([0-9a-f]{32})", Path(path).read_bytes()):
+    """Each line has a key and its fingerprint. A recovery kit has such lines too, and secrets."""
+    data = Path(path).read_bytes()
+    if b'"p2pfs-recovery-kit"' in data:
+        kit = json.loads(data)
+        files = map(base64.b64decode, [*kit["files"].values(), kit.get("recovery_secret", "")])
+        secrets = [*(it.encode() for it in kit["secrets"]), *files]
+        RECOVERY_KEYS.extend(hmac.digest(it, b"p2pfs 1 recovery key", "sha256") for it in secrets)
+    for material, fingerprint in re.findall(rb"([0-9a-f]{64}) ([0-9a-f]{32})", data):
         MASTER_KEYS[fingerprint.decode()] = bytes.fromhex(material.decode())
-    if not MASTER_KEYS:
-        raise Lost(f"{path} has no master keys; an export with --passphrase cannot be read here")
+    if not MASTER_KEYS and not RECOVERY_KEYS:
+        raise Lost(f"{path} has no master keys; a file with --passphrase cannot be read here")
 
 
 def decrypt(part, value):

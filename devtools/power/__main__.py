@@ -24,7 +24,7 @@ from devtools.harness.loop_disk import NoDisk
 from devtools.harness.slow_disk import FILE_SYSTEMS
 from devtools.power import syncs
 from devtools.power.machines import LAYOUTS
-from devtools.power.run import Run, kinds_of_cuts
+from devtools.power.run import SYSTEM_DISK, Run, kinds_of_cuts
 from devtools.power.writers import DataLoss, Unavailable
 from p2pfs import errors
 
@@ -40,6 +40,8 @@ class Job(NamedTuple):
     cuts: int
     without: str = ""
     """One of `syncs.SYNCS`."""
+    only: str = ""
+    """Make only the cuts of what has this in its name."""
 
 
 def execute(job: Job) -> tuple[bool, collections.Counter[str]]:
@@ -48,8 +50,10 @@ def execute(job: Job) -> tuple[bool, collections.Counter[str]]:
     folder, begin = Path(tempfile.mkdtemp(prefix="p2pfs-power-")), time.monotonic()
     title, layout = f"{job.layout} on {job.file_system}", LAYOUTS[job.layout]
     run, kinds = Run(folder, layout, job.file_system, f"{job.seed} {title}"), kinds_of_cuts(layout)
+    kinds = [it for it in kinds if job.only in it[0]] or kinds
     if job.without:
-        title, kinds = f"{title}, without the sync of {syncs.SYNCS[job.without].title}", [("machine", "writes")]
+        title = f"{title}, without the sync of {syncs.SYNCS[job.without].title}"
+        kinds = [(SYSTEM_DISK if job.without == "tail" else "machine", "writes")]
         for node in run.machines.cluster:
             node.program = Path(syncs.__file__)
             node.environment = {syncs.VARIABLE: job.without, "PYTHONPATH": str(cluster.ROOT)}
@@ -72,13 +76,14 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**6), help="repeats the choices of a run")
     parser.add_argument("--layout", choices=LAYOUTS, action="append", help="only this one; may be repeated")
     parser.add_argument("--file-system", choices=FILE_SYSTEMS, action="append", help="likewise")
+    parser.add_argument("--only", choices=["machine", "system"], default="", help="cut only machines, or system disks")
     parser.add_argument("--jobs", type=int, default=3, help="how many run at a time (3)")
     parser.add_argument("--prove", choices=syncs.SYNCS, nargs="*", help="take out these syncs in turn, or all")
     args = parser.parse_args()
     file_systems = args.file_system or FILE_SYSTEMS
     if args.prove is None:
         pairs = list(itertools.product(args.layout or reversed(LAYOUTS), file_systems))
-        jobs = [Job(*it, args.seed, -(-args.cuts // len(pairs))) for it in pairs]
+        jobs = [Job(*it, args.seed, -(-args.cuts // len(pairs)), only=args.only) for it in pairs]
     else:
         pairs = list(itertools.product(args.prove or syncs.SYNCS, file_systems))
         jobs = [Job(syncs.SYNCS[name].theme, kind, args.seed, PROOF_CUTS, name) for name, kind in pairs]

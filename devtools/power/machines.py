@@ -7,12 +7,14 @@ import ctypes
 import os
 import random
 import select
+import shutil
 import time
 import uuid
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from devtools.harness import cluster
 from devtools.harness.cluster import Cluster, Node, free_port
 from devtools.harness.lifecycle import Started
 from devtools.harness.loop_disk import NoDisk
@@ -136,6 +138,16 @@ class Machines(Started):
         machine.kill()
         disk.remount()
 
+    def restore_data_dir(self, machine: Machine) -> None:
+        """Erase the `data_dir` of a stopped machine, and restore it from the other disks."""
+        shutil.rmtree(machine.node.data_dir)
+        machine.node.data_dir.mkdir()
+        options = [f"-o{name}={value}" for name, value in machine.node.options.items()]
+        _node_command("restore", "-c", str(machine.node.config), *options)
+        self.start_stopped()
+        if len(self.all) == 1:  # a member's state is confirmed by the others
+            _node_command("accept", "--yes", f"--node={machine.node.control}")
+
     def start_stopped(self) -> None:
         """Start the nodes that do not run, and wait until all see each other."""
         with contextlib.ExitStack() as stack:
@@ -149,6 +161,12 @@ class Machines(Started):
             for machine in self.all:
                 for disk in machine.disks:
                     disk.resume()
+
+
+def _node_command(*argv: str) -> None:
+    done = cluster.run(cluster.NODE, *argv, timeout=TIMEOUT_S)
+    if done.returncode:
+        raise RuntimeError(f"p2pfs-node {argv[0]} has failed: {done.stdout}{done.stderr}")
 
 
 def _freeze(disks: Sequence[SlowDisk], chance: random.Random) -> None:

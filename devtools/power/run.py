@@ -20,6 +20,8 @@ from devtools.power.writers import BUCKET, WRITERS, DataLoss, small_files, succe
 from p2pfs import Client
 
 MOVED = "p2pfs_disk_moved_bytes_total"
+SYSTEM_DISK = "lost system disk"
+"""The machine loses power, and its `data_dir` does not come back."""
 
 
 def kinds_of_cuts(layout: Layout) -> list[tuple[str, str]]:
@@ -27,7 +29,7 @@ def kinds_of_cuts(layout: Layout) -> list[tuple[str, str]]:
     scopes = ["disk", "machine"] + ["cluster"] * (len(layout.disks) > 1)
     work = ["writes", "gc", "compaction", "start"] + ["repair"] * (layout.replicas > 1)
     work += ["drain"] * (layout.parity == "off" and any(layout.disks))
-    return list(itertools.product(scopes, work))
+    return [*itertools.product(scopes, work), *[(SYSTEM_DISK, it) for it in ("writes", "gc") if any(layout.disks)]]
 
 
 class Run:
@@ -67,7 +69,7 @@ class Run:
 
     def _cut(self, scope: str, work: str) -> None:
         machines, chance = self.machines, self._chance
-        machine = chance.choice([it for it in machines.all if it.listed or work != "drain"])
+        machine = chance.choice([it for it in machines.all if it.listed or (work != "drain" and scope != SYSTEM_DISK)])
         begin = {
             "gc": self._begin_gc, "compaction": self._begin_compaction, "repair": self._begin_repair,
             "drain": self._begin_drain,
@@ -85,6 +87,8 @@ class Run:
                 machines.cut_disk(machine, chance.choice(machine.disks), chance)
             else:
                 machines.cut_machines(machines.all if scope == "cluster" else [machine], chance)
+        if scope == SYSTEM_DISK:
+            machines.restore_data_dir(machine)
         machines.start_stopped()
 
     @contextlib.contextmanager

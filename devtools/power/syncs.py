@@ -15,6 +15,7 @@ SYNCS = {
     "pack": Safeguard("a pack", "store.packs.pack_folder", {f"done)\n{' ' * 16}os.fdatasync(fd)": "done)"}, "disks"),
     "ledger": Safeguard("the ledger", "store.meta.ledger_writer", {"'FULL' if": "'NORMAL' if"}, "plain"),
     "catalog": Safeguard("the catalog", "store.meta.catalog_schema", {"= FULL": "= NORMAL"}, "plain"),
+    "tail": Safeguard("the metadata's tail", "store.metadata_copy.tail", {"os.fdatasync(fd)": "pass"}, "disks"),
 }
 
 if __name__ == "__main__":

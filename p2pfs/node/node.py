@@ -11,6 +11,7 @@ from collections.abc import Callable
 from p2pfs import errors, green, metrics
 from p2pfs.config import Config
 from p2pfs.core.advice import KIT_ADVICE
+from p2pfs.core.redundancy import parity_replicas
 from p2pfs.core.repair.audit_schedule import AuditWork
 from p2pfs.core.swim.member import Member, default_zone
 from p2pfs.core.swim.membership import MemberChange, Membership, SwimTiming
@@ -50,6 +51,7 @@ from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
 from p2pfs.node.meta.membership_saver import MembershipSaver
 from p2pfs.node.meta.pending_records import PendingRecords
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
+from p2pfs.node.meta.tail_writer import TailWriter
 from p2pfs.node.mirror.worker import MirrorWorker
 from p2pfs.node.reading.reader import Reader
 from p2pfs.node.reading.small_reads import SmallReader
@@ -83,6 +85,7 @@ from p2pfs.store.meta.ledger_recovery import keeping_vote
 from p2pfs.store.meta.members_file import COPIES, has_other_members, is_list_lost, load_members
 from p2pfs.store.meta.revoked_file import load_revoked, repair_revoked
 from p2pfs.store.metadata_copy.copier import MetadataCopier
+from p2pfs.store.metadata_copy.disk_copy import CATALOG, LEDGER
 from p2pfs.store.metadata_copy.position import own_position
 from p2pfs.store.metadata_copy.rollback_guard import RollbackGuard
 from p2pfs.store.metadata_copy.settings_file import save_settings
@@ -105,6 +108,7 @@ class Node:
         self.config = config
         self._data_dir = config.node.data_dir
         self._connections = green.Group("connections")
+        self._tail_syncs = green.Group("tail")
         self._stopped = green.Event()
         self._failure: BaseException | None = None
 
@@ -131,6 +135,10 @@ class Node:
         checkpoint = load_checkpoint(self._data_dir)  # before the catalog is written
         catalog = self._open_catalog(bool(usage.blocks or not usage.is_exact or self._disks.unavailable()))
         self._guard = RollbackGuard(self._disks)
+        self._copier = MetadataCopier(
+            self._disks, self._guard, self._disk_replicas, lambda: self.services.raft_node.ledger.may_lack_rows,
+            self._journals_behind,
+        )
         local.run(self._guard.check_at_start, catalog, has_other_members(self._data_dir))
         caller = Caller(self.identity.id, self.config.node.name, new_instance(started))
         self._revoked = self._load_revoked()
@@ -234,9 +242,12 @@ class Node:
         config = self.config
         own = BufferPool("own", config.node.buffers // 2)
         paced = BufferPool("paced", config.node.buffers // 4)
-        replicated_catalog = ReplicatedCatalog(catalog, cluster, self._data_dir / "catalog.jsonl", clock)
+        tail = TailWriter(
+            self._tail_syncs, lambda: self._disks.is_used, lambda *changes: local.run(self._copier.append, *changes)
+        )
+        replicated_catalog = ReplicatedCatalog(catalog, cluster, self._data_dir / "catalog.jsonl", clock, tail)
         anti_entropy = AntiEntropy(replicated_catalog, cluster, self._data_dir, config.repair.sync_interval)
-        ledger = ReplicatedLedger(self._data_dir, cluster, config.repair.out_after)
+        ledger = ReplicatedLedger(self._data_dir, cluster, config.repair.out_after, tail)
         ledger.checks.allows_routine = self._disks.sleep.allows_routine
         notifier = Notifier(ledger.raft_node, ledger.proposer)
         notifier.configure(local.run(prepare_senders, config), config.s3.webhook_backlog)
@@ -320,6 +331,14 @@ class Node:
     def _replicas(self) -> int:
         return self.config.cluster.replicas
 
+    def _disk_replicas(self) -> int:
+        return parity_replicas(self.config.cluster.parity) or self._replicas()
+
+    def _journals_behind(self) -> list[str]:
+        raft_node, catalog = self.services.raft_node, self.services.replicated_catalog.catalog
+        has_ledger = bool(raft_node.applied.voters)
+        return [CATALOG] * catalog.is_journal_behind + [LEDGER] * (has_ledger and not raft_node.ledger.journal.is_open)
+
     def _stop_order(self) -> list[Worker | Callable[[], object]]:
         """Return the workers, and the calls that close the other components, in the order in which they stop."""
         services = self.services
@@ -346,10 +365,7 @@ class Node:
             services.notifier, services.ledger, services.replicated_catalog, clock,
             services.reader.close, services.fetcher.close, cluster.peers.close,
             BlockCounter(local, cluster, services.audit, self._disks.sleep),
-            MetadataCopyWorker(
-                MetadataCopier(self._disks, self._guard, lambda: services.raft_node.ledger.may_lack_rows), self._disks,
-                local, cluster,
-            ),
+            self._tail_syncs.close, MetadataCopyWorker(self._copier, self._disks, local, cluster),
             lambda: local.run(local.store.close), local.close, self._tls_pool.close, services.send_threads.close,
             self._lock.close,
         ]

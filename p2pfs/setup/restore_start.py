@@ -64,12 +64,9 @@ def _health() -> Iterator[str]:
 
 def next_steps(data_dir: Path, are_buckets_open: bool, socket: str) -> Iterator[str]:
     """Say what a restored node needs after the operator has started it."""
-    yield "\nThe last changes may be missing, so it frees no space until its state is confirmed."
+    yield "\nIt may have run without these disks, so it frees no space until its state is confirmed."
     if (data_dir / LEDGER).exists():
-        yield (
-            "Buckets open at once: an object that is missing is answered with 404, or with an older version."
-            if are_buckets_open else "Buckets are closed until then."
-        )
+        yield "Buckets open at once." if are_buckets_open else "Buckets are closed until then."
     if has_other_members(data_dir):
         yield "Another member confirms it."
     else:

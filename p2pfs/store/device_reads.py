@@ -61,6 +61,27 @@ def evict(fd: int) -> None:
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)  # the page cache keeps such a write
 
 
+class DatabaseEvictor:
+    """Evicts an open SQLite file. Closing a descriptor would drop SQLite's locks, so close this after the database."""
+
+    def __init__(self, path: os.PathLike[str]) -> None:
+        self._path = path
+        self._fd: int | None = None
+
+    def evict(self) -> None:
+        """See `evict`. If the file cannot be opened or synced, SQLite will report that."""
+        with contextlib.suppress(OSError):
+            if self._fd is None:
+                self._fd = os.open(self._path, os.O_RDONLY)
+            evict(self._fd)
+
+    def close(self) -> None:
+        """Close the descriptor. The next `evict` opens the file that has the path then."""
+        if self._fd is not None:
+            os.close(self._fd)
+            self._fd = None
+
+
 def pages_of(offset: int, length: int) -> range:
     """Return the numbers of the pages that a range of bytes touches."""
     return range(offset // PAGE_BYTES, -(-(offset + length) // PAGE_BYTES))

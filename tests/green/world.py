@@ -23,6 +23,7 @@ from p2pfs.node.members.handshake import Caller
 from p2pfs.node.members.peer_client import PeerClient, SmallBlock
 from p2pfs.node.members.peer_registry import Peers
 from p2pfs.node.meta.gc_roots import GcRoots
+from p2pfs.node.meta.tail_writer import TailWriter
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
@@ -219,3 +220,8 @@ def fake_clock(now_ms: Callable[[], int]) -> Any:
     """Return a fake node clock whose time is always confirmed."""
     readings = ("now_ms", "stamp_ms", "object_stamp_ms", "confirmed_ms", "require_ms")
     return SimpleNamespace(**dict.fromkeys(readings, now_ms))
+
+
+def no_tail() -> TailWriter:
+    """Return that of a node without data disks."""
+    return TailWriter(green.Group("tail"), bool, lambda *_: None)

@@ -39,9 +39,9 @@ class MetadataCopyWorker(Worker):
                 f"the disk {path} of {name} has newer metadata than its data_dir, so files are missing and no garbage "
                 f"is collected; restart the node, or stop it and run `{guard.restore_command()}` first"
             ), (Advice("restart-node", name, path),))]
-        if not (reason := self._copier.problem):
+        if not self._disks.is_used or not (reason := self._copier.problem):
             return []
         return [Problem("degraded", (
-            f"{name} cannot copy its metadata to any of its disks ({reason}), so the loss of its data_dir "
-            "would lose recent changes; repair a disk, or free some space on one"
+            f"{name} {reason}, so the loss of its data_dir could lose recent changes; repair a disk, or free some "
+            "space on one"
         ), (Advice("inspect", name), Advice("add-space", name)))]

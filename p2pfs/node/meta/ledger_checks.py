@@ -73,6 +73,7 @@ class LedgerChecks:
 
     def verify(self) -> None:
         """Verify the whole file and rewrite its journal. If it is damaged, starts a rebuild and raises Unready."""
+        self._raft_node.run(self._raft_node.ledger.evictor.evict)
         self._read_from_disk(LedgerReader.verify)
         self._verified_at, self._raft_node.is_verification_due = time.monotonic(), False
         self._raft_node.run(self._raft_node.ledger.note_verified, time.time())

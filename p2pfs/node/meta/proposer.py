@@ -96,11 +96,13 @@ class Proposer:
     def submit(self, changes: list[Txn]) -> list[Outcome]:
         """Like `commit_all`, for repairs: it also works while buckets are closed after a loss of metadata."""
         try:
-            return self._forward_batcher.submit(changes, LEADER_TIMEOUT_S + COMMIT_S)
+            outcomes = self._forward_batcher.submit(changes, LEADER_TIMEOUT_S + COMMIT_S)
         except (errors.Unreachable, errors.DeadlinePassed) as error:
             if not isinstance(error, errors.Unready):
                 self.on_undecided()
             raise
+        self._raft_node.tail.sync()  # outside the batch, so that the next one is committed meanwhile
+        return outcomes
 
     def refresh(self) -> None:
         """Wait until the local replica has every change that was acknowledged before the call. Raises Unready."""
@@ -225,7 +227,9 @@ class Proposer:
 
     def handle_enter(self, changes: list[Txn]) -> list[Outcome]:
         """Commit another member's changes. After Unready, nothing has changed."""
-        return self.serve(lambda: self.commit_as_leader(changes), lambda leader: self._forward(changes, leader))
+        outcomes = self.serve(lambda: self.commit_as_leader(changes), lambda leader: self._forward(changes, leader))
+        self._raft_node.tail.sync()
+        return outcomes
 
     def handle_newest(self, after: int) -> bytes:
         """Return the response to NEWEST for a replica that has all changes up to `after`."""

@@ -37,6 +37,7 @@ from p2pfs.core.raft.state_machine import (
 )
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.meta.raft_transport import SEND_S, RaftTransport, member_of
+from p2pfs.node.meta.tail_writer import TailWriter
 from p2pfs.store.age_clock import since_boot_s
 from p2pfs.store.datadir import disk_error
 from p2pfs.store.meta import ledger_recovery
@@ -80,10 +81,11 @@ class LedgerUpdate(NamedTuple):
 class RaftNode:
     """The local ledger for greenlets. `on_change` is called on the hub with changed rows, and must not block."""
 
-    def __init__(self, path: Path, cluster: Cluster, timing: RaftTiming | None = None) -> None:
+    def __init__(self, path: Path, cluster: Cluster, tail: TailWriter, timing: RaftTiming | None = None) -> None:
         """Open the ledger at `path`. Raises Refused, NoSpace."""
         self.path = path
         self.cluster = cluster
+        self.tail = tail
         self.on_change: Callable[[WriteResult], None] = lambda changed: None
         self.on_apply: Callable[[Sequence[LogEntry], AppliedState], None] = lambda entries, applied: None
         """Called on the hub after log entries were applied, with the entries and the new applied state."""
@@ -409,6 +411,8 @@ class RaftNode:
         self._digests += changed.digests
         if len(self._digests) > 2 * MAX_DIGESTS:
             del self._digests[:-MAX_DIGESTS]
+        if applied.voters == (self.id,):  # it commits without any other node
+            self.tail.add_change(applied.seq, changed.lines)
         self.on_apply(entries, applied)
         if changed.rows:
             self.on_change(changed)

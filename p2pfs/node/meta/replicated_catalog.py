@@ -24,6 +24,7 @@ from p2pfs.core.swim.member import MemberId
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.cluster_clock import ClusterClock
+from p2pfs.node.meta.tail_writer import TailWriter
 from p2pfs.node.worker import Worker
 from p2pfs.store.datadir import disk_error
 from p2pfs.store.meta.catalog import Catalog
@@ -108,12 +109,14 @@ def _replacing(existing: Pin, pin: Pin, may_lower: bool) -> Pin:
 class ReplicatedCatalog(Worker):
     """The catalog and its hybrid clock, for use from greenlets. One native thread makes all SQLite calls."""
 
-    def __init__(self, catalog: Catalog, cluster: Cluster, journal: Path, clock: ClusterClock) -> None:
+    def __init__(
+        self, catalog: Catalog, cluster: Cluster, journal: Path, clock: ClusterClock, tail: TailWriter
+    ) -> None:
         super().__init__("catalog")
         self.catalog = catalog
         self.clock = clock
         self.now_ms = clock.now_ms
-        self._cluster = cluster
+        self._cluster, self._tail = cluster, tail
         self._thread = green.NativePool("catalog", 1)
         catalog.attach_journal(journal)
         self._clock = hlc.HybridClock(0, catalog.newest_stamp())  # not the wall clock, which is not confirmed yet
@@ -323,7 +326,8 @@ class ReplicatedCatalog(Worker):
         local merge happens once that many nodes, counting this one, have the records durably. The others get
         STRAGGLER_S more, and otherwise catch up by anti-entropy. If the quorum is not reached there is no local merge,
         so a failed write is visible only where it was accepted. With `retries`, a pin is sent again with a later stamp
-        if an unknown tombstone, written by a clock ahead of ours, supersedes it.
+        if an unknown tombstone, written by a clock ahead of ours, supersedes it. Records that no other node has taken
+        are synced to the data disks.
 
         Raises Refused if the stamps are too far ahead of this node's clock to be accepted, NoSpace if the catalog is
         full, and ProtocolError for a record that no node could parse.
@@ -382,6 +386,9 @@ class ReplicatedCatalog(Worker):
         if self.count_rejected(records):
             raise errors.NoSpace(self.full_message())
         _wait(pushes, PUSH_S if quorum is None else STRAGGLER_S)
+        if not holders:
+            self._tail.add_pins(records)
+            self._tail.sync()
         return ours + holders, max(tombstones)
 
     # --- maintenance ---------------------------------------------------------------------------------

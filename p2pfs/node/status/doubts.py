@@ -23,8 +23,9 @@ def _doubts(services: Services) -> Iterator[Doubt]:
     catalog = services.replicated_catalog
     if catalog.run(catalog.catalog.lacks_records):
         yield Doubt(CATALOG, (
-            "The last changes before the failure may be missing. Whatever `p2pfs-cli ls` and `p2pfs-cli ls s3://` "
-            "lack now is given up, and its space is freed. Nothing that they list is deleted."
+            "Changes are missing if the node made them while its disks were absent, or if its metadata was damaged. "
+            "Whatever `p2pfs-cli ls` and `p2pfs-cli ls s3://` lack now is given up, and its space is freed. Nothing "
+            "that they list is deleted."
         ))
     if services.ledger.find_loss():
         yield Doubt(LEDGER, (

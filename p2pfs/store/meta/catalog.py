@@ -23,6 +23,7 @@ from p2pfs.core.conversion import Protection
 from p2pfs.core.meta.hlc import ms_of, stamp_of
 from p2pfs.core.meta.pins import PARTITIONS, Pin, is_purgeable, partition_of, record_digest, supersedes
 from p2pfs.store.datadir import disk_errors
+from p2pfs.store.device_reads import DatabaseEvictor
 from p2pfs.store.meta.catalog_dump import CatalogJournal, current_state, read_snapshot
 from p2pfs.store.meta.catalog_reader import COLUMNS, salvage
 from p2pfs.store.meta.catalog_reserve import release_unused
@@ -91,6 +92,7 @@ class Catalog(PinSearch):
         """The number of records dropped because of `max_records` since startup."""
         self._replaced: collections.deque[Pin] = collections.deque(maxlen=PAGE)
         self._journal: CatalogJournal | None = None
+        self._evictor = DatabaseEvictor(path)
         self._is_filling = False
         """`rebuild` has replaced the damaged file but has not yet been able to fill the new one."""
         self._damaged_fingerprint = 0
@@ -146,6 +148,7 @@ class Catalog(PinSearch):
             if self._journal is not None:
                 self._journal.close()
             self._db.close()
+            self._evictor.close()
 
     def rebuild(self) -> None:
         """Quarantine a database that a query found damaged, and rebuild it from the journal. Raises NoSpace.
@@ -155,6 +158,7 @@ class Catalog(PinSearch):
         one.
         """
         self._db.close()
+        self._evictor.close()
         self.is_damaged = True
         if not self._is_filling and not self.is_new:
             self._damaged_fingerprint = self._fingerprint()
@@ -214,6 +218,7 @@ class Catalog(PinSearch):
 
     def check(self) -> Iterator[int]:
         """Verify the database as `CatalogReader.check` does, and then the journal, which `compact_journal` repairs."""
+        self._evictor.evict()
         yield from super().check()
         if self._journal is not None:
             yield from self._journal.check()
@@ -359,6 +364,11 @@ class Catalog(PinSearch):
     def _fingerprint(self) -> int:
         """Return a value that changes with every record, and when records are found to be lost."""
         return self._total_digest() ^ self._is_incomplete
+
+    @property
+    def is_journal_behind(self) -> bool:
+        """Whether the journal may lack records until its next rewrite. Any thread may ask."""
+        return (journal := self._journal) is None or not journal.is_current
 
     def compact_journal(self) -> None:
         """Rewrite the journal if it is out of date or consists mostly of obsolete lines. Raises NoSpace."""

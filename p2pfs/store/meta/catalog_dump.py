@@ -30,6 +30,7 @@ import xxhash
 from p2pfs import errors
 from p2pfs.core.meta.pins import Pin
 from p2pfs.store.datadir import TEMP_SUFFIX, sync_folder
+from p2pfs.store.device_reads import evict
 from p2pfs.store.json_checksum import add_checksum, has_valid_checksum, parse_checked
 
 log = logging.getLogger(__name__)
@@ -95,7 +96,7 @@ class CatalogDump:
         """Append records, syncing after every SYNC_BYTES."""
         with self._errors():
             for pin in pins:
-                self._unsynced += self._file.write(_line(pin))
+                self._unsynced += self._file.write(pin_line(pin))
                 self.lines += 1
             if self._unsynced > SYNC_BYTES:
                 self._sync()
@@ -140,7 +141,8 @@ def write_snapshot(path: Path, pins: Iterable[Pin], count: int, meta: Mapping[st
         snapshot.finish()
 
 
-def _line(pin: Pin) -> bytes:
+def pin_line(pin: Pin) -> bytes:
+    """Encode a record with its checksum."""
     return add_checksum(pin.to_bytes()) + b"\n"
 
 
@@ -283,7 +285,7 @@ class CatalogJournal:
             except errors.NoSpace as error:
                 log.warning("the catalog's journal was not rewritten: %s", error)
                 self._cancel_rewrite()
-        data = b"".join(map(_line, pins))
+        data = b"".join(map(pin_line, pins))
         try:
             fd = self._open()
             before = os.fstat(fd)
@@ -318,6 +320,7 @@ class CatalogJournal:
             if current_state(self.path, self._fingerprint()) is None:
                 raise OSError(errno.EIO, "its header or size is not as it was written")
             with self.path.open("rb") as file:
+                evict(file.fileno())
                 file.readline(MAX_HEADER)
                 while lines := file.readlines(CHECK_STEP_BYTES):
                     if not all(map(has_valid_checksum, lines)):

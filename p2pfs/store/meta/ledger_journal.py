@@ -122,11 +122,12 @@ class LedgerJournal:
         except OSError:
             self.mark_behind()
 
-    def append(self, rows: Iterable[Row], state: JournalState, with_terms: bool) -> None:
-        """Append a change. Never raises: the database has it, and the file is rewritten once the disk allows."""
+    def append(self, lines: bytes) -> None:
+        """Append `change_lines`. Never raises: the database has them, and the file is rewritten once the disk allows.
+        """
         if self._fd is not None:
             try:
-                write_all(self._fd, b"".join([*map(dump.row_line, rows), _checkpoint(state, with_terms)]))
+                write_all(self._fd, lines)
             except OSError as error:
                 log.warning("%s cannot be written, and falls behind the ledger: %s", self.path, error.strerror)
                 self.mark_behind()
@@ -208,6 +209,11 @@ class LedgerJournal:
             if isinstance(error, OSError):
                 raise disk_error(f"cannot write {self.path}", error) from error
             raise
+
+
+def change_lines(rows: Iterable[Row], state: JournalState, with_terms: bool) -> bytes:
+    """Return the lines for one change: its rows, and the checkpoint after them."""
+    return b"".join([*map(dump.row_line, rows), _checkpoint(state, with_terms)])
 
 
 def behind_header() -> bytes:

@@ -57,6 +57,8 @@ class WriteResult(NamedTuple):
     dropped: list[DroppedContent]
     digests: Sequence[tuple[int, int]] = ()
     """The seq of each change, with the table's digest after it."""
+    lines: bytes = b""
+    """The rows and a checkpoint, as the journal has them."""
 
 
 class LedgerReader:
@@ -146,6 +148,22 @@ class LedgerReader:
             if not self._db.execute("SELECT 1 FROM sqlite_master WHERE name = 'rows_by_alias'").fetchall():
                 return None
             return max((id for (id,) in self._db.execute(query, (bucket, key, alias)) if type(id) is int), default=None)
+
+    def one_per_master_key(self) -> list[Row]:
+        """Return a row for each master key in each kind and bucket, and perhaps some others. Each costs one seek."""
+        use, source = schema.MASTER_KEY_USE, f"FROM rows WHERE {schema.HAS_MASTER_KEY}"
+        with self._errors():
+            if not self._db.execute("SELECT 1 FROM sqlite_master WHERE name = 'rows_by_master_key'").fetchall():
+                return list(map(_row, self._select(f"SELECT {_ROW} {source} GROUP BY {use}")))
+            row_keys, last = [], ""
+            while found := self._db.execute(
+                f"SELECT {use}, {KEY_COLUMNS} {source} AND {use} > ? ORDER BY {use} LIMIT 1", (last,)
+            ).fetchall():
+                if type(found[0][0]) is not str or found[0][0] <= last:
+                    raise errors.Corrupt(f"{self.path}: its index of master keys is out of order")
+                last = found[0][0]
+                row_keys.append(RowKey(*found[0][1:]))
+        return list(self._select_rows(row_keys).values())
 
     def written(self, after: int, up_to: int, min_rows: int) -> list[Row]:
         """Return the oldest rows with `after < seq <= up_to`, in whole changes, until there are `min_rows` rows."""

@@ -38,7 +38,11 @@ IS_PENDING = """instr(value, ',pending"')"""
 HAS_SEALED_PARTS = """instr(value, '"seal"') * (instr(value, '"parts"') + instr(value, '"binding"'))"""
 RARE_ROWS = {"rows_pending": IS_PENDING, "rows_sealed": HAS_SEALED_PARTS}
 """The rows that a worker looks for after each start, by the name of their index."""
+_SEAL = """substr(value, instr(value, '"seal":{'))"""
+HAS_MASTER_KEY = f"""instr(value, '"seal":{{') AND instr({_SEAL}, '"master":"')"""
+MASTER_KEY_USE = f"""substr({_SEAL}, instr({_SEAL}, '"master":"') + 10, 32) || ' ' || kind || ' ' || bucket"""
 _OPTIONAL_INDEXES = {
+    "rows_by_master_key": f"({MASTER_KEY_USE}) WHERE {HAS_MASTER_KEY}",
     "rows_by_alias": f"(bucket, key, {ALIAS}) WHERE {HAS_ALIAS}",
     **{name: f"(seq) WHERE {condition}" for name, condition in RARE_ROWS.items()},
 }

@@ -26,8 +26,9 @@ from p2pfs.store.datadir import (
     is_data_dir,
     upgrade_format,
 )
+from p2pfs.store.device_reads import DatabaseEvictor
 from p2pfs.store.meta.event_outbox import MAX_BACKLOG, Backlog, read_backlog
-from p2pfs.store.meta.ledger_journal import JournalDraft, JournalState, LedgerJournal
+from p2pfs.store.meta.ledger_journal import JournalDraft, JournalState, LedgerJournal, change_lines
 from p2pfs.store.meta.ledger_reader import WriteResult
 from p2pfs.store.meta.ledger_reserve import RESERVE_BYTES, TERM_RESERVE_BYTES, LedgerReserve
 from p2pfs.store.meta.ledger_schema import with_checksum
@@ -61,6 +62,7 @@ class RaftStorage(Ledger):
     def __init__(self, path: Path) -> None:
         super().__init__(path)
         self.journal, self.reserve = LedgerJournal(path), LedgerReserve(path)
+        self.evictor = DatabaseEvictor(path)
         self.is_partial = False
         self.id = ""
         """Changes when the file is recreated or copied, since it may have lost votes and acknowledged entries."""
@@ -88,6 +90,7 @@ class RaftStorage(Ledger):
         """Close the journal and the database."""
         self.journal.close()
         super().close()
+        self.evictor.close()
 
     def saved(self) -> PersistentState:
         """Load the persisted Raft state. Raises Corrupt if the log has a gap."""
@@ -206,7 +209,8 @@ class RaftStorage(Ledger):
         changed = self._commit(change, is_synced=write is not None)
         self._terms = applied.terms
         digest = changed.digests[-1][1] if changed.digests else self.digest
-        self.journal.append(changed.rows, JournalState(applied, digest), with_terms)
+        changed = changed._replace(lines=change_lines(changed.rows, JournalState(applied, digest), with_terms))
+        self.journal.append(changed.lines)
         if not self._is_dir_marked and applied.voters:
             self.mark_data_dir()
         if any(row.row_key.kind.startswith((INCIDENT, ledger_conflicts.PREFIX)) for row in changed.rows):

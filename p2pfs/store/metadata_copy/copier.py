@@ -1,15 +1,16 @@
-"""Chooses the disks that hold a copy of the node's metadata, and starts their updates in each disk's own threads."""
+"""Chooses the disks that hold a copy of the node's metadata, and writes to them in each disk's own threads."""
 
 from __future__ import annotations
 
 import contextlib
 import errno
+import functools
 import logging
 import math
 import os
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 
 from p2pfs import errors
@@ -19,8 +20,9 @@ from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import Disk
 from p2pfs.store.disks.registry import ACTIVE
 from p2pfs.store.meta import clock_file
-from p2pfs.store.metadata_copy.disk_copy import COPIES, JOURNALS, SMALL_FILES, MetadataCopy, Source
+from p2pfs.store.metadata_copy.disk_copy import COPIES, JOURNALS, LARGE_BYTES, SMALL_FILES, MetadataCopy, Source
 from p2pfs.store.metadata_copy.rollback_guard import RollbackGuard
+from p2pfs.store.metadata_copy.tail import Batch, LedgerChange
 
 log = logging.getLogger(__name__)
 
@@ -30,13 +32,14 @@ SHARED_INTERVAL_S = 60.0
 VERIFY_INTERVAL_S = 24 * 3600.0
 RETRY_S = 10.0
 FLUSH_TIMEOUT_S = 5.0
+FIRST_COPY_POLL_S, FIRST_COPY_TIMEOUT_S = 0.02, 60.0
 _RESTART_GAP = 10**9
 """Exceeds the difference between the sequence numbers of copies that were written together."""
 
 Sources = dict[str, Source]
 
 
-@dataclass
+@dataclass(eq=False)
 class _Target:
     """An open disk, and the state of its copy."""
 
@@ -52,6 +55,12 @@ class _Target:
     error: str = ""
     retry_at: float = 0.0
 
+    def fail(self, error: OSError | errors.P2pfsError) -> None:
+        reason = (error.strerror if isinstance(error, OSError) else None) or str(error)
+        if reason != self.error:
+            log.warning("cannot copy the metadata to %s: %s", self.disk.path, reason)
+        self.error, self.retry_at = reason, time.monotonic() + RETRY_S
+
     @property
     def is_idle(self) -> bool:
         return self.job is None or self.job.is_done
@@ -62,33 +71,83 @@ class _Target:
 
 
 class MetadataCopier:
-    """Keeps the metadata on up to COPIES disks. `step` and `flush` block on `data_dir`; one thread calls them."""
+    """Keeps the metadata on the disks. The methods block. Only one thread at a time may call `append`."""
 
-    def __init__(self, disks: DiskSet, guard: RollbackGuard, ledger_lacks_rows: Callable[[], bool] = bool) -> None:
+    def __init__(
+        self, disks: DiskSet, guard: RollbackGuard, replicas: Callable[[], int], ledger_lacks_rows: Callable[[], bool],
+        journals_behind: Callable[[], Collection[str]],
+    ) -> None:
+        """`replicas` returns on how many disks a block is, and so a record must be."""
         self.guard = guard
-        self.problem = ""
-        """Why no disk can take a copy; empty if one can, or if the node has no disks."""
-        self._disks = disks
-        self._ledger_lacks_rows = ledger_lacks_rows
+        self._disks, self._replicas = disks, replicas
+        self._ledger_lacks_rows, self._journals_behind = ledger_lacks_rows, journals_behind
         self._targets: list[_Target] = []
+        self._step_lock = threading.Lock()
         self._lock = threading.Lock()
+        """For `_targets` and `_sequence`. It is never held during I/O."""
         self._sequence = 0
+
+    @property
+    def problem(self) -> str:
+        """What keeps the metadata from enough disks, as a predicate; empty if nothing does. Does not block."""
+        usable = [it for it in self._follow_disks() if it.is_usable]
+        failing = [f"{it.disk.path}: {it.error}" for it in self._targets if it.error]
+        working, needed = sum(not it.error for it in usable), min(self._replicas(), len(usable))
+        is_expected = any(it.mode == ACTIVE for it in self._disks.registry.records.values())
+        if not is_expected or any(disk.is_starting for disk in self._disks.disks):
+            return ""
+        if not working:
+            return f"cannot copy its metadata to any of its disks ({next(iter(failing), 'no disk works')})"
+        if working < needed:
+            return f"can copy its metadata to only {working} of the {needed} disks that should have it ({failing[0]})"
+        return ""
 
     def step(self, is_shared: bool) -> None:
         """Start the updates that are due. `is_shared` means that other members have the catalog and the ledger."""
-        if (sources := self._read_sources()) is None:
-            return
-        self._follow_disks()
-        holders = self._choose()
-        for target in self._targets:
-            if target.is_idle and time.monotonic() >= target.retry_at:
-                self._advance(target, holders, sources, is_shared)
-        is_expected = any(it.mode == ACTIVE for it in self._disks.registry.records.values())
-        is_starting = any(disk.is_starting for disk in self._disks.disks)
-        if not is_expected or is_starting or any(it.is_usable and not it.error for it in self._targets):
-            self.problem = ""
-        else:
-            self.problem = next((f"{it.disk.path}: {it.error}" for it in self._targets if it.error), "no disk works")
+        with self._step_lock:
+            if (sources := self._read_sources()) is None:
+                return
+            targets, holders = self._follow_disks(), self._choose()
+            for target in targets:
+                if target.is_idle and time.monotonic() >= target.retry_at:
+                    self._advance(target, holders, sources, is_shared)
+
+    def append(self, pins: str, ledger: Sequence[LedgerChange]) -> None:
+        """Sync changes that `data_dir` has to the tails of as many disks as have each block.
+
+        Like a write of blocks, this makes do with fewer disks if the others fail, which `status` reports. Raises Busy
+        if no disk has taken them although one may only be slow.
+        """
+        self._await_first_copies()
+        batch, needed = Batch(self._next_sequence(), pins, tuple(ledger)), self._replicas()
+        tried: list[_Target] = []
+        synced = 0
+        while targets := [it for it in self._choose() if it not in tried][: needed - synced]:
+            tried += targets
+            for job in [it.disk.submit(functools.partial(_append, it, batch)) for it in targets]:
+                with contextlib.suppress(DiskStalled):
+                    synced += job.result()
+        if not synced and (stalled := [it.disk.path for it in self._targets if it.disk.queue.stalled_s]):
+            raise errors.Busy(f"the disk {stalled[0]} does not respond")
+
+    def _await_first_copies(self) -> None:
+        """A tail is of no use without a copy on some disk. This waits only just after a start or a change of disks."""
+        end = time.monotonic() + FIRST_COPY_TIMEOUT_S
+        while self._lacks_first_copies() and self._has_data_dir():
+            if time.monotonic() > end:
+                raise errors.Busy("the first copy of the metadata is still being written")
+            self.step(is_shared=False)
+            threading.Event().wait(FIRST_COPY_POLL_S)  # time.sleep belongs to gevent
+
+    def _lacks_first_copies(self) -> bool:
+        copies = [it.copy for it in self._follow_disks() if it.is_usable and not it.error]
+        if None in copies and len(self._choose()) < self._replicas():
+            return True
+        complete = sum(it is not None and it.manifest is not None for it in copies)
+        if complete >= min(self._replicas(), len(copies)):
+            return False
+        # A disk that takes over may need minutes for a large copy. Meanwhile its tail goes with the others' copies.
+        return not complete or sum(it.size for it in (self._read_sources() or {}).values()) < LARGE_BYTES
 
     def flush(self) -> None:
         """Bring the copies up to date at shutdown, waiting at most FLUSH_TIMEOUT_S for the disks."""
@@ -120,18 +179,23 @@ class MetadataCopier:
         store = self._disks.data_dir.store
         return store is not None and store.is_mounted
 
-    def _follow_disks(self) -> None:
-        known = {id(target.store): target for target in self._targets}
-        self._targets = [
-            known.get(id(store)) or _Target(disk, store)
-            for disk in self._disks.disks[1:] if (store := disk.store) is not None
-        ]
+    def _follow_disks(self) -> list[_Target]:
+        with self._lock:
+            known = {id(target.store): target for target in self._targets}
+            self._targets = [
+                known.get(id(store)) or _Target(disk, store)
+                for disk in self._disks.disks[1:] if (store := disk.store) is not None
+            ]
+            return self._targets
+
+    def _copies(self) -> int:
+        return max(COPIES, self._replicas())
 
     def _choose(self) -> list[_Target]:
         """Prefer disks on devices of their own, and then those that have a copy."""
         rest = [it for it in self._targets if it.is_usable and it.copy is not None and not it.error]
         chosen: list[_Target] = []
-        while rest and len(chosen) < COPIES:
+        while rest and len(chosen) < self._copies():
             devices = {self._disks.data_dir.device, *(it.disk.device for it in chosen)}
             rest.sort(key=lambda it: (it.disk.device in devices, it.copied is None, not (it.copy and it.copy.exists)))
             chosen.append(rest.pop(0))
@@ -141,7 +205,7 @@ class MetadataCopier:
         is_holder = any(it is target for it in holders)
         if target.copy is None:
             self._start(target, None)
-        elif is_holder or (target.error and target.is_usable and len(holders) < COPIES):
+        elif is_holder or (target.error and target.is_usable and len(holders) < self._copies()):
             if target.error or self._is_due(target, sources, is_shared):
                 self._start(target, sources)
         elif target.copy.exists and not target.disk.fault and _is_replaced(target.copy, holders):
@@ -176,10 +240,7 @@ class MetadataCopier:
                     target.copy.remove()
                 target.error = ""
             except (OSError, errors.P2pfsError) as error:
-                reason = (error.strerror if isinstance(error, OSError) else None) or str(error)
-                if reason != target.error:
-                    log.warning("cannot copy the metadata to %s: %s", target.disk.path, reason)
-                target.error, target.retry_at = reason, time.monotonic() + RETRY_S
+                target.fail(error)
 
         if target.job is not None:
             job, target.job = target.job, None
@@ -191,20 +252,40 @@ class MetadataCopier:
         self.guard.admit(target.disk)
         disks = self._disks
         copy = MetadataCopy(target.disk.path, disks.data_dir.path, disks.registry.node_id, self._ledger_lacks_rows)
+        last = max(copy.manifest.sequence if copy.manifest else 0, copy.tail.last)
         with self._lock:
-            self._sequence = max(self._sequence, copy.manifest.sequence + _RESTART_GAP if copy.manifest else 0)
+            self._sequence = max(self._sequence, last + _RESTART_GAP)
         target.copy = copy
 
-    def _update(self, target: _Target, copy: MetadataCopy, sources: Sources) -> None:
+    def _next_sequence(self) -> int:
         with self._lock:  # the number grows even if the clock was set back
-            sequence = self._sequence = max(self._sequence + 1, self.guard.start.sequence, time.time_ns())
-        now = time.monotonic()
+            self._sequence = max(self._sequence + 1, self.guard.start.sequence, time.time_ns())
+            return self._sequence
+
+    def _update(self, target: _Target, copy: MetadataCopy, sources: Sources) -> None:
+        sequence, now = self._next_sequence(), time.monotonic()  # before it asks which journals are behind
         verify = now - target.verified_at > VERIFY_INTERVAL_S
-        copy.update(sequence, verify)
+        copy.update(sequence, verify, self._journals_behind())
         target.copied, target.updated_at = sources, now
         if verify:
             target.verified_at = now
 
 
+def _append(target: _Target, batch: Batch, store: DiskStore) -> bool:
+    assert target.copy is not None, "only a disk whose copy was read is chosen"
+    if store is not target.store:
+        raise DiskStalled
+    try:
+        target.copy.exists = True
+        target.copy.tail.append(batch, target.copy.covered)
+    except OSError as error:
+        target.fail(error)
+        return False
+    return True
+
+
 def _is_replaced(copy: MetadataCopy, holders: list[_Target]) -> bool:
-    return bool(holders) and all(it.copied and it.copy and not copy.has_more_than(it.copy) for it in holders)
+    return bool(holders) and all(
+        it.copied and it.copy and not copy.has_more_than(it.copy) and it.copy.covered >= copy.tail.last
+        for it in holders
+    )

@@ -3,6 +3,7 @@
 Each file of `data_dir` is stored under its name and a number. A manifest lists these files with their sizes and
 checksums. A journal that has grown is appended to; any other change goes to a new file, and the old one is deleted only
 when a durable manifest no longer lists it. Two manifests are overwritten in turn, so a crash always leaves one.
+What was acknowledged since the last update is in the copy's tail (`tail.py`).
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import re
 import shutil
 import time
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import BinaryIO, NamedTuple
 
 from p2pfs import errors
@@ -25,10 +26,11 @@ from p2pfs.store.disks import registry
 from p2pfs.store.json_checksum import add_checksum, has_valid_checksum, parse_checked
 from p2pfs.store.meta import catalog_dump, clock_file, members_file, revoked_file
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY
+from p2pfs.store.metadata_copy import tail
 
 VERSION = 1
 COPIES = 3
-"""On how many disks a node keeps the copy."""
+"""On how many disks a node keeps the copy, unless its blocks are on more."""
 FOLDER = "metadata"
 MANIFESTS = ("manifest.0", "manifest.1")
 CATALOG, LEDGER = JOURNALS = ("catalog.jsonl", "ledger.jsonl")
@@ -65,13 +67,20 @@ class Manifest(NamedTuple):
 
     node: str
     sequence: int
-    """Of two copies, the one with the higher number is newer."""
+    """Grows with every update, on any disk."""
     time: int
     """Unix seconds."""
     data_dir: str
     mount_point: str
     """The mount point that contained `data_dir`."""
     files: dict[str, Entry]
+    covered: int
+    """The files have every batch of the tails up to this number. It is `sequence`, unless a journal was behind."""
+
+    @property
+    def order(self) -> tuple[int, int]:
+        """Of two copies, the one with the higher value has more."""
+        return self.covered, self.sequence
 
     @property
     def written(self) -> str:
@@ -94,6 +103,7 @@ def parse_manifest(data: bytes) -> Manifest | None:
             raise errors.Refused(f"its copy of the metadata was written by a newer p2pfs (format {fields['version']})")
         files = {name: Entry(**entry) for name, entry in fields["files"].items()}
         is_valid = all(_STORED_NAME.fullmatch(it.file) for it in files.values()) and FORMAT_FILE in files
+        fields.setdefault("covered", fields["sequence"])  # 0.9 had no tails
         manifest = Manifest(*(fields[name] for name in Manifest._fields))._replace(files=files)
     except (ValueError, KeyError, TypeError, AttributeError):
         return None
@@ -111,14 +121,20 @@ def read_manifests(disk: str) -> dict[str, Manifest]:
 
 
 def read_entry(disk: str, entry: Entry) -> Iterator[bytes]:
-    """Yield a stored file in chunks. Raises OSError, after the last chunk if the file is damaged."""
+    """Yield a stored file in chunks, from the device. Raises OSError, after the last chunk if the file is damaged."""
     size = crc32 = 0
     with open(os.path.join(disk, FOLDER, entry.file), "rb") as file:
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # it was synced when it was written
         for chunk in _chunks(file, entry.size):
             size, crc32 = size + len(chunk), zlib.crc32(chunk, crc32)
             yield chunk
     if (size, crc32) != (entry.size, entry.crc32):
         raise OSError(errno.EIO, f"{entry.file} does not match its checksum")
+
+
+def read_tails(disks: Iterable[str], manifest: Manifest) -> list[tail.Batch]:
+    """Return the batches on these disks that a copy lacks, in order."""
+    return tail.read_batches((os.path.join(it, FOLDER) for it in disks), manifest.covered)
 
 
 def find_successor(disk: str, entry: Entry) -> Entry | None:
@@ -161,7 +177,7 @@ class Source(NamedTuple):
 
 
 class MetadataCopy:
-    """Updates the copy on one disk. One thread at a time may use it. All methods raise OSError."""
+    """Updates the copy on one disk. One thread at a time may use it, and any its `tail`. All methods raise OSError."""
 
     def __init__(self, disk: str, data_dir: str, node_id: str, ledger_lacks_rows: Callable[[], bool] = bool) -> None:
         """Reads the disk's manifests. Raises Refused if a newer version wrote them."""
@@ -171,6 +187,7 @@ class MetadataCopy:
         manifests = read_manifests(disk)
         self._newest = max(manifests, key=lambda name: manifests[name].sequence, default=MANIFESTS[1])
         self.manifest = manifests.get(self._newest)
+        self.tail = tail.Tail(self._folder)
         self.exists = os.path.lexists(self._folder)
         self._sources: dict[str, Source] = {}
         """For each file, the state of its source when this process last copied it."""
@@ -178,8 +195,16 @@ class MetadataCopy:
         """The names and inodes of the journals with a damaged line. The node may not notice that for hours."""
         self._mount_point = registry.mount_point(data_dir)
 
-    def update(self, sequence: int, verify: bool) -> None:
-        """Bring the copy up to date. With `verify`, read all of it, and replace the files that are damaged."""
+    @property
+    def covered(self) -> int:
+        """See `Manifest.covered`. Any thread may ask."""
+        return manifest.covered if (manifest := self.manifest) else 0
+
+    def update(self, sequence: int, verify: bool, behind: Collection[str] = ()) -> None:
+        """Bring the copy up to date. With `verify`, read all of it, and replace the files that are damaged.
+
+        The journals `behind` lack changes, perhaps even some that the copy has. So the copy keeps its own.
+        """
         make_folder(self._folder)
         self.exists = True
         previous = self.manifest.files if self.manifest else {}
@@ -188,12 +213,14 @@ class MetadataCopy:
             if self._is_intact(entry, verify and not self._is_trusted(name, entry))
         }
         try:
-            files, sources = self._copy_files(usable, sequence)
+            files, sources = self._copy_files(usable, sequence, usable.keys() & behind)
             files |= _irreplaceable(files, previous, usable, verify)
             is_listed = self.manifest is not None and read_manifests(self._disk).get(self._newest) == self.manifest
-            if files != previous or not is_listed or not self._sources:
-                self._commit(files, sequence, has_new_names=not is_listed or _names(files) != _names(previous))
+            covered = self.covered if behind else sequence
+            if files != previous or not is_listed or not self._sources or covered >= self.tail.last > self.covered:
+                self._commit(files, sequence, covered, not is_listed or _names(files) != _names(previous))
             self._sources = sources
+            self.tail.prepare()  # while there is space
         finally:
             with contextlib.suppress(OSError):  # the next update tries again
                 self._remove_unlisted()
@@ -212,7 +239,7 @@ class MetadataCopy:
         self.manifest, self._sources = None, {}
         with contextlib.suppress(FileNotFoundError):
             shutil.rmtree(self._folder)
-        self.exists = False
+        self.tail, self.exists = tail.Tail(self._folder), False
 
     def _path(self, name: str) -> str:
         return os.path.join(self._folder, name)
@@ -228,9 +255,13 @@ class MetadataCopy:
         except OSError:
             return False
 
-    def _copy_files(self, old: dict[str, Entry], sequence: int) -> tuple[dict[str, Entry], dict[str, Source]]:
-        files, sources = {}, {}
+    def _copy_files(
+        self, old: dict[str, Entry], sequence: int, kept: Collection[str]
+    ) -> tuple[dict[str, Entry], dict[str, Source]]:
+        files, sources = {name: old[name] for name in kept}, {}
         for name in (*JOURNALS, *SMALL_FILES):  # `format` is last, so it has every feature that the others use
+            if name in kept:
+                continue
             try:
                 fd = os.open(os.path.join(self._data_dir, name), os.O_RDONLY)
             except FileNotFoundError:
@@ -288,8 +319,9 @@ class MetadataCopy:
             os.fdatasync(stored.fileno())
         return entry._replace(size=size, crc32=crc32)
 
-    def _commit(self, files: dict[str, Entry], sequence: int, has_new_names: bool) -> None:
-        manifest = Manifest(self._node_id, sequence, int(time.time()), self._data_dir, self._mount_point, files)
+    def _commit(self, files: dict[str, Entry], sequence: int, covered: int, has_new_names: bool) -> None:
+        now = int(time.time())
+        manifest = Manifest(self._node_id, sequence, now, self._data_dir, self._mount_point, files, covered)
         name = MANIFESTS[1 - MANIFESTS.index(self._newest)]
         has_new_names |= not os.path.exists(self._path(name))
         with open(os.open(self._path(name), os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
@@ -305,7 +337,7 @@ class MetadataCopy:
     def _remove_unlisted(self) -> None:
         # Without a manifest of its own, this object may only have failed to read those on the disk.
         manifests = [self.manifest] if self.manifest else read_manifests(self._disk).values()
-        listed = set(MANIFESTS).union(*(_names(it.files) for it in manifests))
+        listed = {*MANIFESTS, *tail.FILES}.union(*(_names(it.files) for it in manifests))
         for name in set(os.listdir(self._folder)) - listed:
             os.unlink(self._path(name))
 

@@ -24,9 +24,10 @@ from p2pfs.store.meta import members_file, revoked_file
 from p2pfs.store.meta.catalog import Catalog
 from p2pfs.store.meta.catalog_schema import quarantine
 from p2pfs.store.meta.ledger_recovery import move_to_superseded, open_ledger
-from p2pfs.store.metadata_copy.disk_copy import CATALOG, LEDGER, Manifest, read_entry
+from p2pfs.store.metadata_copy.disk_copy import CATALOG, LEDGER, Manifest, read_entry, read_tails
 from p2pfs.store.metadata_copy.position import (
     Position,
+    later_ledger_lines,
     load_starts,
     own_position,
     settle,
@@ -35,6 +36,7 @@ from p2pfs.store.metadata_copy.position import (
     stored_lines,
 )
 from p2pfs.store.metadata_copy.restore import ledger_header, stored_file, write_file
+from p2pfs.store.metadata_copy.tail import pin_lines
 
 LEDGER_DATABASE = "ledger.sqlite"
 
@@ -70,7 +72,7 @@ class MetadataMerge:
         found = (
             it for it in copies if any(it.position) and (it.position.is_newer(self._base(it)) or self._amends_pins(it))
         )
-        return sorted(found, key=lambda it: -it.manifest.sequence)
+        return sorted(found, key=lambda it: it.manifest.order, reverse=True)
 
     def _amends_pins(self, copy: Copy) -> bool:
         """A conversion advances a pin's stamp by only one, which leaves the position as it was."""
@@ -95,8 +97,8 @@ class MetadataMerge:
             if data := _small_file(newer[0], names[0]):
                 datadir.write_atomically(self._data_dir / names[1], data)  # the node reads both files
         if ledgers := [it for it in newer if it.position.has_newer_ledger(self._base(it))]:
-            best = max(ledgers, key=lambda it: (it.position.seq, _is_intact(it, LEDGER)))
-            self._take_ledger(best, self._base(best).digest != own.digest, opens_buckets)
+            best = max(ledgers, key=lambda it: (it.position.seq, _is_intact(it, LEDGER), it.manifest.order))
+            self._take_ledger(best, [it.disk for it in ledgers], self._base(best).digest != own.digest, opens_buckets)
         settle(str(self._data_dir), [own, *(it.position for it in newer)], (it.manifest for it in newer))
 
     def _take_features(self, copy: Copy) -> None:
@@ -109,7 +111,7 @@ class MetadataMerge:
             if (number - 1) & feature:
                 datadir.upgrade_format(str(self._data_dir), feature)
 
-    def _take_ledger(self, copy: Copy, is_forked: bool, opens_buckets: bool) -> None:
+    def _take_ledger(self, copy: Copy, disks: list[str], is_forked: bool, opens_buckets: bool) -> None:
         database, journal = self._data_dir / LEDGER_DATABASE, self._data_dir / LEDGER
         if journal.exists():
             quarantine(journal)
@@ -117,13 +119,17 @@ class MetadataMerge:
             move_to_superseded(database) if is_forked else quarantine(database)
         except OSError as error:
             raise datadir.disk_error(f"cannot move {database}", error) from error
-        lines = stored_lines(copy.disk, copy.manifest.files[LEDGER])
-        write_file(os.fspath(journal), itertools.chain([ledger_header(next(lines, b""), opens_buckets)], lines))
+        entry = copy.manifest.files.get(LEDGER)
+        lines = (it for it in (stored_lines(copy.disk, entry) if entry else ()) if it.endswith(b"\n"))
+        header = ledger_header(next(lines, b""), opens_buckets)
+        later = later_ledger_lines(copy.disk, copy.manifest, read_tails(disks, copy.manifest))
+        write_file(os.fspath(journal), itertools.chain([header], lines, later))
 
 
 def _pins(copy: Copy, is_wanted: Callable[[int], bool] = lambda _stamp: True) -> Iterator[Pin]:
     entry = copy.manifest.files.get(CATALOG)
-    for line in itertools.islice(stored_lines(copy.disk, entry), 1, None) if entry else ():
+    lines = itertools.islice(stored_lines(copy.disk, entry), 1, None) if entry else ()
+    for line in itertools.chain(lines, pin_lines(read_tails([copy.disk], copy.manifest))):
         with contextlib.suppress(ValueError, RecursionError, errors.ProtocolError):  # the catalog stays incomplete
             if is_wanted(stamp_in(line)):
                 yield Pin.from_wire(parse_checked(line))
@@ -134,6 +140,6 @@ def _small_file(copy: Copy, name: str) -> bytes:
 
 
 def _is_intact(copy: Copy, name: str) -> bool:
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError, KeyError):
         return all(True for _ in read_entry(copy.disk, copy.manifest.files[name]))
     return False

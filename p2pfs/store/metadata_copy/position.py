@@ -12,7 +12,7 @@ import os
 import re
 import time
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -25,13 +25,23 @@ from p2pfs.store.json_checksum import add_checksum, has_valid_checksum
 from p2pfs.store.meta.catalog import Catalog
 from p2pfs.store.meta.catalog_dump import MAX_HEADER
 from p2pfs.store.meta.raft_storage import RaftStorage
-from p2pfs.store.metadata_copy.disk_copy import CATALOG, CHUNK_BYTES, FOLDER, LARGE_BYTES, LEDGER, Entry, Manifest
+from p2pfs.store.metadata_copy.disk_copy import (
+    CATALOG,
+    CHUNK_BYTES,
+    FOLDER,
+    LARGE_BYTES,
+    LEDGER,
+    Entry,
+    Manifest,
+    read_tails,
+)
+from p2pfs.store.metadata_copy.tail import Batch, ledger_lines, pin_lines
 
 STARTS_FILE = "starts.jsonl"
 MAX_STARTS = 1000
 _MAX_START_BYTES = 200
 _STAMP = re.compile(rb'"stamp":([0-9]{1,19})')
-_LEDGER_TAIL_BYTES = 4 * 1024**2
+_LEDGER_END_BYTES = 4 * 1024**2
 
 
 class Position(NamedTuple):
@@ -69,18 +79,36 @@ def own_position(catalog: Catalog, ledger: RaftStorage) -> Position:
 
 
 def copy_position(disk: str, manifest: Manifest, data_dir: str) -> Position:
-    """Return the position of a copy's intact lines, with zeros for a journal that `data_dir` has whole."""
-    stamp = seq = digest = 0
+    """Return the position of a copy's intact lines and its tail, with zeros for what `data_dir` has whole."""
+    batches = read_tails([disk], manifest)
+    stamp, checkpoint = max(map(stamp_in, pin_lines(batches)), default=0), _last_checkpoint(ledger_lines(batches, 0))
     if (entry := manifest.files.get(CATALOG)) and not _is_contained(disk, entry, os.path.join(data_dir, CATALOG)):
         for line in stored_lines(disk, entry):
             if (found := stamp_in(line)) > stamp and has_valid_checksum(line):
                 stamp = found
     if (entry := manifest.files.get(LEDGER)) and not _has_last_changes(disk, entry, os.path.join(data_dir, LEDGER)):
-        for line in stored_lines(disk, entry, entry.size - _LEDGER_TAIL_BYTES):
-            with contextlib.suppress(errors.Corrupt, errors.ProtocolError, TypeError):
-                if line.startswith(b"{") and isinstance(it := ledger_dump.parse_line(line), ledger_dump.DumpCheckpoint):
-                    seq, digest = it.seq, it.digest
-    return Position(stamp, seq, digest)
+        checkpoint = max(checkpoint, _stored_checkpoint(disk, entry))
+    return Position(stamp, *checkpoint)
+
+
+def later_ledger_lines(disk: str, manifest: Manifest, batches: Sequence[Batch]) -> list[bytes]:
+    """Return the lines of these batches that continue a copy's ledger."""
+    entry = manifest.files.get(LEDGER)
+    return ledger_lines(batches, _stored_checkpoint(disk, entry)[0] if entry and batches else 0)
+
+
+def _stored_checkpoint(disk: str, entry: Entry) -> tuple[int, int]:
+    return _last_checkpoint(stored_lines(disk, entry, entry.size - _LEDGER_END_BYTES))
+
+
+def _last_checkpoint(lines: Iterable[bytes]) -> tuple[int, int]:
+    """Return its seq and digest, or zeros."""
+    seq = digest = 0
+    for line in lines:
+        with contextlib.suppress(errors.Corrupt, errors.ProtocolError, TypeError):
+            if line.startswith(b"{") and isinstance(it := ledger_dump.parse_line(line), ledger_dump.DumpCheckpoint):
+                seq, digest = it.seq, it.digest
+    return seq, digest
 
 
 def stamp_in(line: bytes) -> int:
@@ -102,10 +130,10 @@ def _has_last_changes(disk: str, entry: Entry, path: str) -> bool:
     if entry.size <= LARGE_BYTES:
         return _is_contained(disk, entry, path)
     with contextlib.suppress(OSError), open(path, "rb") as own, Path(disk, FOLDER, entry.file).open("rb") as stored:
-        start = entry.size - _LEDGER_TAIL_BYTES
+        start = entry.size - _LEDGER_END_BYTES
         own.seek(start + len(own.readline(MAX_HEADER)) - len(stored.readline(MAX_HEADER)))
         stored.seek(start)
-        return len(tail := stored.read(_LEDGER_TAIL_BYTES)) == _LEDGER_TAIL_BYTES and own.read(len(tail)) == tail
+        return len(end := stored.read(_LEDGER_END_BYTES)) == _LEDGER_END_BYTES and own.read(len(end)) == end
     return False
 
 

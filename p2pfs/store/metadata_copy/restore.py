@@ -1,13 +1,15 @@
 """Rebuilds a lost `data_dir` from the newest intact copy of the metadata on the node's disks.
 
-A copy may lack the last acknowledged changes, and nothing on the disks can prove that it does not. So the catalog
-is always restored as incomplete, which blocks garbage collection until a member or the operator confirms it.
+The tails add what was acknowledged since. But the node may have run without these disks, and nothing on them can prove
+that it has not. So the catalog is always restored as incomplete, which blocks garbage collection until a member or the
+operator confirms it.
 """
 
 from __future__ import annotations
 
 import contextlib
 import functools
+import itertools
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -32,9 +34,11 @@ from p2pfs.store.metadata_copy.disk_copy import (
     find_successor,
     read_entry,
     read_manifests,
+    read_tails,
 )
-from p2pfs.store.metadata_copy.position import STARTS_FILE, copy_position, settle, stored_lines
+from p2pfs.store.metadata_copy.position import STARTS_FILE, copy_position, later_ledger_lines, settle, stored_lines
 from p2pfs.store.metadata_copy.settings_file import parse_settings
+from p2pfs.store.metadata_copy.tail import pin_lines
 
 T = TypeVar("T")
 
@@ -89,10 +93,11 @@ def restore(
     with contextlib.closing(datadir.lock_data_dir(data_dir)):
         skipped: list[str] = []
         _remove_files(data_dir)
-        settle(data_dir, [copy_position(*it, data_dir) for it in dict(reversed(copies)).items()], [copies[0][1]])
+        positions = [copy_position(*it, data_dir) for it in dict(reversed(copies)).items()]
+        settle(data_dir, positions, (manifest for _, manifest in copies))
         for disk, manifest in copies:
             try:
-                _write_files(data_dir, disk, manifest, opens_buckets)
+                _write_files(data_dir, disk, manifest, paths, opens_buckets)
             except errors.Corrupt as error:
                 skipped.append(str(error))
             else:
@@ -100,7 +105,7 @@ def restore(
         for disk, manifest in copies:
             with contextlib.suppress(errors.Corrupt):
                 salvaged = _salvage(disk, manifest)
-                _write_files(data_dir, disk, salvaged.manifest, opens_buckets)
+                _write_files(data_dir, disk, salvaged.manifest, paths, opens_buckets)
                 return salvaged
         _remove_files(data_dir, STARTS_FILE)
     raise errors.Corrupt(f"no copy of the metadata is intact: {'; '.join(dict.fromkeys(skipped))}")
@@ -147,7 +152,7 @@ def find_copies(paths: Sequence[str], node_id: str, timeout_s: float) -> list[tu
             f"the disks are not all those of {whose}: {found}. `p2pfs-node restore --data=DIR DISK...` restores one "
             "node from its disks alone"
         )
-    return sorted(copies, key=lambda copy: -copy[1].sequence)
+    return sorted(copies, key=lambda copy: copy[1].order, reverse=True)
 
 
 def _inspect(path: str) -> list[Manifest]:
@@ -188,20 +193,21 @@ def check_mounted(data_dir: str, manifest: Manifest) -> None:
         )
 
 
-def _write_files(data_dir: str, disk: str, manifest: Manifest, opens_buckets: bool) -> None:
+def _write_files(data_dir: str, disk: str, manifest: Manifest, disks: Sequence[str], opens_buckets: bool) -> None:
     _remove_files(data_dir)
     scrub_state.save_unknown(data_dir)
+    batches, ledger = read_tails(disks, manifest), manifest.files.get(LEDGER)
+    later = {CATALOG: pin_lines(batches), LEDGER: later_ledger_lines(disk, manifest, batches)}
     # Even without a catalog in the copy, this header says that pins may be missing.
     headers = {CATALOG: catalog_dump.header_line({INCOMPLETE_KEY: "yes"})}
-    if LEDGER in manifest.files:
-        headers[LEDGER] = ledger_header(next(stored_lines(disk, manifest.files[LEDGER]), b""), opens_buckets)
-    for name in (*JOURNALS, *SMALL_FILES):
+    if ledger or later[LEDGER]:
+        headers[LEDGER] = ledger_header(next(stored_lines(disk, ledger), b"") if ledger else b"", opens_buckets)
+    for name, header in headers.items():
+        lines = _whole_lines_after_header(_read(disk, manifest, name)) if name in manifest.files else ()
+        write_file(os.path.join(data_dir, name), itertools.chain([header], lines, later[name]))
+    for name in SMALL_FILES:
         if name in manifest.files:
-            chunks = _read(disk, manifest, name)
-            chunks = _with_header(headers[name], chunks) if name in headers else chunks
-            write_file(os.path.join(data_dir, name), chunks)
-        elif name == CATALOG:
-            write_file(os.path.join(data_dir, name), [headers[name]])
+            write_file(os.path.join(data_dir, name), _read(disk, manifest, name))
 
 
 def ledger_header(stored: bytes, opens_buckets: bool) -> bytes:
@@ -226,10 +232,12 @@ def _read(disk: str, manifest: Manifest, name: str) -> Iterator[bytes]:
         raise errors.Corrupt(f"the copy of {name} on {disk} is damaged ({error.strerror})") from error
 
 
-def _with_header(header: bytes, chunks: Iterator[bytes]) -> Iterator[bytes]:
-    yield header
-    yield next((chunk.partition(b"\n")[2] for chunk in chunks if b"\n" in chunk), b"")
-    yield from chunks
+def _whole_lines_after_header(chunks: Iterator[bytes]) -> Iterator[bytes]:
+    """A journal may have been copied in the middle of a line."""
+    first, rest = next((chunk.partition(b"\n")[2] for chunk in chunks if b"\n" in chunk), b""), b""
+    for chunk in itertools.chain([first], chunks):
+        lines, newline, rest = (rest + chunk).rpartition(b"\n")
+        yield lines + newline
 
 
 def write_file(path: str, chunks: Iterable[bytes]) -> None:

@@ -35,6 +35,7 @@ def shut_down(disk):
 @pytest.mark.parametrize(("arguments", "expected"), [
     ("--layout=plain --file-system=ext4 --cuts=2", "nothing was lost in 2 cuts"),
     ("--layout=disks --file-system=xfs --cuts=2", "nothing was lost in 2 cuts"),
+    ("--layout=parity --file-system=ext4 --only=system --cuts=2", "nothing was lost in 2 cuts"),
     ("--prove=block --file-system=ext4", "without the sync of a block's file: cut"),
 ])
 def test_a_power_cut_loses_acknowledged_writes_only_without_a_sync(arguments, expected):

@@ -17,7 +17,7 @@ from p2pfs.node.meta.cluster_clock import ClusterClock
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.store import age_clock
 from p2pfs.store.meta.catalog import Catalog
-from tests.green.world import ScriptedCluster
+from tests.green.world import ScriptedCluster, no_tail
 
 DAY_S = 24 * 3600
 
@@ -87,7 +87,7 @@ def test_pins_and_tombstones_wait_for_a_confirmed_time(machine: FakeTime, tmp_pa
     cluster = ScriptedCluster(1).cluster
     clock = ClusterClock(cluster, None, no_space)
     replicated_catalog = ReplicatedCatalog(
-        Catalog(tmp_path / "catalog.sqlite"), cluster, tmp_path / "catalog.jsonl", clock
+        Catalog(tmp_path / "catalog.sqlite"), cluster, tmp_path / "catalog.jsonl", clock, no_tail()
     )
     anti_entropy = AntiEntropy(replicated_catalog, cluster, tmp_path, 30.0)
     pin = Pin(CID(RAW, multihash(SHA2_256, b"")), "", 1, None, 1, 1, 1, replicated_catalog.stamp(), "me")

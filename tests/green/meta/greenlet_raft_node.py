@@ -13,7 +13,7 @@ from p2pfs.core.raft.state_machine import LogEntry, RaftStep
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.store.datadir import prepare_data_dir
 from p2pfs.store.meta.raft_storage import encode_command
-from tests.green.world import ScriptedCluster
+from tests.green.world import ScriptedCluster, no_tail
 
 KEY = RowKey("parity", "bucket")
 
@@ -21,7 +21,7 @@ KEY = RowKey("parity", "bucket")
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[RaftNode]:
     prepare_data_dir(tmp_path / "data")
-    node = RaftNode(tmp_path / "data/ledger.sqlite", ScriptedCluster(1).cluster)
+    node = RaftNode(tmp_path / "data/ledger.sqlite", ScriptedCluster(1).cluster, no_tail())
     yield node
     node.stop()
 

@@ -1,12 +1,7 @@
 """A node whose `data_dir` is lost, or put back from a backup, recovers from the copy of its metadata on its disks."""
 
-import contextlib
 import os
-import re
-import runpy
-import shlex
 import shutil
-import sys
 from pathlib import Path
 
 import gevent
@@ -14,10 +9,9 @@ import pytest
 
 from devtools.harness.s3 import make_key
 from devtools.sim.cluster import until
-from devtools.sim.server import ROOT
 from p2pfs import errors
 from p2pfs.store.meta import ledger_recovery
-from p2pfs.store.metadata_copy.disk_copy import FOLDER, JOURNALS, read_manifests
+from p2pfs.store.metadata_copy.disk_copy import FOLDER
 from p2pfs.store.metadata_copy.position import STARTS_FILE
 from tests.sim.nodes.buckets import get, has_objects, put, with_bucket
 from tests.sim.nodes.clusters import (
@@ -36,36 +30,11 @@ from tests.sim.nodes.clusters import (
     stored,
     verdict,
 )
+from tests.sim.nodes.data_dirs import await_copies, holders, recover, refusal, restore_as_told
 
 
 def metadata(drives):
     return {(it.name, path.name): path.read_bytes() for it in drives for path in it.path.glob(f"{FOLDER}/*")}
-
-
-def holders(machine):
-    """Return the drives whose copy has all of the journals."""
-    sizes = {name: path.stat().st_size for name in JOURNALS if (path := machine.system.path / name).exists()}
-    return [drive for drive in machine.bays.values() if any(
-        sizes == {name: it.files[name].size for name in JOURNALS if name in it.files}
-        for it in read_manifests(str(drive.path)).values()
-    )]
-
-
-def await_copies(machine):
-    gevent.sleep(2)  # the ledger's journal is written a second after the ledger
-    until(lambda: len(holders(machine)) == min(3, len(machine.bays)), "the metadata is copied")
-    return holders(machine)
-
-
-def refusal(machine, kind=errors.Refused):
-    with pytest.raises(kind) as refused:
-        machine.start()
-    return str(refused.value)
-
-
-def restore_as_told(machine):
-    machine.node_command(*shlex.split(re.findall(r"`p2pfs-node ([^`]+)`", refusal(machine))[0]))
-    machine.start()
 
 
 def accept_catalog(machine):
@@ -230,13 +199,6 @@ def test_single_machine_gets_back_files_buckets_and_keys(folder):
     accept_catalog(a)
     assert not collect(a) and len(stored(cluster)) == len(blocks) - 1
     assert pins(a) == {"early", "late"} and get(a, "key") == b"content"
-
-
-def recover(output, *words):
-    """Run the script that reads disks without p2pfs."""
-    sys.argv[1:] = map(str, words)
-    with output.open("w") as file, contextlib.redirect_stdout(file), pytest.raises(SystemExit, match=r"^0$"):
-        runpy.run_path(str(ROOT / "docs" / "recover.py"), run_name="__main__")
 
 
 def test_other_disks_take_over_and_a_stop_flushes(folder):

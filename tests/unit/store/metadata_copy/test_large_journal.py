@@ -33,6 +33,6 @@ def test_the_end_shows_whether_data_dir_has_the_changes_of_a_copy(tmp_path, monk
     (copy := MetadataCopy(str(tmp_path), str(tmp_path), "me")).update(1, verify=True)
     path.write_bytes(b"longer " + JOURNAL + end)
     monkeypatch.setattr(position, "LARGE_BYTES", 1000)
-    monkeypatch.setattr(position, "_LEDGER_TAIL_BYTES", 100)
+    monkeypatch.setattr(position, "_LEDGER_END_BYTES", 100)
     monkeypatch.delattr(position, "_is_contained")
     assert position._has_last_changes(str(tmp_path), copy.manifest.files[LEDGER], str(path)) == has_them

@@ -1,0 +1,148 @@
+"""What a single machine has acknowledged survives the loss of its system disk, at any moment."""
+
+import shutil
+
+import gevent
+import pytest
+
+from devtools.sim.cluster import until
+from devtools.sim.gate import Gate
+from p2pfs.store.meta.ledger_journal import LedgerJournal
+from p2pfs.store.metadata_copy.disk_copy import FOLDER, MetadataCopy
+from tests.sim.nodes.buckets import get, put, with_bucket
+from tests.sim.nodes.clusters import await_healthy, await_problem, pin, pins, start
+from tests.sim.nodes.data_dirs import await_copies, recover, restore_as_told
+
+
+def lose_system_disk(machine):
+    machine.crash()
+    machine.system.wipe()
+    machine.node_command("restore", "-c", "FILE")
+    machine.start()
+    machine.node_command("accept", "--yes", f"--node={machine.control}")
+
+
+def stop_copying(monkeypatch):
+    """Have only the tails reach the disks, as they do in the moments before the next update."""
+    monkeypatch.setattr(MetadataCopy, "update", lambda *_: None)
+
+
+def write_some(machine):
+    put(machine, "new", b"new")
+    put(machine, "overwritten", b"after")
+    assert machine.s3("DELETE", "/bkt/deleted").status == 204
+    pin(machine, "new")
+    machine.cli("rm", "removed")
+
+
+def assert_has_writes(machine):
+    assert [get(machine, it) for it in ("new", "overwritten", "deleted")] == [b"new", b"after", 404]
+    assert pins(machine) == {"new"}
+
+
+def filled(folder, disks, **options):
+    (machine,) = with_bucket(folder, [disks], **options)
+    put(machine, "overwritten", b"before")
+    put(machine, "deleted")
+    pin(machine, "removed")
+    gevent.sleep(3)
+    return machine
+
+
+def test_the_first_writes_of_a_new_node(folder):
+    (a,) = cluster = start(folder, [2])
+    cluster.create_bucket("bkt")
+    put(a, "key")
+    pin(a, "file")
+    lose_system_disk(a)
+    assert get(a, "key") == b"content" and pins(a) == {"file"}
+
+
+@pytest.mark.parametrize(("options", "losses"), [
+    ({"cluster__replicas": "2"}, 1), ({"cluster__replicas": "4"}, 3), ({"cluster__parity": "2+2"}, 2),
+])
+def test_records_survive_as_many_data_disks_as_blocks_do(folder, monkeypatch, options, losses):
+    a = filled(folder, 5, **options)
+    with monkeypatch.context() as patch:
+        stop_copying(patch)
+        write_some(a)
+        a.crash()
+    with_tails = [bay for bay in a.bays if any(b"deleted" in it.read_bytes() for it in bay.glob(f"{FOLDER}/tail.*"))]
+    assert len(with_tails) == losses + 1
+    for bay in with_tails[:losses]:
+        shutil.rmtree(bay / FOLDER)
+    a.system.wipe()
+    recover(folder / "log", "s3://bkt", folder / "out", *a.bays)
+    assert {it.name: it.read_bytes() for it in (folder / "out").iterdir()} == {"new": b"new", "overwritten": b"after"}
+    a.node_command("restore", f"--data={a.system.path}", *a.bays)
+    a.start()
+    assert_has_writes(a)  # the ledger is whole, or the buckets would be closed
+
+
+def test_a_backup_of_data_dir_that_lacks_only_the_tail_is_noticed(folder, monkeypatch):
+    a = filled(folder, 2)
+    put_back = a.system.back_up()
+    with monkeypatch.context() as patch:
+        stop_copying(patch)
+        write_some(a)
+        a.crash()
+    put_back()
+    restore_as_told(a)
+    assert_has_writes(a)
+
+
+def test_writes_do_not_wait_for_a_long_update_of_the_copy(folder):
+    a = filled(folder, 2)
+    with Gate(MetadataCopy, "_copy_files") as copying:
+        put(a, "first")
+        copying.wait()
+        write_some(a)
+        a.crash()
+    lose_system_disk(a)
+    assert_has_writes(a)
+
+
+def test_a_journal_that_is_behind_does_not_displace_the_tail(folder, monkeypatch):
+    a = filled(folder, 2)
+    with monkeypatch.context() as patch:
+        patch.setattr(LedgerJournal, "needs_rewrite", False)
+        a.call(a.services.raft_node.ledger.journal.mark_behind)
+        write_some(a)
+        for number in range(3):
+            gevent.sleep(2)
+            pin(a, f"later{number}")
+            a.cli("rm", f"later{number}")
+        a.crash()
+    lose_system_disk(a)
+    assert_has_writes(a)
+
+
+def test_a_member_that_is_alone_with_a_pin(folder, monkeypatch):
+    a, b = start(folder, [2, 0], cluster__write_quorum="1")
+    await_copies(a)
+    b.crash()
+    with monkeypatch.context() as patch:
+        stop_copying(patch)
+        pin(a, "file")
+        a.crash()
+    a.system.wipe()
+    a.node_command("restore", "-c", "FILE")
+    a.start()
+    assert pins(a) == {"file"}
+
+
+def test_concurrent_writes_share_a_sync(folder):
+    a = filled(folder, 2)
+    gevent.joinall([gevent.spawn(put, a, f"many{number}") for number in range(40)], raise_error=True)
+    assert 0 < a.services.raft_node.tail.syncs - 5 < 20
+
+
+def test_status_says_when_too_few_disks_take_the_records(folder):
+    a = filled(folder, 2, cluster__replicas="2")
+    shutil.rmtree(spoiled := next(iter(a.bays)) / FOLDER)
+    spoiled.touch()
+    write_some(a)
+    await_problem(a, "can copy its metadata to only 1 of the 2 disks")
+    spoiled.unlink()
+    await_healthy(a)
+    until(lambda: list(spoiled.glob("manifest.*")), "it has a copy again")
