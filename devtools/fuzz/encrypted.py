@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from p2pfs.core.master_keys import key_text
+from p2pfs.core.master_keys import key_text, registry
+from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.crypt import AROUND, directory_index, is_link, segments, without_key
 from p2pfs.crypt.directory_index import IndexRow
 from p2pfs.crypt.links import EncryptedLink
@@ -76,6 +77,12 @@ def check_index(rows: list[IndexRow]) -> None:
     assert len(list(directory_index.descendants(rows))) == len(rows)
     if rows and rows[0].kind != "leave":
         assert directory_index.find(rows, (rows[0].name,)) == rows[0]
+
+
+def parse_foreign_key(data: bytes) -> list[key_text.Key | None]:
+    """Read another cluster's row about a master key, and try to open its escrow."""
+    row = Row(RowKey(registry.VERSION_KIND, "", "0" * 32), 1, data.decode("utf-8", "surrogateescape"))
+    return [it.opened([bytes(32)]) for it in registry.foreign_versions([row])]
 
 
 def check_master_keys(parsed: key_text.Parsed) -> None:

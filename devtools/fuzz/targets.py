@@ -62,6 +62,7 @@ from p2pfs.store.json_checksum import add_checksum
 from p2pfs.store.meta.clock_file import parse_checkpoint
 from p2pfs.store.metadata_copy.position import parse_starts
 from p2pfs.store.metadata_copy.settings_file import parse_settings
+from p2pfs.store.metadata_copy.tail import parse_batch
 from p2pfs.store.record_file import CAPACITY, HISTORY
 
 _VERBS = tuple(wire.VERBS) + tuple(wire.RECORDS) + (" ", "\r\n", "%", "%0a", "-", "check", "renew")
@@ -452,6 +453,8 @@ TARGETS: dict[str, Target] = {
             ("Deny", "Not", "*", "?", "/", "${aws:username}", *_JSON),
         ),
         Target("recovery-kit", recovery_kit.parse, (errors.Corrupt,), words=(recovery_kit.FORMAT, "sha256", *_JSON)),
+        Target("tail", lambda data: parse_batch(add_checksum(data)), (), words=("sequence", "pins", "ledger", *_JSON)),
+        Target("foreign-key", encrypted.parse_foreign_key, (), words=("name", "number", "escrow", *_JSON)),
         Target("starts", lambda data: parse_starts(add_checksum(data)), (), words=("sequence", "stamp", *_JSON)),
         Target("settings", lambda data: parse_settings(add_checksum(data)), (), words=("settings", *_JSON)),
         Target("pack", files.parse_pack, (), files.check_pack, ("\xf7pk1", "\x12 ", "\x13@", "\x1e "), 16384),

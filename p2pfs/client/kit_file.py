@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 
 from p2pfs import errors
@@ -9,6 +10,15 @@ from p2pfs.client.part_files import local_errors
 from p2pfs.core import recovery_kit
 from p2pfs.core.recovery_kit import ENCRYPTED_HEADER, Kit
 from p2pfs.crypt import key_export
+
+
+def is_kit(path: str) -> bool:
+    """Return whether a file begins like a kit. A pipe, which can be read only once, counts as none."""
+    if not os.path.isfile(path):
+        return False
+    with local_errors(path), open(path, "rb") as file:
+        start = file.read(200)
+    return key_export.is_encrypted(start, ENCRYPTED_HEADER) or recovery_kit.FORMAT.encode() in start
 
 
 def read_kit(path: str, passphrase: Callable[[], bytes]) -> Kit:

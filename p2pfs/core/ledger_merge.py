@@ -32,7 +32,7 @@ KEY_USE = "key-use"
 """When an access key was last used. In a backup, the key's own row has that time, as `used`."""
 KEY_KINDS = (RESTRICTED_KEY, LIMITED_KEY, KEY)
 """The kinds of access keys. If an older version gave one name to several, the first one counts."""
-EXPORTED_KINDS = (BUCKET, *KEY_KINDS, PARITY, OBJECT, VERSION)
+EXPORTED_KINDS = (BUCKET, *KEY_KINDS, *registry.ESCROW_KINDS, PARITY, OBJECT, VERSION)
 """The kinds of rows in a backup."""
 PAGE_ROWS = 500
 

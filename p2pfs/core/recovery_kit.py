@@ -10,6 +10,7 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.master_keys import key_text
+from p2pfs.core.master_keys.escrow import recovery_key
 from p2pfs.core.master_keys.key_text import Key
 
 FORMAT = "p2pfs-recovery-kit"
@@ -33,17 +34,25 @@ class Kit:
     files: dict[str, bytes] = field(repr=False)
     """The certificates, private keys and tokens that the options name, by path."""
     master_keys: list[Key]
+    recovery_secret: bytes = field(default=b"", repr=False)
+    """What a node without a cluster secret or a CA puts its master keys in escrow with."""
+
+    def recovery_keys(self) -> list[bytes]:
+        """Return the keys that may open an escrow. Under an operator's CA, one of the files is the secret."""
+        secrets = (*(it.encode() for it in self.secrets), *self.files.values(), self.recovery_secret)
+        return [recovery_key(it) for it in secrets if it]
 
     def contents(self) -> dict[str, str]:
         """Return a description of each thing that could not be made again, by a digest of it."""
         things = [
             *((it.encode(), "a cluster secret") for it in (*self.secrets, self.own_secret) if it),
+            *((it, "the secret that recovers master keys") for it in (self.recovery_secret,) if it),
             *((data, f"the file {path}") for path, data in self.files.items()),
             *((text.encode(), "the targets of [alerts]") for name, text in self.settings.items()
               if text and name in ("alerts.webhooks", "alerts.command")),  # the disks have the other options
             *((it.material, f"the master key {it.name} version {it.version}") for it in self.master_keys),
         ]
-        return {hashlib.sha256(FORMAT.encode() + data).hexdigest()[:16]: title for data, title in things}
+        return {digest_of(data): title for data, title in things}
 
     def encode(self) -> bytes:
         """Return the content of the file."""
@@ -51,8 +60,14 @@ class Kit:
             "format": FORMAT, "version": VERSION, "node": self.node, "settings": self.settings, "secrets": self.secrets,
             "own_secret": self.own_secret, "master_keys": key_text.encode(self.master_keys).decode().splitlines(),
             "files": {path: base64.b64encode(data).decode() for path, data in self.files.items()},
+            "recovery_secret": base64.b64encode(self.recovery_secret).decode(),
         }
         return json.dumps(fields | {"sha256": _checksum(fields)}, indent=1).encode() + b"\n"
+
+
+def digest_of(secret: bytes) -> str:
+    """Return how a node remembers that a kit has this."""
+    return hashlib.sha256(FORMAT.encode() + secret).hexdigest()[:16]
 
 
 def parse(data: bytes) -> Kit:
@@ -69,7 +84,8 @@ def parse(data: bytes) -> Kit:
         _texts([*fields["settings"].values()])
         files = {path: base64.b64decode(text, validate=True) for path, text in fields["files"].items()}
         keys = key_text.parse("\n".join(_texts(fields["master_keys"])).encode()).keys
-        return Kit(node, fields["settings"], _texts(fields["secrets"]), own_secret, files, keys)
+        recovery_secret = base64.b64decode(fields.get("recovery_secret", ""), validate=True)
+        return Kit(node, fields["settings"], _texts(fields["secrets"]), own_secret, files, keys, recovery_secret)
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
         raise errors.Corrupt("it is damaged, or is not a recovery kit") from None
 

@@ -36,6 +36,7 @@ from p2pfs.node.keys.access_keys import AccessKeys
 from p2pfs.node.keys.keyring import Keyring
 from p2pfs.node.keys.master_key_worker import MasterKeyWorker
 from p2pfs.node.keys.master_keys import MasterKeys
+from p2pfs.node.keys.recovery_keys import RecoveryKeys
 from p2pfs.node.listeners import ListenerWatcher, options_with_host
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.gossip import Gossip
@@ -301,7 +302,10 @@ class Node:
             objects=Objects(ledger.raft_node, ledger.proposer, clock.object_stamp_ms),
             notifier=notifier,
             access_keys=AccessKeys(ledger, self.identity, clock.object_stamp_ms),
-            master_keys=MasterKeys(Keyring(cluster, local, lambda: self.config), ledger, clock.object_stamp_ms),
+            master_keys=MasterKeys(
+                Keyring(cluster, local, lambda: self.config),
+                RecoveryKeys(local, replicated_catalog, lambda: self.config), ledger, clock.object_stamp_ms,
+            ),
             fetcher=fetcher,
             replicator=replicator,
             stripes=stripes,

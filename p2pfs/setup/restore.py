@@ -68,7 +68,7 @@ def restore(path: str, options: list[str], is_confirmed: bool) -> Iterator[str]:
     with acting_as(owner):
         data.set_aside_other_node()
         lines = data.run(opens_buckets=False) or _refuse_current(data_dir)
-        lines += unrecovered(data_dir, config.s3.master_key_file)
+        lines += unrecovered(data_dir, config)
     yield from lines
     if starts:
         yield from start_service(data_dir, paths, False, is_confirmed)
@@ -172,9 +172,8 @@ class _MachineRestore:
         data.set_aside_other_node()
         if config is None:
             settings = metadata_restore.stored_settings(data.copies)
-            lines, key_file = data.run(opens_buckets=True), settings.get("s3.master_key_file")
-            lines = lines or _refuse_current(data_dir)
-            lines += unrecovered(data_dir, Path(key_file) if key_file else None)
+            lines = data.run(opens_buckets=True) or _refuse_current(data_dir)
+            lines += unrecovered(data_dir, _config_of(settings | {"node.data_dir": str(data_dir)}))
             return lines, settings.get("node.control") or str(data_dir / SOCKET_NAME)
         with contextlib.closing(lock_data_dir(data_dir)):  # first, since without it no second run could restore
             written = config.write()
@@ -187,7 +186,7 @@ class _MachineRestore:
             for it in self._absent
         ]
         lines += config.remarks
-        lines += unrecovered(data_dir, written.s3.master_key_file, config.has_secret, has_kit=self._kit is not None)
+        lines += unrecovered(data_dir, written, config.has_secret, has_kit=self._kit is not None)
         return lines, str(written.control_path)
 
     def _run_without_disks(self) -> Iterator[str]:
@@ -222,6 +221,12 @@ def _service_config(paths: list[str]) -> Config | None:
         config = system_service.load_config()
         if paths and set(paths) <= set(map(str, config.storage.disks)):
             return config
+    return None
+
+
+def _config_of(settings: dict[str, str]) -> Config | None:
+    with contextlib.suppress(errors.ConfigError):
+        return load(None, [f"{name}={text}" for name, text in settings.items()])
     return None
 
 

@@ -18,6 +18,7 @@ from p2pfs.config.webhooks import WEBHOOKS, Webhook, by_unique_name
 from p2pfs.core.recovery_kit import Kit
 from p2pfs.net.certificates import derive_authority, read_pem
 from p2pfs.net.pem import read_file
+from p2pfs.node.keys import recovery_keys
 from p2pfs.node.members import fallback_secret
 from p2pfs.node.members.identity import CLUSTER_FILE, KEY_FILE
 from p2pfs.setup.addresses import has_host, with_port
@@ -172,6 +173,8 @@ class RestoredConfig:
     def _plan_secret(self) -> None:
         settings, kit, own_file = self._settings, self._kit, self._data_dir / SECRET_FILE
         old_file = Path(settings.pop(SECRET_OPTION, own_file))
+        if kit is not None and kit.recovery_secret:
+            self._files[self._data_dir / recovery_keys.SECRET_FILE] = kit.recovery_secret
         if "cluster.tls_ca" in settings.keys() | self._given:
             return
         if self._copies and not stored_file(self._copies, KEY_FILE):

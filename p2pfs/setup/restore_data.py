@@ -11,11 +11,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from p2pfs import errors
+from p2pfs.config import Config
 from p2pfs.core.ledger_merge import KEY_KINDS
+from p2pfs.core.master_keys.escrow import recovery_key
 from p2pfs.core.master_keys.registry import VERSION_KIND, Registry
 from p2pfs.core.meta.ledger import Row
 from p2pfs.core.status.foreign_disks import Owner
 from p2pfs.net import certificates
+from p2pfs.node.keys.recovery_keys import recovery_secrets
 from p2pfs.node.members.identity import KEY_FILE
 from p2pfs.store import layout, master_key_file
 from p2pfs.store.datadir import disk_error, lock_data_dir, make_folder, prepare_data_dir, sync_folder
@@ -127,8 +130,8 @@ def _rows(data_dir: Path) -> Iterator[Row]:
     return (it for it in LedgerJournal(data_dir / LEDGER_DATABASE).records() if isinstance(it, Row))
 
 
-def unrecovered(data_dir: Path, key_file: Path | None, has_secret: bool = True, has_kit: bool = False) -> list[str]:
-    """Return what the restored node lacks or cannot decrypt, and what to do. `key_file` is `[s3] master_key_file`."""
+def unrecovered(data_dir: Path, config: Config | None, has_secret: bool = True, has_kit: bool = False) -> list[str]:
+    """Return what the restored node lacks or cannot decrypt, and what to do."""
     latest = {row.row_key: row for row in _rows(data_dir) if row.row_key.kind in (*KEY_KINDS, VERSION_KIND)}
     rows = [row for row in latest.values() if row.value is not None]
     lines = []
@@ -144,9 +147,11 @@ def unrecovered(data_dir: Path, key_file: Path | None, has_secret: bool = True, 
             "and make new ones with `p2pfs-cli s3 key new`."
         )
     own = data_dir / master_key_file.FILE
-    held = master_key_file.load(own) | master_key_file.load(key_file or own)
+    held = master_key_file.load(own) | master_key_file.load((config and config.s3.master_key_file) or own)
     versions = Registry(versions=[row for row in rows if row.row_key.kind == VERSION_KIND]).in_use()
-    if labels := [it.label for it in versions if it.fingerprint not in held]:
+    lacking = [it for it in versions if it.fingerprint not in held]
+    recovery_keys = list(map(recovery_key, recovery_secrets(config))) if config and lacking else []
+    if labels := [it.label for it in lacking if not it.opened(recovery_keys)]:
         lines.append(
             f"Not recovered: the master keys {_some(labels)}{', since the kit is outdated' * has_kit}. Their objects "
             "are kept, but cannot be read until another member, a current kit or `p2pfs-cli s3 kms import FILE` "

@@ -38,14 +38,14 @@ def export_buckets(call: Invocation) -> int:
 
 
 def _advise_on_master_keys(call: Invocation, needed: set[str]) -> None:
-    """Say that the backup needs master keys; to a nightly job only if one was never exported."""
+    """Say that the backup needs a kit; to a nightly job only if none recovers its master keys."""
     with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed):
         needed = needed - {it.fingerprint for it in call.client.list_master_keys().versions if it.is_exported}
-    text = "its encrypted objects cannot be restored without the master keys, which are not in the backup"
+    text = "its encrypted objects cannot be restored without a recovery kit, or an export of the master keys"
     if needed:
-        call.output.finding(f"warning: {text}; save them: p2pfs-cli s3 kms export FILE")
+        call.output.finding(f"warning: {text}; make one: p2pfs-cli recovery-kit FILE")
     else:
-        call.output.remark(f"{text}; keep your export of them")
+        call.output.remark(f"{text}; keep yours")
 
 
 def import_buckets(call: Invocation) -> int:

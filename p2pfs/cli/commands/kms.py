@@ -12,8 +12,6 @@ from p2pfs.cli.output import ProgressStep
 if TYPE_CHECKING:
     from p2pfs.client.api.master_keys import MasterKey
 
-EXPORT_ADVICE = "no backup of buckets has it, so save it now: p2pfs-cli s3 kms export FILE"
-
 
 def kms(call: Invocation) -> int:
     """Run an `s3 kms` subcommand."""
@@ -27,7 +25,7 @@ def kms(call: Invocation) -> int:
 def _create(call: Invocation) -> int:
     new = call.client.new_master_key(call.options["NAME"])
     call.output.result(jsonable(new), f"{_label(new)} is created, and saved on {plural(len(new.members), 'member')}")
-    call.output.remark(EXPORT_ADVICE)
+    _advise_on_kit(call, new)
     return 0
 
 
@@ -37,12 +35,17 @@ def _rotate(call: Invocation) -> int:
         new = call.client.rotate_master_key(call.options["NAME"], wait=call.options["--wait"], progress=progress)
     others = "existing ones are rewrapped" + ("" if call.options["--wait"] else " in the background")
     call.output.result(jsonable(new), f"new objects use {_label(new)}; {others}")
-    call.output.remark(EXPORT_ADVICE)
+    _advise_on_kit(call, new)
     versions = call.client.list_master_keys().versions
     missing = [_label(it) for it in versions if it.name == new.name and it.state != "removed" and not it.members]
     if missing:
         call.output.finding(f"no reachable member has {', '.join(missing)}; its objects are not rewrapped")
     return int(bool(missing))
+
+
+def _advise_on_kit(call: Invocation, new: MasterKey) -> None:
+    if not new.is_exported:
+        call.output.remark("no recovery kit of this node recovers it, so make one now: p2pfs-cli recovery-kit FILE")
 
 
 def _list(call: Invocation) -> int:

@@ -202,19 +202,27 @@ class MasterKeysApi(ClientBase):
         return key_export.decrypt(data, self._secrets.passphrase()) if key_export.is_encrypted(data) else data
 
     def import_master_keys(self, path: str | os.PathLike[str]) -> ImportedKeys:
-        """Add the keys of an export, or of a node's key file. An existing key keeps its current version.
+        """Add the keys of an export, of a node's key file, or of a recovery kit. An existing key stays current.
 
-        Raises NotFound, and Corrupt if the file has no intact key or the passphrase is wrong.
+        A kit also opens the later keys that a mirror, an import or this cluster has in escrow. Raises NotFound, and
+        Corrupt if the file has no intact key or the passphrase is wrong.
         """
+        from p2pfs.client.kit_file import is_kit, read_kit
         from p2pfs.core.master_keys import key_text
 
-        source = local_path(path)
-        keys, is_intact = key_text.parse(self._read_keys(source))
-        if not keys:
+        source, recovery_keys = local_path(path), []
+        if is_kit(source):
+            kit = read_kit(source, self._secrets.passphrase)
+            keys, is_intact, recovery_keys = kit.master_keys, True, [it.hex() for it in kit.recovery_keys()]
+        else:
+            keys, is_intact = key_text.parse(self._read_keys(source))
+        if not keys and not recovery_keys:
             raise errors.Corrupt(f"{source} has no intact master key; is it from `p2pfs-cli s3 kms export`?")
-        response = self._ask_kms(self._deadline(), do="import", keys=key_text.encode(keys).decode())
+        text = key_text.encode(keys).decode()
+        response = self._ask_kms(self._deadline(), do="import", keys=text, recovery_keys=recovery_keys)
         added = decode(MasterKeys, response).versions
-        return ImportedKeys(added, len({key.fingerprint for key in keys}) - len(added), not is_intact)
+        known = {key.fingerprint for key in keys} - {it.fingerprint for it in added}
+        return ImportedKeys(added, len(known), not is_intact)
 
     def rebind_objects(self, scope: str) -> Rebound:
         """Recover the encrypted multipart objects under `s3://BUCKET/PREFIX` whose rows lack the MAC of their parts.

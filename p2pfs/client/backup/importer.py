@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import itertools
 import os
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
@@ -22,6 +23,7 @@ from p2pfs.core.buckets.rows import BUCKET, PARITY, parity_row_key
 from p2pfs.core.ipld import car, dag
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ledger_merge import KEPT, MINOR_DIFFERENCE, MISSING, Scope
+from p2pfs.core.master_keys import registry
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.protocol import wire
 
@@ -73,6 +75,9 @@ class Importer:
     def run(self, scope: Scope, force: bool) -> Merged:
         """Import the rows within `scope`. Also raises OSError."""
         with read_dump(self._path) as dump:
+            global_rows = itertools.takewhile(lambda row: not row.row_key.bucket, dump.rows())
+            for rows in _batches(row for row in global_rows if row.row_key.kind in registry.ESCROW_KINDS):
+                self._load(rows, force=False, is_partial=True)  # the node opens those that the objects turn out to need
             if scope.bucket:
                 settings = RowKey(BUCKET, "", scope.bucket), parity_row_key(scope.bucket)
                 bucket = [row for row in dump.rows() if row.row_key in settings]
@@ -80,7 +85,8 @@ class Importer:
                     raise errors.NotFound(f"{self._path} has no bucket {SCHEME}{scope.bucket}")
                 if scope.prefix:  # create the bucket if necessary, but do not overwrite its settings
                     self._import(bucket, force=False)
-            for rows in _batches(row for row in dump.rows() if scope.includes(row.row_key)):
+            chosen = (row for row in dump.rows() if scope.includes(row.row_key))
+            for rows in _batches(row for row in chosen if row.row_key.kind not in registry.KINDS):
                 self._import(rows, force)
             kept_settings = 0 if scope.prefix else len(self._counter.kept_buckets)
             return self._counter.total(dump.ignored_lines)._replace(kept_settings=kept_settings)

@@ -1,24 +1,32 @@
-"""The ledger's rows about master keys. They have names, numbers and fingerprints, and never a key.
+"""The ledger's rows about master keys. They have a key only in escrow (`escrow.py`).
 
 A `master` row describes one version, under its fingerprint. A `master-name` row says which version new objects get.
 Every change to a key depends on its `master-name` row and writes it, so changes to one key happen one after another.
+
+A `master-foreign` row is another cluster's `master` row, which came with a mirror or an import. It lasts until that
+version is registered here.
 """
 
 from __future__ import annotations
 
 import collections
+import contextlib
 import itertools
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.buckets.rows import bucket_of
+from p2pfs.core.json_records import decode
+from p2pfs.core.master_keys import escrow
+from p2pfs.core.master_keys.escrow import Escrow
 from p2pfs.core.master_keys.key_text import Key
-from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
+from p2pfs.core.master_keys.wrapping import DEFAULT_KEY, FINGERPRINT, NAME
 from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, value_of
 
-VERSION_KIND, NAME_KIND = KINDS = "master", "master-name"
+VERSION_KIND, NAME_KIND, FOREIGN_KIND = KINDS = "master", "master-name", "master-foreign"
+ESCROW_KINDS = VERSION_KIND, FOREIGN_KIND
 MAX_VERSIONS = 1000
 """The limit for all keys together, without erased versions."""
 BATCH = 200
@@ -34,10 +42,23 @@ class Version(NamedTuple):
     at: int
     """When it was registered, in Unix milliseconds."""
     is_exported: bool = False
+    """An export or a recovery kit has it, or a kit can open its escrow."""
     removed_at: int = 0
     """When it was removed, or 0. It is erased after a waiting period, unless a row uses it then."""
     is_erased: bool = False
     """Every member must delete it from its key file. Nothing else lets a member drop a key."""
+    escrow: Escrow = ()
+
+    @classmethod
+    def from_row(cls, row: Row) -> Version:
+        """Decode a row of this ledger."""
+        version = cls(row.row_key.key, **_known(row, cls._fields[1:]))
+        return version._replace(escrow=tuple(version.escrow))
+
+    def opened(self, recovery_keys: Iterable[bytes]) -> Key | None:
+        """Return the key, if one of these opens its escrow."""
+        material = escrow.unwrap(self.escrow, self.fingerprint, recovery_keys)
+        return Key(self.name, self.number or 1, material) if material else None
 
     @property
     def label(self) -> str:
@@ -73,11 +94,11 @@ class NamedKey(NamedTuple):
 class Registry:
     """All rows about master keys, as of one moment."""
 
-    def __init__(self, names: Iterable[Row] = (), versions: Iterable[Row] = ()) -> None:
+    def __init__(self, names: Iterable[Row] = (), versions: Iterable[Row] = (), foreign: Iterable[Row] = ()) -> None:
         self.names = {row.row_key.key: NamedKey.from_row(row) for row in names}
-        self.versions = {
-            row.row_key.key: Version(row.row_key.key, **_known(row, Version._fields[1:])) for row in versions
-        }
+        self.versions = {row.row_key.key: Version.from_row(row) for row in versions}
+        self._foreign_rows = {row.row_key.key: row for row in foreign}
+        self.foreign = {fingerprint: Version.from_row(row) for fingerprint, row in self._foreign_rows.items()}
 
     def named(self, name: str) -> NamedKey:
         """Return the state of a name, also if it has never been used."""
@@ -97,10 +118,17 @@ class Registry:
         """Return the versions that were not removed, of all keys or of one."""
         return [it for it in self.kept() if not it.removed_at and name in (None, it.name)]
 
-    def addition(self, keys: Iterable[Key], at_ms: int, is_current: bool, is_exported: bool) -> Txn:
+    def in_escrow(self) -> dict[str, Version]:
+        """Return the kept versions and the foreign ones, by fingerprint."""
+        return self.foreign | {it.fingerprint: it for it in self.kept()}
+
+    def addition(
+        self, keys: Iterable[Key], at_ms: int, is_current: bool, is_exported: bool,
+        secured: Callable[[Version, Key], Version] = lambda version, key: version,
+    ) -> Txn:
         """Return the transaction that registers versions, or takes back their removal. Raises Refused at the limit.
 
-        Each becomes the current one if `is_current`, or if its key has none yet.
+        Each becomes the current one if `is_current`, or if its key has none yet. `secured` adds its escrow.
         """
         by_fingerprint = {key.fingerprint: key for key in keys}
         self.check_room(len(by_fingerprint.keys() - {it.fingerprint for it in self.kept()}))
@@ -122,7 +150,9 @@ class Registry:
                 last=max(last, version.number),
                 is_rewrapping=named.is_rewrapping or (is_current and bool(named.current)),
             )
-            changes.append(names[name].change(version, new=() if known else (fingerprint,)))
+            changes.append(names[name].change(secured(version, key), new=() if known else (fingerprint,)))
+            if row := self._foreign_rows.get(fingerprint):
+                changes.append(Txn(((row.row_key, None),)))
         return _combined(changes)
 
     def update(self, versions: Iterable[Version]) -> Txn | None:
@@ -130,10 +160,49 @@ class Registry:
         changes = [self.named(it.name).change(it) for it in itertools.islice(versions, BATCH)]
         return _combined(changes) if changes else None
 
+    def foreign_addition(self, versions: Iterable[Version], used: Iterable[str]) -> Txn | None:
+        """Return the transaction that keeps up to BATCH of another cluster's versions; None if nothing is new.
+
+        That cluster may be hostile, so it only ever adds to an escrow. At the limit, those that no row uses make room.
+        """
+        changed, kept = dict[str, Version | None](), {it.fingerprint for it in self.kept()}
+        unused = iter(self.foreign.keys() - set(used))
+        room = MAX_VERSIONS - len(self.foreign)
+        for new in (it for it in versions if it.fingerprint not in kept):
+            old = self.foreign.get(new.fingerprint)
+            if old is not None:
+                is_exported = old.is_exported or new.is_exported
+                new = old._replace(escrow=escrow.merged(old.escrow, new.escrow), is_exported=is_exported)
+            elif room > 0:
+                room -= 1
+            elif (dropped := next(unused, None)) is not None:
+                changed[dropped] = None
+            else:
+                continue
+            if new != old:
+                changed[new.fingerprint] = new
+            if len(changed) >= BATCH:
+                break
+        row_keys = {it: RowKey(FOREIGN_KIND, "", it) for it in changed}
+        seen = ((row_keys[it], row.seq if (row := self._foreign_rows.get(it)) else ABSENT) for it in changed)
+        rows = tuple((row_keys[it], version and _value(version, 1)) for it, version in changed.items())
+        return Txn(rows, tuple(seen)) if changed else None
+
     def check_room(self, count: int) -> None:
         """Raise Refused unless `count` more versions fit."""
         if len(self.kept()) + count > MAX_VERSIONS:
             raise errors.Refused(f"a cluster can have {MAX_VERSIONS} versions of master keys; remove unused ones")
+
+
+def foreign_versions(rows: Iterable[Row]) -> Iterator[Version]:
+    """Yield the versions in another cluster's rows, which may be invalid, unless they are erased."""
+    for row in rows:
+        if row.row_key.kind in ESCROW_KINDS and row.value and FINGERPRINT.fullmatch(row.row_key.key):
+            with contextlib.suppress(errors.ProtocolError, ValueError, TypeError, RecursionError):
+                it = decode(Version, json.loads(row.value) | {"fingerprint": row.row_key.key})
+                if NAME.fullmatch(it.name) and 0 < it.number < 10**9 and not it.is_erased:
+                    wraps = escrow.merged((), tuple(filter(escrow.WRAP.fullmatch, it.escrow)))
+                    yield Version(it.fingerprint, it.name, it.number, 0, it.is_exported, escrow=wraps)
 
 
 def no_such_key(name: str) -> errors.NotFound:

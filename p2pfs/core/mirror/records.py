@@ -115,8 +115,6 @@ class Progress(NamedTuple):
     """The rows whose content the last verification had to fetch again."""
     omitted: tuple[str, ...] = ()
     """Describes what the source has and p2pfs cannot keep."""
-    lacking_keys: tuple[str, ...] = ()
-    """The fingerprints of master keys that promoted objects need, and that the promotion did not have."""
 
 
 class Requests(NamedTuple):

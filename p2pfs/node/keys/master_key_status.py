@@ -6,13 +6,14 @@ import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 
 from p2pfs import errors
-from p2pfs.core.advice import Advice
+from p2pfs.core.advice import KIT_ADVICE, Advice
+from p2pfs.core.disk_report import printable_text
 from p2pfs.core.features import Feature, require
 from p2pfs.core.master_keys.key_text import Key
 from p2pfs.core.master_keys.registry import Registry, Version
 from p2pfs.core.problems import Problem
 from p2pfs.node.keys.keyring import KeyringState
-from p2pfs.node.keys.master_keys import RESTORE_ADVICE, MasterKeys
+from p2pfs.node.keys.master_keys import RESTORE_ADVICE, MasterKeys, Use
 
 MAX_NAMED = 3
 VOLATILE_FS = ("tmpfs", "ramfs", "overlay")
@@ -21,13 +22,15 @@ VOLATILE_FS = ("tmpfs", "ramfs", "overlay")
 def master_key_problems(keys: MasterKeys) -> list[Problem]:
     """Return this node's faults, without querying other nodes; none if the ledger is not readable now."""
     node = keys.cluster.membership.me.name
-    in_use: list[Version] = []
+    registry, uses = Registry(), dict[str, Use]()
     if keys.cluster.has_disk_fault:
         return []
     with contextlib.suppress(errors.Unready):
-        in_use = keys.registry().in_use()
+        registry, uses = keys.registry(), keys.uses()
+    in_use = registry.in_use()
     lacking = [it for it in in_use if it.fingerprint not in keys.keyring.keys]
-    problems, inspect = [], (Advice("inspect", node),)
+    problems = [*_unregistered_keys(keys, registry, uses), *_unsaved_keys(keys, in_use, uses)]
+    inspect = (Advice("inspect", node),)
     if missing := [it for it in lacking if it.fingerprint in keys.unavailable]:
         is_complete = len(keys.cluster.live_peers()) + 1 == keys.cluster.size
         problems.append(Problem("lost" if is_complete else "at-risk", (
@@ -46,6 +49,38 @@ def master_key_problems(keys: MasterKeys) -> list[Problem]:
     except errors.Refused as error:
         problems.append(Problem("degraded", f"the cluster has master keys, and {error}", (Advice("inspect"),)))
     return problems
+
+
+def _unregistered_keys(keys: MasterKeys, registry: Registry, uses: Mapping[str, Use]) -> Iterator[Problem]:
+    """Report the objects that came from another cluster without their keys."""
+    registered = {it.fingerprint for it in registry.kept()}
+    lacking = {it: use for it, use in sorted(uses.items()) if it not in keys.keyring.keys and it not in registered}
+    if own := [it for it, use in lacking.items() if use.own]:
+        is_lost = own[0] in keys.unavailable and own[0] not in registry.foreign and not keys.cluster.dead_members()
+        yield Problem("lost" if is_lost else "at-risk", (
+            f"encrypted objects in the bucket {min(lacking[own[0]].own)} cannot be read, since this cluster lacks "
+            f"their master key {printable_text(own[0])}; run `p2pfs-cli s3 kms import FILE` with a recovery kit or an "
+            "export of the cluster that they came from, or delete them"
+        ), (Advice("inspect"),))
+    saved = {it.fingerprint for it in registry.foreign.values() if it.is_exported}
+    if mirrored := [it for it, use in lacking.items() if use.mirrored and it not in saved]:
+        remedy = "run `p2pfs-cli recovery-kit FILE`" if mirrored[0] in registry.foreign else "upgrade to 0.10"
+        yield Problem("degraded", (
+            f"the mirror of the bucket {min(lacking[mirrored[0]].mirrored)} could not give back its encrypted objects, "
+            f"since only its source has their master key; {remedy} at the source, or `p2pfs-cli s3 kms import FILE` "
+            "here with the source's export"
+        ), (Advice("inspect"),))
+
+
+def _unsaved_keys(keys: MasterKeys, in_use: Sequence[Version], uses: Mapping[str, Use]) -> Iterator[Problem]:
+    """A single machine with data disks promises to survive the loss of any one, so also of the disk with its keys."""
+    unsaved = [it for it in in_use if not it.is_exported and it.fingerprint in uses.keys() & keys.keyring.keys.keys()]
+    if unsaved and keys.cluster.size == 1 and keys.keyring.config().storage.disks:
+        node = keys.cluster.membership.me.name
+        yield Problem("degraded", (
+            f"the loss of the system disk of {node} would lose all encrypted objects, since no recovery kit recovers "
+            f"the master key {_labels(unsaved)}; {KIT_ADVICE}"
+        ), (Advice("inspect", node),))
 
 
 def keys_needed_here(keys: MasterKeys, copies: int) -> str:
@@ -77,8 +112,8 @@ def warnings(keys: MasterKeys, registry: Registry, states: Mapping[str, KeyringS
     versions, cluster = registry.in_use(), keys.cluster
     if unexported := [it for it in versions if not it.is_exported]:
         yield {
-            "node": "", "what": f"the master key {_labels(unexported)} was never exported, and no backup has it",
-            "do": "run `p2pfs-cli s3 kms export FILE`, and keep the file apart from the disks and their backups",
+            "node": "", "what": f"the master key {_labels(unexported)} was never exported, and no kit recovers it",
+            "do": "run `p2pfs-cli recovery-kit FILE`, and keep the file apart from the disks and their backups",
         }
     if rare := [it for it in versions if len(holders(it, states)) <= cluster.size // 2]:
         yield {

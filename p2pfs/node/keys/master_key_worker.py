@@ -1,4 +1,4 @@
-"""Keeps this node's key file complete, and registers its keys that the ledger needs and has lost.
+"""Keeps this node's key file complete, registers its keys that the ledger has lost, and keeps them in escrow.
 
 On the leader, it also rewraps rows after a rotation and erases removed versions. The ledger has all the state, so
 another leader continues: it starts again and skips the rows that are done.
@@ -81,12 +81,10 @@ class MasterKeyWorker(Worker):
         self._keys = keys
         self._ledger = keys.ledger
         self._confirmed_ms = confirmed_ms
-        self._scanned_for: object = None
-        """What `_register_used` last read all rows for. It does so again only when that changes."""
-        self._used: set[str] = set()
         # The loops are separate, so that a long pass over the rows does not delay a repair.
         self._add_loop("sync", self._sync)
         self._add_loop("register", self._register_used, delay_s=STEP_S)
+        self._add_loop("escrow", self._keep_in_escrow)
         self._add_loop("lead", self._lead, delay_s=STEP_S)
 
     def problems(self) -> list[Problem]:
@@ -103,19 +101,32 @@ class MasterKeyWorker(Worker):
 
         Otherwise no other member would fetch them, and neither `status` nor an export would miss them.
         """
-        keys, raft_node = self._keys, self._ledger.raft_node
+        keys, held = self._keys, self._keys.keyring.keys
         try:
-            held = keys.keyring.keys
-            if held and raft_node.raft.voters and held.keys() - keys.registry().versions.keys():
+            if held and self._ledger.raft_node.raft.voters and held.keys() - keys.registry().versions.keys():
                 registry = keys.fresh_registry()
                 unknown = held.keys() - registry.versions.keys()
-                if unknown and (state := (unknown, raft_node.generation, raft_node.ledger.alerts)) != self._scanned_for:
-                    self._used, self._scanned_for = set(find_uses(self._keys).rows), state
-                if needed := unknown & (self._used | {it.current for it in registry.names.values()}):
+                if needed := unknown & (keys.uses().keys() | {it.current for it in registry.names.values()}):
                     for it in keys.add(sorted(map(held.__getitem__, needed), key=lambda key: key.version), False):
                         log.warning("the ledger had lost the master key %s, which is registered again", it.label)
         except (errors.Unreachable, errors.NoSpace, errors.DeadlinePassed, errors.Refused) as error:
             log.debug("master keys are registered later: %s", error)
+        return STEP_S
+
+    def _keep_in_escrow(self) -> float:
+        """Add to the escrows after an upgrade, a new secret or a new kit, and for a key that another node has made."""
+        def changed(registry: Registry) -> Iterator[Version]:
+            secured = keys.securing()
+            for it in registry.kept():
+                if (key := keys.keyring.keys.get(it.fingerprint)) and (new := secured(it, key)) != it:
+                    yield new
+
+        keys = self._keys
+        try:
+            if keys.keyring.keys and any(changed(keys.registry())):
+                keys.update(changed)
+        except (errors.Unreachable, errors.NoSpace, errors.DeadlinePassed, errors.Refused) as error:
+            log.debug("master keys are put in escrow later: %s", error)
         return STEP_S
 
     def _lead(self) -> float:
@@ -198,4 +209,4 @@ def _settled(version: Version, uses: Uses, registry: Registry) -> Txn | None:
     named = registry.named(version.name)
     if uses.rows[version.fingerprint] or (not named.current and uses.buckets.get(version.name)):
         return named._replace(current=named.current or version.fingerprint).change(version._replace(removed_at=0))
-    return named.change(version._replace(is_erased=True))
+    return named.change(version._replace(is_erased=True, escrow=()))

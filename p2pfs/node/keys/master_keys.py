@@ -2,41 +2,66 @@
 
 A version is saved on a majority of the voters before the ledger registers it, and so before any object uses it.
 Unwrapping needs only a fingerprint, so it also works with a ledger that has lost the registration.
+The registration has the key in escrow, so the ledger never has an object without a way to its key.
 """
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import functools
 import logging
 import os
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from p2pfs import errors, green
+from p2pfs.core.buckets.rows import VERSION_KINDS
 from p2pfs.core.features import Feature, require
-from p2pfs.core.master_keys import wrapping
+from p2pfs.core.master_keys import escrow, wrapping
 from p2pfs.core.master_keys.key_text import Key
-from p2pfs.core.master_keys.registry import BATCH, NAME_KIND, VERSION_KIND, NamedKey, Registry, Version, no_such_key
+from p2pfs.core.master_keys.registry import (
+    BATCH,
+    FOREIGN_KIND,
+    NAME_KIND,
+    VERSION_KIND,
+    NamedKey,
+    Registry,
+    Version,
+    foreign_versions,
+    no_such_key,
+    with_wrapped_keys,
+)
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY, KEY_BYTES
-from p2pfs.core.meta.ledger import RowKey, Txn
+from p2pfs.core.meta.ledger import MIRROR, MIRRORED, Row, RowKey, Txn
 from p2pfs.node.keys.keyring import Keyring
+from p2pfs.node.keys.recovery_keys import RecoveryKeys
 from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
 from p2pfs.node.meta.ledger_bulk import all_rows, retry
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
 log = logging.getLogger(__name__)
 
-RESTORE_ADVICE = "bring back the members that are down, or run `p2pfs-cli s3 kms import FILE` with an export"
+RESTORE_ADVICE = "bring back the members that are down, or run `p2pfs-cli s3 kms import FILE` with a kit or an export"
+
+
+class Use(NamedTuple):
+    """The buckets whose objects need one master key."""
+
+    own: set[str]
+    mirrored: set[str]
+    """Those of a mirror that is not promoted, and those in any mirror's history."""
 
 
 class MasterKeys:
     """The cluster's master keys, as one node uses them. Safe for concurrent use by greenlets."""
 
-    def __init__(self, keyring: Keyring, ledger: ReplicatedLedger, stamp_ms: Callable[[], int]) -> None:
-        self.keyring = keyring
+    def __init__(
+        self, keyring: Keyring, recovery: RecoveryKeys, ledger: ReplicatedLedger, stamp_ms: Callable[[], int]
+    ) -> None:
+        self.keyring, self.recovery = keyring, recovery
         self.unavailable: set[str] = set()
-        """The fingerprints that no member supplied at the last `sync`."""
+        """The fingerprints that neither a member nor an escrow supplied at the last `sync`."""
         self.ledger = ledger
         self.cluster = ledger.raft_node.cluster
         self._stamp_ms = stamp_ms
@@ -55,12 +80,25 @@ class MasterKeys:
         return wrapping.unwrap(self.key(wrapping.master_of(metadata)).material, metadata)
 
     def key(self, fingerprint: str) -> Key:
-        """Return a version, from another member if necessary. Raises Unready."""
+        """Return a version, from another member or from escrow if necessary. Raises Unready."""
         if fingerprint not in self.keyring.keys:
-            self.keyring.fetch([fingerprint])
+            self._obtain([fingerprint])
         if (key := self.keyring.keys.get(fingerprint)) is None:
             raise errors.Unready(f"no reachable member has the master key {fingerprint}; {RESTORE_ADVICE}")
         return key
+
+    def _obtain(self, fingerprints: Collection[str]) -> None:
+        self.keyring.fetch(fingerprints)
+        if lacking := set(fingerprints) - self.keyring.keys.keys():
+            with contextlib.suppress(errors.Unready, errors.NoSpace, errors.Refused):  # `status` reports the key
+                if found := self.opened(lacking):
+                    self.keyring.save(found)
+
+    def opened(self, fingerprints: Iterable[str], recovery_keys: Collection[bytes] = ()) -> list[Key]:
+        """Return those versions whose escrow this node's secrets or these other keys open, oldest first."""
+        versions = [it for it in map(self.registry().in_escrow().get, fingerprints) if it and it.escrow]
+        candidates = [*self.recovery.all(), *recovery_keys] if versions else []
+        return [key for it in sorted(versions, key=lambda it: it.number) if (key := it.opened(candidates))]
 
     def current(self, name: str) -> Key:
         """Return the version for new objects as of the local ledger, and create the default key on first use.
@@ -122,7 +160,7 @@ class MasterKeys:
             for start in range(0, len(added), BATCH):
                 self.change(functools.partial(
                     Registry.addition, keys=added[start : start + BATCH], at_ms=self._stamp_ms(), is_current=False,
-                    is_exported=is_exported,
+                    is_exported=is_exported, secured=self.securing(),
                 ))
         fingerprints = {key.fingerprint for key in added}
         return [it for it in self.registry().in_use() if it.fingerprint in fingerprints]
@@ -131,13 +169,30 @@ class MasterKeys:
         """Ensure that a version is registered and available, before a restored row uses it. Raises Refused."""
         row_key = RowKey(VERSION_KIND, "", fingerprint)
         row = self.ledger.raft_node.cached_rows([row_key])[row_key]
-        self.keyring.fetch([fingerprint])
+        self._obtain([fingerprint])
         if (key := self.keyring.keys.get(fingerprint)) is None:
             raise errors.Refused(
                 f"it needs the master key {fingerprint}, which no reachable member has; {RESTORE_ADVICE}"
             )
         if row is None or not Registry(versions=[row]).in_use():
             self.add([key], is_exported=False)
+
+    def keep_foreign(self, rows: Iterable[Row]) -> None:
+        """Keep the escrows in another cluster's rows, for when its kit or secret is given."""
+        versions = list(foreign_versions(rows))
+        offered = {it.fingerprint for it in versions}
+        while versions and self.change(lambda it: it.foreign_addition(versions, self.uses().keys() | offered)):
+            pass
+
+    def securing(self) -> Callable[[Version, Key], Version]:
+        """Return a function that puts a version in escrow, and marks it as exported if the last kit then opens it."""
+        def secured(version: Version, key: Key) -> Version:
+            wraps = escrow.merged(version.escrow, escrow.wraps(key.material, everywhere))
+            is_in_kit = not set(wraps).isdisjoint(escrow.wraps(key.material, in_kit))
+            return version._replace(escrow=wraps, is_exported=version.is_exported or is_in_kit)
+
+        everywhere, in_kit = self.recovery.all(), self.recovery.in_kit()
+        return secured
 
     def change(self, plan: Callable[[Registry], Txn | None]) -> bool:
         """Commit what `plan` returns, and plan again after a conflict. Return False if it returns None.
@@ -185,12 +240,12 @@ class MasterKeys:
     def _make_current(self, key: Key, is_wanted: Callable[[NamedKey], bool], is_exported: bool) -> Version | None:
         def plan(registry: Registry) -> Txn | None:
             is_due = is_wanted(registry.named(key.name))
-            return registry.addition([key], self._stamp_ms(), True, is_exported) if is_due else None
+            return registry.addition([key], self._stamp_ms(), True, is_exported, self.securing()) if is_due else None
 
         if not self.change(plan):
             return None
         version = self.registry().versions[key.fingerprint]
-        log.info("created the master key %s; back it up with `p2pfs-cli s3 kms export`", version.label)
+        log.info("created the master key %s", version.label)
         return version
 
     def _prepare(self) -> Registry:
@@ -223,13 +278,18 @@ class MasterKeys:
             return Registry()
         return self.ledger.raft_node.read_if_changed(_read_registry)
 
+    def uses(self) -> dict[str, Use]:
+        """Return what the rows in the local ledger need, by fingerprint. This does not read them all. Raises Unready.
+        """
+        return self.ledger.raft_node.read_if_changed(_read_uses) if self.ledger.raft_node.raft.voters else {}
+
     def fresh_registry(self) -> Registry:
         """Like `registry`, with every change that was acknowledged before the call."""
         self.ledger.proposer.sync()
         return self.registry()
 
     def sync(self) -> Registry:
-        """Fetch the registered keys that this node lacks, drop the erased ones, and repair the file. Raises Unready."""
+        """Get the needed keys that this node lacks, drop the erased ones, and repair the file. Raises Unready."""
         def erased() -> set[str]:
             return {it.fingerprint for it in self.fresh_registry().versions.values() if it.is_erased}
 
@@ -237,10 +297,11 @@ class MasterKeys:
             self.keyring.save()
         registry = self.registry()
         kept = {it.fingerprint for it in registry.kept()}
-        if kept and not self.keyring.keys:
+        needed = kept | {it for it, use in self.uses().items() if use.own and it not in registry.versions}
+        if needed and not self.keyring.keys:
             self.keyring.save()  # the file may have been put back
-        self.keyring.fetch(kept)
-        self.unavailable = kept - self.keyring.keys.keys()
+        self._obtain(needed)
+        self.unavailable = needed - self.keyring.keys.keys()
         if (registry.versions.keys() - kept) & self.keyring.keys.keys():
             with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed):  # an old ledger is no reason to erase
                 self.keyring.save(erased=erased)
@@ -249,4 +310,18 @@ class MasterKeys:
 
 def _read_registry(reader: LedgerReader) -> Registry:
     with reader.read_transaction():
-        return Registry(all_rows(reader, NAME_KIND), all_rows(reader, VERSION_KIND))
+        return Registry(all_rows(reader, NAME_KIND), all_rows(reader, VERSION_KIND), all_rows(reader, FOREIGN_KIND))
+
+
+def _read_uses(reader: LedgerReader) -> dict[str, Use]:
+    uses = collections.defaultdict[str, Use](lambda: Use(set(), set()))
+    with reader.read_transaction():
+        rows = list(with_wrapped_keys(reader.one_per_master_key()))
+        mirrored = {it.row_key.key for it in all_rows(reader, MIRRORED)} if rows else set()
+    for row, value in rows:
+        (kind, bucket, *_), use = row.row_key, uses[value["seal"]["master"]]
+        if kind.startswith(MIRROR) or bucket in mirrored:
+            use.mirrored.add(bucket)
+        elif kind in VERSION_KINDS:
+            use.own.add(bucket)
+    return dict(uses)

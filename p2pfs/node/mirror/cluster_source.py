@@ -13,6 +13,8 @@ from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_
 from p2pfs.core.content_coding import redundancy_fields
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ledger_merge import KEY_KINDS, content_cid
+from p2pfs.core.master_keys.registry import VERSION_KIND, with_wrapped_keys
+from p2pfs.core.master_keys.wrapping import FINGERPRINT
 from p2pfs.core.meta.ledger import Row, RowKey, value_of
 from p2pfs.core.mirror import history
 from p2pfs.core.mirror.messages import PAGE_ROWS
@@ -72,6 +74,7 @@ class _Round:
         self._services = copy.services
         self._link = link
         self._depth = depth
+        self._asked_keys: set[str] = set()
 
     # --- finding what differs ------------------------------------------------------------------------
 
@@ -108,6 +111,7 @@ class _Round:
     def copy_ledger(self) -> int:
         """Copy until no change is left, and return when that was."""
         copy = self._copy
+        self._copy_escrows(it for it, use in self._services.master_keys.uses().items() if use.mirrored & copy.buckets)
         if self._depth >= Depth.COMPARE:
             copy.note(compared_ms=0)
         elif self._depth >= Depth.RETRY:
@@ -156,9 +160,18 @@ class _Round:
             others = self._accepted(
                 it for it in page if it.row_key.kind in (PIN, *KEY_KINDS) or it.row_key.bucket in copy.buckets
             )
+            self._copy_escrows(value["seal"]["master"] for _, value in with_wrapped_keys(others))
             wanted = self._lacking_content(others)
             for_each(self._units(wanted), self._copy_unit, min(len(wanted), CONNECTIONS))
             copy.write(row for row in others if row not in wanted)
+
+    def _copy_escrows(self, fingerprints: Iterable[str]) -> None:
+        """Copy these master keys in escrow, and again in each round until the source has a kit that opens them."""
+        keys, wanted = self._services.master_keys, set(filter(FINGERPRINT.fullmatch, fingerprints)) - self._asked_keys
+        if wanted:
+            wanted -= {it.fingerprint for it in keys.registry().in_escrow().values() if it.is_exported}
+            self._asked_keys |= wanted
+            keys.keep_foreign(self._link.lookup(RowKey(VERSION_KIND, "", it) for it in sorted(wanted)))
 
     def _accepted(self, rows: Iterable[Row]) -> list[Row]:
         """Check rows, and record the failures. What is not selected counts as deleted."""

@@ -23,12 +23,16 @@ from p2pfs.node.mirror.restore import Entries, import_rows, publish
 from p2pfs.node.recovery.restore_rows import Restorer
 
 MAX_MASTER_KEYS = 1000
-MAX_LACKING_KEYS = 100
 States = Iterator[tuple[list[Row], list[Row]]]
 
 
-def missing_keys(copy: Copy, epoch: int, source_keys: list[bytes], registers: bool = False) -> Entries:
-    """Yield the master keys and the secrets of access keys that a state needs and this cluster lacks."""
+def missing_keys(
+    copy: Copy, epoch: int, source_keys: list[bytes], recovery_keys: list[bytes], registers: bool = False
+) -> Entries:
+    """Yield the master keys and the secrets of access keys that a state needs and this cluster lacks.
+
+    `source_keys` and `recovery_keys` are those of the source's secrets, for access keys and for the escrow.
+    """
     keys, needed = copy.services.master_keys, set[str]()
     for bucket in sorted(copy.buckets):
         for found in copy.histories(VERSION_KINDS, [bucket]):
@@ -36,15 +40,19 @@ def missing_keys(copy: Copy, epoch: int, source_keys: list[bytes], registers: bo
                 then = history.as_of(epoch, *([row for row, _ in with_wrapped_keys(rows)] for rows in found))
                 needed.update(value_of(row)["seal"]["master"] for row in then)
             yield None
-    for fingerprint in sorted(needed):
-        with contextlib.suppress(errors.ProtocolError):
-            keys.keyring.fetch([fingerprint])
+    with contextlib.suppress(errors.ProtocolError):
+        keys.keyring.fetch(filter(FINGERPRINT.fullmatch, needed))
+    opened = keys.opened(keys.registry().foreign, recovery_keys)  # also those that only the history needs
+    if opened and registers:
+        keys.add(opened, is_exported=False)
+    for fingerprint in sorted(needed - {it.fingerprint for it in opened}):
         if fingerprint not in keys.keyring.keys:
-            reason = "import the source's export of it: p2pfs-cli s3 kms import FILE"
+            reason = "import the source's recovery kit, or its export of the key: p2pfs-cli s3 kms import FILE"
             yield MirrorEntry("missing", "master-key", printable_text(fingerprint), reason=reason)
         elif registers:
             keys.adopt(fingerprint)
     known = {DEFAULT_KEY, None, *(it.name for it in keys.fresh_registry().names.values() if it.current)}
+    known.update(it.name for it in opened)
     named = {bucket_key_name(row) for _, then in copy.states(epoch, [BUCKET]) for row in then}
     for name in sorted(map(str, named - known)):
         reason = "a bucket's default; import or create it"
@@ -129,14 +137,9 @@ def _release_buckets(copy: Copy, restorer: Restorer) -> Entries:
         yield from copy.rewrite((row.row_key, history.without_lock(row).value) for row in returned)
 
 
-def promote(copy: Copy, restorer: Restorer, source_keys: list[bytes], missing: Iterable[str]) -> Entries:
-    """Complete a mirror's state `promoting`. Every step can be repeated after an interruption.
-
-    `missing` has the names from `missing_keys`. No registry has those master keys, so `status` would not miss them.
-    """
+def promote(copy: Copy, restorer: Restorer, source_keys: list[bytes]) -> Entries:
+    """Complete a mirror's state `promoting`. Every step can be repeated after an interruption."""
     services, epoch = copy.services, copy.mirror.promoted_epoch
-    lacking = {*copy.progress.lacking_keys, *filter(FINGERPRINT.fullmatch, missing)}
-    copy.note(lacking_keys=tuple(sorted(lacking)[:MAX_LACKING_KEYS]))
     if not copy.progress.is_final:  # this keeps what arrived last apart from what the rollback writes
         copy.note(is_final=True, has_changes=copy.progress.has_changes or epoch == copy.progress.epoch)
         copy.end_round(services.clock.now_ms(), None, is_whole=False)

@@ -69,18 +69,8 @@ def mirror_problems(services: Services, stopped: Mapping[str, str]) -> list[Prob
     return [
         Problem("degraded", f"the mirror {it.name} {text}", (Advice("inspect"),))
         for it in mirror_states(services)
-        for text in (*_faults(it._replace(error=stopped.get(it.name, it.error)), now), *_key_faults(services, it))
+        for text in _faults(it._replace(error=stopped.get(it.name, it.error)), now)
     ]
-
-
-def _key_faults(services: Services, it: MirrorState) -> Iterator[str]:
-    with contextlib.suppress(errors.Unready, errors.NotFound):
-        needed = MirrorView(services.raft_node.read, it.name).progress.lacking_keys if it.state == "promoted" else ()
-        if lacking := [key for key in needed if key not in services.master_keys.keyring.keys]:
-            yield (
-                f"was promoted without the master key {lacking[0]}, so the objects that use it cannot be read; import "
-                "the source's export with `p2pfs-cli s3 kms import FILE`. This also ends when the mirror is removed"
-            )
 
 
 def _faults(it: MirrorState, now: float) -> Iterator[str]:

@@ -8,36 +8,32 @@ from pathlib import Path
 from p2pfs import errors
 from p2pfs.config import Config
 from p2pfs.core.master_keys.key_text import Key
-from p2pfs.core.recovery_kit import Kit
+from p2pfs.core.recovery_kit import Kit, digest_of
 from p2pfs.node.keys.master_key_status import mark_exported
 from p2pfs.node.members.fallback_secret import load_own_secret
 from p2pfs.node.services import Services
 from p2pfs.store.datadir import disk_error
 from p2pfs.store.metadata_copy.settings_file import settings_of
 
-SAVED_KEY = "recovery_kit"
-"""In the catalog's metadata: the digests of what the last kit has."""
 MAX_FILE_BYTES = 1024 * 1024
 
 
 def note_saved(services: Services, digests: set[str]) -> None:
     """Record that a kit with these contents is saved outside the node."""
-    catalog, keys = services.replicated_catalog, services.master_keys.keyring.keys
-    saved = {it for it, key in keys.items() if Kit("", {}, [], "", {}, [key]).contents().keys() <= digests}
+    keys = services.master_keys
     with contextlib.suppress(errors.NoSpace, errors.Unreachable, errors.DeadlinePassed, errors.Unready):
-        catalog.run(catalog.catalog.set_meta, SAVED_KEY, " ".join(sorted(digests)))  # or else only the remarks stay
-        if saved:
-            mark_exported(services.master_keys, saved)
+        keys.recovery.note_kit(digests)  # or else only the remarks stay
+        if saved := {it for it, key in keys.keyring.keys.items() if digest_of(key.material) in digests}:
+            mark_exported(keys, saved)
 
 
 def kit_remark(services: Services) -> str:
     """Return why the node needs a new kit. Returns "" if it does not, or if its files cannot be read now."""
-    catalog = services.replicated_catalog
     with contextlib.suppress(errors.P2pfsError):
-        if (saved := catalog.run(catalog.catalog.get_meta, SAVED_KEY)) is None:
+        if (saved := services.master_keys.recovery.last_kit()) is None:
             return "no recovery kit was made since it was set up or restored; only a kit saves its keys"
-        contents = make_kit(services, list(services.master_keys.keyring.keys.values())).contents()
-        if lacking := [contents[it] for it in sorted(contents.keys() - set(saved.split()))]:
+        contents = make_kit(services, []).contents()  # with these, it recovers the master keys
+        if lacking := [contents[it] for it in sorted(contents.keys() - saved)]:
             return f"its recovery kit lacks {lacking[0]}{' and more' * (len(lacking) > 1)}"
     return ""
 
@@ -51,7 +47,8 @@ def make_kit(services: Services, keys: list[Key]) -> Kit:
         with contextlib.suppress(errors.P2pfsError):  # a node runs without these, and the provider can replace them
             files[path] = services.local.run(_read, Path(path))
     secrets = [it.reveal() for it in config.secrets]
-    return Kit(services.cluster.id, settings_of(config), secrets, own_secret, files, keys)
+    recovery_secret = b"" if secrets or config.cluster.tls_key else services.master_keys.recovery.secrets()[0]
+    return Kit(services.cluster.id, settings_of(config), secrets, own_secret, files, keys, recovery_secret)
 
 
 def _named_files(config: Config) -> list[Path]:

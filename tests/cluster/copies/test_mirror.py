@@ -94,7 +94,8 @@ def test_the_role_sees_only_what_is_mirrored(source: Site, mirror: Site) -> None
         finally:
             connection.close()
 
-    assert {row[0] for row in json.loads(ask("FOLLOW", body={"do": "changes"}))["rows"]} == {"bucket", "key", "object"}
+    kinds = {row[0] for row in json.loads(ask("FOLLOW", body={"do": "changes"}))["rows"]}
+    assert kinds == {"bucket", "key", "master", "object"}
     for verb, args, body in (
         ("OBJECTKEY", ["s3://docs/key"], None), ("TOKEN", [], {"role": "read"}), ("UNPIN", ["s3://docs/key"], None),
         ("FOLLOW", [], {"do": "scan", "keys": [["share", "", "", 0, 0, None]]}),

@@ -120,7 +120,7 @@ def test_keys_are_only_in_the_key_file(node: Node, s3: Any, tmp_path: Path) -> N
     with Client(node.control) as client:
         client.new_master_key("hidden")
     s3.put_object(Bucket="hidden", Key="k", Body=b"x", **kms("hidden"))
-    assert "s3 kms export" in node.cli("s3", "export", str(tmp_path / "backup")).stderr
+    assert "recovery-kit" in node.cli("s3", "export", str(tmp_path / "backup")).stderr
     listed, doctor = node.cli("s3", "kms", "ls"), node.cli("--json", "doctor", check=False).stdout
     for text in (listed.stderr, doctor):
         assert "was never exported" in text
@@ -192,13 +192,9 @@ def test_a_lone_node_moves_loses_and_regains_its_keys_and_changes_its_secret(tmp
         node.start()
         wait_until(lambda: "create or mount it" in str(node.status()), WAIT_S, "the cause shows")
         (tmp_path / "disk").mkdir()
-        wait_until(lambda: "no reachable member has the master key default" in str(node.status()), WAIT_S, "the loss")
-        assert node.cli("status", check=False).returncode == 1
-        with pytest.raises(s3.exceptions.ClientError) as raised:
-            s3.put_object(Bucket="lone", Key="new", Body=b"", **SSE)
-        assert raised.value.response["ResponseMetadata"]["HTTPStatusCode"] == 503
-        node.cli("s3", "kms", "import", str(tmp_path / "away" / "keys"))
-        assert read(s3, "lone", "k") == b"content" and "master key" not in str(node.status())
+        wait_until(lambda: master_key_file.load(tmp_path / "disk" / "keys"), WAIT_S, "it is back from escrow")
+        assert read(s3, "lone", "k") == b"content"
+        wait_until(lambda: "master key" not in str(node.status()), WAIT_S, "all is well")
 
 
 @pytest.mark.slow

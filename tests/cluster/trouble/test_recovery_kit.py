@@ -47,7 +47,7 @@ def test_kit_brings_back_everything(machine: Machine) -> None:
         assert machine.cli("recovery-kit", kit).returncode == 0 and Path(kit).stat().st_mode & 0o077 == 0
         wait_until(lambda: "recovery kit" not in machine.cli("doctor").stdout, WAIT_S, "the remark goes")
         machine.fill()
-        wait_until(lambda: "kit lacks the master key" in machine.cli("doctor").stdout, WAIT_S, "the remark returns")
+        assert "recovery kit" not in machine.cli("doctor").stdout, "it recovers the new master key"
         assert machine.cli("recovery-kit", "--passphrase", kit, P2PFS_PASSPHRASE="right").returncode == 0
         assert (machine.data / "secret").read_text().strip() not in Path(kit).read_text()
         assert "never exported" not in machine.cli("doctor").stdout
@@ -57,7 +57,7 @@ def test_kit_brings_back_everything(machine: Machine) -> None:
     wrong = machine.restore(f"--kit={kit}", *machine.disks, P2PFS_PASSPHRASE="wrong")
     assert wrong.returncode == errors.Corrupt.exit_code and not machine.data.exists()
     done = machine.restore(f"--kit={kit}", machine.disks[1], P2PFS_PASSPHRASE="right")  # it finds the other disk
-    assert "Not recovered" not in done.stdout and "answered with 404" in done.stdout
+    assert "Not recovered" not in done.stdout and "Buckets open at once" in done.stdout
     key = dict(machine.printed)
     with machine.running(start_command(done)):
         assert machine.printed == key and machine.cli("cat", "pin").stdout == "pin"
@@ -66,7 +66,7 @@ def test_kit_brings_back_everything(machine: Machine) -> None:
         assert machine.cli("disk", "ls").stdout.count("ok") == 2
 
 
-def test_on_a_terminal_it_asks_for_the_kit_and_notices_an_outdated_one(machine: Machine) -> None:
+def test_on_a_terminal_it_asks_for_the_kit(machine: Machine) -> None:
     kit = str(machine.folder / "kit")
     with machine.running(machine.first_start):
         assert machine.cli("recovery-kit", kit).returncode == 0
@@ -81,7 +81,7 @@ def test_on_a_terminal_it_asks_for_the_kit_and_notices_an_outdated_one(machine: 
     with contextlib.suppress(OSError), open(keyboard, "rb", buffering=0) as screen:  # it ends with EIO
         while text := screen.read(4096):
             said += text
-    assert b"since the kit is outdated" in said and b"the access keys" not in said
+    assert b"Restored" in said and b"Not recovered" not in said
 
 
 def test_a_machine_with_another_address_must_name_it(machine: Machine) -> None:
@@ -152,18 +152,17 @@ def test_without_a_kit_it_says_what_is_lost_and_takes_the_kit_later(machine: Mac
             assert client.get_object(Bucket="bucket", Key="sealed")["Body"].read() == b"sealed"
 
 
-def test_outdated_directory_lacks_a_newer_master_key(machine: Machine) -> None:
-    kit, backup = str(machine.folder / "kit"), machine.folder / "backup"
+def test_outdated_directory_gets_a_newer_master_key_from_escrow(machine: Machine) -> None:
+    backup = machine.folder / "backup"
     with machine.running(machine.first_start):
         pass
     shutil.copytree(machine.data, backup)
     with machine.running(machine.first_start):
         machine.fill()
-        assert machine.cli("recovery-kit", kit).returncode == 0
     shutil.rmtree(machine.data)
     backup.rename(machine.data)
-    assert "Not recovered: the master keys" in machine.restore(*machine.disks).stdout
-    with machine.running(start_command(machine.restore(f"--kit={kit}", *machine.disks))):
+    assert "Not recovered" not in machine.restore(*machine.disks).stdout
+    with machine.running(machine.first_start):
         assert machine.read("sealed") == b"sealed"
 
 

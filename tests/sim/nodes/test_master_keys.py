@@ -2,8 +2,6 @@
 
 import json
 import os
-import time
-from datetime import datetime
 
 import gevent
 
@@ -13,7 +11,7 @@ from p2pfs.core.meta.ledger import value_of
 from p2pfs.store import master_key_file
 from tests.sim.nodes.buckets import SSE, change, get, prepare_fork, put, rows, with_bucket
 from tests.sim.nodes.clusters import ONE_COPY, await_healthy, await_problem, start, stop
-from tests.sockets import issue_tls_files
+from tests.sim.nodes.own_ca import own_ca
 
 
 def saved(machine):
@@ -22,13 +20,6 @@ def saved(machine):
 
 def states(machine, name):
     return {it.version: it.state for it in machine.ask("list_master_keys").versions if it.name == name}
-
-
-def own_ca(folder):
-    lag = datetime.now() - datetime.fromtimestamp(time.time())  # the first is the real clock
-    files = issue_tls_files(folder, age_days=lag.days + 1)
-    os.chmod(files.key, 0o600)
-    return dict(zip(("cluster__tls_ca", "cluster__tls_cert", "cluster__tls_key"), files.files, strict=True))
 
 
 def test_the_last_holder_is_needed_until_another_member_has_saved_the_key(folder):

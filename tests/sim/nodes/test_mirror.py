@@ -1,54 +1,25 @@
 """Mirrors with kills, cut links, long outages, and sources that go back in time or lie."""
 
 import contextlib
-import json
 import os
 import time
 
 import gevent
 import pytest
 
-from devtools.harness import mirror as harness
 from devtools.harness.mirror import NAME, VERSIONING
-from devtools.harness.s3 import S3Client, make_key
-from devtools.sim.cluster import DAY_S, Cluster, until
+from devtools.sim.cluster import DAY_S, until
 from devtools.sim.loop import LOOP
-from devtools.sim.machines import MIB, S3_PORT
+from devtools.sim.machines import MIB
 from devtools.sim.network import NETWORK
-from p2pfs import Client, errors
-from p2pfs.core.meta.ledger import RowKey, value_of
+from p2pfs import errors
+from p2pfs.core.meta.ledger import RowKey
 from p2pfs.node.mirror import cluster_source, feed, promotion
 from p2pfs.node.reading.reader import Reader
 from p2pfs.store.meta.ledger_writer import Ledger
-from tests.sim.nodes.buckets import change, rows
+from tests.sim.nodes.buckets import change
 from tests.sim.nodes.clusters import LEAF_BYTES, leaves, read, stop, store
-
-
-class Site(harness.Site):
-    """The same, with one simulated machine."""
-
-    def __init__(self, folder, name):
-        self.node = Cluster(folder, f"{name}-").add_machine()
-        self.client, self._s3 = Client(self.node.control), S3Client([S3_PORT], access=name)
-        self.address = self.node.address
-        make_key(self.node.control, name)
-
-    def s3(self, *request):
-        LOOP.process.host = self.node.host
-        return self._s3(*request)
-
-    def grant(self):
-        self.node.cli("grant", "--role=mirror", f"--output={self.node.folder}/grant", "offsite")
-        return self.node.folder / "grant"
-
-    def forge(self, **keys):
-        """Write rows for these keys: that of `c` with other fields, or none."""
-        (value,) = (value_of(it) for it in rows(self.node, "object", "docs") if it.row_key.key == "c")
-        change(self.node, *((RowKey("object", "docs", key), it and json.dumps(value | it)) for key, it in keys.items()))
-
-    @property
-    def state(self):
-        return self.client.mirrors()[0]
+from tests.sim.nodes.mirrors import Site
 
 
 def sites(folder, **settings):

@@ -7,7 +7,7 @@ import base64
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.master_keys import key_text, registry, wrapping
+from p2pfs.core.master_keys import escrow, key_text, registry, wrapping
 from p2pfs.core.master_keys.key_text import Key
 from p2pfs.core.master_keys.registry import Registry
 from p2pfs.core.meta.ledger import Row, Txn
@@ -65,7 +65,8 @@ def test_an_export_needs_its_passphrase(monkeypatch: pytest.MonkeyPatch) -> None
 
 def applied(*changes: Txn) -> Registry:
     rows = {row_key: Row(row_key, 1, value) for change in changes for row_key, value in change.rows}.values()
-    return Registry(*([it for it in rows if it.row_key.kind == kind] for kind in reversed(registry.KINDS)))
+    kinds = registry.NAME_KIND, *registry.ESCROW_KINDS
+    return Registry(*([it for it in rows if it.row_key.kind == kind and it.value] for kind in kinds))
 
 
 def test_an_imported_version_does_not_displace_the_current_one(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -91,3 +92,24 @@ def test_a_number_is_not_used_twice_after_the_loss_of_a_name() -> None:
     damaged = Txn(tuple(row for row in first.rows if row[0].kind == registry.VERSION_KIND))
     second = applied(damaged).addition([C], 6, is_current=True, is_exported=False)
     assert [it.number for it in applied(damaged, second).kept()] == [1, 2]
+
+
+def foreign(key: Key, *recovery_keys: bytes) -> registry.Version:
+    return registry.Version(key.fingerprint, key.name, 1, 0, escrow=escrow.wraps(key.material, recovery_keys))
+
+
+def test_an_escrow_opens_only_with_its_key_and_to_its_fingerprint() -> None:
+    one, other = escrow.recovery_key(b"one"), escrow.recovery_key(b"other")
+    assert foreign(A, one).opened([other, one]) == Key(A.name, 1, A.material)
+    assert foreign(A, one).opened([other]) is None
+    assert foreign(A, one)._replace(fingerprint=B.fingerprint).opened([one]) is None
+
+
+def test_at_the_limit_only_unused_foreign_versions_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(registry, "MAX_VERSIONS", 2)
+    first = Registry().foreign_addition([foreign(A), foreign(B)], ())
+    assert applied(first).foreign_addition([foreign(C)], [A.fingerprint, B.fingerprint]) is None
+    second = applied(first).foreign_addition([foreign(C)], [A.fingerprint])
+    assert applied(first, second).foreign.keys() == {A.fingerprint, C.fingerprint}
+    registered = applied(first, second).addition([A], 5, is_current=False, is_exported=False)
+    assert applied(first, second, registered).foreign.keys() == {C.fingerprint}

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import re
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.json_records import at_most
 from p2pfs.core.ledger_merge import Scope
 from p2pfs.core.master_keys import key_text, wrapping
 from p2pfs.core.master_keys.registry import Registry, Version
@@ -28,6 +30,15 @@ Fields = dict[str, Any]
 _SLOW = "import", "remove", "rebind"
 
 
+def _parse_recovery_key(text: object) -> bytes:
+    if not re.fullmatch("[0-9a-f]{64}", str(text)):
+        raise errors.ProtocolError("a recovery key has 64 hex digits")
+    return bytes.fromhex(str(text))
+
+
+_RecoveryKey = Annotated[Any, _parse_recovery_key]
+
+
 class _Request(NamedTuple):
     do: str = ""
     name: str = ""
@@ -35,6 +46,7 @@ class _Request(NamedTuple):
     keys: Keys = ()
     want: tuple[str, ...] = ()
     fingerprints: tuple[str, ...] = ()
+    recovery_keys: Annotated[tuple[_RecoveryKey, ...], at_most(256)] = ()
 
 
 def keyring(services: Services, session: Session, line: Line) -> None:
@@ -89,8 +101,13 @@ def _mark_exported(services: Services, request: _Request) -> Fields:
 
 def _import(services: Services, request: _Request) -> Fields:
     services.ledger.prepare_import()  # after the loss of the ledger, the keys come before the backup
-    added = services.master_keys.add(request.keys, is_exported=True)
-    mark_exported(services.master_keys, {key.fingerprint for key in request.keys})
+    keys, given = services.master_keys, {key.fingerprint for key in request.keys}
+    registry = keys.fresh_registry()
+    in_escrow = {it.fingerprint for it in (*registry.foreign.values(), *registry.in_use())} - given
+    later = keys.opened(in_escrow, request.recovery_keys) if request.recovery_keys else []
+    added = keys.add([*request.keys, *later], is_exported=False)  # a key's last version becomes the current one
+    mark_exported(keys, given)
+    added = [keys.registry().versions[it.fingerprint] for it in added]
     return _listing(services, added)
 
 

@@ -41,9 +41,7 @@ class _Kit(NamedTuple):
 
 
 def dump(services: Services, session: Session, line: Line) -> None:
-    """DUMP: stream a snapshot of buckets, access keys, objects and versions in the `core.meta.ledger_dump`
-    format.
-    """
+    """DUMP: stream a snapshot of the ledger's EXPORTED_KINDS in the `core.meta.ledger_dump` format."""
     header = {"source": "export", "created": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())}
     try:
         services.proposer.sync()
@@ -83,6 +81,7 @@ def load(services: Services, session: Session, line: Line) -> None:
     """LOAD: merge rows from a backup into the ledger, and return the outcome for each row."""
     rows, history, force, is_partial = parse_load(session.body())
     services.ledger.prepare_import()
+    services.master_keys.keep_foreign(rows)
     items = [RestoreItem(row) for row in rows]
     Restorer(services, session, ledger_merge.MergePolicy(force, force), history).apply(items, is_partial)
     session.reply(wire.dump_json({"rows": [item.result() for item in items]}))

@@ -9,10 +9,12 @@ import time
 from collections.abc import Callable
 
 from p2pfs import errors, green
+from p2pfs.config.value_types import Secret, spellings
 from p2pfs.core.buckets.names import SCHEME, is_utf8
 from p2pfs.core.features import Feature, lacking
 from p2pfs.core.json_records import encode
 from p2pfs.core.ledger_merge import DISPLACED, NOT_APPLIED, MergePolicy, Scope
+from p2pfs.core.master_keys.escrow import recovery_key
 from p2pfs.core.meta.pins import check_name
 from p2pfs.core.mirror.messages import Command
 from p2pfs.core.mirror.records import PIN_GROUPS, Checkpoint, Progress, Requests, load_record
@@ -59,8 +61,9 @@ class _Call:
         policy = MergePolicy(settings=command.do == "promote")  # which gives versions their earlier locks back
         self._restorer = Restorer(services, session, policy, DISPLACED + os.urandom(4).hex())
         self._source_keys = services.local.run(encryption_keys_of, command.secrets)
+        secrets = (it.reveal() for text in command.secrets for it in spellings(Secret(text)))
+        self._recovery_keys = [recovery_key(it.encode()) for it in secrets]
         self._outcomes = collections.Counter[str]()
-        self._missing_master_keys: list[str] = []
         self._as_of: float | None = None
         self._last_state: MirrorState | None = None
 
@@ -84,8 +87,6 @@ class _Call:
         due = time.monotonic() + FLUSH_INTERVAL_S
         for it in entries:
             self._outcomes.update([it.outcome] if it else [])
-            if it and (it.outcome, it.kind) == ("missing", "master-key"):
-                self._missing_master_keys.append(it.name)
             if it and it.outcome not in quiet:
                 self._session.part(wire.dump_json(it._asdict()))
             elif time.monotonic() >= due:
@@ -137,7 +138,7 @@ class _Call:
     def _verify(self) -> None:
         self._sync()
         copy = self._open()
-        self._send(promotion.missing_keys(copy, copy.progress.epoch, self._source_keys))
+        self._send(promotion.missing_keys(copy, copy.progress.epoch, self._source_keys, self._recovery_keys))
 
     def _acknowledge(self) -> None:
         settings.request(self._services, self._command.name, lambda it, now: it._replace(acknowledged=now.alerts))
@@ -185,7 +186,7 @@ class _Call:
                 "the source has deleted much of its data, or has a rule that will; choose an earlier state with "
                 f"--as-of, or if that was intended, run `p2pfs-cli mirror ack {command.name}`"
             )
-        self._send(promotion.missing_keys(copy, epoch, self._source_keys, registers=not command.dry_run))
+        self._send(promotion.missing_keys(copy, epoch, self._source_keys, self._recovery_keys, not command.dry_run))
         older = lacking(Feature.PROMOTED_HISTORY, self._services.cluster.members())
         risk = "the source's rules and keys could destroy the history"
         if older and not command.force:
@@ -199,7 +200,7 @@ class _Call:
             raise errors.Refused("keys are missing; --force promotes without them")
         copy.stop(state="promoting", promoted_epoch=epoch)
         log.warning("promoting the mirror %s", command.name)
-        self._send(promotion.promote(self._open(), self._restorer, self._source_keys, self._missing_master_keys))
+        self._send(promotion.promote(self._open(), self._restorer, self._source_keys))
 
     def _promoted_epoch(self, copy: Copy) -> int:
         command = self._command

@@ -62,7 +62,7 @@ class Site:
     def promote(self, name: str, epoch: int) -> None:
         self.open(name).stop(state="promoting", promoted_epoch=epoch)
         unused: Any = None
-        list(promotion.promote(self.open(name), unused, [], []))
+        list(promotion.promote(self.open(name), unused, []))
 
     def state(self, name: str, epoch: int) -> dict[str, str]:
         states = self.open(name).states(epoch, VERSION_KINDS, ["b"])
