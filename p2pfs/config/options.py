@@ -273,7 +273,7 @@ class StorageSection:
         reloadable=True,
     )
     gc_grace: float = _option(
-        value_types.duration("0s", "365d"), "24h",
+        value_types.retention("365d"), "24h",
         """How long unreferenced blocks are kept after they were last stored and after their pin was removed. Until then
         `p2pfs-cli restore` can undo `rm`. To free space sooner, run `p2pfs-cli gc --empty-trash`.""",
         reloadable=True,

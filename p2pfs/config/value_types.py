@@ -129,6 +129,18 @@ def duration(minimum: str, maximum: str) -> Kind[float]:
     return Kind("duration", f"{minimum} to {maximum}; {units.DURATION_ALLOWED}", parse, units.exact_duration)
 
 
+def retention(maximum: str) -> Kind[float]:
+    """Like `duration`, for a time after which data is deleted. A bare `7` may mean days, so it needs a unit."""
+    kind = duration("0s", maximum)
+
+    def parse(text: str) -> float:
+        if text.strip()[-1:].isdigit():
+            units.parse_age(text)
+        return kind.parse(text)
+
+    return Kind("duration", f"0s to {maximum}; a number with ms, s, m (or min), h, d or w", parse, units.exact_duration)
+
+
 def size(minimum: str) -> Kind[int]:
     """Return a type for sizes of at least `minimum`, parsed to bytes."""
     min_bytes = units.parse_size(minimum)

@@ -513,3 +513,9 @@ def test_environment_overrides_are_reported(ini: Write) -> None:
     ], "a default that init wrote down is nobody's wish"
     assert override_warnings(str(path), ["node.data_dir=/srv/disk"], environ) == [], "-o holds against both"
     assert "ssss" not in "".join(override_warnings(str(path), [], {"P2PFS_CLUSTER_SECRET": "t" * 40}))
+
+
+def test_the_grace_period_needs_a_unit() -> None:
+    with pytest.raises(errors.ConfigError, match="7d for days"):
+        load(None, ["storage.gc_grace=7"])
+    assert [load(None, [f"storage.gc_grace={it}"]).storage.gc_grace for it in ("0", "10m", "7d")] == [0, 600, 604800]
