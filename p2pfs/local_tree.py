@@ -194,6 +194,22 @@ def node_entries(fd: int, path: bytes, names: Collection[bytes]) -> list[bytes]:
     return node_files.node_entries(names, read_start)
 
 
+class _Names(Collection[bytes]):
+    """The names in an open directory, which may be huge. Looking for one does not list it."""
+
+    def __init__(self, fd: int) -> None:
+        self._fd = fd
+
+    def __contains__(self, name: object) -> bool:
+        return isinstance(name, bytes) and os.access(name, os.F_OK, dir_fd=self._fd, effective_ids=True)
+
+    def __iter__(self) -> Iterator[bytes]:
+        return map(os.fsencode, os.listdir(self._fd))
+
+    def __len__(self) -> int:
+        return len(os.listdir(self._fd))
+
+
 def check_not_of_node(target: str) -> None:
     """Raise Refused if a file or directory that is to be overwritten is among those of a node, or inside them."""
     is_folder = os.path.isdir(target)
@@ -207,7 +223,7 @@ def check_not_of_node(target: str) -> None:
         except OSError:
             continue
         try:
-            is_own = name in node_entries(fd, path, [os.fsencode(it) for it in os.listdir(fd)])
+            is_own = name in node_entries(fd, path, _Names(fd))
         except NodeDirectory:  # a disk may also have folders of its user
             is_own = not is_folder or name in node_files.SUBFOLDERS
         finally:

@@ -108,7 +108,7 @@ class EncryptedRef:
     def get(self, path: str | None, options: GetOptions, progress: OnProgress | None) -> str:
         """Download and decrypt the content, publish it atomically, and return its local path."""
         target = self.resolve()
-        info = self._stat(str(self.link.cid))
+        info = self._describe_root()
         dest = download_get.choose_target(self._full_ref, info, path, self._part_key)
         with part_files.local_errors(target=dest):
             if target.type == "directory" and is_unfinished(dest, self._part_key):
@@ -127,7 +127,7 @@ class EncryptedRef:
         from p2pfs.client.download.update_directory import EncryptedDirUpdate, Updated, should_update
 
         target = self._resolve_as("directory", "; only directories are updated")
-        info = self._stat(str(self.link.cid))
+        info = self._describe_root()
         dest = path or part_files.name_for(self._full_ref, info.cid, info.pins)
         if should_update(dest, options):
             update = EncryptedDirUpdate(self._calls, self._deadline, progress, None, target.key, self.link.path)
@@ -174,6 +174,9 @@ class EncryptedRef:
     def _stat(self, node_ref: str) -> Stat:
         return decode(Stat, self._calls.object(self._deadline, "STAT", node_ref))
 
+    def _describe_root(self) -> Stat:
+        return download_get.describe(self._calls, str(self.link.cid), self._deadline)[0]
+
     def _resolve_as(self, type: str, complaint: str) -> LinkTarget:
         """Resolve the link. If it has another type, raise a UsageError that ends with `complaint`."""
         if (target := self.resolve()).type != type:
@@ -184,7 +187,7 @@ class EncryptedRef:
         """Return what the link refers to. Raises NotFound."""
         link, root = self.link, str(self.link.cid)
         key = self._secrets.root_key(link)
-        if self._stat(root).type == "file":
+        if self._describe_root().type == "file":
             if link.path:
                 raise errors.NotFound(f"{link.public}: the root is a file; there is nothing in it")
             return LinkTarget("file", root, key)

@@ -68,6 +68,11 @@ def is_safe_name(name: str) -> bool:
     return name not in ("", ".", "..") and "/" not in name and "\0" not in name
 
 
+def without_date(ref: str) -> str:
+    """Return the name in `NAME@DATE`, or any other REF as it is."""
+    return re.sub(r"@\d{4}-\d\d-\d\d[^/@]*$", "", ref)
+
+
 def name_for(ref: str, cid: CID, pins: list[str]) -> str:
     """Choose a local file name for a REF: its last path segment, its pin's name or its CID.
 
@@ -75,8 +80,8 @@ def name_for(ref: str, cid: CID, pins: list[str]) -> str:
     option.
     """
     stripped = ref.removeprefix("ipfs://").removeprefix("/ipfs/").rstrip("/")
-    if stripped not in pins and (name := re.sub(r"@\d{4}-\d\d-\d\d[^/@]*$", "", stripped)) in pins:
-        stripped = name  # NAME@DATE
+    if stripped not in pins and (name := without_date(stripped)) in pins:
+        stripped = name
     is_path_or_pin = "/" in stripped or stripped in pins
     candidates = [stripped] if is_path_or_pin else pins
     for candidate in candidates:

@@ -9,6 +9,7 @@ from p2pfs import errors
 from p2pfs.client import part_files
 from p2pfs.client.answers import OnProgress, Stat
 from p2pfs.client.download.access import saving
+from p2pfs.client.download.failures import UNDELIVERED
 from p2pfs.client.download.get_file import fetch_into, read_into, symlink_target
 from p2pfs.client.download.get_options import GetOptions
 from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs, parse_attrs
@@ -16,7 +17,7 @@ from p2pfs.client.download.staging_dir import is_unfinished
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.buckets.names import split_version
-from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.cid import CID, begins_with_cid
 from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 from p2pfs.core.source.origin import Origin
@@ -40,8 +41,7 @@ def get(
     """Download a REF and return its local path."""
     encrypted = None
     try:
-        row = calls.object(deadline, "STAT", ref)
-        info, attrs = decode(Stat, row), parse_attrs(row)
+        info, attrs = describe(calls, ref, deadline)
     except errors.Encrypted:
         from p2pfs.client.download import decrypt
 
@@ -67,6 +67,23 @@ def get(
             if sha256 is not None:
                 verify_sha256(fd, sha256, deadline)
     return target
+
+
+def describe(calls: Calls, ref: str, deadline: Deadline, name: str | None = None) -> tuple[Stat, FileAttrs]:
+    """Return what STAT says, or what is known of a directory that it cannot walk. `name` is the REF as it was typed."""
+    try:
+        row = calls.object(deadline, "STAT", ref)
+        return decode(Stat, row), parse_attrs(row)
+    except UNDELIVERED as error:
+        try:
+            row = wire.parse_json(calls.stream(deadline, "RESOLVE", ref).end, dict)
+        except errors.UnknownVerb:
+            raise error from None
+        root, name = decode(Resolved, row), (name or ref).rstrip("/")
+        if root.type != "directory":
+            raise
+        pins = [] if begins_with_cid(name) else [part_files.without_date(name)]
+        return Stat(root.cid, root.type, None, 0, 0, None, None, None, pins), parse_attrs(row)
 
 
 def _get_directory(
@@ -106,12 +123,11 @@ def update(
     origin = options.find_origin(calls, ref, root.cid, deadline)
     if path is not None and should_update(path, options):
         return DirUpdate(calls, deadline, progress, None).update(root.cid, path, str(root.cid), origin, options)
-    row = calls.object(deadline, "STAT", str(root.cid))
-    info = decode(Stat, row)
+    info, attrs = describe(calls, str(root.cid), deadline, ref)
     target = part_files.name_for(ref, info.cid, info.pins) if path is None else path.rstrip("/")
     if path is None and should_update(target, options):
         return DirUpdate(calls, deadline, progress, None).update(root.cid, target, str(root.cid), origin, options)
-    files = _get_directory(calls, info, target, origin, parse_attrs(row), deadline, progress)
+    files = _get_directory(calls, info, target, origin, attrs, deadline, progress)
     return Updated(target, files, 0, 0, 0, 0)
 
 

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import stat
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.client.part_files import keeps_rights
 
 PERMISSIONS = 0o777 | stat.S_ISVTX
 """The setuid and setgid bits are unsafe on untrusted files, so a download never adds them."""
@@ -37,7 +39,8 @@ class FileAttrs(NamedTuple):
         if self.mode is not None:
             set_mode(fd, self.mode_over(os.fstat(fd).st_mode))
         if self.mtime is not None:
-            os.utime(fd, ns=self.times)
+            with _unless_mount_decides(fd):
+                os.utime(fd, ns=self.times)
 
     def apply_to_link(self, name: bytes, folder: int | None) -> None:
         """Set the time of a symbolic link, which has no mode."""
@@ -61,15 +64,25 @@ NO_ATTRS = FileAttrs()
 
 
 def set_mode(fd: int, mode: int) -> None:
-    """Change a mode. A file system without modes, such as exFAT, may refuse even the owner, which is ignored."""
-    st = os.fstat(fd)
-    if stat.S_IMODE(st.st_mode) != mode:
-        try:
+    """Change a mode, if it differs and the file system has modes."""
+    if stat.S_IMODE(os.fstat(fd).st_mode) != mode:
+        with _unless_mount_decides(fd):
             os.fchmod(fd, mode)
-        except OSError as error:
-            is_unsupported = error.errno == errno.EPERM and st.st_uid == os.geteuid()
-            if not is_unsupported and error.errno not in (errno.EOPNOTSUPP, errno.ENOSYS):
-                raise
+
+
+@contextlib.contextmanager
+def _unless_mount_decides(fd: int) -> Iterator[None]:
+    """Ignore a refusal by a file system such as exFAT, where all files have the owner and mode of the mount."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS):
+            raise
+        path = os.readlink(f"/proc/self/fd/{fd}")
+        with contextlib.suppress(OSError):
+            if not keeps_rights(path if os.path.ismount(path) else os.path.dirname(path)):
+                return
+        raise
 
 
 def parse_attrs(row: object) -> FileAttrs:

@@ -27,6 +27,7 @@ NAME_ERRNOS = (errno.EINVAL, errno.EILSEQ, errno.ENAMETOOLONG, errno.ENOENT)
 """How file systems refuse a name, such as one with a colon on exFAT."""
 LINK_ERRNOS = (errno.EPERM, errno.ENOSYS, errno.EOPNOTSUPP)
 """How those without symbolic links refuse one."""
+NO_LINKS = "this file system has no symbolic links"
 SAME_NAME = "another entry has the same name on this file system, which ignores case or Unicode normalization"
 _RESUME_FLAGS = os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 _CREATE_FLAGS = os.O_RDWR | os.O_NOFOLLOW | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
@@ -226,7 +227,7 @@ class TreeWriter:
             if error.errno == errno.EEXIST:
                 problem = SAME_NAME
             elif error.errno in link_errnos:
-                problem = "this file system has no symbolic links"
+                problem = NO_LINKS
             elif error.errno in NAME_ERRNOS and os.fstat(self._fds[-1]).st_nlink:
                 problem = "this file system does not allow the name"
             else:

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from p2pfs.client import part_files
 from p2pfs.client.download.access import take_access, take_owner
 from p2pfs.client.download.modes_and_times import FileAttrs
-from p2pfs.client.download.tree_writer import LINK_ERRNOS, NAME_ERRNOS, open_below
+from p2pfs.client.download.tree_writer import LINK_ERRNOS, NAME_ERRNOS, NO_LINKS, open_below
 from p2pfs.client.download.update.deletion_guard import Guard
 from p2pfs.core.file_selection import SkippedEntry
 from p2pfs.core.ipld.directory import quote_name
@@ -275,6 +275,8 @@ class Replacer:
             reason = error.strerror
             if error.errno == errno.ENOTEMPTY:
                 reason = "a folder that is not empty is in its place" + "; --delete removes it" * (not self._delete)
+            elif error.errno == errno.ENOSYS:
+                reason = NO_LINKS
             elif error.errno == errno.ENOENT:
                 reason = "its folder was removed meanwhile, or this file system does not allow the name"
             self.problems.append(f"{path}: {reason}")
