@@ -40,6 +40,7 @@ class Needs:
 
 CI = Needs(
     debian=("btrfs-progs", "curl", "e2fsprogs", "faketime", "fish", "fuse3", "gcc", "git", "iproute2", "jq", "mandoc",
+            "exfat-fuse", "exfatprogs", "ntfs-3g",
             "mergerfs", "openssl", "strace", "systemd", "unzip", "util-linux-extra", "xfsprogs", "zsh"),
     programs=("promtool",),
     root=True,

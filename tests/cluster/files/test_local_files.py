@@ -10,7 +10,9 @@ from pathlib import Path
 import pytest
 
 from devtools.harness.cluster import Node
+from devtools.harness.mirror import NAME, Site
 from p2pfs import Client, errors
+from p2pfs.client.upload import send_tree
 from tests.cluster.files.local_files import client as client
 from tests.cluster.files.local_files import files, inside, make, make_unreadable, mode, store, without_notes
 from tests.cluster.files.local_files import node as node
@@ -113,14 +115,32 @@ def test_a_bucket_deletes_and_opens_nothing_unasked(client: Client) -> None:
     assert (mode("copy"), mode("copy/a"), mode(client.get("s3://folder/a", "one"))) == (0o700, 0o600, 0o600)
 
 
-def test_notes_survive_removal_and_restore(client: Client) -> None:
+@pytest.mark.trouble
+def test_notes_survive_rename_restore_and_a_mirror(client: Client, tmp_path: Path) -> None:
     tree = make("tree", "a", ".env")
-    client.store(tree, name="comes back", exclude=".env")
-    client.remove("comes back")
-    client.restore("comes back")
-    make(tree, "extra")
-    assert client.get("comes back", tree, update=True, delete=True).deleted == 1
+    with Site(tmp_path / "source") as source, Site(tmp_path / "mirror") as mirror:
+        source.client.store(tree, name="first", exclude=".env")
+        source.client._calls.query(client._deadline(), "REPIN", {"name": "first", "to": "second"})
+        source.client.remove("second")
+        source.client.restore("second")
+        mirror.node.cli("mirror", "add", f"--credentials={source.grant()}", NAME, source.address)
+        mirror.sync()
+        source.node.kill()
+        mirror.node.cli("mirror", "promote", "--force", NAME)
+        assert mirror.client.get("second", make(tree, "extra"), update=True, delete=True).deleted == 1
     assert files(tree) == {"a", ".env"}
+
+
+def test_delete_keeps_a_file_that_the_node_could_not_read(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    tree = make(make("tree", "a"), "sub/large", text="x" * 200_000)
+    original = send_tree.open_file
+    monkeypatch.setattr(  # the node gets the descriptor of a large file
+        send_tree, "open_file", lambda path: os.open(path, os.O_WRONLY) if b"large" in path else original(path)
+    )
+    stored = client.store(tree, strict=False)
+    assert [it.kind for it in stored.left_out] == ["unread"]
+    assert client.get(stored.cid, make(tree, "sub/extra"), update=True, delete=True).deleted == 1
+    assert files(tree) == {"a", "sub/large"}
 
 
 # --- rights ------------------------------------------------------------------------------------------
