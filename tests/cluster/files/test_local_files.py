@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from devtools.harness.cluster import Node
+from devtools.harness.cluster import Cluster, Node
 from devtools.harness.mirror import NAME, Site
 from p2pfs import Client, errors
 from p2pfs.client.upload import send_tree
@@ -167,6 +167,14 @@ def test_private_files_come_back_private(client: Client, encrypt: bool) -> None:
     assert mode(client.get(stored.link or stored.cid, "opened")) == 0o600
     client.export_car(ref, "tree.car")
     assert mode("tree.car") == 0o600
+
+
+@pytest.mark.trouble
+def test_what_a_share_link_gives_is_private(client: Client, tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, gateway__listen="127.0.0.1:0") as cluster, Client(cluster[0].control) as owner:
+        owner.store(make("tree", "key"))
+        folder, file = (client.get(owner.share(it).url, name) for it, name in (("tree", "copy"), ("tree/key", "key")))
+    assert (mode(folder), mode(folder / "key"), mode(file)) == (0o700, 0o600, 0o600)
 
 
 def test_rights_do_not_change_the_cid(client: Client) -> None:
