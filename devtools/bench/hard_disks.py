@@ -16,9 +16,10 @@ from devtools.bench.bench import Bench, cli
 from devtools.bench.machine import random_file
 from devtools.bench.table import BenchRow, Goal
 from devtools.harness.block_copies import block_copies
-from devtools.harness.checkout import VERSION_0_8, checkout
-from devtools.harness.cluster import ROOT, Cluster, Node, wait_until
+from devtools.harness.checkout import VERSION_0_8, VERSION_0_9, checkout
+from devtools.harness.cluster import ROOT, Cluster, Node, free_port, wait_until
 from devtools.harness.processes import MIB, Cost
+from devtools.harness.s3 import S3Client, make_key
 from devtools.harness.slow_disk import BYTES_PER_S, SEEK_S, Counts, SlowDisk
 from p2pfs import Client
 from p2pfs.store.datadir import sync_file_system
@@ -27,6 +28,9 @@ SLOWDOWN = 4
 """Two cores cannot both simulate and feed four disks at full speed, so `hdds_slow` and `hang` use slower ones."""
 HANG_PROBES = 8
 IDLE_S = 1.0
+PUT_S = 4.0
+PUT_LOADS = ((20_000, 1), (20_000, 16), (3_000_000, 4), (16 * MIB, 5))
+"""Sizes, and numbers of clients."""
 
 
 class Run(NamedTuple):
@@ -196,6 +200,38 @@ def _request_timer(node: Node) -> Callable[[int], float]:
         return time.monotonic() - begin
 
     return store_block
+
+
+def hdd_puts(bench: Bench) -> None:
+    """Put objects on four hard disks at 2+2, beside version 0.9.0, which did not sync their rows to those disks."""
+    with bench.run_dir() as folder:
+        old = checkout(VERSION_0_9, folder / "old")
+        pairs = [(_put_rates(bench, ROOT), _put_rates(bench, old)) for _ in range(bench.runs)]
+    for index, (size, clients) in enumerate(PUT_LOADS):
+        bench.add(BenchRow(f"{size / 1e6:.3g} MB, {clients} at a time", "PUTs/s", [new[index] for new, _ in pairs]))
+        bench.add(BenchRow("  against 0.9.0", "times", [new[index] / before[index] for new, before in pairs]))
+
+
+def _put_rates(bench: Bench, tree: Path) -> list[float]:
+    def client(size: int, end: float) -> int:
+        s3, count = S3Client([port]), 0
+        while not count or time.monotonic() < end:
+            assert s3("PUT", f"/bench/{os.urandom(8).hex()}", os.urandom(size)).status == 200
+            count += 1
+        return count
+
+    port, rates = free_port(), []
+    options = {"cluster__parity": "2+2", "cluster__replicas": "3", "cluster__write_quorum": "2"}
+    with bench.run_dir() as folder, _cluster(folder, 1, 4, 1, tree, s3__listen=f"127.0.0.1:{port}", **options) as made:
+        make_key(made[0][0].control)
+        assert S3Client([port])("PUT", "/bench").status == 200
+        for size, clients in PUT_LOADS:
+            wait_until(lambda: _counts_if_idle(made[1]), 120, "the disks are idle")
+            with ThreadPoolExecutor(clients) as threads:
+                begin = time.monotonic()
+                counts = threads.map(client, [size] * clients, [begin + PUT_S] * clients)
+                rates.append(sum(counts) / (time.monotonic() - begin))
+    return rates
 
 
 def hdd_small(bench: Bench) -> None:

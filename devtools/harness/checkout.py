@@ -7,7 +7,7 @@ from pathlib import Path
 
 from devtools.harness.cluster import ROOT
 
-VERSION_0_8 = "10adf7f"
+VERSION_0_8, VERSION_0_9 = "10adf7f", "fb999b7c"
 
 
 def is_in_history(commit: str) -> bool:
