@@ -191,7 +191,9 @@ class Run:
         for machine in machines:
             _ask(machine, lambda it: it.scrub(wait=True))
             kept = [it for disk in machine.disks for it in disk.path.glob("p2pfs/quarantine/*")]
-            if damaged := [str(it) for it in kept if ".pack-" not in it.name]:  # the end of a torn write is no damage
+            # The end of a torn write is no damage, and neither is the empty stand-in for a restored ledger.
+            kept = [it for it in kept if it.stat().st_size or not it.name.startswith("ledger.sqlite")]
+            if damaged := [str(it) for it in kept if ".pack-" not in it.name]:
                 raise DataLoss(f"files were damaged: {damaged[:5]}")
 
     def _await_healthy(self) -> None:
