@@ -35,7 +35,7 @@ class Kit:
     """The certificates, private keys and tokens that the options name, by path."""
     master_keys: list[Key]
     recovery_secret: bytes = field(default=b"", repr=False)
-    """What a node without a cluster secret or a CA puts its master keys in escrow with."""
+    """The one that the node has made for the escrow of master keys, if it could use no other."""
 
     def recovery_keys(self) -> list[bytes]:
         """Return the keys that may open an escrow. Under an operator's CA, one of the files is the secret."""

@@ -18,7 +18,7 @@ from p2pfs.config.webhooks import WEBHOOKS, Webhook, by_unique_name
 from p2pfs.core.recovery_kit import Kit
 from p2pfs.net.certificates import derive_authority, read_pem
 from p2pfs.net.pem import read_file
-from p2pfs.node.keys import recovery_keys
+from p2pfs.node.keys.recovery_keys import own_secret_path
 from p2pfs.node.members import fallback_secret
 from p2pfs.node.members.identity import CLUSTER_FILE, KEY_FILE
 from p2pfs.setup.addresses import has_host, with_port
@@ -173,8 +173,6 @@ class RestoredConfig:
     def _plan_secret(self) -> None:
         settings, kit, own_file = self._settings, self._kit, self._data_dir / SECRET_FILE
         old_file = Path(settings.pop(SECRET_OPTION, own_file))
-        if kit is not None and kit.recovery_secret:
-            self._files[self._data_dir / recovery_keys.SECRET_FILE] = kit.recovery_secret
         if "cluster.tls_ca" in settings.keys() | self._given:
             return
         if self._copies and not stored_file(self._copies, KEY_FILE):
@@ -249,6 +247,8 @@ class RestoredConfig:
         if self._kit is not None and self._kit.master_keys:
             key_file = config.s3.master_key_file or self._data_dir / master_key_file.FILE
             master_key_file.save(key_file, self._kit.master_keys)
+        if self._kit is not None and self._kit.recovery_secret:
+            self._replace(own_secret_path(config), self._kit.recovery_secret)
         self._replace(self._data_dir / CONFIG, to_ini(config, omit=_from_variables()).encode())
         if self._cluster and config.secrets and not any(self._is_cluster_secret(it.reveal()) for it in config.secrets):
             self.has_secret = False

@@ -13,12 +13,11 @@ from pathlib import Path
 from p2pfs import errors
 from p2pfs.config import Config
 from p2pfs.core.ledger_merge import KEY_KINDS
-from p2pfs.core.master_keys.escrow import recovery_key
 from p2pfs.core.master_keys.registry import VERSION_KIND, Registry
 from p2pfs.core.meta.ledger import Row
 from p2pfs.core.status.foreign_disks import Owner
 from p2pfs.net import certificates
-from p2pfs.node.keys.recovery_keys import recovery_secrets
+from p2pfs.node.keys.recovery_keys import opening_keys
 from p2pfs.node.members.identity import KEY_FILE
 from p2pfs.store import layout, master_key_file
 from p2pfs.store.datadir import disk_error, lock_data_dir, make_folder, prepare_data_dir, sync_folder
@@ -150,7 +149,7 @@ def unrecovered(data_dir: Path, config: Config | None, has_secret: bool = True, 
     held = master_key_file.load(own) | master_key_file.load((config and config.s3.master_key_file) or own)
     versions = Registry(versions=[row for row in rows if row.row_key.kind == VERSION_KIND]).in_use()
     lacking = [it for it in versions if it.fingerprint not in held]
-    recovery_keys = list(map(recovery_key, recovery_secrets(config))) if config and lacking else []
+    recovery_keys = opening_keys(config) if config and lacking else []
     if labels := [it.label for it in lacking if not it.opened(recovery_keys)]:
         lines.append(
             f"Not recovered: the master keys {_some(labels)}{', since the kit is outdated' * has_kit}. Their objects "

@@ -27,6 +27,7 @@ def is_node_directory(names: Collection[bytes], read_start: ReadStart) -> bool:
 def node_entries(names: Collection[bytes], read_start: ReadStart) -> list[bytes]:
     """Return those entries of an ordinary directory that are a node's: its configuration, secret and master keys."""
     found = list(_KEY_FILES) if all(name in names for name in _KEY_FILES) else []
+    found += [b"recovery-secret"] * bool(found and b"recovery-secret" in names)
     if secrets := [name for name in _SECRETS if name in names]:
         candidates = (name for name in names if name.endswith((b".ini", b".conf", b".cfg")))
         if configs := [name for name in candidates if read_start(name).startswith(b"# p2pfs node configuration")]:

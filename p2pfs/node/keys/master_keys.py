@@ -97,7 +97,7 @@ class MasterKeys:
     def opened(self, fingerprints: Iterable[str], recovery_keys: Collection[bytes] = ()) -> list[Key]:
         """Return those versions whose escrow this node's secrets or these other keys open, oldest first."""
         versions = [it for it in map(self.registry().in_escrow().get, fingerprints) if it and it.escrow]
-        candidates = [*self.recovery.all(), *recovery_keys] if versions else []
+        candidates = [*self.recovery.for_opening(), *recovery_keys] if versions else []
         return [key for it in sorted(versions, key=lambda it: it.number) if (key := it.opened(candidates))]
 
     def current(self, name: str) -> Key:
@@ -191,7 +191,7 @@ class MasterKeys:
             is_in_kit = not set(wraps).isdisjoint(escrow.wraps(key.material, in_kit))
             return version._replace(escrow=wraps, is_exported=version.is_exported or is_in_kit)
 
-        everywhere, in_kit = self.recovery.all(), self.recovery.in_kit()
+        everywhere, in_kit = self.recovery.for_wrapping(), self.recovery.in_kit()
         return secured
 
     def change(self, plan: Callable[[Registry], Txn | None]) -> bool:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
+import re
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
@@ -10,33 +13,62 @@ from p2pfs.core.master_keys.escrow import recovery_key
 from p2pfs.core.recovery_kit import digest_of
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.store import master_key_file
 from p2pfs.store.datadir import disk_errors, write_atomically
 from p2pfs.store.meta.raft_storage import require_mounted
 
 SECRET_FILE = "recovery-secret"
+_SECRET = re.compile(rb"[!-~]{32,}")
 SAVED_KEY = "recovery_kit"
 """In the catalog's metadata: the digests of what the last kit has."""
 
 
-def recovery_secrets(config: Config) -> list[bytes]:
-    """Return the secrets that every kit of the node has, and none of its data disks. Raises NoSpace, Refused."""
+def configured_secrets(config: Config) -> list[bytes]:
+    """Return the cluster secrets, or under an operator's CA the node's private key. Every kit has them."""
     if key_file := config.cluster.tls_key:
         with disk_errors(f"cannot read {key_file}"):
             return [key_file.read_bytes()]
-    return [it.reveal().encode() for it in config.secrets] or [own_recovery_secret(config.node.data_dir)]
+    return [it.reveal().encode() for it in config.secrets]
 
 
-def own_recovery_secret(data_dir: Path) -> bytes:
-    """Return the secret of a node that has none configured, and make it if necessary. `own-secret` is on the disks.
+def recovery_secrets(config: Config) -> list[bytes]:
+    """Return the secrets for escrows, which a thief of the blocks gets no sooner than the master keys.
 
-    If the file is lost or damaged, the keys are put in escrow again, and `doctor` asks for a new kit.
+    That rules out `own-secret`, which is copied to the disks, and a secret that is nearer to the blocks than the key
+    file is. Such a node makes a secret beside that file. Raises NoSpace, Refused.
     """
-    path = data_dir / SECRET_FILE
-    with disk_errors(f"cannot read {path}"):
-        if not path.exists():
-            require_mounted(data_dir)
-            write_atomically(path, new_secret().encode())
-        return path.read_bytes()
+    secrets, secret_file = configured_secrets(config), config.cluster.tls_key or config.cluster.secret_file
+    own = own_secret_path(config)
+    if secrets and (secret_file is None or _nearness(secret_file, config) <= _nearness(own, config)):
+        return secrets
+    with disk_errors(f"cannot read {own}"):
+        if not (own.exists() and _SECRET.fullmatch(own.read_bytes())):  # anyone could guess an erased one
+            require_mounted(config.node.data_dir)
+            write_atomically(own, new_secret().encode())
+            if not os.path.samefile(own.parent, config.node.data_dir):  # the keys have moved
+                (config.node.data_dir / SECRET_FILE).unlink(missing_ok=True)
+        return [own.read_bytes()]
+
+
+def opening_keys(config: Config) -> list[bytes]:
+    """Return a key for every secret of the node, since another may have used any. Raises NoSpace, Refused."""
+    secrets = configured_secrets(config)
+    with contextlib.suppress(OSError):
+        secrets.append(own_secret_path(config).read_bytes())
+    return list(map(recovery_key, secrets))
+
+
+def own_secret_path(config: Config) -> Path:
+    """Return where a node keeps the recovery secret that it has made."""
+    key_file = config.s3.master_key_file or config.node.data_dir / master_key_file.FILE
+    return Path(os.path.realpath(key_file)).with_name(SECRET_FILE)
+
+
+def _nearness(path: Path, config: Config) -> tuple[bool, bool]:
+    """Return whether a file is on a file system with blocks, and whether it is even in their directory."""
+    folders = config.storage.disks or [config.node.data_dir]
+    is_inside = any(Path(os.path.realpath(path)).is_relative_to(os.path.realpath(it)) for it in folders)
+    return bool(master_key_file.placement(path, folders)[1]), is_inside
 
 
 class RecoveryKeys:
@@ -53,12 +85,16 @@ class RecoveryKeys:
             self._loaded = config, self._local.run(recovery_secrets, config)
         return self._loaded[1]
 
-    def all(self) -> list[bytes]:
-        """Return a key for each secret."""
+    def for_wrapping(self) -> list[bytes]:
+        """Return a key for each of those."""
         return list(map(recovery_key, self.secrets()))
 
+    def for_opening(self) -> list[bytes]:
+        """Return all that this node has."""
+        return self._local.run(opening_keys, self._config())
+
     def in_kit(self) -> list[bytes]:
-        """Return those that the last kit has."""
+        """Return those of `for_wrapping` that the last kit has."""
         saved = self.last_kit() or ()
         return [recovery_key(it) for it in self.secrets() if digest_of(it) in saved]
 

@@ -10,6 +10,7 @@ from p2pfs.config import Config
 from p2pfs.core.master_keys.key_text import Key
 from p2pfs.core.recovery_kit import Kit, digest_of
 from p2pfs.node.keys.master_key_status import mark_exported
+from p2pfs.node.keys.recovery_keys import configured_secrets
 from p2pfs.node.members.fallback_secret import load_own_secret
 from p2pfs.node.services import Services
 from p2pfs.store.datadir import disk_error
@@ -47,7 +48,8 @@ def make_kit(services: Services, keys: list[Key]) -> Kit:
         with contextlib.suppress(errors.P2pfsError):  # a node runs without these, and the provider can replace them
             files[path] = services.local.run(_read, Path(path))
     secrets = [it.reveal() for it in config.secrets]
-    recovery_secret = b"" if secrets or config.cluster.tls_key else services.master_keys.recovery.secrets()[0]
+    made = set(services.master_keys.recovery.secrets()) - set(services.local.run(configured_secrets, config))
+    recovery_secret = min(made, default=b"")
     return Kit(services.cluster.id, settings_of(config), secrets, own_secret, files, keys, recovery_secret)
 
 

@@ -8,7 +8,9 @@ import pytest
 from devtools.harness.mirror import NAME
 from devtools.sim.cluster import DAY_S, pass_time, until
 from p2pfs import errors
+from p2pfs.core import recovery_kit
 from p2pfs.core.master_keys import registry
+from p2pfs.core.master_keys.escrow import recovery_key
 from p2pfs.core.meta.ledger import value_of
 from p2pfs.store import master_key_file
 from tests.sim.nodes.buckets import SSE, change, get, put, rows, with_bucket
@@ -72,6 +74,37 @@ def test_the_disks_alone_open_nothing_and_a_kit_that_turns_up_does(folder):
     assert a.s3("GET", "/bkt/key").status == a.s3("PUT", "/bkt/new", b"", headers=SSE).status == 503
     assert "added  default version 1" not in a.cli("s3", "kms", "import", kit).out  # it was registered all along
     assert get(a, "key") == b"content"
+
+
+@pytest.mark.parametrize("has_secret", [True, False])
+def test_a_data_directory_with_blocks_does_not_open_keys_that_are_kept_elsewhere(folder, has_secret):
+    (a,) = with_bucket(folder, [0], **{} if has_secret else {"cluster__secret": "", "node__listen": "127.0.0.1:4801"})
+    if has_secret:  # as in a container
+        (path := a.system.path / "secret").write_text(a.options.pop("cluster.secret"))
+        path.chmod(0o600)
+        a.options["cluster.secret_file"] = str(path)
+    make_kit(a).unlink()
+    (keys := folder / "keys").mkdir()
+    a.options["s3.master_key_file"] = str(keys / "master-keys")
+    restart(a)
+    kit = make_kit(a)
+    put(a, "key", headers=SSE)
+    gevent.sleep(10)
+    version = registry.Version.from_row(*rows(a, registry.VERSION_KIND))
+    stolen = [it.read_bytes().strip() for it in a.system.path.glob("*secret*")]
+    assert stolen and not version.opened(map(recovery_key, stolen))
+    assert version.opened(recovery_kit.parse(kit.read_bytes()).recovery_keys())
+
+
+@pytest.mark.parametrize("erased", [b"", bytes(64)])
+def test_an_erased_recovery_secret_is_not_used(folder, erased):
+    (a,) = with_bucket(folder, [2], cluster__secret="", node__listen="127.0.0.1:4801")
+    make_kit(a)
+    (a.system.path / "recovery-secret").write_bytes(erased)
+    restart(a)
+    put(a, "key", headers=SSE)
+    assert not registry.Version.from_row(*rows(a, registry.VERSION_KIND)).opened([recovery_key(erased)])
+    await_problem(a, "no recovery kit recovers")
 
 
 def test_keys_of_an_older_version_are_put_in_escrow_at_the_start(folder):
