@@ -6,7 +6,9 @@ import os
 import pytest
 
 from devtools.harness import loop_disk
+from p2pfs.store.meta.catalog import Catalog
 from p2pfs.store.meta.ledger_reserve import SLICE_BYTES, LedgerReserve
+from tests.unit.store.meta.catalog_records import pin
 from tests.unit.store.packs.packed_disk import PackedDisk
 
 pytestmark = pytest.mark.trouble
@@ -57,6 +59,15 @@ def test_marks_follow_when_there_is_space(disk):
     os.unlink(disk.folder / "ballast")
     disk.compact()
     disk.check()
+
+
+def test_pins_are_removed(disk):
+    with contextlib.closing(Catalog(disk.folder / "catalog.sqlite")) as catalog:
+        catalog.merge([pin(number) for number in range(2000)])
+        fill(disk.folder)
+        for number in range(100):
+            catalog.merge([pin(number, stamp=100, removed=True)])
+        assert catalog.counts() == (1900, 100)
 
 
 def test_the_ledger_gets_its_reserve_a_slice_at_a_time(disk):

@@ -26,7 +26,7 @@ from p2pfs.store.datadir import disk_errors
 from p2pfs.store.device_reads import DatabaseEvictor
 from p2pfs.store.meta.catalog_dump import CatalogJournal, current_state, read_snapshot
 from p2pfs.store.meta.catalog_reader import COLUMNS, salvage
-from p2pfs.store.meta.catalog_reserve import release_unused
+from p2pfs.store.meta.catalog_reserve import release_unused, with_reserve
 from p2pfs.store.meta.catalog_schema import mark_loaded, open_database, quarantine
 from p2pfs.store.meta.pin_search import PinSearch
 
@@ -262,10 +262,14 @@ class Catalog(PinSearch):
         return self._merge_one(pin, digests, counts)
 
     def _merge(self, pins: list[Pin], merge_one: Callable[[Pin, list[int], list[int]], bool]) -> list[Pin]:
-        digests, counts = list(self._digests), list(self._counts)
-        with self._transaction():
-            changed = [pin for pin in pins if merge_one(pin, digests, counts)]
-        self._digests, self._counts = digests, counts
+        def commit() -> list[Pin]:
+            digests, counts = list(self._digests), list(self._counts)
+            with self._transaction():
+                changed = [pin for pin in pins if merge_one(pin, digests, counts)]
+            self._digests, self._counts = digests, counts
+            return changed
+
+        changed = with_reserve(self.path, commit) if any(pin.removed for pin in pins) else commit()
         if changed and self._journal is not None:
             self._journal.append(changed)
         return changed
