@@ -45,7 +45,7 @@ def _list(call: Invocation) -> int:
     """A column about the hardware is left out if it would be empty, since the table is wide."""
     def cells(it: DiskReport) -> list[str]:
         return [
-            it.node, it.id or "-", it.path or "-", _state(it), size(it.size or None), *disk_space(it),
+            it.node, it.id or "-", it.path or "-", shown_state(it), size(it.size or None), *disk_space(it),
             str(it.blocks) if _is_counted(it) else "-",
             *("-" if (value := getattr(it, name)) is None else str(value) for name in known),
             it.reason or it.failing or "",
@@ -61,7 +61,8 @@ def _list(call: Invocation) -> int:
     return 0
 
 
-def _state(report: DiskReport) -> str:
+def shown_state(report: DiskReport) -> str:
+    """Return a disk's state for people. In JSON, one that is failing keeps the state that programs know."""
     return "failing" if report.failing and report.is_working else report.state
 
 
@@ -154,8 +155,8 @@ def disk_lines(disks: Sequence[DiskReport], node_id: str) -> Iterator[tuple[str,
     for it in disks:
         if it.node_id == node_id:
             space = f", {format_blocks(it.blocks, it.used_bytes)}, {size(it.free_bytes)} free"
-            yield "disk", f"{it.path} {_state(it)}{space if _is_counted(it) else ''}"
-    if others := collections.Counter(_state(it) for it in disks if it.node_id != node_id):
+            yield "disk", f"{it.path} {shown_state(it)}{space if _is_counted(it) else ''}"
+    if others := collections.Counter(shown_state(it) for it in disks if it.node_id != node_id):
         states = ", ".join(f"{count} {state}" for state, count in others.most_common())
         yield "other disks", f"{states}; p2pfs-cli disk ls lists them"
 

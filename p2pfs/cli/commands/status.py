@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
-from p2pfs.cli.commands.disk import disk_lines
+from p2pfs.cli.commands.disk import disk_lines, shown_state
 from p2pfs.cli.invocation import Invocation, format_blocks, format_seconds, jsonable, size
 
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ def _main_topics(report: Status) -> Iterator[tuple[str, str]]:
     if sum(report.members.values()) > 1:
         yield "nodes", ", ".join(f"{count} {state}" for state, count in report.members.items())
     if disks:
-        states = collections.Counter(it.state for it in disks).most_common()
+        states = collections.Counter(map(shown_state, disks)).most_common()
         yield "disks", ", ".join(f"{count} {state}" for state, count in states)
     counting = "" if report.is_counted else "; still counting"
     yield "space", f"{size(report.stored_bytes)} used and {size(report.free_bytes)} free on {report.node}{counting}"

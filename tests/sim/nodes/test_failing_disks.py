@@ -59,7 +59,7 @@ def test_a_disk_that_corrupts_blocks_is_avoided_until_it_is_accepted(folder, is_
     status = a.cli("--json", "status", code=1).json
     assert status["verdict"] == "degraded" and Condition.of(status).topics
     assert set(drive.blocks) == before and read(a, "new") == content
-    assert " failing " in a.cli("disk", "ls").out
+    assert " failing " in a.cli("disk", "ls").out and "2 ok, 1 failing" in a.cli("status", code=1).out
 
     a.cli("disk", "accept", bay)
     restart(a)

@@ -96,7 +96,8 @@ class Machine:
         live = LiveBlock(b"", 0, 1, False, parity=1) if stripe_blocks else LiveBlock(b"", replicas, 1, False)
         remover = Remover(
             SimpleNamespace(
-                here=here, exchange=StripeExchange(here, cluster), loader=SimpleNamespace(is_loaded=True, unreadable={})
+                here=here, exchange=StripeExchange(here, cluster),
+                loader=SimpleNamespace(is_loaded=True, lacks_live_maps=False),
             ),
             SimpleNamespace(
                 look_up=lambda blocks: {it: live._replace(block=it) for it in blocks if self.is_pinned},
