@@ -229,6 +229,9 @@ class _NoPins:
     def now_ms(self) -> int:
         return 10**12
 
+    def get_meta(self, key: str) -> None:
+        return None
+
     def find_name(self, name: str) -> None:
         assert isinstance(name, str)
 

@@ -44,7 +44,8 @@ def inspect(page: Pages, a: Machine, b: Machine, c: Machine, _: Machine) -> None
     for machine in (a, b, c):
         machine.configure("cluster", "replicas", "3")
         machine.root(page("systemctl reload p2pfs-node"))
-    for prefix in ("raise NAME", "raise", "audit --wait", "scrub --wait", "gc --dry-run", "gc", "disk upgrade"):
+    for prefix in ("raise NAME", "raise", "audit --wait", "scrub --wait", "gc --dry-run", "gc --empty-trash",
+                   "disk upgrade"):
         a.root(page(f"p2pfs-cli {prefix}", NAME="movie.mkv"))
     settle(a, b, c)
     for prefix in ("p2pfs-cli status", "p2pfs-cli peers", "p2pfs-cli doctor", "df -i",

@@ -33,10 +33,11 @@ def find_root(blocks: Blocks, ref: str | EncryptedRef | None) -> Directory:
         return _bucket_folder(blocks, ref, now_ns)
     try:
         directory = _directory(blocks, _resolve(blocks, ref), ref)
-    except (errors.NotFound, errors.Unavailable):
+    except (errors.NotFound, errors.Unavailable) as error:
         if any((folder := Folder(blocks, now_ns, "", f"{ref.removesuffix('/')}/")).entries()):
             return folder
-        with contextlib.suppress(errors.NotFound):
+        also_down = [errors.Unready] if isinstance(error, errors.Unavailable) else []  # the first error says more
+        with contextlib.suppress(errors.NotFound, *also_down):
             objects = _bucket_folder(blocks, ref, now_ns)
             if not split_name(ref)[1] or any(objects.entries()):  # otherwise it may be a mistyped path in a pin
                 return objects

@@ -88,3 +88,9 @@ def test_the_ipfs_gateway_and_share_links(site: SimpleNamespace) -> None:
     paths = [f"/ipfs/{it}" for it in site.cids.values()] + [f"/pins/{it}" for it in (*NAMES, "Late.bin")]
     paths += [site.links["small.bin"], site.links["tree"], site.links["tree"] + "sub/inner.bin"]
     assert {it: send(site.port, "GET", it, headers=site.auth).status for it in paths} == dict.fromkeys(paths, 503)
+
+
+def test_a_mount(site: SimpleNamespace, tmp_path: Path) -> None:
+    for ref in ("tree", "Late.bin"):
+        with pytest.raises(errors.Unavailable):
+            site.client.mount(tmp_path, ref)
