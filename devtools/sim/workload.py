@@ -79,9 +79,11 @@ class Workload:
         multipart.MIN_PART_BYTES = LEAF_BYTES
 
     def create_buckets(self) -> None:
-        """Create those that its actions need. Their uploads outlast the weeks that may pass."""
+        """Create those that its actions need, and a kit. Their uploads outlast the weeks that may pass."""
         if self.has_buckets:
             self._cluster.create_bucket(BUCKET)
+            if self._encrypting:
+                self._cluster[0].cli("recovery-kit", self._cluster[0].folder / "kit")
             KeyClients.create_buckets(lambda *request: send(self._cluster[0], *request))
             for bucket in (BUCKET, *BUCKETS):
                 require(self._cluster[0], "PUT", f"/{bucket}", _KEEP_UPLOADS, {"lifecycle": ""})

@@ -66,6 +66,7 @@ class Template:
         self._folders = [*(node.data_dir for node in self.cluster), *self.disks]
         self.content = Content(folder, "2+1" if max(size, disks) >= 3 else "")
         with self.cluster:
+            self.cluster[0].cli("recovery-kit", str(folder / "kit"))
             self.content.write_first(self.cluster[0])
             self.older = self._stop_both_ways()
             self.cluster.start()
