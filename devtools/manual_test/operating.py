@@ -212,7 +212,7 @@ def master_keys(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
     a.root("set -e\n" + page("p2pfs-cli s3 kms new payroll"))
     a.root(page("p2pfs-cli s3 kms new NAME", NAME="mail"))
     b.until("grep -q payroll /etc/p2pfs/keys/master-keys")
-    a.root(page("p2pfs-cli s3 kms import") + " | grep 'added  payroll version 1'")
+    a.root(page("p2pfs-cli s3 kms import FILE", FILE="master-keys.txt") + " | grep 'added  payroll version 1'")
     a.root("cd $(mktemp -d); export P2PFS_PASSPHRASE=words; " + page("p2pfs-cli s3 kms export --passphrase"))
 
 
@@ -240,11 +240,11 @@ def restore(page: Pages, a: Machine, *_: Machine) -> None:
     """Lose everything except a backup, then restore one file and the buckets."""
     a.root("mkdir backup; cd backup; cp /etc/p2pfs/secret .; p2pfs-cli s3 export buckets")
     a.root("cd backup; " + page("p2pfs-cli export -o", FILE="movie", NAME="movie.mkv"))
-    a.root("p2pfs-cli s3 kms export last-keys.txt")
+    a.root("cd backup; p2pfs-cli recovery-kit node.kit")
     a.root(f"systemctl stop p2pfs-node; find {DATA_DIR} /etc/p2pfs -mindepth 1 -delete")
     a.root(page("p2pfs-node init -c"))
     a.root(f"cd backup; {page('p2pfs-cli import --name', NAME='movie.mkv', FILE='movie')}; {CHECK_MOVIE}")
     a.root("cat backup/secret >> /etc/p2pfs/secret; " + page("systemctl reload p2pfs-node"))
     a.until(f"test $({page('grep -c BEGIN', DATA_DIR=DATA_DIR)}) = 2")
-    a.root("p2pfs-cli s3 kms import last-keys.txt")
+    a.root("cd backup; " + page("p2pfs-cli s3 kms import node.kit"))
     a.root(f"cd backup; p2pfs-cli s3 import buckets; {CHECK_OBJECT}")

@@ -109,7 +109,6 @@ class Node:
         self.config = config
         self._data_dir = config.node.data_dir
         self._connections = green.Group("connections")
-        self._tail_syncs = green.Group("tail")
         self._stopped = green.Event()
         self._failure: BaseException | None = None
 
@@ -243,9 +242,7 @@ class Node:
         config = self.config
         own = BufferPool("own", config.node.buffers // 2)
         paced = BufferPool("paced", config.node.buffers // 4)
-        tail = TailWriter(
-            self._tail_syncs, lambda: self._disks.is_used, lambda *changes: local.run(self._copier.append, *changes)
-        )
+        tail = TailWriter(lambda: self._disks.is_used, lambda *changes: local.run(self._copier.append, *changes))
         replicated_catalog = ReplicatedCatalog(catalog, cluster, self._data_dir / "catalog.jsonl", clock, tail)
         anti_entropy = AntiEntropy(replicated_catalog, cluster, self._data_dir, config.repair.sync_interval)
         ledger = ReplicatedLedger(self._data_dir, cluster, config.repair.out_after, tail)
@@ -369,7 +366,7 @@ class Node:
             services.notifier, services.ledger, services.replicated_catalog, clock,
             services.reader.close, services.fetcher.close, cluster.peers.close,
             BlockCounter(local, cluster, services.audit, self._disks.sleep),
-            self._tail_syncs.close, MetadataCopyWorker(self._copier, self._disks, local, cluster),
+            services.raft_node.tail.close, MetadataCopyWorker(self._copier, self._disks, local, cluster),
             lambda: local.run(local.store.close), local.close, self._tls_pool.close, services.send_threads.close,
             self._lock.close,
         ]

@@ -224,4 +224,4 @@ def fake_clock(now_ms: Callable[[], int]) -> Any:
 
 def no_tail() -> TailWriter:
     """Return that of a node without data disks."""
-    return TailWriter(green.Group("tail"), bool, lambda *_: None)
+    return TailWriter(bool, lambda *_: None)

@@ -17,15 +17,18 @@ SYNC_TIMEOUT_S = 90.0
 class TailWriter:
     """Collects changes that have reached `data_dir`. Those that arrive during one sync share the next."""
 
-    def __init__(
-        self, group: green.Group, has_disks: Callable[[], bool], write: Callable[[str, Sequence[LedgerChange]], None]
-    ) -> None:
+    def __init__(self, has_disks: Callable[[], bool], write: Callable[[str, Sequence[LedgerChange]], None]) -> None:
         """`write` takes lines of the catalog and changes of the ledger, and returns once they are durable."""
         self.syncs = 0
         self._has_disks, self._write = has_disks, write
         self._pins: list[Pin] = []
         self._ledger: list[LedgerChange] = []
-        self._batcher: Batcher[None, None] = Batcher(group, "tail", self._sync_batch, 2**31)
+        self._group = green.Group("tail")
+        self._batcher: Batcher[None, None] = Batcher(self._group, "tail", self._sync_batch, 2**31)
+
+    def close(self) -> None:
+        """Wait for the write in hand, and fail the other waiters."""
+        self._group.close()
 
     def add_pins(self, pins: Iterable[Pin]) -> None:
         """Queue records for the next `sync`."""
