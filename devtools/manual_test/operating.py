@@ -157,6 +157,7 @@ def disks(page: Pages, a: Machine, *_: Machine) -> None:
     _expect(page, a, "abc")
     a.until("find /mnt/b/p2pfs/blocks -type f | grep .")
     a.root(f"head -c 30M /dev/urandom > new; p2pfs-cli store new; test -z \"$(find {DATA_DIR}/blocks -type f)\"")
+    a.root(page("p2pfs-cli disk accept DISK", DISK="/mnt/a/p2pfs") + " | grep accepted")
     a.root("p2pfs-cli disk drain /mnt/c/p2pfs; " + page("p2pfs-cli disk drain --cancel", DISK="/mnt/c/p2pfs"))
     a.root(page("p2pfs-cli disk drain --wait").replace("/mnt/b", "/mnt/c"))
     a.configure("storage", "disks", "/mnt/a/p2pfs, /mnt/b/p2pfs")

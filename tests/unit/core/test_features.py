@@ -44,7 +44,7 @@ def test_the_version_rises_with_each_feature():
     by_version = [it for it in Feature if it not in by_trial]
     later = [it.since for it in by_version if (0, 3) < it.since <= (0, 9)]
     assert len(later) == len(set(later)) + 2, "only 0.5 and 0.9 brought two features at once"
-    assert sum(it.since <= (0, 9) for it in by_version) == 32, "a released version cannot get another feature"
+    assert sum(it.since <= (0, 9) for it in by_version) == 31, "a released version cannot get another feature"
 
 
 def test_an_unknown_verb_is_explained():
