@@ -34,6 +34,8 @@ class ObjectVersion(ExtraFields, _ObjectVersion):
     """`AES256`, `aws:kms` or `SSE-C`."""
     ref: str | None = None
     """For an encrypted version, the REF to use in place of `cid`."""
+    is_private: bool = False
+    """Whether it was stored from a file that other users could not read."""
 
 
 class StoredObjects(NamedTuple):

@@ -65,7 +65,7 @@ class Feature(enum.Enum):
     """Early builds of 0.9 lack it, so nodes go by HELLO, and gateways by the verbs of their node."""
     ACCEPTANCE = "accepting a restored state", (0, 9), "ACCEPT"
     """Early builds of 0.9 lack it too. Only `p2pfs-node accept` sends it, and goes by its own node's response."""
-    NOTES = "the notes of versions", (0, 10), "NOTES"
+    NOTES = "the notes of versions", (0, 10), "NOTES PRIVATEOBJECT"
     VERIFIED_REMOVALS = "verifying copies for a member", (0, 10), ""
 
     def __init__(self, title: str, since: tuple[int, int], adds: str) -> None:

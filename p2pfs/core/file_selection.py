@@ -29,6 +29,12 @@ class SkippedEntry(NamedTuple):
         return self.kind not in ("special", "node", "excluded")
 
 
+def is_private(mode: int) -> bool:
+    """Return whether an `st_mode` keeps other users from reading a file or directory."""
+    public = stat.S_IROTH | stat.S_IXOTH * stat.S_ISDIR(mode)
+    return mode & public != public
+
+
 class FileSelection:
     """The options of one directory scan, and the entries that it left out."""
 
@@ -69,9 +75,13 @@ class FileSelection:
     @property
     def notes(self) -> SourceNotes:
         """What the version has to remember of the scan."""
-        private = () if self.keeps_attributes else self._private.paths
         excludes = tuple(it.texts for it in self.patterns)
-        return SourceNotes(self._gaps.paths, private, excludes, tuple(self._ignore_files))
+        return SourceNotes(self._gaps.paths, self._private.paths, excludes, tuple(self._ignore_files))
+
+    @property
+    def is_root_private(self) -> bool:
+        """Whether other users could not read what is stored."""
+        return self._private.is_everything
 
     def record_excluded(self, path: bytes) -> None:
         """Record an entry that a pattern or `one_file_system` excludes."""
@@ -91,8 +101,7 @@ class FileSelection:
         """Record the mode of a file or directory that is being stored."""
         if stat.S_ISREG(mode) and mode & 0o111:
             self._has_executables = True
-        public = stat.S_IROTH | stat.S_IXOTH * stat.S_ISDIR(mode)
-        if mode & public != public and not self._private.is_everything:
+        if is_private(mode) and not self._private.is_everything:
             self._private.add(self._relative(path))
 
     def record_node(self, folder: bytes, names: Sequence[bytes], reason: str) -> None:

@@ -6,7 +6,7 @@ import contextlib
 import re
 import signal
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -47,9 +47,10 @@ def get(call: Invocation) -> int:
         return _get_shared(call, target)
     if _is_bucket_folder(call):
         return _get_folder(call, target)
-    with call.output.progress(call.redacted_ref) as progress:
+    with _reporting_private(call) as on_assumed, call.output.progress(call.redacted_ref) as progress:
         path = call.client.get(
-            call.ref, target, force=call.options["--force"], use_umask=call.options["--use-umask"], progress=progress
+            call.ref, target, force=call.options["--force"], use_umask=call.options["--use-umask"], progress=progress,
+            on_assumed_private=on_assumed,
         )
     call.output.result({"ref": call.ref, "path": str(path)}, str(path))
     return 0
@@ -64,13 +65,24 @@ def update(call: Invocation, target: str | None) -> int:
         raise errors.UsageError("--update replaces files anyway; it takes --force only with --delete")
     if _is_bucket_folder(call):
         return _get_folder(call, target)
-    with call.output.progress(call.redacted_ref) as progress:
+    with _reporting_private(call) as on_assumed, call.output.progress(call.redacted_ref) as progress:
         result = call.client.get(
             call.ref, target, update=True, delete=call.options["--delete"], dry_run=dry_run, progress=progress,
-            force=call.options["--force"], use_umask=call.options["--use-umask"],
+            force=call.options["--force"], use_umask=call.options["--use-umask"], on_assumed_private=on_assumed,
         )
     _report_update(call, result)
     return 0 if _report_left_out(call, result.path, result.left_out) else SKIPPED_EXIT
+
+
+@contextlib.contextmanager
+def _reporting_private(call: Invocation) -> Iterator[Callable[[], None]]:
+    """Yield the function by which a get tells that it takes a file as private. Say so once, below the progress bar."""
+    assumed: set[str] = set()
+    try:
+        yield partial(assumed.add, call.redacted_ref)
+    finally:
+        for ref in assumed:
+            call.output.finding(f"{ref} does not say what was private, so new files are yours alone; see --use-umask")
 
 
 def _report_left_out(call: Invocation, path: str, left_out: list[SkippedEntry]) -> bool:

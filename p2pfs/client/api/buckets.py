@@ -115,8 +115,8 @@ class BucketsApi(NamesApi):
         """Download the objects below `s3://BUCKET/PREFIX/` into the directory `path`, by default named like the folder.
 
         The directory must be new or empty unless `update` is set. The options are those of `get`. Objects that cannot
-        be files are skipped and listed in the result. A bucket knows neither modes nor what a store left out, so new
-        files are private unless `use_umask` is set, and `delete` needs `force`.
+        be files are skipped and listed in the result. A bucket does not know what a store left out, so `delete`
+        needs `force`.
 
         Raises NotFound if no key has the prefix, and what `get` raises.
         """

@@ -41,19 +41,21 @@ class GetApi(ClientBase):
         self, ref: Ref, path: str | os.PathLike[str] | None = None, *, force: bool = False,
         progress: OnProgress | None = None, update: Literal[False] = False,
         on_left_out: Callable[[SkippedEntry], object] | None = None, use_umask: bool = False,
+        on_assumed_private: Callable[[], object] | None = None,
     ) -> Path: ...
 
     @overload
     def get(
         self, ref: Ref, path: str | os.PathLike[str] | None = None, *, progress: OnProgress | None = None,
         update: Literal[True], delete: bool = False, dry_run: bool = False, force: bool = False,
-        use_umask: bool = False,
+        use_umask: bool = False, on_assumed_private: Callable[[], object] | None = None,
     ) -> Updated: ...
 
     def get(
         self, ref: Ref, path: str | os.PathLike[str] | None = None, *, force: bool = False,
         progress: OnProgress | None = None, update: bool = False, delete: bool = False, dry_run: bool = False,
         on_left_out: Callable[[SkippedEntry], object] | None = None, use_umask: bool = False,
+        on_assumed_private: Callable[[], object] | None = None,
     ) -> Path | Updated:
         """Download and verify a file or directory, and return its local path.
 
@@ -67,8 +69,9 @@ class GetApi(ClientBase):
         and lists them in `changes`. `delete` keeps what the store left out. Where the version does not say what that
         was, it keeps everything unless `force` is set. `left_out` lists these entries.
 
-        What other users could not read at the source is created for its owner alone, and so is all content that does
-        not say. `use_umask` leaves that to the umask. A replaced file keeps its owner and rights.
+        What other users could not read at the source is created for its owner alone. So is each entry of a version
+        that does not say, for which `on_assumed_private` is called. `use_umask` leaves all that to the umask. A
+        replaced file keeps its owner and rights.
 
         If some files of a directory are out of reach, Unavailable or NotFound is raised once the others are in place.
         The same call then fetches the rest.
@@ -78,7 +81,7 @@ class GetApi(ClientBase):
         """
         from pathlib import Path
 
-        ref, options = ref_text(ref), GetOptions(force, delete, dry_run, use_umask)
+        ref, options = ref_text(ref), GetOptions(force, delete, dry_run, use_umask, on_assumed_private)
         if update and is_share_link(ref):
             raise errors.Unsupported("a directory cannot be updated from a share link; get it under a new name")
         if update:

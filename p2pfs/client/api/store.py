@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import warnings
 from collections.abc import Sequence
-from typing import IO, Any, NamedTuple
+from typing import IO, Any
 
 from p2pfs import errors
 from p2pfs.client.answers import Entry, Imported, OnProgress
@@ -104,13 +104,14 @@ class StoreApi(BucketsApi):
         name = send.object_name(source, name)
         listing = self._calls.rows(self._deadline(), Entry, "LIST", name)
         options |= {"name": "", "pinned": False}
+        selection = FileSelection()
         if self._encrypts(name, options["chunker"], lambda: next(listing, None)):
             from p2pfs.client.upload.encrypt import store_object
 
-            return store_object(self._calls, source, name, options, self._deadline(), progress, FileSelection())
-        stored = send.store(self._calls, source, options, self._deadline(), progress)
+            return store_object(self._calls, source, name, options, self._deadline(), progress, selection)
+        stored = send.store(self._calls, source, options, self._deadline(), progress, selection)
         if not options["dry_run"]:
-            name = self._calls.parts(self._deadline(), _Object, "OBJECT", str(stored.cid), name).end.name
+            name = send.link_object(self._calls, stored.cid, name, selection.is_root_private, self._deadline())
         return stored._replace(name=name)
 
     def import_car(
@@ -122,7 +123,3 @@ class StoreApi(BucketsApi):
 
         options = {"name": name, "replicas": replicas, "parity": parity}
         return send.import_car(self._calls, file, options, self._deadline(), progress)
-
-
-class _Object(NamedTuple):
-    name: str

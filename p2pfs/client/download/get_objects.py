@@ -44,10 +44,9 @@ def get_objects(
     """Download the folder `name` into a directory."""
     target = _choose_target(name, path)
     exists = should_update(target, options)
-    origin = options.without_notes(has_links=False)
     with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool:
         listing = Listing(spool, split_name(name)[1], _list(calls, name, deadline))
-        key = str(listing.id)
+        key, origin = str(listing.id), options.of_unscanned(listing.private)
         if exists and not update and os.listdir(target) and not is_unfinished(target, key):
             raise errors.Refused(f"{target} is not empty; --update synchronizes it, or give another name")
         if listing.is_empty and split_name(name)[1]:
@@ -94,6 +93,7 @@ class Listing:
         self.is_empty = True
         self.size = self.folder_markers = 0
         self.left_out: list[SkippedEntry] = []
+        self.private: list[str] = []
         self._spool = spool
         self._clashing: set[str] = set()
         digest = hashlib.sha256()
@@ -115,6 +115,8 @@ class Listing:
                 self.folder_markers += 1
             else:
                 shorter.append((path, it.size))
+            if it.is_private:
+                self.private.append(path.removesuffix("/"))
             self.size += it.size
             line = json.dumps([path, str(it.cid), it.size, *([] if content is None else [content])]).encode() + b"\n"
             spool.write(line)

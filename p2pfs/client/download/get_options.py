@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.json_records import decode
 from p2pfs.core.meta.pin_notes import PinNotes
@@ -29,12 +30,14 @@ class GetOptions(NamedTuple):
     delete: bool = False
     dry_run: bool = False
     use_umask: bool = False
+    on_assumed_private: Callable[[], object] | None = None
     only_adds: bool = False
     """For the update with which a plain get completes its target: no file that is there is replaced."""
 
-    def without_notes(self, has_links: bool = True) -> Origin:
-        """Return the origin of content that has no notes."""
-        return Origin(force=self.force, use_umask=self.use_umask, has_links=has_links)
+    def of_unscanned(self, private: Iterable[str] = ()) -> Origin:
+        """Return the origin of objects or shared files, which say only whether they were private."""
+        notes = SourceNotes(private=tuple(private), is_unscanned=True)
+        return Origin([notes], force=self.force, use_umask=self.use_umask, has_links=False)
 
     def find_origin(
         self, calls: Calls, ref: str, cid: CID | None, deadline: Deadline, unseal: Callable[[bytes], bytes] = bytes,
@@ -44,8 +47,13 @@ class GetOptions(NamedTuple):
         # An older node has no notes, and those of encrypted content cannot be read without its key.
         with contextlib.suppress(errors.UnknownVerb, errors.Malformed):
             found = decode(_Response, calls.object(deadline, "NOTES", ref))
+            calls.knows_notes = True
             if cid in (None, found.cid):  # otherwise the name has just got another version
                 notes = [SourceNotes.decode(unseal(PinNotes.parse(it).data)) for it in found.notes]
                 base = [*(it.encode("utf-8", "surrogateescape") for it in found.path), *path]
-                return Origin(notes, base, force=self.force, use_umask=self.use_umask)
-        return self.without_notes()
+                return self._origin(notes, base)
+        return self.of_unscanned() if ref.startswith(SCHEME) and not calls.knows_notes else self._origin()
+
+    def _origin(self, notes: Sequence[SourceNotes] = (), base: Sequence[bytes] = ()) -> Origin:
+        on_assumed_private = None if self.dry_run else self.on_assumed_private
+        return Origin(notes, base, force=self.force, use_umask=self.use_umask, on_assumed_private=on_assumed_private)

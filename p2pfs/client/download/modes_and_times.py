@@ -63,6 +63,11 @@ class FileAttrs(NamedTuple):
 NO_ATTRS = FileAttrs()
 
 
+def close_to_others(fd: int) -> None:
+    """Leave an open file or directory to its owner alone."""
+    set_mode(fd, stat.S_IMODE(os.fstat(fd).st_mode) & ~0o077)
+
+
 def set_mode(fd: int, mode: int) -> None:
     """Change a mode, if it differs and the file system has modes."""
     if stat.S_IMODE(os.fstat(fd).st_mode) != mode:

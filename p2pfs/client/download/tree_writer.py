@@ -15,7 +15,7 @@ from typing import Self
 
 from p2pfs import errors
 from p2pfs.client.download.hash_cache import clock_ns
-from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs
+from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs, close_to_others
 from p2pfs.client.part_files import PRIVATE_MODE, grant_owner_access
 from p2pfs.core.ipld.directory import check_name, quote_name
 from p2pfs.core.source.origin import Origin
@@ -111,6 +111,11 @@ class TreeWriter:
     def sync(self) -> None:
         """Sync the current directory by its descriptor, since its path may exceed the system's limit."""
         os.fsync(self._fds[-1])
+
+    def make_private(self, fd: int | None = None) -> None:
+        """Close the target to other users, and with it an open file or else the current directory."""
+        for it in (self._fds[0], self._fds[-1] if fd is None else fd):
+            close_to_others(it)
 
     def drop_unseen(self) -> None:
         """Remove what an interrupted run left in the current directory, and its listing could not confirm."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import os
+from collections.abc import Callable
+from functools import partial
 
 from p2pfs import errors
 from p2pfs.client import part_files
@@ -37,7 +39,7 @@ def get(
         kind = "directory" if head.size is None else "file"
         # The part is checked by its content, so a new link can resume what an expired one began.
         key = f"shared-{kind}"
-        download = _Download(remote, options.without_notes(), progress)
+        download = _Download(remote, options.use_umask, progress)
         with part_files.local_errors(target=path):
             if head.size is None and os.path.lexists(path):  # `check_target` would suggest --update
                 raise errors.Refused(f"{path} exists; give another name")
@@ -45,7 +47,8 @@ def get(
             if head.size is None:
                 download.get_folder(head, part_files.part_path(path, key), path)
             else:
-                download.get_file(Entry(remote.url.path, kind, head.size, head.modified), key, path, options.force)
+                file = Entry(remote.url.path, kind, head.size, head.modified)
+                download.get_file(file, key, path, options.of_unscanned([""] * head.is_private), options.force)
     return path, download.left_out
 
 
@@ -61,23 +64,23 @@ def _attrs(item: Folder | Entry) -> FileAttrs:
 
 
 class _Download:
-    def __init__(self, remote: Remote, origin: Origin, progress: OnProgress | None) -> None:
+    def __init__(self, remote: Remote, use_umask: bool, progress: OnProgress | None) -> None:
         self.left_out: list[SkippedEntry] = []
         self._remote = remote
-        self._origin = origin
+        self._use_umask = use_umask
         self._progress = progress
         self._done = self._total = 0
 
-    def get_file(self, file: Entry, key: str, target: str, force: bool) -> None:
+    def get_file(self, file: Entry, key: str, target: str, origin: Origin, force: bool) -> None:
         self._total = file.size
-        with saving(target, key, self._origin, NO_ATTRS, force) as fd:
+        with saving(target, key, origin, NO_ATTRS, force) as fd:
             part_files.check_space(part_files.part_path(target, key), target, file.size)
             self._fill(fd, file)
 
     def get_folder(self, first: Head, part: str, target: str) -> None:
         listing = Listing(self._remote, first, self.left_out)
         self._total, tree = listing.size, os.path.join(part, TREE)
-        with staging_folder(part), TreeWriter(tree, self._origin) as writer:
+        with staging_folder(part), TreeWriter(tree) as writer:
             part_files.check_space(part, target, listing.size)
             self._write(writer, listing.root)
             writer.finish(_attrs(listing.root))
@@ -85,6 +88,8 @@ class _Download:
         self.left_out += (skipped(os.fsdecode(path), problem) for path, problem in writer.problems)
 
     def _write(self, writer: TreeWriter, folder: Folder) -> None:
+        if folder.is_private and not self._use_umask:
+            writer.make_private()
         for name, is_directory in writer.existing():  # the folder may have changed since an earlier run
             if not isinstance(folder.children.get(name), Folder if is_directory else Entry):
                 writer.remove(name)
@@ -97,7 +102,7 @@ class _Download:
             if (fd := writer.open_file(name)) is None:
                 continue
             try:
-                self._fill(fd, child)
+                self._fill(fd, child, None if self._use_umask else partial(writer.make_private, fd))
             except errors.NotFound as error:
                 self.left_out.append(skipped(child.path, missing(error)))
                 writer.remove(name)
@@ -105,9 +110,9 @@ class _Download:
                 os.close(fd)
         writer.sync()
 
-    def _fill(self, fd: int, file: Entry) -> None:
+    def _fill(self, fd: int, file: Entry, on_private: Callable[[], object] | None = None) -> None:
         offset = 0
-        for data in self._remote.pieces(file.path, part=fd):
+        for data in self._remote.pieces(file.path, part=fd, on_private=on_private):
             if offset + len(data) > file.size:  # only that much was checked against the free space
                 raise errors.Refused(f"{file.path!r} grew during the download; get it again")
             if os.pread(fd, len(data), offset) != data:  # a resumed part is not written again

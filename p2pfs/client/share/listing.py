@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from dataclasses import dataclass
 
 from p2pfs import errors
 from p2pfs.client.share.remote import Remote, is_expired
@@ -18,11 +18,13 @@ ITEM_BYTES = 400
 _OBSTACLES = {"file": "", "folder": "", "symlink": "it is a symbolic link", "encrypted": "it is encrypted with SSE-C"}
 
 
-class Folder(NamedTuple):
+@dataclass(slots=True)
+class Folder:
     """A directory to create. The paths of its files are relative to the link."""
 
     children: dict[bytes, Folder | Entry]
     modified: int | None
+    is_private: bool = False
 
 
 class Listing:
@@ -38,6 +40,7 @@ class Listing:
 
     def _add_pages(self, folder: Folder, path: str, page: Head) -> None:
         base, cursors = path and path.removesuffix("/") + "/", set()
+        folder.is_private |= page.is_private
         while True:
             self._count()
             for entry in page.entries:

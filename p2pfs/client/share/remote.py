@@ -81,11 +81,14 @@ class Remote:
             with self._attempt(), self._request(path, stop=0, after=after) as read:
                 return share_transfer.read_head(read)
 
-    def pieces(self, path: str, start: int = 0, stop: int | None = None, part: int | None = None) -> Iterator[bytes]:
+    def pieces(
+        self, path: str, start: int = 0, stop: int | None = None, part: int | None = None,
+        on_private: Callable[[], object] | None = None,
+    ) -> Iterator[bytes]:
         """Yield a verified range of one version of a file.
 
         Pieces are taken from the open file `part` for as long as they match the server's digests. So a resumed download
-        needs no record of where its bytes came from.
+        needs no record of where its bytes came from. If the file was private, `on_private` is called before any piece.
         """
         have, version = 0 if part is None else os.fstat(part).st_size, None
         while True:
@@ -96,6 +99,8 @@ class Remote:
                 if version not in (None, head.version):
                     raise errors.Refused(f"{head.name[:255]!r} changed during the download; get it again")
                 version = head.version
+                if head.is_private and on_private:
+                    on_private()
                 for offset, length in share_transfer.spans(start, head.size if stop is None else min(stop, head.size)):
                     if part is not None and offset + length <= have:
                         data = os.pread(part, length, offset)

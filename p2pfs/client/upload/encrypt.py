@@ -100,7 +100,7 @@ def store(
 
 def store_object(
     calls: Calls, source: str | os.PathLike[str] | IO[bytes] | Event, name: str, options: dict[str, Any],
-    deadline: Deadline, progress: OnProgress | None, selection: FileSelection,
+    deadline: Deadline, progress: OnProgress | None, selection: FileSelection, is_private: bool = False,
 ) -> Stored:
     """Encrypt a file with a new key and store it as the object `name`. The node wraps the key with a master key."""
     root = RootKey(os.urandom(KEY_BYTES))
@@ -111,10 +111,11 @@ def store_object(
             out.size = file.size
             sent = sender.path(file.path, root)
         else:
+            upload_send.record_file_object(selection, file)
             sent = sender.send_file_object(file, root)
         stored = _finish(out, options, sent, selection)
     if not options.get("dry_run"):
-        _ = calls.stream(deadline, "OBJECTWITHKEY", stored.cid, name, body=root.key).end
+        upload_send.link_object(calls, stored.cid, name, is_private or selection.is_root_private, deadline, root.key)
     return stored._replace(name=name, link=None)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
 from typing import Any
 
@@ -17,15 +18,16 @@ EMPTY_FILE = "bafkqaaa"
 
 def announce(calls: Calls, options: dict[str, Any], deadline: Deadline) -> dict[str, Any]:
     """Return the options of a STORE that announce its notes. The node is asked first: a stream cannot be sent again."""
-    if not options.get("pinned", True):
-        return options
+    return {**options, "notes": True} if options.get("pinned", True) and are_known(calls, deadline) else options
+
+
+def are_known(calls: Calls, deadline: Deadline) -> bool:
+    """Return whether the node can keep notes, and mark objects as private."""
     if not calls.knows_notes:
-        try:
+        with contextlib.suppress(errors.UnknownVerb):
             calls.request(deadline, "NOTES", EMPTY_FILE)
-        except errors.UnknownVerb:
-            return options
-        calls.knows_notes = True
-    return {**options, "notes": True}
+            calls.knows_notes = True
+    return calls.knows_notes
 
 
 def send(

@@ -11,7 +11,7 @@ import os
 import socket
 import stat
 from collections.abc import Iterator
-from typing import IO, Any
+from typing import IO, Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.answers import Imported, OnProgress
@@ -25,6 +25,7 @@ from p2pfs.client.upload.receipts import Stored, parse_receipt
 from p2pfs.client.upload.send_tree import TreeSender
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.file_selection import FileSelection
+from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.directory import quote_name
 from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
@@ -49,8 +50,9 @@ def store(
     if not selection.is_strict and calls.pool.is_local:
         with contextlib.suppress(errors.UnknownVerb):  # an older node cannot store files that change
             return send(selection, is_live=True)
+        selection = selection.fresh_copy()
     try:
-        return send(selection.fresh_copy(), is_live=False)
+        return send(selection, is_live=False)
     except errors.UnknownVerb:
         if selection.keeps_attributes:
             raise errors.Unsupported(TOO_OLD) from None
@@ -117,6 +119,21 @@ def object_name(source: str | os.PathLike[str] | IO[bytes], name: str) -> str:
     if path is None:
         raise errors.UsageError(f"{name}: unnamed input needs an object key: {SCHEME}BUCKET/KEY")
     return f"{name.rstrip('/')}/{os.fsdecode(base_name(os.fsencode(path)))}"
+
+
+def link_object(calls: Calls, cid: CID, name: str, is_private: bool, deadline: Deadline, key: bytes = b"") -> str:
+    """Make stored content an object, and return its full name. `key` is the one that it was encrypted with."""
+    if is_private and notes.are_known(calls, deadline):
+        response = calls.stream(deadline, "PRIVATEOBJECT", cid, name, body=key)
+    elif key:
+        response = calls.stream(deadline, "OBJECTWITHKEY", cid, name, body=key)
+    else:
+        response = calls.stream(deadline, "OBJECT", str(cid), name)
+    return wire.decode_body(_Object, response.end).name
+
+
+class _Object(NamedTuple):
+    name: str
 
 
 def import_car(

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.answers import OnProgress, Progress
@@ -15,10 +15,10 @@ from p2pfs.client.bucket_answers import StoredObjects
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.connection_pool import AbortablePool
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.client.upload import send
+from p2pfs.client.upload import notes, send
 from p2pfs.client.upload.changing_files import check_any_readable
 from p2pfs.core.buckets.names import SCHEME, split_name
-from p2pfs.core.file_selection import FileSelection
+from p2pfs.core.file_selection import FileSelection, is_private
 from p2pfs.core.ipld.directory import quote_name
 from p2pfs.core.meta.ledger import MAX_KEY_BYTES
 from p2pfs.core.protocol import block_batch, object_batch, wire
@@ -26,6 +26,13 @@ from p2pfs.local_tree import Event, ReadFailed, is_unchanged, open_file, reading
 
 CONCURRENT_REQUESTS = 4
 MAX_PENDING = 2 * CONCURRENT_REQUESTS
+
+
+class _File(NamedTuple):
+    key: str
+    event: Event
+    is_private: bool
+    """Whether its own mode, or that of a stored directory above it, keeps other users out."""
 
 
 class ObjectsUpload:
@@ -55,8 +62,8 @@ class ObjectsUpload:
     def run(self, path: str, dry_run: bool) -> StoredObjects:
         """Store the files below `path`, or only count them. Raises the first error of any request."""
         if dry_run:
-            for _, event in self._files(path):
-                self._count(1, event.size)
+            for file in self._files(path):
+                self._count(1, file.event.size)
         else:
             self._total_bytes = None if self._progress is None else send.total_size(path, self._selection)
             self._run_requests(self._requests(path))
@@ -90,56 +97,62 @@ class ObjectsUpload:
         finally:
             threads.shutdown(cancel_futures=True)
 
-    def _files(self, path: str) -> Iterator[tuple[str, Event]]:
-        """Yield each file with its key, and record the entries that cannot be objects."""
+    def _files(self, path: str) -> Iterator[_File]:
+        """Yield each file, and record the entries that cannot be objects."""
         root, last_kind = b"", ""
+        private_folders = [False]
         for event in scan(path, self._selection):
             self._deadline.wait_s()
             root = root or os.path.join(event.path, b"")
-            if event.kind == "file":
+            is_closed = private_folders[-1] or (event.info is not None and is_private(event.info.st_mode))
+            if event.kind == "enter":
+                private_folders.append(is_closed)
+            elif event.kind == "file":
                 key = self._prefix.encode() + event.path.removeprefix(root)
                 if len(key) <= MAX_KEY_BYTES:
-                    yield key.decode(), event
+                    yield _File(key.decode(), event, is_closed)
                 else:
                     self._skip(event, f"its key would have {len(key)} bytes; the limit is {MAX_KEY_BYTES}")
             elif event.kind == "symlink":
                 self._skip(event, "a symbolic link cannot be an object")
-            elif event.kind == "leave" and last_kind == "enter":
-                self._empty_directories += 1
+            else:
+                private_folders.pop()
+                self._empty_directories += last_kind == "enter"
             last_kind = event.kind
 
     def _skip(self, event: Event, reason: str) -> None:
         self._selection.skip(event.path, errors.Refused(f"{quote_name(event.path)}: {reason}"))
 
     def _requests(self, path: str) -> Iterator[Callable[[], None]]:
-        batch: dict[str, bytes] = {}
-        batch_bytes = 0
-        for key, event in self._files(path):
+        batch: list[tuple[object, bytes]] = []
+        batch_bytes, keeps_private = 0, notes.are_known(self._calls, self._deadline)
+        for file in self._files(path):
             try:
-                data = None if self._options else _read_small(event)
+                data = None if self._options else _read_small(file.event)
             except (ReadFailed, errors.NotFound) as error:
-                self._selection.skip(event.path, error)
+                self._selection.skip(file.event.path, error)
                 continue
             if data is None:
-                yield partial(self._send_file, key, event)
+                yield partial(self._send_file, file)
                 continue
-            batch[key] = data
-            batch_bytes += len(data) + len(wire.dump_json(key))
+            item = {"private": file.key} if file.is_private and keeps_private else file.key
+            batch.append((item, data))
+            batch_bytes += len(data) + len(wire.dump_json(item))
             if len(batch) == object_batch.MAX_ITEMS or batch_bytes > block_batch.BATCH_BYTES:
                 yield partial(self._send_batch, batch)
-                batch, batch_bytes = {}, 0
+                batch, batch_bytes = [], 0
         if batch:
             yield partial(self._send_batch, batch)
 
-    def _send_batch(self, batch: dict[str, bytes]) -> None:
+    def _send_batch(self, batch: list[tuple[object, bytes]]) -> None:
         with self._pool.connection(self._deadline) as connection:
-            connection.request("PUTOBJECTS", self._bucket, body=object_batch.pack(list(batch.items())))
-        size = sum(map(len, batch.values()))
+            connection.request("PUTOBJECTS", self._bucket, body=object_batch.pack(batch))
+        size = sum(len(data) for _, data in batch)
         self._count(len(batch), size)
         self._advance(size)
 
-    def _send_file(self, key: str, event: Event) -> None:
-        sent = 0
+    def _send_file(self, file: _File) -> None:
+        event, sent = file.event, 0
 
         def on_progress(progress: Progress) -> None:
             nonlocal sent
@@ -148,19 +161,21 @@ class ObjectsUpload:
 
         options = {**self._options, "name": "", "pinned": False, "sha256": False}
         selection = FileSelection(is_strict=self._selection.is_strict)
-        name = f"{SCHEME}{self._bucket}/{key}"
+        name = f"{SCHEME}{self._bucket}/{file.key}"
         try:
             if self._encrypts:
                 from p2pfs.client.upload.encrypt import store_object
 
-                stored = store_object(self._calls, event, name, options, self._deadline, on_progress, selection)
+                stored = store_object(
+                    self._calls, event, name, options, self._deadline, on_progress, selection, file.is_private
+                )
             else:
                 stored = send.store_scanned(self._calls, event, options, self._deadline, on_progress, selection)
         except (ReadFailed, errors.NotFound) as error:
             self._selection.skip(event.path, error)
             return
         if not self._encrypts:
-            _ = self._calls.stream(self._deadline, "OBJECT", str(stored.cid), name).end
+            send.link_object(self._calls, stored.cid, name, file.is_private, self._deadline)
         self._selection.skipped.extend(stored.left_out)
         self._count(1, stored.size)
         self._advance(stored.size - sent)

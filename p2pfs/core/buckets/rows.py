@@ -35,6 +35,8 @@ MAX_PART_SUMS = 2000
 """The checksums of an object's parts are stored only if they total at most this many characters."""
 NULL_VERSION = "null"
 """The version ID of an object that was written while versioning was off or suspended."""
+PRIVATE_META = "p2pfs-private"
+"""The user metadata of an object that was stored from a private file. As such, it follows every kind of copy."""
 _UPLOAD_ID = re.compile("[0-9a-f]{14}")
 _UPLOAD_NUMBERS, _UPLOAD_STEP = 16**14, 2**36
 _VERSION_ID = re.compile("[0-7][0-9a-f]{15}")
@@ -244,6 +246,11 @@ class Object(_Record):
     def version_id(self) -> str:
         """The version ID that clients see."""
         return NULL_VERSION if self.is_null else self.foreign_id or f"{self.id:016x}"
+
+    @property
+    def is_private(self) -> bool:
+        """Whether a download is for its owner alone."""
+        return PRIVATE_META in self.meta
 
     @property
     def storage_class(self) -> str:

@@ -35,6 +35,11 @@ class PinNotes(NamedTuple):
             raise errors.ProtocolError(f"a catalog record's notes cannot be {ascii(text)[:60]}")
         return notes
 
+    @classmethod
+    def unscanned(cls, private: tuple[str, ...] = ()) -> PinNotes:
+        """Return the notes of content that no store has scanned, such as an upload over HTTP."""
+        return cls(True, SourceNotes(private=private, is_unscanned=True).encode())
+
     def with_gaps(self, paths: Collection[str]) -> PinNotes:
         """Add what the node itself could not read. That happens only to unencrypted content. Raises Malformed."""
         return PinNotes(False, SourceNotes.decode(self.data).with_gaps(paths).encode())

@@ -45,6 +45,8 @@ class Head(NamedTuple):
     entries: tuple[Entry, ...] = ()
     next: Annotated[str, at_most(8192)] = ""
     """The `after` of the next page, if there is one."""
+    is_private: bool = False
+    """Whether other users could not read the file or folder when it was stored."""
 
 
 def digest(offset: int, data: bytes) -> bytes:

@@ -183,6 +183,8 @@ VERBS: dict[str, Verb] = table(
     Verb("OBJECT", (("ref", TEXT), ("name", TEXT)), STORE, "keep what a REF means in a bucket, too", streams_out=True),
     Verb("OBJECTWITHKEY", (("cid", CID_WORD), ("name", TEXT)), STORE, "keep an encrypted stream in a bucket",
          MAX_SMALL, streams_out=True),
+    Verb("PRIVATEOBJECT", (("cid", CID_WORD), ("name", TEXT)), STORE, "keep a private file in a bucket", MAX_SMALL,
+         streams_out=True),
     Verb("ENCRYPTS", (("bucket", TEXT),), STORE, "whether a bucket takes only encrypted objects"),
     Verb("SNAPSHOT", (("bucket", TEXT),), STORE, "pin all that is in a bucket as a directory", streams_out=True),
     Verb("CREATEBUCKET", (), STORE, "create a bucket", MAX_MESSAGE),

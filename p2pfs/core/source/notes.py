@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from typing import NamedTuple
 
 from p2pfs import errors
@@ -33,6 +33,8 @@ class SourceNotes(NamedTuple):
     """The caller's lists of exclude patterns. Earlier ones win."""
     ignore_files: tuple[tuple[str, tuple[str, ...]], ...] = ()
     """Each directory that had an ignore file, with its patterns."""
+    is_unscanned: bool = False
+    """Whether the content came another way than by a store's scan, so that nothing says what was left out."""
 
     def encode(self) -> bytes:
         """Return at most MAX_ENCODED_BYTES of deflated JSON, or nothing if there is nothing to note."""
@@ -57,6 +59,13 @@ class SourceNotes(NamedTuple):
         """Return the notes with more gaps."""
         return self._replace(gaps=outermost([*self.gaps, *paths]))
 
+    def with_move(self, source: str, target: str) -> SourceNotes:
+        """Return the notes in which `target` is as private as `source`."""
+        if covers(self.private, source):
+            return self._replace(private=outermost([*self.private, target]))
+        moved = (target + it.removeprefix(source) for it in self.private if it.startswith(f"{source}/"))
+        return self._replace(private=outermost([*self.private, *moved]))
+
     def _shortened(self, field: str) -> SourceNotes:
         if field == "gaps":
             return self._replace(gaps=coarser(self.gaps))
@@ -73,6 +82,11 @@ def parents(path: str) -> Iterator[str]:
     while path:
         path = path.rpartition("/")[0]
         yield path
+
+
+def covers(paths: Container[str], path: str) -> bool:
+    """Return whether a path, or a directory above it, is among `paths`."""
+    return path in paths or any(it in paths for it in parents(path))
 
 
 def outermost(paths: Iterable[str]) -> tuple[str, ...]:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from p2pfs.core.gitignore import Patterns, decode_path
-from p2pfs.core.source.notes import SourceNotes, parents
+from p2pfs.core.source.notes import SourceNotes, covers, parents
 
 
 class Origin:
@@ -14,23 +14,28 @@ class Origin:
 
     def __init__(
         self, notes: Sequence[SourceNotes] = (), base: Sequence[bytes] = (), *, force: bool = False,
-        use_umask: bool = False, has_links: bool = True,
+        use_umask: bool = False, has_links: bool = True, on_assumed_private: Callable[[], object] | None = None,
     ) -> None:
         """`notes` are those of each pin that the REF may mean, and `base` is its path below their root.
 
         `force` is the user's word that a version without notes is complete, and `use_umask` that nothing is private.
+        `on_assumed_private` is called whenever an entry counts as private only because there are no notes.
         """
-        self.knows_gaps = bool(notes) or force
+        self.knows_gaps = force or (bool(notes) and not any(it.is_unscanned for it in notes))
         self.has_links = has_links
         """Whether the source's symbolic links would have been stored."""
         self._base = tuple(base)
         self._gaps = {path for it in notes for path in it.gaps}
-        self._private = set() if use_umask else {path for it in notes for path in it.private} if notes else {""}
+        self._private = set() if use_umask else {path for it in notes for path in it.private}
+        self._assumes_private = not notes and not use_umask
+        self._on_assumed_private = on_assumed_private
         self._rules = [_Rules(it) for it in notes if it.excludes or it.ignore_files]
 
     def is_private(self, names: Sequence[bytes] = ()) -> bool:
         """Return whether other users could not read an entry."""
-        return self._covers(self._private, names)
+        if self._assumes_private and self._on_assumed_private:
+            self._on_assumed_private()
+        return self._assumes_private or self._covers(self._private, names)
 
     @property
     def holds_private(self) -> bool:
@@ -43,10 +48,7 @@ class Origin:
         return self._covers(self._gaps, names) or any(it.excludes(self._path(names), is_folder) for it in self._rules)
 
     def _covers(self, paths: set[str], names: Sequence[bytes]) -> bool:
-        if not paths or "" in paths:
-            return bool(paths)
-        path = self._path(names)
-        return path in paths or not paths.isdisjoint(parents(path))
+        return bool(paths) and covers(paths, self._path(names))
 
     def _path(self, names: Sequence[bytes]) -> str:
         return decode_path(b"/".join((*self._base, *names)))

@@ -30,6 +30,8 @@ class Opened(NamedTuple):
     """The value of an object's ledger row."""
     pinned: float = 0
     """The Unix time of the pin that contains `cid`."""
+    is_private: bool = False
+    """Whether other users could not read it when it was stored."""
 
     def path_of(self, row: FileRow) -> str:
         """Return the path of a row below this folder."""

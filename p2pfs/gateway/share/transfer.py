@@ -38,7 +38,7 @@ def respond(request: Request, node: CallerNode, opened: Opened, path: str) -> Re
 
     omitted = stop - start if have >= stop else max(0, have - start) // PIECE_BYTES * PIECE_BYTES
     return _response(
-        Head(name, size, _modified(row, opened.pinned), opaque_etag(row)),
+        Head(name, size, _modified(row, opened.pinned), opaque_etag(row), is_private=opened.is_private),
         (partial(piece, *span) for span in share_transfer.spans(start, stop)),
         DIGEST_BYTES * len(range(start, stop, PIECE_BYTES)) + stop - start - omitted,
     )
@@ -51,7 +51,8 @@ def _page(node: CallerNode, folder: Opened, name: str, after: str | None) -> Hea
         for it in rows
     )
     row = None if folder.cid is None else folder.row(node, name)
-    return Head(name, modified=_modified(row, folder.pinned), entries=entries, next=cursor or "")
+    modified = _modified(row, folder.pinned)
+    return Head(name, modified=modified, entries=entries, next=cursor or "", is_private=folder.is_private)
 
 
 def _size(node: CallerNode, row: FileRow) -> int:

@@ -24,6 +24,8 @@ def listed_objects(keys: MasterKeys, rows: Iterable[Row], with_keys: bool) -> It
             "name": obj.key, "cid": obj.cid or None, "size": obj.length, "created": obj.at / 1000,
             "version": obj.version_id, "is_latest": obj.key != last_key, "is_encrypted": bool(obj.encryption),
         }
+        if obj.is_private:
+            fields["is_private"] = True
         if obj.encryption:
             ref = version_name(row.row_key.bucket, obj.key, obj.id)
             fields |= {"encryption": encryption.mode(obj.encryption), "ref": ref}

@@ -14,6 +14,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.directory import check_name
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.redundancy import Coding
+from p2pfs.core.source.notes import PathCover
 from p2pfs.node.content.commit_uploads import confirm_content
 from p2pfs.node.meta.ledger_bulk import PAGE_ROWS, pages
 from p2pfs.node.services import Services
@@ -31,6 +32,8 @@ class SnapshotBuilder:
     ) -> None:
         """The objects' stripe maps are added to `joined`."""
         self.size = self.blocks = self.objects = self.encrypted = 0
+        self.private = PathCover()
+        """The objects that were stored from private files."""
         self._services = services
         self._ingest = ingest
         self._reader = reader
@@ -70,6 +73,8 @@ class SnapshotBuilder:
             self.blocks += obj.blocks or 1
             self.size += obj.size
             self.encrypted += bool(obj.encryption)
+            if obj.is_private:
+                self.private.add(key)
         elif obj.length:
             raise errors.Refused(f"the key {key!r} ends with a slash, like a folder, but has content")
         self.objects += 1

@@ -131,6 +131,7 @@ HANDLERS: dict[str, Handler] = {
     "COMPOSE": compose.compose,
     "OBJECT": write_objects.put_object,
     "OBJECTWITHKEY": write_objects.put_encrypted_object,
+    "PRIVATEOBJECT": write_objects.put_private_object,
     "ENCRYPTS": manage_buckets.bucket_encrypts,
     "SNAPSHOT": snapshot.snapshot,
     "CREATEBUCKET": manage_buckets.create,

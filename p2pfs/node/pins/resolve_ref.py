@@ -41,6 +41,8 @@ class ResolvedRef(NamedTuple):
     """Whether a date selected `pin`, so that other pins of the same content are not meant."""
     encrypted: Object | None = None
     """The object, if `cid` is ciphertext."""
+    is_private: bool = False
+    """Whether the object was stored from a private file."""
 
 
 class UnknownName(errors.NotFound):
@@ -152,7 +154,8 @@ def _from_object(ref: str, row: Row | None) -> ResolvedRef:
     if obj.coding:
         with contextlib.suppress(errors.ProtocolError):  # reading the object does not depend on it
             coding = Coding.parse(obj.coding)
-    return ResolvedRef(cid, None, (), (cid,), row.row_key, coding, encrypted=obj if obj.encryption else None)
+    encrypted = obj if obj.encryption else None
+    return ResolvedRef(cid, None, (), (cid,), row.row_key, coding, encrypted=encrypted, is_private=obj.is_private)
 
 
 def resolve(ref: str, replicated_catalog: ReplicatedCatalog, fetcher: Fetcher, grace_s: float) -> ResolvedRef:

@@ -46,7 +46,7 @@ def check(services: Services, rights: Right, options: dict[str, Any]) -> None:
 
 def with_notes(services: Services, pin: Pin, notes: PinNotes | None) -> Pin:
     """Add the notes, unless a member is too old: it would drop them, and its catalog would never equal the others."""
-    return pin if lacking(Feature.NOTES, services.cluster.members()) else pin._replace(notes=notes)
+    return pin._replace(notes=None if lacking(Feature.NOTES, services.cluster.members()) else notes)
 
 
 def prune_versions(services: Services, pin: Pin, count: int, is_complete: bool) -> None:

@@ -6,6 +6,8 @@ later could give that REF another meaning.
 
 from __future__ import annotations
 
+import contextlib
+import functools
 from collections.abc import Sequence
 from typing import Any
 
@@ -17,7 +19,9 @@ from p2pfs.core.buckets.rows import OBJECT, object_of
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID, begins_with_cid
 from p2pfs.core.meta.ledger import RowKey, prefix_end
+from p2pfs.core.meta.pin_notes import PinNotes
 from p2pfs.core.meta.pins import Pin
+from p2pfs.core.source.notes import SourceNotes, covers
 from p2pfs.node.pins.resolve_ref import ResolvedRef, Resolver
 from p2pfs.node.services import Services
 
@@ -117,7 +121,16 @@ def _below(services: Services, pin: Pin, names: Sequence[str]) -> Found:
     entry = services.reader.entry(cid)
     if entry["type"] not in ("file", "directory"):
         raise no_such_file()
-    return {"cid": str(cid), "pinned": pin.created} | ({"size": entry["size"]} if entry["type"] == "file" else {})
+    is_private = covers(_private_paths(pin.notes), "/".join(filter(None, names)))
+    found = {"cid": str(cid), "pinned": pin.created, "is_private": is_private}
+    return found | ({"size": entry["size"]} if entry["type"] == "file" else {})
+
+
+@functools.lru_cache(16)  # a download asks for each file
+def _private_paths(notes: PinNotes | None) -> frozenset[str]:
+    with contextlib.suppress(errors.Malformed):  # they are encrypted, and so is all that the link gives
+        return frozenset(SourceNotes.decode(notes.data).private if notes else ())
+    return frozenset()
 
 
 def _among_names(services: Services, prefix: str, path: str) -> Found:
@@ -147,7 +160,7 @@ def _in_bucket(services: Services, target: Target, key: str) -> Found:
         row = services.raft_node.read(lambda reader: reader.row(RowKey(OBJECT, bucket, key)))
         if row is not None and not is_customer((obj := object_of(row)).encryption):
             services.stripes.loader.reads.note_rows([row.value])
-            return {"cid": obj.cid, "size": obj.length, "object": row.value}
+            return {"cid": obj.cid, "size": obj.length, "object": row.value, "is_private": obj.is_private}
         key += "/"
     if not target.is_folder or (key != target.path and not _has_objects(services, bucket, key)):
         raise no_such_file()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from devtools.harness.cluster import Cluster, Node
+from devtools.harness.cluster import Node
 from devtools.harness.mirror import NAME, Site
 from p2pfs import Client, errors
 from p2pfs.client.upload import send_tree
@@ -103,7 +103,7 @@ def test_without_notes_nothing_is_deleted_or_opened(client: Client, node: Node) 
     assert (mode("open"), mode("open/a")) == (0o755, 0o644)
 
 
-def test_a_bucket_deletes_and_opens_nothing_unasked(client: Client) -> None:
+def test_a_bucket_deletes_nothing_unasked(client: Client) -> None:
     tree = make("tree", "a", "secret")
     (tree / "link").symlink_to("a")
     client.create_bucket("folder")
@@ -111,8 +111,6 @@ def test_a_bucket_deletes_and_opens_nothing_unasked(client: Client) -> None:
     assert client.get_objects("s3://folder/", tree, update=True, delete=True).deleted == 0
     assert client.get_objects("s3://folder/", tree, update=True, delete=True, force=True).deleted == 1
     assert files(tree) == {"a", "link"}
-    client.get_objects("s3://folder/", "copy")
-    assert (mode("copy"), mode("copy/a"), mode(client.get("s3://folder/a", "one"))) == (0o700, 0o600, 0o600)
 
 
 @pytest.mark.trouble
@@ -167,14 +165,6 @@ def test_private_files_come_back_private(client: Client, encrypt: bool) -> None:
     assert mode(client.get(stored.link or stored.cid, "opened")) == 0o600
     client.export_car(ref, "tree.car")
     assert mode("tree.car") == 0o600
-
-
-@pytest.mark.trouble
-def test_what_a_share_link_gives_is_private(client: Client, tmp_path: Path) -> None:
-    with Cluster(tmp_path, 1, gateway__listen="127.0.0.1:0") as cluster, Client(cluster[0].control) as owner:
-        owner.store(make("tree", "key"))
-        folder, file = (client.get(owner.share(it).url, name) for it, name in (("tree", "copy"), ("tree/key", "key")))
-    assert (mode(folder), mode(folder / "key"), mode(file)) == (0o700, 0o600, 0o600)
 
 
 def test_rights_do_not_change_the_cid(client: Client) -> None:

@@ -6,6 +6,7 @@ import time
 
 from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME
+from p2pfs.core.meta.pin_notes import PinNotes
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
@@ -15,6 +16,7 @@ from p2pfs.node.content.redundancy_policy import may_code_now
 from p2pfs.node.content.replicate_and_pin import publish_pins, renew_leases
 from p2pfs.node.content.snapshot_builder import SnapshotBuilder
 from p2pfs.node.meta.ledger_bulk import frozen_ledger
+from p2pfs.node.pins.retention import with_notes
 from p2pfs.node.services import Services
 from p2pfs.node.stripes.joined_map import JoinedMap
 
@@ -48,6 +50,7 @@ def snapshot(services: Services, session: Session, line: Line) -> None:
             services.stripes.here.record_parity()
         renew_leases(services, ingest)
         pin = new_pin(services, root._replace(size=builder.size), builder.blocks + ingest.blocks, {"name": name}, None)
+        pin = with_notes(services, pin, PinNotes.unscanned(builder.private.paths))
         publish_pins(services, ingest, [pin], session.peer.rights)
         try:
             builder.confirm_replaced(policy.replicas)

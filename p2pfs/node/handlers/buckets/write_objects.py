@@ -13,7 +13,7 @@ from typing import Any
 
 from p2pfs import errors, green
 from p2pfs.core.buckets.names import SCHEME, check_text, is_bucket_name, split_name
-from p2pfs.core.buckets.rows import Object
+from p2pfs.core.buckets.rows import PRIVATE_META, Object
 from p2pfs.core.content_coding import redundancy_fields
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.import_profile import profile
@@ -195,7 +195,17 @@ def put_encrypted_object(services: Services, session: Session, line: Line) -> No
     _put(services, session, line.args[1], lambda: line.args[0], key)
 
 
-def _put(services: Services, session: Session, name: str, find: Callable[[], CID], object_key: bytes | None) -> None:
+def put_private_object(services: Services, session: Session, line: Line) -> None:
+    """PRIVATEOBJECT: like OBJECTWITHKEY, or with an empty body like OBJECT, for a file that others could not read."""
+    if len(key := session.body()) not in (0, KEY_BYTES):
+        raise errors.ProtocolError(f"the body of PRIVATEOBJECT is empty, or a key of {KEY_BYTES} bytes")
+    _put(services, session, line.args[1], lambda: line.args[0], key or None, is_private=True)
+
+
+def _put(
+    services: Services, session: Session, name: str, find: Callable[[], CID], object_key: bytes | None,
+    is_private: bool = False,
+) -> None:
     bucket, key = split_name(name)
     if not key:
         raise errors.UsageError(f"{name!r}: an object name must have the form {SCHEME}BUCKET/KEY")
@@ -213,7 +223,7 @@ def _put(services: Services, session: Session, name: str, find: Callable[[], CID
         renew_leases(services, ingest)
         ingest.commit()
         # Use the form of a multipart ETag, so that clients know it is not the MD5 of the content.
-        new = _new_object(key, cid, entry["size"], blocks, f"{cid.multihash[-16:].hex()}-1")
+        new = _new_object(key, cid, entry["size"], blocks, f"{cid.multihash[-16:].hex()}-1", is_private)
         if object_key is not None:
             new = new.replace(encryption=new_metadata(services.master_keys, backend.bucket(bucket), object_key, size))
         backend.put(bucket, [new.replace(**(fields := redundancy_fields(policy, ingest.coding)))])
@@ -221,11 +231,12 @@ def _put(services: Services, session: Session, name: str, find: Callable[[], CID
     session.reply(wire.dump_json({"cid": str(cid), "name": f"{SCHEME}{bucket}/{key}", "size": size}))
 
 
-def _new_object(key: str, cid: CID, size: int, blocks: int, etag: str) -> Object:
+def _new_object(key: str, cid: CID, size: int, blocks: int, etag: str, is_private: bool) -> Object:
     """Return an object with the Content-Type that its key's extension suggests, if any."""
     content_type = mimetypes.guess_type(key)[0]
     headers = {"Content-Type": content_type} if content_type else {}
-    return Object(key, 0, 0, 0, str(cid), size, blocks, etag=etag, headers=headers)
+    meta = {PRIVATE_META: "true"} if is_private else {}
+    return Object(key, 0, 0, 0, str(cid), size, blocks, etag=etag, headers=headers, meta=meta)
 
 
 def put_objects(services: Services, session: Session, line: Line) -> None:
@@ -241,7 +252,8 @@ def put_objects(services: Services, session: Session, line: Line) -> None:
 
 def _store_objects(services: Services, session: Session, line: Line, since: float) -> list[Object]:
     backend, bucket = services.objects, line.args[0]
-    with read_objects(services, session, line.length) as (keys, contents):
+    with read_objects(services, session, line.length) as (items, contents):
+        keys: list[Any] = [it.get("private") if isinstance(it, dict) else it for it in items]
         if not all(isinstance(key, str) and key for key in keys) or not 0 < len(keys) == len(set(keys)):
             raise errors.ProtocolError("PUTOBJECTS requires distinct keys")
         if max(map(len, contents)) > wire.MAX_SMALL:
@@ -256,13 +268,14 @@ def _store_objects(services: Services, session: Session, line: Line, since: floa
         if settings.requires_encryption:
             object_keys = {key: os.urandom(KEY_BYTES) for key in keys}
             blocks = services.local.run(lambda: list(map(encrypt_small, object_keys.values(), contents)))
-        for key, data, block, (cid, stored) in zip(
-            keys, contents, blocks, store_contents(services, blocks, policy.replicas), strict=True
+        for key, item, data, block, (cid, stored) in zip(
+            keys, items, contents, blocks, store_contents(services, blocks, policy.replicas), strict=True
         ):
             if isinstance(stored, errors.P2pfsError):
                 raise stored
             await_row(services, {"cid": cid, **redundancy}, since, policy.replicas)
-            new = _new_object(key, cid, len(block), 1, hashlib.md5(data, usedforsecurity=False).hexdigest())
+            etag = hashlib.md5(data, usedforsecurity=False).hexdigest()
+            new = _new_object(key, cid, len(block), 1, etag, is_private=isinstance(item, dict))
             metadata = new_metadata(services.master_keys, settings, object_keys[key], len(data)) if object_keys else {}
             objects.append(new.replace(encryption=metadata, **redundancy))
     return objects

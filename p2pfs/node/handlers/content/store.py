@@ -8,6 +8,7 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.buckets.names import is_bucket_name
+from p2pfs.core.meta.pin_notes import PinNotes
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Redundancy
@@ -61,6 +62,8 @@ def store(services: Services, session: Session, line: Line) -> None:
             if not options.get("dry_run"):
                 await_row(services, receipt, ingest.relied_since, policy.replicas)
         elif not options.get("dry_run"):
+            if notes is None and "role" in options:  # from a gateway, so no local file's mode is lost
+                notes = PinNotes.unscanned()
             pin = retention.with_notes(services, new_pin(services, link, ingest.blocks, options, sha256), notes)
             publish_pins(services, ingest, [pin], effective_rights(session, options))
             if "keep" in options:

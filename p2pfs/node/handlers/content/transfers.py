@@ -17,7 +17,9 @@ TRANSFER_KINDS = {
     "POURHEAD": "get", "READPLAIN": "get", "POURPLAIN": "get", "EXPORT": "export",
 }
 """The kind that TRANSFERS reports for each verb."""
-CLIENT_VERBS = (*TRANSFER_KINDS, "READS", "BLOCK", "WRITE", "OBJECTS", "LEAVES", "OBJECT", "OBJECTWITHKEY")
+CLIENT_VERBS = (
+    *TRANSFER_KINDS, "READS", "BLOCK", "WRITE", "OBJECTS", "LEAVES", "OBJECT", "OBJECTWITHKEY", "PRIVATEOBJECT"
+)
 """The requests with which clients read or write blocks."""
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import time
 import weakref
 from collections.abc import Iterator
@@ -11,21 +12,25 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.core.conversion import Protection
+from p2pfs.core.gitignore import decode_path
 from p2pfs.core.ipld import branch, dag
 from p2pfs.core.ipld.balanced import Block, DagLink
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.directory import DirEntry, build_directory
 from p2pfs.core.ipld.directory_edit import Change, edit_tree
 from p2pfs.core.json_records import decode
+from p2pfs.core.meta.pin_notes import PinNotes
 from p2pfs.core.meta.pins import Pin, check_name
 from p2pfs.core.meta.tree_size import content_size
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
+from p2pfs.core.source.notes import SourceNotes
 from p2pfs.net.server import Session
 from p2pfs.node.content.ingest_setup import creation_time, new_ingest, run_ingest
 from p2pfs.node.content.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
 from p2pfs.node.handlers.requests import effective_rights, read_options
 from p2pfs.node.meta import pin_versions
+from p2pfs.node.pins.retention import with_notes
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.ingest import Ingest
 
@@ -110,9 +115,10 @@ def _add_version(services: Services, session: Session, options: dict[str, Any]) 
     with run_ingest(session, ingest), _exclusive(services, ingest, options["name"]):
         pin = base = _base(services, options)
         if "changes" in options:
-            root = _edited(services, ingest, base.cid, [_parse_change(services, it) for it in options["changes"]])
+            changes = [_parse_change(services, it) for it in options["changes"]]
+            root = _edited(services, ingest, base.cid, changes)
             size = content_size(services.fetcher.branch, root)
-            pin = base._replace(cid=root, size=size, sha256=None, notes=None)  # their paths may have moved
+            pin = with_notes(services, base._replace(cid=root, size=size, sha256=None), _edited_notes(base, changes))
         blocks = ensure_replicated(services, ingest, pin.cid)
         renew_leases(services, ingest)
         if _base(services, options).cid != base.cid:
@@ -195,6 +201,21 @@ def _edited(services: Services, ingest: Ingest, root: CID, changes: list[Change]
         raise errors.UsageError("a change cannot remove the root; remove the pin")
     ingest.flush()
     return edited.cid
+
+
+def _edited_notes(base: Pin, changes: list[Change]) -> PinNotes | None:
+    """Keep what was private, also where it moves: that is a removal, and then an addition."""
+    if base.notes is None:
+        return None
+    try:
+        notes = SourceNotes(private=SourceNotes.decode(base.notes.data).private, is_unscanned=True)
+    except errors.Malformed:  # they are encrypted
+        return None
+    steps = ((decode_path(b"/".join(path)), entry) for path, entry in changes)
+    for (source, removed), (target, added) in itertools.pairwise(steps):
+        if removed is None and added is not None:
+            notes = notes.with_move(source, target)
+    return base.notes._replace(data=notes.encode())
 
 
 def unpin_exactly(services: Services, session: Session, line: Line) -> None:
