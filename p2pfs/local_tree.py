@@ -13,12 +13,11 @@ import stat
 from collections.abc import Callable, Collection, Iterator
 from typing import Literal, NamedTuple, NoReturn, TypeVar
 
-from p2pfs import errors, ini
+from p2pfs import errors, ini, local_nodes
 from p2pfs.core.file_selection import FileSelection
 from p2pfs.core.gitignore import IgnoreRules, Patterns, decode_path
 from p2pfs.core.ipld.directory import check_name, quote_name
 from p2pfs.core.pattern_check import PatternCheck
-from p2pfs.core.source import node_files
 
 T = TypeVar("T")
 
@@ -118,6 +117,8 @@ def _walk(given: bytes, selection: FileSelection) -> Iterator[Event]:
     with reading(root):
         info = os.stat(root)
     event = _event(name, root, info)
+    if local_nodes.is_of_node(root):
+        raise errors.Refused(f"{quote_name(given)} belongs to a p2pfs node, whose files are never stored")
     selection.root = root
     selection.record_mode(root, info.st_mode)
     folders = [decode_path(root), decode_path(os.path.abspath(given))]
@@ -182,55 +183,9 @@ class NodeDirectory(errors.Refused):
 
 def node_entries(fd: int, path: bytes, names: Collection[bytes]) -> list[bytes]:
     """Return the entries of an open directory that belong to a node. Raises NodeDirectory if all of it does."""
-    def read_start(name: bytes) -> bytes:
-        with contextlib.suppress(OSError):
-            if stat.S_ISREG(os.stat(name, dir_fd=fd, follow_symlinks=False).st_mode):
-                with os.fdopen(os.open(name, _READ_FLAGS, dir_fd=fd), "rb", buffering=0) as file:
-                    return file.read(64)
-        return b""
-
-    if node_files.is_node_directory(names, read_start):
+    if (own := local_nodes.own_entries(fd, names)) is None:
         raise NodeDirectory(f"{quote_name(path)} is left out: a p2pfs node keeps its data there")
-    return node_files.node_entries(names, read_start)
-
-
-class _Names(Collection[bytes]):
-    """The names in an open directory, which may be huge. Looking for one does not list it."""
-
-    def __init__(self, fd: int) -> None:
-        self._fd = fd
-
-    def __contains__(self, name: object) -> bool:
-        return isinstance(name, bytes) and os.access(name, os.F_OK, dir_fd=self._fd, effective_ids=True)
-
-    def __iter__(self) -> Iterator[bytes]:
-        return map(os.fsencode, os.listdir(self._fd))
-
-    def __len__(self) -> int:
-        return len(os.listdir(self._fd))
-
-
-def check_not_of_node(target: str) -> None:
-    """Raise Refused if a file or directory that is to be overwritten is among those of a node, or inside them."""
-    is_folder = os.path.isdir(target)
-    path = os.fsencode(target)
-    folder, name = (path, b".") if is_folder else os.path.split(path)  # a link in place of a file is not followed
-    path = os.path.normpath(os.path.join(os.path.realpath(folder), name))
-    while path != b"/":
-        path, name = os.path.split(path)
-        try:
-            fd = os.open(path, DIR_FLAGS)
-        except OSError:
-            continue
-        try:
-            is_own = name in node_entries(fd, path, _Names(fd))
-        except NodeDirectory:  # a disk may also have folders of its user
-            is_own = not is_folder or name in node_files.SUBFOLDERS
-        finally:
-            os.close(fd)
-        if is_own:
-            raise errors.Refused(f"{target} belongs to a p2pfs node, which could lose its data; give another name")
-        is_folder = True
+    return own
 
 
 def node_entries_text(folder: bytes, names: list[bytes]) -> str:

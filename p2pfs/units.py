@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 import time
-from fractions import Fraction
 
 from p2pfs import errors
 
@@ -28,16 +27,19 @@ _INPUT_UNITS_MS = _DURATIONS_MS | {"": 1000, "w": 7 * 86_400_000, "min": 60_000,
 """Units accepted on input. Fewer are printed, because older nodes parse our output and do not know them all."""
 # Match more digits than any valid value has, to distinguish "too large" from "not a number".
 _NUMBER = re.compile(r"([0-9]{1,1000}(?:\.[0-9]{1,9})?) ?([A-Za-z]{0,3})")
+_BILLION = 10**9
 _MAX_SIZE = 1 << 63
 _MAX_DURATION_MS = 100 * 366 * 86_400_000
 
 
-def _amount(text: str, factors: dict[str, int], kind: str, allowed: str, limit: int) -> Fraction:
+def _amount(text: str, factors: dict[str, int], kind: str, allowed: str, limit: int) -> int:
+    """Return the amount in billionths, which is exact."""
     match = _NUMBER.fullmatch(text.strip())
     if match is None or match[2] not in factors:
         raise errors.UsageError(f"{text[:40]!r} is not a {kind}; allowed: {allowed}")
-    amount = Fraction(match[1]) * factors[match[2]]
-    if amount >= limit:
+    whole, _, decimals = match[1].partition(".")
+    amount = int(whole + decimals.ljust(9, "0")) * factors[match[2]]
+    if amount >= limit * _BILLION:
         raise errors.UsageError(f"{text[:40]!r} is too large for a {kind}")
     return amount
 
@@ -45,24 +47,24 @@ def _amount(text: str, factors: dict[str, int], kind: str, allowed: str, limit: 
 def parse_size(text: str) -> int:
     """Parse `64KiB`, `2GiB`, `1.5GB` or `4096` into bytes. Units are case-insensitive. Raises UsageError."""
     amount = _amount(text.lower(), _SIZES, "size", SIZE_ALLOWED, _MAX_SIZE)
-    if amount.denominator != 1:
+    if amount % _BILLION:
         raise errors.UsageError(f"{text[:40]!r} is not a whole number of bytes")
-    return int(amount)
+    return amount // _BILLION
 
 
 def parse_duration(text: str) -> float:
     """Parse `500ms`, `10s`, `10m`, `24h`, `30d` or `2.5` into seconds. Raises UsageError."""
-    return float(_amount(text, _INPUT_UNITS_MS, "duration", DURATION_ALLOWED, _MAX_DURATION_MS) / 1000)
+    return _amount(text, _INPUT_UNITS_MS, "duration", DURATION_ALLOWED, _MAX_DURATION_MS) / (1000 * _BILLION)
 
 
 def parse_age(text: str) -> float:
     """Like `parse_duration`, for a time after which data is deleted. Elsewhere `30` is days, and `2m` months."""
     match = _NUMBER.fullmatch(text.strip())
-    if match and match[2] in ("", "m", "M") and Fraction(match[1]):
+    if match and match[2] in ("", "m", "M") and float(match[1]):
         number = match[1]
         choices = f"{number}min, or months in days" if match[2] else f"{number}d for days, or {number}s for seconds"
         raise errors.UsageError(f"{text[:40]!r} is ambiguous, and data would be deleted by it; write {choices}")
-    return float(_amount(text, _INPUT_UNITS_MS, "duration", AGE_ALLOWED, _MAX_DURATION_MS) / 1000)
+    return _amount(text, _INPUT_UNITS_MS, "duration", AGE_ALLOWED, _MAX_DURATION_MS) / (1000 * _BILLION)
 
 
 def exact_size(size_bytes: int) -> str:

@@ -61,7 +61,8 @@ LAYERS = {
     "pacing": Layer(
         {"errors", "green", "metrics", "net", "pacing"}, "pacing knows clients' sockets, and not what they carry"
     ),
-    "local_tree": Layer(LEAVES | {"core"}, "local_tree walks local files, with or without a node"),
+    "local_nodes": Layer({"errors", "core"}, "local_nodes only looks at local files, and is quick to load"),
+    "local_tree": Layer(LEAVES | {"core", "local_nodes"}, "local_tree walks local files, with or without a node"),
     "compute_cid": Layer(LEAVES | {"core", "local_tree"}, "compute_cid needs no node"),
     "crypt": Layer({"errors", "core", "crypt"}, "crypt is formats and keys: bytes in, bytes out"),
     "s3_formats": Layer({"errors", "core", "s3_formats"},
@@ -71,7 +72,7 @@ LAYERS = {
         "nothing imports the tops",
     ),
     "client": Layer({"errors", "units", "ini", "sparse", "version", "core", "crypt", "net", "client", "local_tree",
-                     "secret_files", "linux"},
+                     "local_nodes", "secret_files", "linux"},
                     "client is for anyone's Python: no gevent, no node, no store"),
     "cli": Layer(LEAVES | {"core", "crypt", "client", "cli", "local_tree", "compute_cid", "logs", "setup"},
                  "cli is a client, not a node; it prepares a new disk as setup does"),

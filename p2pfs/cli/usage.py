@@ -51,7 +51,7 @@ Usage:
   p2pfs-cli [options] id [--chunker=C] [--hash=H] [--one-file-system]
                          [--exclude=PATTERN]... [--exclude-from=FILE]... [--] PATH...
   p2pfs-cli [options] import [--name=NAME] [--replicas=N] [--parity=CODE] [--] FILE
-  p2pfs-cli [options] export --output=PATH [--force] [--] REF
+  p2pfs-cli [options] export --output=PATH [--force] [--use-umask] [--] REF
   p2pfs-cli [options] share ls
   p2pfs-cli [options] share revoke [--] LINK...
   p2pfs-cli [options] share [--expires=TIME] [--] REF

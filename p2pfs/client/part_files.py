@@ -18,6 +18,7 @@ from collections.abc import Iterator
 
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
+from p2pfs.local_nodes import check_not_of_node
 
 PART_SUFFIX = ".p2pfs-part"
 LOCK_WAIT_S = 3.0
@@ -144,8 +145,6 @@ def check_target(target: str, kind: str, force: bool) -> None:
     if kind != "directory" and (stat.S_ISREG(mode) or stat.S_ISLNK(mode)):
         if not force:
             raise errors.Refused(f"{target} exists; --force overwrites it")
-        from p2pfs.local_tree import check_not_of_node  # slow to load, and needed only to overwrite
-
         check_not_of_node(target)
     else:
         both_dirs = kind == "directory" and stat.S_ISDIR(mode)

@@ -10,7 +10,7 @@ from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import wait_until
 from devtools.harness.mirror import NAME, Site
 from p2pfs import Client
-from tests.cluster.files.local_files import files, make
+from tests.cluster.files.local_files import files, make, mode
 from tests.released.mixed import MixedCluster, use
 
 RELEASE = "fb999b7c"
@@ -62,3 +62,27 @@ def test_a_downgrade_keeps_the_pins(tmp_path: Path) -> None:
         use(node, old)
         node.start()
         assert files(client.get("tree", tmp_path / "copy")) == {"a"}
+
+
+def test_a_promotion_brings_no_notes_to_an_older_member(tmp_path: Path) -> None:
+    mirror, tree = Site(tmp_path / "mirror", 2), make(tmp_path / "tree", "a", ".env")
+    with Site(tmp_path / "source") as source, mirror:
+        source.client.store(tree, exclude=".env")
+        mirror.follow(source)
+        mirror.sync()
+        mirror.cluster[1].stop()
+        use(mirror.cluster[1], checkout(RELEASE, tmp_path / "release"))
+        mirror.cluster[1].start()
+        wait_until(lambda: len({it.version for it in mirror.client.peers() if it.state == "alive"}) == 2, 30, "0.9.0")
+        mirror.node.cli("mirror", "promote", "--force", NAME)
+        assert after_update(mirror.client, "tree", tree) == {"a", ".env", "extra"}
+
+
+def test_objects_go_through_an_older_node_as_before(tmp_path: Path) -> None:
+    cluster, tree = MixedCluster(tmp_path, 1, checkout(RELEASE, tmp_path / "release")), make(tmp_path / "tree", "key")
+    make(tree, "large", text="x" * 100_000).chmod(0o700)
+    with cluster, Client(cluster[0].control) as client:
+        client.create_bucket("site")
+        client.store_objects(tree, "s3://site/")
+        copy = Path(client.get_objects("s3://site/", tmp_path / "copy").path)
+        assert mode(client.get("s3://site/key", tmp_path / "key")) == mode(copy / "large") == mode(tree / "key")

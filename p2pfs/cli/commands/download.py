@@ -82,7 +82,7 @@ def _reporting_private(call: Invocation) -> Iterator[Callable[[], None]]:
         yield partial(assumed.add, call.redacted_ref)
     finally:
         for ref in assumed:
-            call.output.finding(f"{ref} does not say what was private, so new files are yours alone; see --use-umask")
+            call.output.finding(f"{ref} records no modes, so new files are private unless you give --use-umask")
 
 
 def _report_left_out(call: Invocation, path: str, left_out: list[SkippedEntry]) -> bool:
@@ -246,12 +246,14 @@ def export_car(call: Invocation) -> int:
     """Export a CAR file, which appears complete or not at all. With `-`, stream it to standard output."""
     target = call.options["--output"]
     warn = partial(call.output.finding, f"warning: {call.redacted_ref} has SSE-C, so the CAR holds its ciphertext")
-    with call.output.progress(call.redacted_ref) as progress:
+    with _reporting_private(call) as on_assumed, call.output.progress(call.redacted_ref) as progress:
         export = partial(call.client.export_car, call.ref, progress=progress, on_ciphertext=warn)
         if is_stdout(target):
             with open(sys.stdout.fileno(), "wb", closefd=False) as stdout:
                 export(stdout)
             return 0
-        blocks = export(target, force=call.options["--force"])
+        blocks = export(
+            target, force=call.options["--force"], use_umask=call.options["--use-umask"], on_assumed_private=on_assumed
+        )
     call.output.result({"ref": call.ref, "path": target, "blocks": blocks}, target)
     return 0

@@ -13,7 +13,6 @@ from p2pfs.client.answers import OnProgress, ReadEnd
 from p2pfs.client.api.shared_state import ClientBase
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.download import special_files
-from p2pfs.client.download.get_options import GetOptions
 from p2pfs.client.part_files import Sha256, local_errors, local_path
 from p2pfs.client.share import is_share_link
 from p2pfs.core.file_selection import SkippedEntry
@@ -22,6 +21,7 @@ from p2pfs.crypt import is_link
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from p2pfs.client.download.get_options import GetOptions
     from p2pfs.client.download.update_directory import Updated
     from p2pfs.core.ipld.cid import CID
     from p2pfs.crypt.encrypted_content import EncryptedContent
@@ -80,6 +80,8 @@ class GetApi(ClientBase):
         Without that function, Refused is raised once the rest is in place.
         """
         from pathlib import Path
+
+        from p2pfs.client.download.get_options import GetOptions
 
         ref, options = ref_text(ref), GetOptions(force, delete, dry_run, use_umask, on_assumed_private)
         if update and is_share_link(ref):
@@ -218,16 +220,19 @@ class GetApi(ClientBase):
 
     def export_car(
         self, ref: Ref, file: str | os.PathLike[str] | IO[bytes], *, force: bool = False,
-        progress: OnProgress | None = None, on_ciphertext: Callable[[], object] | None = None,
+        progress: OnProgress | None = None, on_ciphertext: Callable[[], object] | None = None, use_umask: bool = False,
+        on_assumed_private: Callable[[], object] | None = None,
     ) -> int:
         """Write the DAG of a REF as a CARv1 to a path or binary file object, and return the number of blocks.
 
         A path appears atomically. If it exists, Refused is raised before any transfer; `force` overwrites a file.
-        The CAR of an object with SSE-C holds its ciphertext, and `on_ciphertext` is then called at the end.
+        The CAR of an object with SSE-C holds its ciphertext, and `on_ciphertext` is then called at the end. A new file
+        is as private as the target of a `get`, which explains the last two arguments.
         """
         from p2pfs.client.download import export_car as download_export_car
+        from p2pfs.client.download.get_options import GetOptions
 
-        node_ref, options = self._node_ref(ref), GetOptions(force)
+        node_ref, options = self._node_ref(ref), GetOptions(force, False, False, use_umask, on_assumed_private)
         end = download_export_car.export_car(self._calls, node_ref, file, options, self._deadline(), progress)
         if end.encrypted and on_ciphertext is not None:
             on_ciphertext()

@@ -29,7 +29,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.dagpb import PBLink
 from p2pfs.core.ipld.tree_change import Change
 from p2pfs.core.source.origin import Origin
-from p2pfs.local_tree import check_not_of_node
+from p2pfs.local_nodes import check_not_of_node
 
 Ranges = list[tuple[int, int]]
 """(start, stop) byte ranges of a file."""

@@ -29,7 +29,8 @@ def node_entries(names: Collection[bytes], read_start: ReadStart) -> list[bytes]
     found = list(_KEY_FILES) if all(name in names for name in _KEY_FILES) else []
     found += [b"recovery-secret"] * bool(found and b"recovery-secret" in names)
     if secrets := [name for name in _SECRETS if name in names]:
-        candidates = (name for name in names if name.endswith((b".ini", b".conf", b".cfg")))
+        # `init` and `join` make both, beside a configuration of any name.
+        candidates = (it for it in names if len(secrets) == len(_SECRETS) or it.endswith((b".ini", b".conf", b".cfg")))
         if configs := [name for name in candidates if read_start(name).startswith(b"# p2pfs node configuration")]:
             found += configs + secrets
     return sorted(found)

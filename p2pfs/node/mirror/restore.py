@@ -15,6 +15,7 @@ from p2pfs.core.mirror.source_rows import pin_of
 from p2pfs.node.mirror.copy import batched
 from p2pfs.node.mirror.report import entry
 from p2pfs.node.mirror.view import MirrorView
+from p2pfs.node.pins.retention import with_notes
 from p2pfs.node.recovery.restore_rows import RestoreItem, Restorer
 from p2pfs.node.services import Services
 
@@ -77,6 +78,7 @@ def publish(services: Services, pins: list[Pin]) -> None:
     """Add mirrored pins to the catalog, each newer than the last. One that it has keeps its lifetime and redundancy."""
     catalog = services.replicated_catalog
     catalog.check_space()
+    pins = [with_notes(services, pin, pin.notes) for pin in pins]
     existing = catalog.run(lambda: [catalog.catalog.record(pin.key) for pin in pins])
     records = catalog.superseding([
         (own if own and not own.removed else pin)._replace(stamp=catalog.stamp(), origin=services.cluster.id)

@@ -53,4 +53,6 @@ def prune_versions(services: Services, pin: Pin, count: int, is_complete: bool) 
     """Remove the versions of a new pin's name that `count` newer ones replace."""
     if is_complete or pin.is_partial:  # otherwise it would count as complete
         older = beyond_newest(pin_versions.live(services.replicated_catalog, pin.name), count)
-        pin_versions.remove_versions(services.replicated_catalog, list(older), services.cluster.id)
+        # A version without notes may be partial too, and only a complete store can make up for what it pushes out.
+        removed = [it for it in older if is_complete or it.is_partial]
+        pin_versions.remove_versions(services.replicated_catalog, removed, services.cluster.id)

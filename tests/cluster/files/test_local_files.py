@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import shutil
 import struct
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -55,8 +57,36 @@ def test_a_version_that_holds_a_node_is_not_written_over_one(client: Client) -> 
     for path in ("home/secret", "home/data/catalog.sqlite"):
         with pytest.raises(errors.Refused, match="p2pfs node"):
             client.get(f"{ref}/mine", path, force=True)
-    with pytest.raises(errors.Refused, match="p2pfs node"):
-        client.store("home/data")
+    for path in ("home/data", "home/secret", "home/keys", "home/disk/packs", "home/data/catalog.sqlite"):
+        with pytest.raises(errors.Refused, match="p2pfs node"):
+            client.store(path)
+    assert files(client.get(store(client, make("home/disk/own", "file")), "own")) == {"file"}
+
+
+def test_a_configuration_may_have_any_name(client: Client) -> None:
+    make(make("home", "secret", "keys/k", "mine"), "first", text="# p2pfs node configuration: every option")
+    assert files(client.get(store(client, "home"), "copy")) == {"mine"}
+
+
+@pytest.mark.parametrize("link", ["share/p2pfs", "share"])
+def test_the_link_by_which_a_node_finds_its_data_stays(client: Client, link: str) -> None:
+    ref = store(client, make("old", "share/p2pfs/catalog.sqlite", "mine"))
+    moved = make("moved", "share/p2pfs/format", "share/p2pfs/catalog.sqlite").absolute()
+    Path("home", link).parent.mkdir(parents=True)
+    Path("home", link).symlink_to(moved / link)
+    for version in (ref, store(client, make("other", "mine"))):
+        assert [it.kind for it in client.get(version, "home", update=True, delete=True).left_out] == ["node"]
+        assert Path("home", link).is_symlink()
+
+
+def test_looking_for_a_node_loads_no_slow_modules(client: Client, node: Node) -> None:
+    client.store(make(".", "file") / "file")
+    code = (
+        "import sys; before = set(sys.modules); from p2pfs.cli import main\n"
+        f"assert not main(['--node={node.control}', 'get', '--force', 'file'])\n"
+        "print(sorted({'p2pfs.local_tree', 'mmh3', 'fractions'} & (set(sys.modules) - before)))"
+    )
+    assert subprocess.check_output([sys.executable, "-c", code], text=True).splitlines()[-1] == "[]"
 
 
 # --- deleting ----------------------------------------------------------------------------------------
@@ -79,6 +109,13 @@ def test_delete_keeps_what_the_store_left_out(client: Client, monkeypatch: pytes
     assert client.get(inside(ref, "sub"), tree / "sub", update=True, delete=True).deleted == 1
     assert client.get(ref, tree, update=True, delete=True).deleted == 2
     assert files(tree) == expected
+
+
+def test_an_update_removes_only_its_own_part_files(client: Client) -> None:
+    ref = store(client, make("tree", "a"))
+    make("tree", ".notes.p2pfs-update", f".b.{ref[-16:]}.p2pfs-update", ".c.link.p2pfs-update")
+    client.get(ref, "tree", update=True)
+    assert files("tree") == {"a", ".notes.p2pfs-update"}
 
 
 def test_a_folder_in_the_place_of_a_file_keeps_what_is_excluded(client: Client) -> None:
@@ -244,6 +281,17 @@ def test_partial_versions_do_not_push_out_complete_ones(
     client.remove(name, keep_last=1)
     assert versions() == [complete[2], partial[2]]
     assert [add(text) for text in "78"] == versions()
+
+
+def test_a_partial_version_removes_no_complete_one_for_one_without_notes(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    complete = store(client, make("tree", "a", "b"), name="upgraded")
+    make_unreadable(monkeypatch, b"b")
+    client.export_car(store(client, "tree"), "old.car")
+    client.import_car("old.car", name="upgraded")
+    store(client, make("tree", "c"), name="upgraded", keep=1)
+    assert complete in [str(it.cid) for it in client.versions("upgraded")]
 
 
 @pytest.mark.parametrize("age", ["30", "2m"])

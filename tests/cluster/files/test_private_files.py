@@ -132,4 +132,7 @@ def test_get_says_when_it_cannot_know(client: Client, node: Node, tree: Path) ->
     assert notices("--update", old, "copy") == notices("--use-umask", old, "opened") == notices(preserved, "exact") == 0
     Path("copy/page").unlink()
     assert (notices("--update", "--dry-run", old, "copy"), notices("--update", old, "copy")) == (0, 1)
+    for flags, expected in (([], (True, 0o600)), (["--use-umask"], (False, 0o644))):
+        car = Path(f"{len(flags)}.car").absolute()
+        assert ("--use-umask" in node.cli("export", f"--output={car}", *flags, old).stderr, mode(car)) == expected
     assert modes(client.get(client.share(old).url, "shared")) == [0o644] * 5

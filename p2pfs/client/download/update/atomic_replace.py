@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import re
 import stat
 import threading
 from collections.abc import Collection, Iterator
@@ -23,6 +24,7 @@ from p2pfs.core.file_selection import SkippedEntry
 from p2pfs.core.ipld.directory import quote_name
 from p2pfs.core.ipld.tree_change import Change
 from p2pfs.core.source.origin import Origin
+from p2pfs.local_nodes import leads_to_node
 from p2pfs.local_tree import MAX_TREE_DEPTH, NodeDirectory, node_entries, node_entries_text
 
 PER_FILE_ERRNOS = (
@@ -31,6 +33,8 @@ PER_FILE_ERRNOS = (
 """Errors that affect a single file and need not stop the update."""
 PART_SUFFIX = b".p2pfs-update"
 """Suffix of temporary files. Only updates create such names."""
+PART_NAME = re.compile(rb"(?s)\..+\.(?:link|[0-9A-Za-z]{8,%d})" % part_files.CID_CHARS + re.escape(PART_SUFFIX))
+"""Matches what `part_name` returns for a CID or a link."""
 READ_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 _PART_FLAGS = os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 PathParts = tuple[bytes, ...]
@@ -200,7 +204,7 @@ class Replacer:
             )
             self.keep(dest)
             return False
-        if dest.is_folder and not self._empty(dest):
+        if self.is_link_to_node(dest, folder) or (dest.is_folder and not self._empty(dest)):
             return False
         with self.collect_errors(dest.names):
             if not self.dry_run:
@@ -242,6 +246,15 @@ class Replacer:
         if own:
             self.left_out.append(SkippedEntry(os.fsdecode(path), node_entries_text(path, own), "node"))
         return set(own)
+
+    def is_link_to_node(self, dest: Destination, folder: int) -> bool:
+        """Report and return whether an entry is a symbolic link without which a node would not find its data."""
+        if dest.old is None or not stat.S_ISLNK(dest.old.st_mode) or not leads_to_node(dest.name, folder):
+            return False
+        path = self.path(dest.names)
+        reason = f"{quote_name(path)} is left out: it leads to the data of a p2pfs node"
+        self.left_out.append(SkippedEntry(os.fsdecode(path), reason, "node"))
+        return True
 
     def keep(self, dest: Destination) -> None:
         """Count the files and symbolic links at or below a local-only entry that stays."""

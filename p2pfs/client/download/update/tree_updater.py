@@ -17,7 +17,7 @@ from p2pfs.client.download.hash_cache import TAG_BYTES, HashCache, content_tag
 from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs, set_mode
 from p2pfs.client.download.tree_writer import SAME_NAME, check_entry
 from p2pfs.client.download.update.atomic_replace import (
-    PART_SUFFIX,
+    PART_NAME,
     READ_FLAGS,
     Destination,
     PathParts,
@@ -192,6 +192,8 @@ class TreeUpdater(Replacer):
         names = (*parent.names, name)
         if len(names) > MAX_TREE_DEPTH:
             raise errors.Refused(f"{quote_name(self.path(names))}: over {MAX_TREE_DEPTH} nested directories")
+        if dest is not None and parent.fd is not None and self.is_link_to_node(dest, parent.fd):
+            dest = None
         if dest is not None and dest.old is None:
             self.note("added", dest, "directory")
         elif dest is not None and not dest.is_folder and self.dry_run:
@@ -293,7 +295,7 @@ class TreeUpdater(Replacer):
             self.hash_cache.save()
 
     def _finish_extra(self, dest: Destination, folder: int, is_whole: bool) -> bool:
-        if dest.name.startswith(b".") and dest.name.endswith(PART_SUFFIX) and not dest.is_folder:
+        if PART_NAME.fullmatch(dest.name) and not dest.is_folder:
             if is_whole and not self.dry_run:
                 with self.collect_errors(dest.names), contextlib.suppress(FileNotFoundError):
                     os.unlink(dest.name, dir_fd=folder)
