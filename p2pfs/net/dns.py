@@ -8,7 +8,6 @@ lookups in a pool of ten threads, even for numeric addresses.
 from __future__ import annotations
 
 import _socket
-import copy
 import os
 import select
 import socket
@@ -119,6 +118,8 @@ class _Lookup:
         if not poll.poll(1000 * deadline_s):
             raise TimeoutError
         if isinstance(self._result, Exception):
+            import copy  # every command would pay for it
+
             raise copy.copy(self._result)  # each waiter gets its own traceback
         return self._result
 

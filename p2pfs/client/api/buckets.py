@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import glob
 import os
 import warnings
 from collections.abc import Callable, Iterator, Sequence
@@ -136,6 +135,8 @@ class BucketsApi(NamesApi):
 
     def _is_pin_name(self, name: str) -> bool:
         """Return whether an `s3://` name means a pin. Such pins must exist, so a mistyped bucket stays an error."""
+        import glob  # every command would pay for it
+
         bucket = split_name(name)[0]
         try:
             if bucket in [it.name for it in self.buckets()]:

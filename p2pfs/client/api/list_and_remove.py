@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import glob
 from collections.abc import Generator, Iterator
 from typing import Any, TypeVar
 
@@ -95,6 +94,8 @@ class NamesApi(ClientBase):
 
         The common prefix of the result is therefore that of all matching names.
         """
+        import glob  # every command would pay for it
+
         # An older node understands only `pattern`, and responds with pins.
         request = {"limit": PAGE, "begins": start, "newest": True, "pattern": f"{glob.escape(start)}*"}
         response = self._calls.query(self._deadline(), "PAGE", request)

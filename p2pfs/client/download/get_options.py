@@ -36,7 +36,7 @@ class GetOptions(NamedTuple):
 
     def of_unscanned(self, private: Iterable[str] = ()) -> Origin:
         """Return the origin of objects or shared files, which say only whether they were private."""
-        notes = SourceNotes(private=tuple(private), is_unscanned=True)
+        notes = SourceNotes(private=tuple(private), has_more_gaps=True)
         return Origin([notes], force=self.force, use_umask=self.use_umask, has_links=False)
 
     def find_origin(

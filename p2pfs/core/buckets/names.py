@@ -6,9 +6,10 @@ import re
 from urllib.parse import quote, unquote
 
 from p2pfs import errors
-from p2pfs.core.meta.ledger import MAX_KEY_BYTES
 
 SCHEME = "s3://"
+MAX_KEY_BYTES = 1024
+"""The limit of S3. A row of the ledger, which is slow to load, has room for that."""
 NAME_RULE = (
     "use 3 to 63 lowercase letters, digits, hyphens and dots, with a letter or digit at both ends and beside each dot, "
     "and no IP address"

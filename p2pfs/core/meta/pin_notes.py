@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import binascii
 from collections.abc import Collection
 from typing import NamedTuple
@@ -21,14 +20,14 @@ class PinNotes(NamedTuple):
 
     def __str__(self) -> str:
         state = "complete" if self.is_complete else "partial"
-        return f"{state},{base64.b64encode(self.data).decode('ascii')}" if self.data else state
+        return f"{state},{binascii.b2a_base64(self.data, newline=False).decode('ascii')}" if self.data else state
 
     @classmethod
     def parse(cls, text: object) -> PinNotes:
         """The inverse of `str`. Raises ProtocolError."""
         state, _, data = text.partition(",") if isinstance(text, str) and text.isascii() else ("", "", "")
         try:
-            notes = cls(state == "complete", base64.b64decode(data))
+            notes = cls(state == "complete", binascii.a2b_base64(data))
         except binascii.Error:
             notes = cls(True)
         if str(notes) != text or len(notes.data) > MAX_BYTES:
@@ -38,7 +37,7 @@ class PinNotes(NamedTuple):
     @classmethod
     def unscanned(cls, private: tuple[str, ...] = ()) -> PinNotes:
         """Return the notes of content that no store has scanned, such as an upload over HTTP."""
-        return cls(True, SourceNotes(private=private, is_unscanned=True).encode())
+        return cls(True, SourceNotes(private=private, has_more_gaps=True).encode())
 
     def with_gaps(self, paths: Collection[str]) -> PinNotes:
         """Add what the node itself could not read. That happens only to unencrypted content. Raises Malformed."""

@@ -33,8 +33,8 @@ class SourceNotes(NamedTuple):
     """The caller's lists of exclude patterns. Earlier ones win."""
     ignore_files: tuple[tuple[str, tuple[str, ...]], ...] = ()
     """Each directory that had an ignore file, with its patterns."""
-    is_unscanned: bool = False
-    """Whether the content came another way than by a store's scan, so that nothing says what was left out."""
+    has_more_gaps: bool = False
+    """Whether more may have been left out: no store scanned the source, or its patterns did not fit."""
 
     def encode(self) -> bytes:
         """Return at most MAX_ENCODED_BYTES of deflated JSON, or nothing if there is nothing to note."""
@@ -72,9 +72,12 @@ class SourceNotes(NamedTuple):
         if field == "private":
             return self._replace(private=coarser(self.private))
         if field == "excludes":
-            return self._replace(gaps=("",), excludes=(), ignore_files=())
+            return self._replace(excludes=(), has_more_gaps=True)
         by_size, half = sorted(self.ignore_files, key=lambda it: len(str(it))), len(self.ignore_files) // 2
-        return self._replace(ignore_files=tuple(by_size[:half])).with_gaps(folder for folder, _ in by_size[half:])
+        dropped = {folder for folder, _ in by_size[half:]}
+        # A gap at the root would turn --delete off without a word.
+        notes = self._replace(ignore_files=tuple(by_size[:half]), has_more_gaps=self.has_more_gaps or "" in dropped)
+        return notes.with_gaps(dropped - {""})
 
 
 def parents(path: str) -> Iterator[str]:

@@ -21,7 +21,7 @@ class Origin:
         `force` is the user's word that a version without notes is complete, and `use_umask` that nothing is private.
         `on_assumed_private` is called whenever an entry counts as private only because there are no notes.
         """
-        self.knows_gaps = force or (bool(notes) and not any(it.is_unscanned for it in notes))
+        self.knows_gaps = force or (bool(notes) and not any(it.has_more_gaps for it in notes))
         self.has_links = has_links
         """Whether the source's symbolic links would have been stored."""
         self._base = tuple(base)

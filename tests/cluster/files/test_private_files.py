@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -9,10 +10,10 @@ import pytest
 
 from devtools.harness.cluster import Node
 from p2pfs import Client
-from p2pfs.client.rpc.request_stream import open_request
 from tests.cluster import buckets
 from tests.cluster.files.local_files import client as client
 from tests.cluster.files.local_files import make, mode, store, without_notes
+from tests.cluster.http.http_client import http_request
 
 PATHS = "page", "large-page", "key", "large-key", "closed/diary"
 MODES = [0o644, 0o644, 0o600, 0o600, 0o600]
@@ -38,12 +39,11 @@ def modes(root: str | Path) -> list[int]:
 
 
 def put_folder(client: Client, name: str) -> None:
-    """Upload a folder as the gateway does."""
-    with open_request(client._calls, "STORE", {"name": name, "role": "store"}, client._deadline(), None) as out:
-        out.record("DIR", b"-")
-        out.buffer_record("SMALL", b"page", body=name.encode())
-        out.record("END")
-        out.end()
+    with tarfile.open("folder.tar", "w") as tar:
+        tar.add(make("folder", "page") / "page", "page")
+    token = client.token(role="store", expires_s=60)
+    url = f"{token.url.rstrip('/')}/api/v1/content?path={name}/"
+    assert http_request(url, "PUT", Path("folder.tar").read_bytes(), Authorization=f"Bearer {token.token}").status < 300
 
 
 def edit(client: Client, name: str, *changes: tuple[str, str | None]) -> None:

@@ -40,9 +40,13 @@ def test_notes_that_are_too_long_protect_more(count: int) -> None:
     assert not origin.is_private([b"other"])
 
 
-def test_too_many_patterns_protect_everything() -> None:
+def test_too_many_patterns_delete_nothing_unless_forced() -> None:
     patterns = tuple(random.Random(it).randbytes(16).hex() for it in range(1000))
-    assert Origin([SourceNotes.decode(SourceNotes(excludes=(patterns,)).encode())]).was_left_out([b"any"], False)
+    for notes in (SourceNotes(("gap",), excludes=(patterns,)), SourceNotes(("gap",), ignore_files=(("", patterns),))):
+        short = [SourceNotes.decode(notes.encode())]
+        forced = Origin(short, force=True)
+        assert (Origin(short).knows_gaps, forced.knows_gaps) == (False, True)
+        assert [forced.was_left_out([name], False) for name in (b"gap", b"any")] == [True, False]
 
 
 def test_a_scan_collects_a_bounded_number_of_paths() -> None:

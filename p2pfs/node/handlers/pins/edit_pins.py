@@ -208,7 +208,7 @@ def _edited_notes(base: Pin, changes: list[Change]) -> PinNotes | None:
     if base.notes is None:
         return None
     try:
-        notes = SourceNotes(private=SourceNotes.decode(base.notes.data).private, is_unscanned=True)
+        notes = SourceNotes(private=SourceNotes.decode(base.notes.data).private, has_more_gaps=True)
     except errors.Malformed:  # they are encrypted
         return None
     steps = ((decode_path(b"/".join(path)), entry) for path, entry in changes)

@@ -31,13 +31,13 @@ def home(here: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     os.mkfifo(home / "fifo")
     real = os.open
 
-    def refuse(path: bytes, flags: int) -> int:
+    def refuse(path: bytes, flags: int, dir_fd: int | None = None) -> int:
         name = os.path.basename(path)
         if name == b"gone":
             os.unlink(path)
         if name in (b"secret", b"locked"):
             raise PermissionError(13, "Permission denied", path)
-        return real(path, flags)
+        return real(path, flags, dir_fd=dir_fd)
 
     with socket.socket(socket.AF_UNIX) as agent:
         monkeypatch.chdir(home)
