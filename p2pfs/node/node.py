@@ -317,7 +317,7 @@ class Node:
             disk_reports=disk_manager.reports,
             scrub=Scrub(local, self._data_dir, lambda: self.config, scrub_checks, self._disks.sleep),
             traffic=TrafficLog(),
-            rollback_guard=self._guard,
+            metadata_copy=MetadataCopyWorker(self._copier, self._disks, local, cluster),
             invitations=self._invitations,
             http_gateway=self._gateways[0],
             s3_gateway=self._gateways[1],
@@ -366,7 +366,7 @@ class Node:
             services.notifier, services.ledger, services.replicated_catalog, clock,
             services.reader.close, services.fetcher.close, cluster.peers.close,
             BlockCounter(local, cluster, services.audit, self._disks.sleep),
-            services.raft_node.tail.close, MetadataCopyWorker(self._copier, self._disks, local, cluster),
+            services.raft_node.tail.close, services.metadata_copy,
             lambda: local.run(local.store.close), local.close, self._tls_pool.close, services.send_threads.close,
             self._lock.close,
         ]
@@ -385,8 +385,8 @@ class Node:
     def _on_members_changed(self, changes: list[MemberChange]) -> None:
         self._saver.has_changes = True
         self._update_server_members()
-        if not all(change.old for change in changes):
-            # Save a new member immediately: a node that forgot the others would act as a cluster of one.
+        if any(not change.old or change.new == "left" for change in changes):
+            # At once: a node that forgot the others would act as a cluster of one, and `forget` waits for the file.
             self._saver.save_members()
         for change in changes:
             if change.new == "alive" and change.old != "alive":

@@ -18,6 +18,7 @@ from p2pfs.net.handler_session import Session
 from p2pfs.node.buckets.bucket_objects import Objects
 from p2pfs.node.buckets.notifier import Notifier
 from p2pfs.node.disks.disk_manager import DiskManager
+from p2pfs.node.disks.metadata_copy_worker import MetadataCopyWorker
 from p2pfs.node.disks.reports import DiskReports
 from p2pfs.node.gateway_process import GatewaySupervisor
 from p2pfs.node.keys.access_keys import AccessKeys
@@ -48,7 +49,6 @@ from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.transfer.traffic_samples import TrafficLog
 from p2pfs.node.worker import Worker
 from p2pfs.pacing.spool import Spool
-from p2pfs.store.metadata_copy.rollback_guard import RollbackGuard
 
 
 class ActiveTransfer(NamedTuple):
@@ -106,7 +106,7 @@ class Services:
     disk_reports: DiskReports
     scrub: Scrub
     traffic: TrafficLog
-    rollback_guard: RollbackGuard
+    metadata_copy: MetadataCopyWorker
     invitations: Invitations
     http_gateway: GatewaySupervisor
     s3_gateway: GatewaySupervisor

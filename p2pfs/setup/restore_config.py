@@ -18,7 +18,7 @@ from p2pfs.config.webhooks import WEBHOOKS, Webhook, by_unique_name
 from p2pfs.core.recovery_kit import Kit
 from p2pfs.net.certificates import derive_authority, read_pem
 from p2pfs.net.pem import read_file
-from p2pfs.node.keys.recovery_keys import own_secret_path
+from p2pfs.node.keys.recovery_keys import RESTORED_FILE, own_secret_path
 from p2pfs.node.members import fallback_secret
 from p2pfs.node.members.identity import CLUSTER_FILE, KEY_FILE
 from p2pfs.setup.addresses import has_host, with_port
@@ -249,6 +249,8 @@ class RestoredConfig:
             master_key_file.save(key_file, self._kit.master_keys)
         if self._kit is not None and self._kit.recovery_secret:
             self._replace(own_secret_path(config), self._kit.recovery_secret)
+        if self._kit is not None:
+            write_atomically(self._data_dir / RESTORED_FILE, " ".join(self._kit.contents()).encode())
         self._replace(self._data_dir / CONFIG, to_ini(config, omit=_from_variables()).encode())
         if self._cluster and config.secrets and not any(self._is_cluster_secret(it.reveal()) for it in config.secrets):
             self.has_secret = False

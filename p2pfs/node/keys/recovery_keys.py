@@ -21,6 +21,8 @@ SECRET_FILE = "recovery-secret"
 _SECRET = re.compile(rb"[!-~]{32,}")
 SAVED_KEY = "recovery_kit"
 """In the catalog's metadata: the digests of what the last kit has."""
+RESTORED_FILE = "restored-kit"
+"""In `data_dir`: those of the kit that `restore` was given, which counts until another is made."""
 
 
 def configured_secrets(config: Config) -> list[bytes]:
@@ -99,8 +101,11 @@ class RecoveryKeys:
         return [recovery_key(it) for it in self.secrets() if digest_of(it) in saved]
 
     def last_kit(self) -> set[str] | None:
-        """Return the digests of the last kit's contents, or None if none was made since a set-up or restore."""
+        """Return the digests of the last kit's contents, or None if the node knows of none."""
         saved = self._catalog.run(self._catalog.catalog.get_meta, SAVED_KEY)
+        if saved is None:
+            with contextlib.suppress(OSError, ValueError):
+                saved = self._local.run((self._config().node.data_dir / RESTORED_FILE).read_text)
         return None if saved is None else set(saved.split())
 
     def note_kit(self, digests: Iterable[str]) -> None:

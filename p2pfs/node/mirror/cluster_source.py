@@ -13,7 +13,7 @@ from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_
 from p2pfs.core.content_coding import redundancy_fields
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ledger_merge import KEY_KINDS, content_cid
-from p2pfs.core.master_keys.registry import VERSION_KIND, with_wrapped_keys
+from p2pfs.core.master_keys.registry import ESCROW_KINDS, with_wrapped_keys
 from p2pfs.core.master_keys.wrapping import FINGERPRINT
 from p2pfs.core.meta.ledger import Row, RowKey, value_of
 from p2pfs.core.mirror import history
@@ -166,12 +166,11 @@ class _Round:
             copy.write(row for row in others if row not in wanted)
 
     def _copy_escrows(self, fingerprints: Iterable[str]) -> None:
-        """Copy these master keys in escrow, and again in each round until the source has a kit that opens them."""
-        keys, wanted = self._services.master_keys, set(filter(FINGERPRINT.fullmatch, fingerprints)) - self._asked_keys
-        if wanted:
-            wanted -= {it.fingerprint for it in keys.registry().in_escrow().values() if it.is_exported}
+        """Copy these master keys in escrow, once in each round: the source adds to that for a new kit or secret."""
+        if wanted := set(filter(FINGERPRINT.fullmatch, fingerprints)) - self._asked_keys:
             self._asked_keys |= wanted
-            keys.keep_foreign(self._link.lookup(RowKey(VERSION_KIND, "", it) for it in sorted(wanted)))
+            row_keys = (RowKey(kind, "", it) for it in sorted(wanted) for kind in ESCROW_KINDS)
+            self._services.master_keys.keep_foreign(self._link.lookup(row_keys))
 
     def _accepted(self, rows: Iterable[Row]) -> list[Row]:
         """Check rows, and record the failures. What is not selected counts as deleted."""

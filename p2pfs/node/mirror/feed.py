@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from p2pfs import errors
 from p2pfs.core.buckets.rows import dump_value
 from p2pfs.core.ledger_merge import KEY_KINDS
-from p2pfs.core.master_keys.registry import VERSION_KIND
+from p2pfs.core.master_keys.registry import ESCROW_KINDS
 from p2pfs.core.meta.ledger import MIRROR, Row, RowKey, Txn, value_of, weight
 from p2pfs.core.mirror.messages import PAGE_BYTES, PAGE_ROWS, Cursor, Page
 from p2pfs.core.mirror.records import FOLLOWER, PIN, PIN_GROUPS, Follower, dump_record, load_record
@@ -21,7 +21,7 @@ from p2pfs.store.meta.ledger_reader import PURGED_KEY, LedgerReader
 
 REPORT_STEP_MS = 60_000
 """A mirror's report is recorded once it has advanced this far, which bounds the writes that it causes."""
-_SHOWN_KINDS = (PIN, *LEDGER_KINDS, VERSION_KIND)
+_SHOWN_KINDS = (PIN, *LEDGER_KINDS, *ESCROW_KINDS)
 """A mirror gets master keys only in escrow."""
 
 

@@ -44,7 +44,7 @@ def _obstacle(services: Services) -> str:
             f"`p2pfs-cli disk replace {absent[0]} NEW`, or without a new disk `p2pfs-cli disk forget {absent[0]}`"
         )
     try:
-        services.local.run(services.rollback_guard.check_collectable)
+        services.local.run(services.metadata_copy.guard.check_collectable)
     except errors.Unready as error:
         return str(error)
     cluster, reports = services.cluster, query_health(services.cluster)

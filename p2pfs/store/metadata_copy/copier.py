@@ -32,7 +32,8 @@ SHARED_INTERVAL_S = 60.0
 VERIFY_INTERVAL_S = 24 * 3600.0
 RETRY_S = 10.0
 FLUSH_TIMEOUT_S = 5.0
-FIRST_COPY_POLL_S, FIRST_COPY_TIMEOUT_S = 0.02, 60.0
+FIRST_COPY_TIMEOUT_S = 60.0
+POLL_S = 0.02
 _RESTART_GAP = 10**9
 """Exceeds the difference between the sequence numbers of copies that were written together."""
 
@@ -86,6 +87,8 @@ class MetadataCopier:
         self._lock = threading.Lock()
         """For `_targets` and `_sequence`. It is never held during I/O."""
         self._sequence = 0
+        self._is_large = False
+        """Whether a whole copy takes too long for a write to wait for it."""
 
     @property
     def problem(self) -> str:
@@ -102,11 +105,17 @@ class MetadataCopier:
             return f"can copy its metadata to only {working} of the {needed} disks that should have it ({failing[0]})"
         return ""
 
+    @property
+    def is_making_first_copies(self) -> bool:
+        """Whether writes go on although too few disks have a copy so far. Does not block."""
+        return self._is_large and self._lacks_manifests()
+
     def step(self, is_shared: bool) -> None:
         """Start the updates that are due. `is_shared` means that other members have the catalog and the ledger."""
         with self._step_lock:
             if (sources := self._read_sources()) is None:
                 return
+            self._is_large = sum(it.size for it in sources.values()) >= LARGE_BYTES
             targets, holders = self._follow_disks(), self._choose()
             for target in targets:
                 if target.is_idle and time.monotonic() >= target.retry_at:
@@ -122,47 +131,56 @@ class MetadataCopier:
         batch, needed = Batch(self._next_sequence(), pins, tuple(ledger)), self._replicas()
         tried: list[_Target] = []
         synced = 0
-        while targets := [it for it in self._choose() if it not in tried][: needed - synced]:
+        while targets := [it for it in self._tail_holders() if it not in tried][: needed - synced]:
             tried += targets
             for job in [it.disk.submit(functools.partial(_append, it, batch)) for it in targets]:
                 with contextlib.suppress(DiskStalled):
                     synced += job.result()
-        if not synced and (stalled := [it.disk.path for it in self._targets if it.disk.queue.stalled_s]):
+        stalled = [it.disk.path for it in self._targets if it.disk.is_writable and it.disk.queue.stalled_s]
+        if stalled and not synced:
             raise errors.Busy(f"the disk {stalled[0]} does not respond")
+
+    def _tail_holders(self) -> list[_Target]:
+        """A tail needs no free space, so a disk whose update has failed is better than none."""
+        return self._choose() + [it for it in self._targets if it.is_usable and it.copy is not None and it.error]
 
     def _await_first_copies(self) -> None:
         """A tail is of no use without a copy on some disk. This waits only just after a start or a change of disks."""
         end = time.monotonic() + FIRST_COPY_TIMEOUT_S
-        while self._lacks_first_copies() and self._has_data_dir():
+        while self._expects_copies() and self._has_data_dir():
             if time.monotonic() > end:
                 raise errors.Busy("the first copy of the metadata is still being written")
             self.step(is_shared=False)
-            threading.Event().wait(FIRST_COPY_POLL_S)  # time.sleep belongs to gevent
+            _pause()
 
-    def _lacks_first_copies(self) -> bool:
-        copies = [it.copy for it in self._follow_disks() if it.is_usable and not it.error]
-        if None in copies and len(self._choose()) < self._replicas():
+    def _expects_copies(self) -> bool:
+        is_starting = any(disk.is_starting for disk in self._disks.disks[1:])  # first, since it then becomes unread
+        unread, holders = self._unread(), self._choose()
+        if (unread and len(holders) < self._replicas()) or (is_starting and not holders):
             return True
-        complete = sum(it is not None and it.manifest is not None for it in copies)
-        if complete >= min(self._replicas(), len(copies)):
-            return False
-        # A disk that takes over may need minutes for a large copy. Meanwhile its tail goes with the others' copies.
-        return not complete or sum(it.size for it in (self._read_sources() or {}).values()) < LARGE_BYTES
+        return self._lacks_manifests() and not self._is_large
 
-    def flush(self) -> None:
-        """Bring the copies up to date at shutdown, waiting at most FLUSH_TIMEOUT_S for the disks."""
-        end = time.monotonic() + FLUSH_TIMEOUT_S
+    def _unread(self) -> list[_Target]:
+        return [it for it in self._follow_disks() if it.copy is None and it.is_usable and not it.error]
+
+    def _lacks_manifests(self) -> bool:
+        copies = [it.copy for it in self._targets if it.copy is not None and it.is_usable and not it.error]
+        return sum(it.manifest is not None for it in copies) < min(self._replicas(), len(copies))
+
+    def flush(self, names: Collection[str] = (*JOURNALS, *SMALL_FILES), timeout_s: float = FLUSH_TIMEOUT_S) -> str:
+        """Wait until the copies have these files as they are now. Returns a disk that lacks one in the end, or ""."""
+        end = time.monotonic() + timeout_s
         while self._disks.is_used and (sources := self._read_sources()) is not None:
             self.step(is_shared=False)
-            unread = [it for it in self._targets if it.copy is None and it.is_usable and not it.error]
-            behind = [it for it in self._choose() if it.copied is None or self._changes(it, sources)] + unread
+            behind = self._unread()
+            behind += [it for it in self._choose() if it.copied is None or self._changes(it, sources) & {*names}]
             if not behind:
-                return
+                break
             if time.monotonic() > end:
                 log.warning("the copy of the metadata on %s is not up to date", behind[0].disk.path)
-                return
-            if behind[0].job is not None:
-                behind[0].job.wait(STEP_S)
+                return behind[0].disk.path
+            _pause()
+        return ""
 
     def _read_sources(self) -> Sources | None:
         """Return None if `data_dir` cannot be read, so that the copies stay as they are."""
@@ -271,6 +289,10 @@ class MetadataCopier:
             target.verified_at = now
 
 
+def _pause() -> None:
+    threading.Event().wait(POLL_S)  # time.sleep belongs to gevent
+
+
 def _append(target: _Target, batch: Batch, store: DiskStore) -> bool:
     assert target.copy is not None, "only a disk whose copy was read is chosen"
     if store is not target.store:
@@ -279,7 +301,8 @@ def _append(target: _Target, batch: Batch, store: DiskStore) -> bool:
         target.copy.exists = True
         target.copy.tail.append(batch, target.copy.covered)
     except OSError as error:
-        target.fail(error)
+        if not target.error:  # or steady writes would put off its next update for ever
+            target.fail(error)
         return False
     return True
 

@@ -9,7 +9,7 @@ from devtools.harness.mirror import NAME
 from devtools.sim.cluster import DAY_S, pass_time, until
 from p2pfs import errors
 from p2pfs.core import recovery_kit
-from p2pfs.core.master_keys import registry
+from p2pfs.core.master_keys import escrow, registry
 from p2pfs.core.master_keys.escrow import recovery_key
 from p2pfs.core.meta.ledger import value_of
 from p2pfs.store import master_key_file
@@ -242,3 +242,43 @@ def test_deleting_the_objects_gives_their_key_up(folder):
     mirror.node.cli("mirror", "rm", "--force", NAME)
     mirror.do("DELETE", "/docs/key")
     await_healthy(mirror.node)
+
+
+def test_a_mirror_of_a_mirror(folder):
+    _, middle, kit = mirrored(folder, has_kit=True)
+    last = Site(folder, "last")
+    last.follow(middle, only=["s3://docs"])
+    last.sync()
+    assert "master key" not in str(reasons(last.node))
+    last.node.cli("s3", "kms", "import", kit)
+    last.node.cli("mirror", "promote", NAME)
+    assert last.do("GET", "/docs/key") == b"content"
+
+
+def test_a_mirror_gets_the_escrow_under_a_later_secret(folder):
+    source, mirror, _ = mirrored(folder, has_kit=True)
+    (row,) = rows(source.node, registry.VERSION_KIND)
+    material = secrets_of(source.node)[0]
+    later = escrow.wraps(material, [recovery_key(secret := b"later" * 8)])
+    change(source.node, (row.row_key, json.dumps(value_of(row) | {"escrow": [*value_of(row)["escrow"], *later]})))
+    mirror.sync()
+    assert registry.Version.from_row(*rows(mirror.node, registry.FOREIGN_KIND)).opened([recovery_key(secret)])
+
+
+def test_a_key_that_only_the_history_of_a_mirror_needs(folder):
+    source, mirror, _ = mirrored(folder, has_kit=False)
+    source.do("DELETE", "/docs/key")
+    mirror.sync()
+    mirror.node.cli("mirror", "ack", NAME)
+    assert "could not give back" in str(reasons(mirror.node))
+    make_kit(source.node)
+    mirror.sync()
+    await_healthy(mirror.node)
+
+
+def test_the_kit_of_a_restore_still_counts(folder):
+    (a,) = with_bucket(folder, [2])
+    lose_system_disk(a, f"--kit={make_kit(a)}")
+    a.node_command("accept", "--yes", f"--node={a.control}")
+    put(a, "key", headers=SSE)
+    await_healthy(a)

@@ -1,5 +1,6 @@
 """What a single machine has acknowledged survives the loss of its system disk, at any moment."""
 
+import errno
 import shutil
 
 import gevent
@@ -7,10 +8,15 @@ import pytest
 
 from devtools.sim.cluster import until
 from devtools.sim.gate import Gate
+from devtools.sim.loop import LOOP, in_background
+from p2pfs.store.disks.mounted_disk import HUNG_S, Disk
+from p2pfs.store.disks.registry import ACTIVE
 from p2pfs.store.meta.ledger_journal import LedgerJournal
+from p2pfs.store.metadata_copy import copier
 from p2pfs.store.metadata_copy.disk_copy import FOLDER, MetadataCopy
+from p2pfs.store.metadata_copy.restore import find_copies, stored_settings
 from tests.sim.nodes.buckets import get, put, with_bucket
-from tests.sim.nodes.clusters import await_healthy, await_problem, pin, pins, start
+from tests.sim.nodes.clusters import ONE_COPY, await_healthy, await_problem, pin, pins, start, stop, verdict
 from tests.sim.nodes.data_dirs import await_copies, recover, restore_as_told
 
 
@@ -146,3 +152,125 @@ def test_status_says_when_too_few_disks_take_the_records(folder):
     spoiled.unlink()
     await_healthy(a)
     until(lambda: list(spoiled.glob("manifest.*")), "it has a copy again")
+
+
+# --- disks in trouble --------------------------------------------------------------------------------
+
+def test_disks_that_are_too_full_for_an_update_still_take_the_tail(folder, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    a = filled(folder, 2)
+    with monkeypatch.context() as patch:
+        patch.setattr(MetadataCopy, "update", fail)
+        put(a, "first")
+        await_problem(a, "cannot copy its metadata")
+        write_some(a)
+        a.crash()
+    lose_system_disk(a)
+    assert_has_writes(a)
+
+
+def test_a_write_waits_for_disks_that_are_being_opened(folder, monkeypatch):
+    a = filled(folder, 2)
+    stop(a)
+    with Gate(Disk, "_open"):
+        a.start()
+        removal = in_background(lambda: a.cli("rm", "removed"))
+        gevent.sleep(10)
+        stop_copying(monkeypatch)
+    removal()
+    lose_system_disk(a)
+    assert pins(a) == set()
+
+
+def test_a_disk_that_hangs_for_good_counts_as_failed(folder):
+    a = filled(folder, 1, **ONE_COPY)
+    next(iter(a.bays.values())).hangs_until = LOOP.time + 3600
+    a.cli("rm", "removed", code=None)
+    gevent.sleep(2 * HUNG_S)
+    assert a.s3("DELETE", "/bkt/deleted").status == 204 and verdict(a) != "healthy"
+
+
+def test_a_long_first_copy_delays_no_write_and_is_reported(folder, monkeypatch):
+    a = filled(folder, 0)
+    monkeypatch.setattr(copier, "LARGE_BYTES", 0)
+    with Gate(MetadataCopy, "_copy_files") as copying:
+        a.add_drive()
+        a.add_drive()
+        a.reload()
+        copying.wait()
+        assert a.s3("DELETE", "/bkt/deleted").status == 204
+        await_problem(a, "is still copying its metadata")
+    await_healthy(a)
+
+
+@pytest.mark.parametrize("is_accepted", [True, False])
+def test_a_second_loss_right_after_a_restore(folder, monkeypatch, is_accepted):
+    a = filled(folder, 2)
+    with monkeypatch.context() as patch:
+        stop_copying(patch)
+        put(a, "early")
+        for step in range(2):
+            a.crash()
+            a.system.wipe()
+            a.node_command("restore", f"--data={a.system.path}", *a.bays)
+            a.start()
+            if is_accepted:
+                a.node_command("accept", "--yes", f"--node={a.control}")
+            if not step:
+                write_some(a)
+    assert_has_writes(a)
+    assert get(a, "early") == b"content"
+
+
+def test_a_clock_that_is_set_back(folder, monkeypatch):
+    a = filled(folder, 2)
+    stop(a)
+    monkeypatch.setattr(copier.time, "time_ns", lambda real=copier.time.time_ns: real() - 10**15)
+    a.start()
+    with monkeypatch.context() as patch:
+        stop_copying(patch)
+        write_some(a)
+        a.crash()
+    lose_system_disk(a)
+    assert_has_writes(a)
+
+
+# --- what is in neither journal ----------------------------------------------------------------------
+
+def test_a_revocation(folder):
+    a = filled(folder, 2)
+    a.cli("forget", "--revoke", id := "a" * len(a.services.cluster.id))
+    lose_system_disk(a)
+    assert id in a.services.cluster.membership.revoked
+
+
+def test_a_forgotten_member(folder):
+    a, b = start(folder, [2, 0])
+    await_copies(a)
+    b.crash()
+    until(lambda: a.services.cluster.dead_members(), "it is dead")
+    gevent.sleep(10)
+    a.cli("forget", b.name)
+    a.crash()
+    a.system.wipe()
+    a.node_command("restore", "-c", "FILE")
+    a.start()
+    assert a.services.cluster.size == 1
+
+
+def test_a_drain(folder):
+    a = filled(folder, 3)
+    a.ask("drain_disk", str(next(iter(a.bays))))
+    lose_system_disk(a)
+    assert [it.mode == ACTIVE for it in a.services.disk_manager.disks.registry.records.values()].count(False) == 1
+
+
+def test_a_new_disk(folder):
+    a = filled(folder, 2)
+    a.add_drive()
+    a.ask("reload_disks")
+    a.crash()
+    copies = find_copies(list(map(str, a.bays)), "", 10)
+    assert all(str(bay) in stored_settings(copies)["storage.disks"] for bay in a.bays)

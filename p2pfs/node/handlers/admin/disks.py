@@ -72,6 +72,7 @@ def change_disk(services: Services, session: Session, line: Line) -> None:
     except errors.NotFound:
         _refuse_foreign_disk(services, name)
         raise
+    services.metadata_copy.await_settings()
     response = _progress(services, record)
     if should_wait:
         client = Work()
@@ -90,6 +91,7 @@ def _reload(services: Services, session: Session) -> dict[str, Any]:
     with report_progress(session, dict, Work().fail):  # a disk that hangs delays it
         if failure := services.reload():
             raise errors.ConfigError(f"the node cannot reload: {failure}. Correct that, and try again")
+        services.metadata_copy.await_settings()
     services.disk_manager.notice_changes()  # so that the next STATUS has the work that follows
     services.disk_reports.hardware.disks_changed.set()
     config, records = services.config, services.disk_manager.disks.registry.records

@@ -30,6 +30,7 @@ def forget(services: Services, session: Session, line: Line) -> None:
     """FORGET: remove a dead member from the membership table of every node."""
     member = find_member(services, line.args[0], prefers_dead=True)
     services.gossip.forget(member.id)
+    services.metadata_copy.await_settings()
     session.reply(wire.dump_json({"id": member.id, "name": member.name}))
 
 
@@ -44,6 +45,8 @@ def revoke(services: Services, session: Session, line: Line) -> None:
     if id not in revoked and len(revoked) >= MAX_IDS:
         raise errors.Refused(f"{MAX_IDS} ids are revoked already; replace the secret (p2pfs-cli manual security)")
     unnotified = services.gossip.revoke(id)
+    if len(unnotified) == cluster.size - 1:  # no other node has it
+        services.metadata_copy.await_revocations()
     session.reply(wire.dump_json({"id": id, "name": name, "untold": sorted(member.name for member in unnotified)}))
 
 
