@@ -11,6 +11,7 @@ from pathlib import Path
 from p2pfs.config import Config, new_secret
 from p2pfs.core.master_keys.escrow import recovery_key
 from p2pfs.core.recovery_kit import digest_of
+from p2pfs.node.members import fallback_secret
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store import master_key_file
@@ -40,6 +41,9 @@ def recovery_secrets(config: Config) -> list[bytes]:
     file is. Such a node makes a secret beside that file. Raises NoSpace, Refused.
     """
     secrets, secret_file = configured_secrets(config), config.cluster.tls_key or config.cluster.secret_file
+    with contextlib.suppress(OSError):  # it may have become the cluster's, to keep the access keys
+        on_disks = (config.node.data_dir / fallback_secret.SECRET_FILE).read_bytes().strip()
+        secrets = [it for it in secrets if it != on_disks]
     own = own_secret_path(config)
     if secrets and (secret_file is None or _nearness(secret_file, config) <= _nearness(own, config)):
         return secrets

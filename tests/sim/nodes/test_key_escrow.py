@@ -282,3 +282,14 @@ def test_the_kit_of_a_restore_still_counts(folder):
     a.node_command("accept", "--yes", f"--node={a.control}")
     put(a, "key", headers=SSE)
     await_healthy(a)
+
+
+def test_a_cluster_secret_that_was_the_nodes_own_is_on_the_disks(folder):
+    (a,) = with_bucket(folder, [2], cluster__secret="", node__listen="127.0.0.1:4801")
+    a.options["cluster.secret"] = secret = (a.system.path / "own-secret").read_text().strip()
+    restart(a)
+    kit = make_kit(a)
+    put(a, "key", headers=SSE)
+    version = registry.Version.from_row(*rows(a, registry.VERSION_KIND))
+    assert secret.encode() in files_in(*a.bays) and not version.opened([recovery_key(secret.encode())])
+    assert version.opened(recovery_kit.parse(kit.read_bytes()).recovery_keys())

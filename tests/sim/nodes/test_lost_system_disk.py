@@ -224,6 +224,23 @@ def test_a_second_loss_right_after_a_restore(folder, monkeypatch, is_accepted):
     assert get(a, "early") == b"content"
 
 
+def test_a_cluster_that_has_just_shrunk_to_one(folder, monkeypatch):
+    a, b = with_bucket(folder, [2, 0], **ONE_COPY)
+    await_copies(a)
+    put(a, "shared")
+    b.cli("drain")
+    until(lambda: len(a.services.raft_node.applied.voters) == 1, "it is the only voter")
+    gevent.sleep(2)
+    with monkeypatch.context() as patch:
+        stop_copying(patch)
+        put(a, "alone")
+        a.crash()
+    b.crash()
+    a.system.wipe()
+    recover(folder / "log", "s3://bkt", folder / "out", *a.bays)
+    assert {it.name for it in (folder / "out").iterdir()} == {"shared", "alone"}
+
+
 def test_a_clock_that_is_set_back(folder, monkeypatch):
     a = filled(folder, 2)
     stop(a)

@@ -112,6 +112,7 @@ def _upgrade(services: Services, with_peers: bool) -> dict[str, Any]:
     cluster = services.cluster
     services.local.run(services.disk_manager.disks.allow_packs)
     services.raft_node.format_upgraded()
+    services.metadata_copy.await_settings()
     cluster.membership.report_cuts(allows=True)
     services.gossip.announce()  # a `convert` may follow at once
     others = [it for it in cluster.members() if with_peers and it.id != cluster.id]
