@@ -81,6 +81,7 @@ def test_an_idle_node_touches_no_disk_between_two_windows(folder):
     cluster, _ = sleepy(folder)
     store(cluster[0], b"leaves a gap in a pack", "removed")
     cluster[0].cli("rm", "removed")
+    cluster[0].call(cluster[0].services.replicated_catalog.check)  # the simulation dates the journal at its first sync
     gevent.sleep(60)
     touches = Touches(*cluster)
     for _ in range(3):
