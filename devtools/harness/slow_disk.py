@@ -164,6 +164,10 @@ class SlowDisk(Started):
         """Fail every read of that sector, after this time."""
         self._command(f"break {_sector_of(file, offset)} {seconds}")
 
+    def mend_sectors(self) -> None:
+        """Let the broken sectors be read again."""
+        self._command("mend")
+
     def cut_power(self, seed: int = 0, kept: float = 0.0) -> None:
         """Fail every request until `remount`, so that whatever the kernel has not written yet is lost.
 

@@ -150,6 +150,8 @@ class Server:
                 os.pwrite(platter.image, b"rot " * (SECTOR_BYTES // 4), int(offset))
             case ["break", offset, seconds]:
                 platter.bad_sectors[int(offset)] = float(seconds)
+            case ["mend"]:
+                platter.bad_sectors.clear()
             case ["on"]:
                 platter.is_powered = True
         print(json.dumps(platter.counts), flush=True)

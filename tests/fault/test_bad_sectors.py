@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+from pathlib import Path
 
 import pytest
 
@@ -11,6 +12,7 @@ from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.store.blocks.direct_io import new_buffer
 from p2pfs.store.packs import pack_check
+from p2pfs.store.packs.pack_folder import PackFolder
 from tests.unit.store.disks.machine import Machine
 from tests.unit.store.packs.packed_disk import PackedDisk
 
@@ -82,6 +84,27 @@ def test_a_drain_keeps_a_copy_whose_successor_is_good_only_in_the_cache(drive, t
         assert machine.disk(machine.paths[1]).store.has(block)
 
 
+def test_compaction_keeps_a_record_whose_successor_is_good_only_in_the_cache(drive, disk, monkeypatch):
+    def garble(folder, pack, offset, records, append=PackFolder.append):
+        append(folder, pack, offset, records)
+        monkeypatch.undo()
+        drive.overwrite_sector(Path(folder.path(pack)), offset + 4096)
+
+    disk.delete(disk.put(100, 462)[::2])
+    monkeypatch.setattr(PackFolder, "append", garble)
+    disk.compact()
+    assert not disk.unreadable()
+    disk.scrub(), disk.compact()
+    assert not disk.unreadable()
+
+
+def test_a_put_replaces_a_record_that_is_good_only_in_the_cache(drive, disk):
+    disk.put(100, 462)
+    drive.overwrite_sector(disk.packs[0], 4096)
+    assert sum(it is not None for it in disk.store.put_many(list(disk.blocks.items()))) == 8
+    assert not disk.scrub() and not disk.unreadable()
+
+
 @pytest.mark.parametrize("finder", ["scrub", "read"])
 def test_a_slow_bad_sector_of_a_pack_is_remembered(drive, disk, monkeypatch, finder):
     blocks = disk.put(6000, 462)
@@ -101,7 +124,17 @@ def test_a_slow_bad_sector_of_a_pack_is_remembered(drive, disk, monkeypatch, fin
     monkeypatch.setattr(pack_check, "MAX_RETRY_S", 0)
     disk.scrub(), disk.compact()
     assert disk.store.quarantined() == 1 and disk.unreadable() == set(blocks[2400:2408])
-    assert drive.counts().failed_reads == failed_reads
+    assert drive.counts().failed_reads == failed_reads + 1, "a last try before the pack is given up"
+
+
+def test_a_slow_fault_that_passes_costs_no_block(drive, disk, monkeypatch):
+    blocks = disk.put(6000, 462)
+    drive.break_sector(disk.packs[0], 4096 * 300, SLOW_S)
+    assert disk.scrub() == set(blocks[2400:2408])
+    drive.mend_sectors()
+    monkeypatch.setattr(pack_check, "MAX_RETRY_S", 0)
+    disk.scrub(), disk.compact()
+    assert not disk.unreadable()
 
 
 @pytest.mark.parametrize("can_move", [True, False])

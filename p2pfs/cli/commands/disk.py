@@ -67,17 +67,11 @@ def shown_state(report: DiskReport) -> str:
 
 
 def _hardware_warnings(disks: Sequence[DiskReport]) -> Iterator[str]:
-    groups: dict[tuple[str, str], list[DiskReport]] = collections.defaultdict(list)
-    for it in disks:
-        if it.smart_reason:
-            yield f"SMART of {it.title}: {it.smart_reason}"
-        if it.device_group:
-            groups[it.node_id, it.device_group].append(it)
-    for group in groups.values():
-        yield (
-            f"{' and '.join(it.path for it in group)} of {group[0].node} are on one device, so they fail together; "
-            "`p2pfs-cli disk replace` moves one to another disk"
-        )
+    from p2pfs.core.status.disk_health import device_groups, shared_device_text  # imported late, like the reports
+
+    yield from (f"SMART of {it.title}: {it.smart_reason}" for it in disks if it.smart_reason)
+    for group in device_groups(disks):
+        yield f"{shared_device_text(group)}; `p2pfs-cli disk replace` moves one to another disk"
 
 
 def _upgrade(call: Invocation) -> int:

@@ -129,6 +129,20 @@ def _blocks_are(count: int) -> str:
     return "1 block is" if count == 1 else f"{count:,} blocks are"
 
 
+def device_groups(disks: Iterable[DiskReport]) -> list[list[DiskReport]]:
+    """Return the disks that share a device with another, by device."""
+    groups: dict[tuple[str, str], list[DiskReport]] = collections.defaultdict(list)
+    for it in disks:
+        if it.device_group:
+            groups[it.node_id, it.device_group].append(it)
+    return list(groups.values())
+
+
+def shared_device_text(group: Sequence[DiskReport]) -> str:
+    """Describe one of `device_groups`."""
+    return f"{' and '.join(it.path for it in group)} of {group[0].node} are on one device, so they fail together"
+
+
 def shared_devices(devices: Mapping[str, int]) -> list[list[str]]:
     """Return the groups of paths that have the same device number. 0 means that a path's device is unknown."""
     groups: dict[int, list[str]] = collections.defaultdict(list)

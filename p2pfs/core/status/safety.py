@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterator
 from typing import NamedTuple
 
 from p2pfs.core.audit_counts import AuditCounts
+from p2pfs.core.disk_report import DiskReport
 from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.status.disk_health import device_groups, shared_device_text
 from p2pfs.core.stripes.counts import StripeCounts
 from p2pfs.core.stripes.survival import Survival
 
@@ -28,6 +31,19 @@ class Safety(NamedTuple):
     health: AuditCounts | None = None
     stripes: StripeCounts | None = None
     parity: _Parity | None = None
+    disks: list[DiskReport] | None = None
+
+    @property
+    def shared_drives(self) -> list[list[DiskReport]]:
+        """The groups of disks that are on one drive, the largest first."""
+        groups = device_groups(it for it in self.disks or () if it.state != "drained")
+        return sorted((it for it in groups if len(it) > 1), key=len, reverse=True)
+
+    def in_drives(self, survival: Survival) -> Survival:
+        """Return what is certain to be survived, since the loss of a drive may be that of several disks."""
+        sizes = [*map(len, self.shared_drives), *[1] * survival.disks]
+        drives = sum(lost <= survival.disks for lost in itertools.accumulate(sizes))
+        return survival._replace(disks=min(survival.disks, max(drives, survival.nodes)))
 
     @property
     def nodes(self) -> int:
@@ -58,13 +74,16 @@ def safety_sentences(
     elif has_few_copies or stripes.degraded:
         # Only this much is known: the audits do not count how many copies the short blocks have, if it is not one.
         data = "Your data" if status.replicas > 1 and not status.scarce_pins else "Data with redundancy"
-        yield f"{data} is safe, and survives the loss of one more disk."
+        is_safe = not status.shared_drives
+        yield f"{data} is safe, and survives the loss of one more disk." if is_safe else "All data can be read."
     else:
         yield from _full_redundancy(status, stripes.survival)
+    yield from (f"{shared_device_text(it)}." for it in status.shared_drives)
 
 
 def _full_redundancy(status: Safety, audited: Survival | None) -> Iterator[str]:
     def survives(it: Survival) -> str:
+        it = status.in_drives(it)
         text = f"survives {it.text}" if it.disks > 0 else "does not survive the loss of a disk"
         return text.replace("a whole node", "this machine") if status.nodes == 1 else text
 

@@ -45,10 +45,11 @@ def convert_content(
     for stripes in _stripes(services, new.map):
         unstriped.difference_update(leaf for it in stripes for leaf in it.leaves)
     if unstriped:  # a reused stripe also has leaves of other content
-        leaves = (it.cid.multihash for it in services.reader.walk(pin.cid) if it.cid.multihash in unstriped)
         # Among stripes, single leaves get no more copies on one node than the cluster's setting gives them.
         on_disks = min(policy.replicas, services.config.cluster.replicas) if policy.is_coded else policy.replicas
-        _confirm_replicas(services, leaves, policy.replicas, on_disks)
+        for mode in ("renew", "verify"):  # nothing is read while the audit is still making them
+            leaves = (it.cid.multihash for it in services.reader.walk(pin.cid) if it.cid.multihash in unstriped)
+            _confirm_replicas(services, leaves, policy.replicas, on_disks, mode)
     return new
 
 
@@ -77,6 +78,7 @@ def _write_stripes(
         with open_ingest(ingest):
             with contextlib.suppress(*_UNREADABLE):  # the leaves of a lost map are coded again
                 ingest.resume()
+            earlier = set(ingest.leaves)
             ensure_replicated(services, ingest, pin.cid)
             renew_leases(services, ingest)
             until_commit.enter_context(services.replicator.uncommitted.holding(ingest.relied_since))
@@ -86,7 +88,7 @@ def _write_stripes(
     if ingest.is_pending and (not ingest.leaves or ingest.coding.map == old_map):
         raise errors.TooFewNodes("no further stripe could be written; see `p2pfs-cli df`")
     for stripes in _stripes(services, ingest.coding.map):
-        _confirm_stripes(services, [it for it in stripes if ingest.leaves.issuperset(it.leaves)])
+        _confirm_stripes(services, [it for it in stripes if ingest.leaves.issuperset(it.leaves)], earlier)
     return Protection(min(pin.replicas, policy.replicas) if ingest.is_pending else policy.replicas, ingest.coding)
 
 
@@ -108,23 +110,27 @@ def _stripes(services: Services, root: CID | None) -> Iterator[list[Stripe]]:
     return (list(it.stripes) for _, it in stripe_map.walk(services.fetcher.branch, [root] if root else []))
 
 
-def _confirm_stripes(services: Services, stripes: list[Stripe]) -> None:
+def _confirm_stripes(services: Services, stripes: list[Stripe], earlier: set[Multihash]) -> None:
+    """Renew the stripes, and read their parity unless an earlier round has coded their leaves."""
     exchange = services.stripes.exchange
     topology = exchange.topology()
     located = exchange.locate(topology, stripes, "renew")
+    parity = {block for it in stripes if not earlier.issuperset(it.leaves) for block in it.blocks[it.needed :]}
+    holders = {(it.member, block) for block in parity for it in located.copies.pop(block, ())}
+    located.copies.update(exchange.ask(holders, "verify").copies)
     for stripe in stripes:
         assessment = assess(topology, stripe, locations := located.of(stripe))
         if not (all(locations) and assessment.survival.covers(assessment.planned._replace(disks=stripe.policy.parity))):
             raise errors.TooFewNodes("some blocks of its new stripes are not confirmed")
 
 
-def _confirm_replicas(services: Services, leaves: Iterable[Multihash], replicas: int, on_disks: int) -> None:
+def _confirm_replicas(services: Services, leaves: Iterable[Multihash], replicas: int, on_disks: int, mode: str) -> None:
     exchange, leaves = services.stripes.exchange, iter(leaves)
     while batch := list(islice(leaves, BATCH_SIZE)):
         topology, down = exchange.topology(), {it.id: it.name for it in services.cluster.down_members()}
         staying = [topology.hosts[it.id] for it in services.cluster.members() if it.is_staying]
         sound = [it.id for it in staying if it.is_reachable and it.id not in down]  # a failed disk may still answer
-        located = exchange.ask([(id, leaf) for id in sound for leaf in batch], "renew")
+        located = exchange.ask([(id, leaf) for id in sound for leaf in batch], mode)
         for leaf in batch:
             if not has_replicas(topology, staying, shard_of(leaf), located.copies[leaf], replicas, on_disks):
                 advice = f"; bring back {', '.join(down.values())}" if down else ""

@@ -25,6 +25,8 @@ class AuditReport:
     collected: Amount = ZERO_AMOUNT
     waiting: Amount = ZERO_AMOUNT
     """Garbage that is not collected yet: too recent, blocked, or retained for `restore`."""
+    refused: Amount = ZERO_AMOUNT
+    """The part of it that a disk did not remove."""
     unreadable: list[CID] = field(default_factory=list)
     gc_blocker: str = ""
     """Why garbage collection was blocked."""

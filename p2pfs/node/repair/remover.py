@@ -56,21 +56,30 @@ class Remover:
         self._discarding = green.Semaphore()
         """Two removals from the disks of this node must not each count on the copy that the other removes."""
 
-    def collect(self, garbage: Garbage, walked: LiveTable, cutoff_ns: int, is_dry: bool) -> Amount:
-        """Remove the blocks that a walk has not marked, and return their amount."""
-        def collect_partition(number: int, rows: Garbage) -> list[int]:
-            live, store = walked.find(number, {block for block, _ in rows}), self._local.store
-            return [
-                info.size for block, info in rows
-                if may_collect(live.get(block), info.token, cutoff_ns) and (is_dry or store.discard(block, info.token))
-            ]
+    def collect(self, garbage: Garbage, walked: LiveTable, cutoff_ns: int, is_dry: bool) -> tuple[Amount, Amount]:
+        """Remove the blocks that a walk has not marked. Return their amount, and that of those which a disk kept."""
+        def collect_partition(number: int, rows: Garbage) -> None:
+            live = walked.find(number, {block for block, _ in rows})
+            for block, info in rows:
+                if may_collect(live.get(block), info.token, cutoff_ns):
+                    if is_dry or self._local.store.discard(block, info.token):
+                        removed.append(info.size)
+                    elif self._is_unchanged(block, info.token):
+                        refused.append(info.size)
 
+        removed, refused = list[int](), list[int]()
         partitions: dict[int, Garbage] = collections.defaultdict(list)
         for block, info in garbage:
             partitions[digest_of(block)[0]].append((block, info))
-        sizes = [size for it in partitions.items() for size in self._local.run(collect_partition, *it)]
-        metrics.BLOCKS_COLLECTED.inc(0 if is_dry else len(sizes))
-        return Amount(len(sizes), sum(sizes))
+        for it in partitions.items():
+            self._local.run(collect_partition, *it)
+        metrics.BLOCKS_COLLECTED.inc(0 if is_dry else len(removed))
+        return Amount(len(removed), sum(removed)), Amount(len(refused), sum(refused))
+
+    def _is_unchanged(self, block: Multihash, token: int) -> bool:
+        """Return whether a block is still there and was not renewed. For a disk that hangs, its index answers."""
+        info = self._local.store.stat_block(block)
+        return info.token <= token if info else self._here.is_indexed(block)
 
     def remove(
         self, proposals: Collection[Proposal], located: Mapping[Stripe, Locations] | None = None, is_urgent: bool = True

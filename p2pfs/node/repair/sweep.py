@@ -15,6 +15,7 @@ from p2pfs.node.repair.live_set import LiveSet, LiveSetUpdate
 from p2pfs.node.repair.remover import Remover
 from p2pfs.node.repair.resync_queue import Amount
 from p2pfs.node.stripes.expired_maps import ExpiredMaps
+from p2pfs.store.blocks.live_table import LiveTable
 from p2pfs.store.meta.ledger_reader import DroppedContent
 
 
@@ -46,12 +47,17 @@ class Sweep:
         if report.gc_blocker:
             waiting.append(Amount(len(gc_result.candidates), sum(info.size for _, info in gc_result.candidates)))
         else:
-            report.collected = self._remover.collect(gc_result.candidates, live_set.table, gc_result.cutoff_ns, is_dry)
+            self._collect(live_set.table, gc_result, report, is_dry)
             if gc_result.deferred.blocks and not is_dry:
                 waiting[1] = self._collect_deferred(live_set, gc_result, report)
             report.has_more_garbage = waiting[1].blocks > 0 and not report.gc_blocker
-        for amount in waiting:
+        for amount in [*waiting, report.refused]:
             report.waiting = report.waiting.plus(amount.blocks, amount.bytes)
+
+    def _collect(self, table: LiveTable, found: GcResult, report: AuditReport, is_dry: bool) -> tuple[Amount, Amount]:
+        collected, refused = self._remover.collect(found.candidates, table, found.cutoff_ns, is_dry)
+        report.collected, report.refused = report.collected.plus(*collected), report.refused.plus(*refused)
+        return collected, refused
 
     def _collect_deferred(self, live_set: LiveSet, gc_result: GcResult, report: AuditReport) -> Amount:
         """Collect what did not fit into memory in further rounds, each with all checks. Returns what is left."""
@@ -63,9 +69,9 @@ class Sweep:
             report.gc_blocker = self._blocker(live_set, gc_result, report)
             if report.gc_blocker:
                 return left
-            collected = self._remover.collect(gc_result.candidates, table, gc_result.cutoff_ns, is_dry=False)
-            report.collected = report.collected.plus(collected.blocks, collected.bytes)
-            left = Amount(max(0, left.blocks - collected.blocks), max(0, left.bytes - collected.bytes))
+            collected, refused = self._collect(table, gc_result, report, is_dry=False)
+            tried = collected.plus(*refused)
+            left = Amount(max(0, left.blocks - tried.blocks), max(0, left.bytes - tried.bytes))
             if not collected.blocks and gc_result.deferred_shards:
                 return left
         return Amount()

@@ -33,7 +33,6 @@ from p2pfs.store.index.pack_index import PackIndex
 from p2pfs.store.index.places import MAX_PACKED_BYTES
 from p2pfs.store.packs.appender import NewRecord
 from p2pfs.store.packs.pack_store import PackStore
-from p2pfs.store.packs.records import Check
 
 
 class BlockWriter:
@@ -94,9 +93,13 @@ class BlockWriter:
         absent: dict[Multihash, memoryview] = {}
         if self.is_packing:
             self._index.prefetch(blocks)
+        try:
+            packed = self._packs.renew_intact(blocks)
+        except errors.P2pfsError as error:
+            return dict.fromkeys(blocks, error)
         for block, data in blocks.items():
             try:
-                if not self._renew_if_present(block, len(data)):
+                if block not in packed and not self._renew_file(block, len(data)):
                     absent[block] = data
             except OSError as error:
                 outcomes[block] = self._write_error(self._path(block), error)
@@ -181,10 +184,8 @@ class BlockWriter:
         advice = LIMIT_ADVICE if is_limit else "check the disk, its permissions and the kernel's log"
         return errors.NoSpace(f"cannot write block {path}: {error.strerror}; {advice}")
 
-    def _renew_if_present(self, block: Multihash, size: int) -> bool:
-        """Renew the block and return True if it exists. A file of the wrong type or size is quarantined."""
-        if self._packs.stat(block, renew=True, check=Check.HASH):
-            return True
+    def _renew_file(self, block: Multihash, size: int) -> bool:
+        """Renew the block's file and return True if it exists. One of the wrong type or size is quarantined."""
         if self._is_for_pack(size) and self._index.is_complete and block not in self._index:
             return False  # to look for a file would cost a seek
         try:

@@ -403,9 +403,9 @@ class DiskStore:
         """See `BlockStore.quarantined`."""
         return self._quarantine.count()
 
-    def take_damaged(self) -> int:
-        """Return how many blocks were found corrupt or unreadable since the last call. Does no I/O."""
-        return self._quarantine.take_damaged()
+    def take_damaged(self) -> tuple[int, int]:
+        """Return the blocks found corrupt or unreadable since the last call, and before the opening. Does no I/O."""
+        return self._quarantine.take_damaged(), self._quarantine.earlier_blocks
 
     def close(self) -> None:
         """See `BlockStore.close`. Saves the usage counters for the next start."""

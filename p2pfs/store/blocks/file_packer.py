@@ -19,7 +19,6 @@ from p2pfs.store.index.pack_index import PackIndex
 from p2pfs.store.index.places import MAX_PACKED_BYTES
 from p2pfs.store.packs.appender import NewRecord
 from p2pfs.store.packs.pack_store import PackStore
-from p2pfs.store.packs.records import Check
 
 log = logging.getLogger(__name__)
 
@@ -71,9 +70,10 @@ class FilePacker:
         with self._locks.lock_blocks(contents), disk_errors("cannot pack small blocks"):
             files = {block: info for block in contents if (info := self._listing.stat(block))}
             # A record that exists already is renewed, or the rollback of its write would take the last copy.
+            packed = self._packs.renew_intact(files)
             if records := [
                 NewRecord(block, contents[block], self._leases.renewed_ns(block, info))
-                for block, info in files.items() if not self._packs.stat(block, renew=True, check=Check.DEVICE)
+                for block, info in files.items() if block not in packed
             ]:
                 self._packs.append(records)
             for block in sorted(self._packs.intact(files)):

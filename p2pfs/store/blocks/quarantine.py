@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import os
 import stat
@@ -28,6 +29,11 @@ class Quarantine:
         self._index = index
         self._damaged = 0
         self._counting = threading.Lock()
+        self.earlier_blocks = 0
+        """How many blocks it had when the disk was opened. In `data_dir`, it also has old metadata."""
+        with contextlib.suppress(OSError):
+            names = (it.rpartition(".")[0] for it in os.listdir(self._folder))
+            self.earlier_blocks = sum(layout.parse_name(it) is not None for it in names)
 
     def note_damage(self) -> None:
         """Count a block that the disk has corrupted, or cannot read."""
@@ -47,6 +53,7 @@ class Quarantine:
         """
         info = os.lstat(path)
         target = move(path, self._folder)
+        self.note_damage()
         if stat.S_ISREG(info.st_mode) and not self._index.place(block):
             self._space.remove(shard_of(block), info.st_size)
         self._index.remove(block, is_lost=True)
@@ -61,7 +68,6 @@ class Quarantine:
                     outcome = "it was replaced meanwhile"
                 else:
                     outcome = f"moved to {self.add(block, path)}"
-                    self.note_damage()
         except OSError as error:
             # The missing path may be the destination rather than the block.
             if isinstance(error, NOT_FOUND_ERRORS) and not os.path.lexists(path):

@@ -67,8 +67,6 @@ class DiskSet:
         self.failing = FailingDisks(data_dir)
         self._context = DiskContext(data_dir, self.registry, is_direct, self._claim, self._limits_of, self.sleep)
         self.data_dir = DataDirDisk(store, self._context, 0.0)
-        with contextlib.suppress(errors.P2pfsError):  # without other disks, it is never checked
-            self.data_dir.quarantined = store.quarantined()
         self.disks: tuple[Disk, ...] = (self.data_dir,)
         self._closing: tuple[Disk, ...] = ()
         """Disks that are no longer listed, and may still be open because they stall."""
@@ -159,7 +157,7 @@ class DiskSet:
         """Count the damage that was found since the last call, and return why disks are failing, by id. Does no I/O."""
         for disk in self.disks:
             if (id := disk.id) and (store := disk.store):
-                self.failing.note_damage(id, store.take_damaged(), disk.quarantined)
+                self.failing.note_damage(id, *store.take_damaged())
         return self.failing.reasons
 
     def set_limits(self, max_size: int | None, reserve_free: int) -> None:

@@ -49,11 +49,11 @@ class FailingDisks:
         self.reasons = _reasons(self._signs)
         """Those of the disks that are failing."""
 
-    def note_damage(self, id: str, blocks: int, quarantined: int) -> None:
-        """Count more damaged blocks. The disk's quarantine stands in for a count that is lost, or was never made."""
+    def note_damage(self, id: str, blocks: int, earlier: int) -> None:
+        """Count more damaged blocks. The `earlier` ones in its quarantine stand in for a count that is lost."""
         with self._changing:
             old = self._signs.get(id, Signs())
-            self._set(id, old._replace(damaged=max(old.damaged + blocks, quarantined)))
+            self._set(id, old._replace(damaged=max(old.damaged, earlier) + blocks))
 
     def note_alarm(self, id: str, alarm: str) -> None:
         """Record what SMART says now. An alarm that ends and comes back is a new one."""

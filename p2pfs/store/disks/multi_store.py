@@ -375,13 +375,13 @@ class MultiDiskStore:
         youngest = max((it.token for it in copies.values()), default=0)
         if token != youngest + 1:
             copies = {disk: it for disk, it in copies.items() if it.token == token == youngest}
-        is_removed = all(self._discard_on([disk], block, it.token) for disk, it in copies.items())
-        if not is_removed:  # it was renewed, perhaps after some of its copies were removed
+        results: dict[Disk, bool] = {}
+        for disk, it in copies.items():
+            if all(results.values()):  # a renewal keeps the other copies, but a disk that refuses does not
+                results |= self._on_each([disk], methodcaller("discard", block, it.token))
+        if sum(results.values()) < len(copies):
             self.misplaced.add(block)
-        return bool(copies) and is_removed
-
-    def _discard_on(self, disks: list[Disk], block: Multihash, token: int) -> bool:
-        return any(self._on_each(disks, lambda store: store.discard(block, token)).values())
+        return 0 < sum(results.values()) == len(copies)
 
     def delete(self, block: Multihash) -> bool:
         """See `BlockStore.delete`."""
@@ -445,7 +445,7 @@ class MultiDiskStore:
     def discard_from(self, disk_id: str, block: Multihash, token: int) -> bool:
         """Like `discard`, with a token from `stat_on`. A lookup that runs meanwhile still finds the other copies."""
         self._move_versions[shard_of(block)] = object()
-        return self._discard_on(self._with_id(disk_id), block, token)
+        return any(self._on_each(self._with_id(disk_id), methodcaller("discard", block, token)).values())
 
     # --- usage ---------------------------------------------------------------------------------------
 

@@ -77,15 +77,15 @@ def _judge(state: _File, log: _File | None, now: float) -> Smart | None:
 
     values = {key: int(value) for key, value in re.findall(r"(?m)^([\w.-]+) = (\d{1,20})$", state.text)}
     raw = _attributes(values, log.text if log else "")
-    defects = list(_defects(values, raw))
+    defects, is_silent = list(_defects(values, raw)), has_sent(_OPEN) or lasts(_READ)
     if (critical := raw.get("critical-warning")) is not None:
         is_failing = bool(critical & ~_NVME_HEAT)
     else:  # the warning does not say why, and for NVMe and SCSI, heat is enough
-        is_failing = lasts(_HEALTH) or (has_sent(_HEALTH) and bool(defects))
+        is_failing = lasts(_HEALTH) or (has_sent(_HEALTH) and (bool(defects) or is_silent))
     warnings = defects + [text for text, applies in {
         "the drive is too hot": (critical or 0) & _NVME_HEAT,
         "an attribute has crossed its threshold": lasts(_USAGE),
-        "smartd cannot read the drive's health": has_sent(_OPEN) or lasts(_READ),
+        "smartd cannot read the drive's health": is_silent,
     }.items() if applies]
     if is_failing:
         return Smart(FAILING, ", ".join(["the drive predicts its failure", *warnings]))

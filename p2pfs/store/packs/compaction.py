@@ -1,7 +1,7 @@
 """Gives back the space of removed records.
 
-A pack is emptied from its end: some records are appended to the open pack, and then the file is cut before them. Each
-step frees what it took, so a reserve is enough on a full disk. A crash leaves a record twice at worst.
+A pack is emptied from its end: some records are appended to the open pack and read back, and then the file is cut
+before them. Each step frees what it took, so a reserve is enough on a full disk. A crash leaves a record twice at most.
 Only a mark lets a record go, never the lack of an index entry.
 """
 
@@ -79,6 +79,7 @@ class Compaction:
     def set_aside(self) -> Iterator[int]:
         """Like `steps`, for a pack with a bad sector. It goes to the quarantine, which keeps that sector out of use."""
         self._appender.close_pack(self._pack)
+        self._folder.bad_sectors.doubt(self._pack)  # a cable or a timeout fails slowly too, but not for good
         for window in self._folder.windows(self._pack, 0, self._folder.size(self._pack) or 0, lambda _: None):
             with self._records.host.lock_blocks([it.block for it in window.records]):
                 self._copy(window.records)
@@ -88,6 +89,7 @@ class Compaction:
                 self._fail()
             path = self._records.host.quarantine_file(self._folder.path(self._pack))
             self._index.resize(self._pack, state.size, None)
+        self._folder.bad_sectors.forget(self._pack)
         log.warning("a pack with a bad sector is now %s; its readable blocks were copied", path)
 
     def _empty(self, window: Window) -> None:
@@ -110,6 +112,10 @@ class Compaction:
             self._records.adopt(it.block, it.place)
         if live := [it for it in records if self._index.place(it.block) == it.place]:
             self._appender.append([NewRecord(it.block, it.data, old=it.place) for it in live])
+            intact = self._records.intact([it.block for it in live])
+            for it in live:
+                if it.block not in intact:  # the disk has garbled the write, so the old record stays in use
+                    self._records.adopt(it.block, it.place)
 
     def _cut(self, records: list[Record], new_size: int) -> None:
         """Cut the pack, after moving these records, which are all that lie behind `new_size`, and any damaged bytes."""

@@ -46,7 +46,7 @@ class PackFolder:
         self.folder = os.path.join(root, layout.PACKS)
         self.reserve = Reserve(os.path.join(self.folder, "reserve"), RESERVE_BYTES, COPY_ON_WRITE_RESERVE_BYTES)
         self.pending_marks = PendingMarks()
-        self._bad_sectors = BadSectors()
+        self.bad_sectors = BadSectors()
 
     def path(self, pack: PackId) -> str:
         """Return the path of a pack."""
@@ -76,8 +76,8 @@ class PackFolder:
             return b""
         try:
             # The kernel would read ahead into a bad sector.
-            read = device_reads.read if from_device or is_probe or pack in self._bad_sectors else _read_cached
-            with self._bad_sectors.reading(pack, pages_of(offset, length), is_probe):
+            read = device_reads.read if from_device or is_probe or pack in self.bad_sectors else _read_cached
+            with self.bad_sectors.reading(pack, pages_of(offset, length), is_probe):
                 return self.pending_marks.applied(pack, offset, read(fd, offset, length))
         finally:
             close(fd)

@@ -110,14 +110,18 @@ class PackStore:
         """See `Records.intact`."""
         return self._look_up(lambda: self._records.intact(blocks) or None) or set()
 
-    def stat(
-        self, block: Multihash, is_final: bool = False, renew: bool = False, check: Check = Check.HEADER
-    ) -> tuple[int, int] | None:
+    def renew_intact(self, blocks: Collection[Multihash]) -> set[Multihash]:
+        """Like `intact`, and renew them."""
+        drops = self.await_index()
+        intact = self._look_up(lambda: self._records.intact([*filter(self._records.renew, blocks)]) or None) or set()
+        return intact if drops == self._index.drops else self.renew_intact(blocks)
+
+    def stat(self, block: Multihash, is_final: bool = False, renew: bool = False) -> tuple[int, int] | None:
         """Return the size and the lease of a block whose record exists."""
         def find() -> tuple[int, int] | None:
             if renew and not self._records.renew(block):
                 return None
-            data = self._records.probe(block, check)
+            data = self._records.probe(block)
             return None if data is None or (lease := self._index.lease_ns(block)) is None else (len(data), lease)
 
         return self._look_up(find, block if is_final else None)

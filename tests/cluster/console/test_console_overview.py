@@ -12,6 +12,7 @@ import pytest
 pytest.importorskip("selenium")
 
 from devtools.harness import browser
+from devtools.harness.block_copies import block_copies
 from devtools.harness.browser import Browser
 from devtools.harness.s3 import S3Client, send
 from p2pfs.core.status.capacity_trend import ALL_INODES, DAY_S, SpaceSample
@@ -64,11 +65,11 @@ def test_objects_alone_fill_a_node(page: Page) -> None:
     page.node.start()
     page.open("", "read")
     page.wait_text("#headline", "nothing is stored yet")
-    page.wait_text("#reasons", "any 2 disks, but not of this machine")
+    page.wait_text("#reasons", "3 replicas does not survive the loss of a disk")  # all are on one
     page.wait_text("#forecast", "No forecast yet")
     assert send(s3_port(page.node), "GET", "/minio/health/live").status == 200
     s3 = fill(page, 1, MIB)
-    page.wait_text("#headline", "full redundancy")
+    page.wait_text("#headline", "some disks are on one device")
     assert Api(page.node).json("GET", "usage")["fits_bytes"] == page.node.json("df")[0]["fits"]
     assert [s3("PUT", "/backups/large", os.urandom(54 * MIB)).status, s3("GET", "/backups/none").status] == [200, 404]
     page.wait_text("#headline", "nearly full")
@@ -144,6 +145,24 @@ def test_a_dead_disk_stands_once_and_is_forgotten(page: Page, disks: list[Path])
     page.press(f"Forget: {disks[1]}")
     page.confirm("No loss is to be expected")
     page.wait(lambda: "missing" not in page.text(".disks"), "it is forgotten")
+
+
+def test_a_failing_disk_is_marked(page: Page, disks: list[Path]) -> None:
+    fill(page, 30, 100)
+    for copy in block_copies(disks[0]):
+        copy.flip_bit(0)
+    page.node.cli("scrub", "--wait", check=False)
+    page.open("")
+    page.wait_text("#problems", "p2pfs-cli disk accept")
+    page.open("cluster")
+    page.wait_text(".disks", "of its blocks were corrupt or unreadable")
+
+
+def test_a_single_disk_is_healthy_without_redundancy(driver: Browser, tmp_path: Path) -> None:
+    with buckets.serving(tmp_path, gateway__listen="127.0.0.1:0") as cluster:
+        fill(page := Page(cluster[0], driver), 1, 100)
+        page.open("")
+        page.wait_text("#headline", "Healthy, but without redundancy")
 
 
 def test_forget_first_names_what_would_be_lost(page: Page, disks: list[Path]) -> None:

@@ -1,9 +1,12 @@
 """Disks that still work, but damage blocks or predict their failure."""
 
+import itertools
+
 import pytest
 
 from devtools.sim import threads
 from devtools.sim.cluster import HOUR_S, pass_time, until
+from p2pfs import errors
 from p2pfs.core.status.alerts import Condition
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.disks.failing_disks import FILE, MIN_DAMAGED
@@ -97,6 +100,34 @@ def test_every_member_reports_a_failing_data_dir_even_without_its_count(folder):
     await_problem(a, f"of {b.name} is failing")
     b.cli("disk", "accept", b.system.path)
     await_healthy(a, b)
+
+
+def test_old_metadata_in_the_quarantine_does_not_count_as_damaged_blocks(folder):
+    (a,) = start(folder, [0])
+    for number, suffix in itertools.product((1, 2), ("", "-wal")):
+        for name in ("catalog", "ledger"):
+            (a.system.path / f"quarantine/{name}.sqlite.{number}{suffix}").touch()
+    restart(a)
+    await_healthy(a)
+
+
+@pytest.mark.parametrize("refusing", [0, 1])
+def test_gc_reports_what_a_disk_refuses_to_remove(folder, monkeypatch, refusing):
+    def discard(store, block, token, real=DiskStore.discard):
+        if store is a.services.disk_manager.disks.disks[1 + refusing].store:
+            raise errors.Refused("cannot remove it: Input/output error")
+        return real(store, block, token)
+
+    (a,) = cluster = start(folder, [2])
+    store(a, leaves(10))
+    cluster.settle()
+    a.cli("rm", "file")
+    monkeypatch.setattr(DiskStore, "discard", discard)
+    result = a.cli("--json", "gc", "--empty-trash", code=1).json
+    assert "did not remove" in result["held_up"] and (result["collected_blocks"], result["waiting_blocks"]) == (0, 11)
+    assert sorted(len(it.blocks) for it in a.bays.values()) == [0, 11]
+    monkeypatch.undo()
+    assert a.cli("--json", "gc", "--empty-trash").json["collected_blocks"] == 11
 
 
 @pytest.mark.parametrize("disks", [0, 2])

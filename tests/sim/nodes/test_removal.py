@@ -11,6 +11,7 @@ from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, Cluster, pass_time, un
 from devtools.sim.drives import DRIVES
 from devtools.sim.gate import Gate, before
 from devtools.sim.loop import in_background
+from p2pfs.core.ipld.multihash import matches
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.core.repair.removal import Hold, Proposal
 from p2pfs.gateway.common.node_client import NodeClient
@@ -70,6 +71,26 @@ def test_no_copy_goes_for_one_that_another_member_has_garbled(folder, policy, di
     until(lambda: a.ask("drain", wait=False).is_drained, "it is drained", 600)
     assert not leaving
     assert all(it.read(block) == contents[block] for it in drives for block in contents.keys() & it.blocks)
+
+
+@pytest.mark.parametrize("machines", [[0, 0, 0], [3]], ids=["nodes", "disks"])
+@pytest.mark.parametrize(("old", "new"), [({"replicas": 2}, {"parity": "2+1"}), ({"parity": "2+1"}, {"replicas": 2})])
+def test_a_conversion_does_not_count_on_garbled_blocks(folder, machines, old, new):
+    def garble(drive, block, is_added):
+        is_wanted = ("parity" in new) != (block in before)  # a parity block, or another replica
+        if is_added and is_wanted and drive.blocks[block] >= LEAF_BYTES and block not in garbled:
+            garbled.add(block)
+            flip_bit(drive, block)
+
+    a, *_ = cluster = start(folder, machines)
+    store(a, leaves(4), **old)
+    cluster.settle()
+    before, garbled = {block for it in cluster.drives for block in it.blocks}, set()
+    DRIVES.observers.append(garble)
+    a.ask("convert", "file", **new)
+    pass_time(HOUR_S)
+    assert garbled and not a.ask("status").conversions.pending
+    assert all(matches(block, it.read(block)) for it in cluster.drives for block in it.blocks)
 
 
 def test_a_drain_keeps_its_replicas_while_the_only_other_place_is_a_dead_member(folder):

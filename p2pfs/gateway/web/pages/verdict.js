@@ -23,6 +23,7 @@ function healthyHeadline(status, peers) {
   if (fullDisks) return `Healthy, but ${many(fullDisks, "disk is", "disks are")} full`;
   if (status.parity && !status.parity.survives) return `Healthy, but parity ${status.parity.code} is not possible`;
   if (isEmpty(status, peers)) return "Healthy, and nothing is stored yet";
+  if (status.disks?.some((disk) => disk.device_group)) return "Healthy, but some disks are on one device";
   const isBare = status.replicas_kept < 2 && !status.parity && !status.stripes?.stripes;
   return isBare ? "Healthy, but without redundancy" : "Healthy: all data has its full redundancy";
 }

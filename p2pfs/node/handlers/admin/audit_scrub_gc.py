@@ -70,10 +70,11 @@ def gc(services: Services, session: Session, line: Line) -> None:
             waiter.wait_for_pass(request)
             report = request.report
             collected = collected.plus(report.collected.blocks, report.collected.bytes)
-            if dry_run or not report.has_more_garbage:
+            if dry_run or not report.has_more_garbage or (report.refused.blocks and not report.collected.blocks):
                 break
+    refusal = f"a disk did not remove {report.refused.blocks:,} of the blocks; see `p2pfs-cli disk ls` and `dmesg`"
     session.reply(wire.dump_json({
         "collected_blocks": collected.blocks, "collected_bytes": collected.bytes,
         "waiting_blocks": report.waiting.blocks, "waiting_bytes": report.waiting.bytes,
-        "held_up": report.gc_blocker, "dry_run": dry_run,
+        "held_up": report.gc_blocker or refusal * bool(report.refused.blocks), "dry_run": dry_run,
     }))

@@ -54,6 +54,26 @@ def test_what_the_data_survives(fields: dict[str, Any], text: str) -> None:
     assert text in digest_of(**fields).survival[-1]
 
 
+@pytest.mark.parametrize(("drives", "fields", "text"), [
+    ("aab", {}, "3 replicas survives the loss of any 1 disk, but"),
+    ("aaab", {}, "3 replicas does not survive the loss of a disk."),
+    ("aabc", {"parity": Parity("3+1", Survives(1, 0, 0))}, "parity 3+1 does not survive the loss of a disk."),
+    ("aabcdef", {"parity": Parity("4+3", Survives(3, 0, 0))}, "any 2 disks"),
+    ("aaa", {"nodes": 3}, "any 2 nodes."),
+    ("aab", {"stripes": StripeCounts(1, survival=Survival(1, 0, 0))}, "less redundancy: it does not survive"),
+])
+def test_partitions_of_one_drive_are_lost_together(drives: str, fields: dict[str, Any], text: str) -> None:
+    disks = [
+        DISK._replace(path=f"/{it}{number}", state="ok", device_group="/a0" if it == "a" else None)
+        for number, it in enumerate(drives)
+    ]
+    *promises, reason = with_disks(disks, **fields).survival
+    assert text in promises[-1] and reason.startswith("/a0 and /a1 ") and "on one device" in reason
+    stripes = StripeCounts(9, degraded=9)
+    degraded = with_disks(disks, *stripe_problems(stripes, [], []), stripes=stripes)
+    assert degraded.survival == ["All data can be read.", reason]
+
+
 def test_a_dead_disk_is_named_first_and_its_effects_follow() -> None:
     disk = DISK._replace(
         path="/mnt/my b", reason=f"cannot read /x/1220{'ab' * 32}: I/O error; twice", device="/dev/sdc", model="WD80",

@@ -199,6 +199,7 @@ PREDICTS, UNREAD = "the drive predicts its failure", "smartd cannot read the dri
     (STATE + mail(1, REMINDER_S), line("5;1;900"), 0, Smart("failing", f"{PREDICTS}, reallocated sectors: 900")),
     (mail(1, 0), None, 3600, Smart("failing", PREDICTS)),  # NVMe before smartd 7.5
     (mail(1, 0), None, REMINDER_S, None),
+    (mail(1, 0) + mail(9, 0), None, REMINDER_S, Smart("failing", f"{PREDICTS}, {UNREAD}")),  # it has got worse
     (mail(1, 0), line("critical-warning;2", "temperature;85"), 0, Smart("warning", "the drive is too hot")),
     (mail(1, 3600), line("critical-warning;0", "temperature;40"), 0, Smart("passed")),
     ("", line("critical-warning;4", "media-errors;3"), 0, Smart("failing", f"{PREDICTS}, media errors: 3")),
