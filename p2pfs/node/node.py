@@ -268,7 +268,8 @@ class Node:
         stripes.loader.reads.find_pins = lambda root: replicated_catalog.run(catalog.find_cid, root)
         audit = Audit(stripes, replicator, anti_entropy, gc_roots, lambda: self.config)
         self._parity_check = ParityCheck(stripes, lambda: self.config.storage.scrub_period)
-        scrub_checks = replicated_catalog.check, ledger.scrub, self._parity_check.check_sample
+        keyring = Keyring(cluster, local, lambda: self.config)
+        scrub_checks = replicated_catalog.check, ledger.scrub, keyring.check, self._parity_check.check_sample
         disk_manager = DiskManager(local, self._disks, cluster, lambda: self.config, audit, stripes)
         self._gateways = [GatewaySupervisor(config, section) for section in ("gateway", "s3", "share", "website")]
         self._certificates = CertificateWatcher(lambda: self.config, self.identity, self._gateways)
@@ -300,8 +301,7 @@ class Node:
             notifier=notifier,
             access_keys=AccessKeys(ledger, self.identity, clock.object_stamp_ms),
             master_keys=MasterKeys(
-                Keyring(cluster, local, lambda: self.config),
-                RecoveryKeys(local, replicated_catalog, lambda: self.config), ledger, clock.object_stamp_ms,
+                keyring, RecoveryKeys(local, replicated_catalog, lambda: self.config), ledger, clock.object_stamp_ms,
             ),
             fetcher=fetcher,
             replicator=replicator,

@@ -18,6 +18,7 @@ from pathlib import Path
 from p2pfs import errors
 from p2pfs.core.master_keys import key_text
 from p2pfs.core.master_keys.key_text import Key
+from p2pfs.store import device_reads
 from p2pfs.store.datadir import TEMP_SUFFIX, disk_error, disk_errors, file_system_type, sync_folder, write_atomically
 
 log = logging.getLogger(__name__)
@@ -58,6 +59,13 @@ def save(path: Path, added: Iterable[Key], erased: Collection[str] = ()) -> dict
             if (data != text or not _is_private(copy)) and (keys or data is not None):
                 write_atomically(copy, text)
         return keys
+
+
+def evict(path: Path) -> None:
+    """Make the next `save` read both copies from the device. That reports what fails."""
+    for copy in filter(os.path.isfile, _copies(path)):
+        with contextlib.suppress(OSError), open(copy, "rb") as file:
+            device_reads.evict(file.fileno())
 
 
 def move(old: Path, new: Path) -> None:

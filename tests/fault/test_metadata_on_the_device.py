@@ -22,6 +22,17 @@ def drive(tmp_path):
             pytest.skip(str(error))
 
 
+def test_a_scrub_finds_a_damaged_file_of_master_keys(drive, tmp_path):
+    path = drive.path / "master-keys"
+    (node,) = cluster = Cluster(tmp_path, 1, s3__master_key_file=str(path))
+    with cluster:
+        node.cli("s3", "kms", "new", "own")
+        drive.overwrite_sector(path, 0)
+        node.cli("scrub", "--wait")
+        assert f"{path} is damaged" in node.log()
+        assert path.read_bytes() == path.with_suffix(".copy").read_bytes()
+
+
 def test_a_damaged_copy_on_a_disk_is_replaced(drive, tmp_path):
     prepare_data_dir(data_dir := tmp_path / "data")
     (data_dir / "identity.pem").write_bytes(b"key" * 1000)

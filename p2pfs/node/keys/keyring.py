@@ -97,6 +97,12 @@ class Keyring:
                     log.error("the master keys cannot be saved: %s", error)
                 self._saved, self.error = [], str(error)
 
+    def check(self) -> None:
+        """Repair the file if it is damaged on the device, whatever the page cache has."""
+        if self.keys:
+            self.local.run(master_key_file.evict, self.path)
+            self.save()
+
     def _write(self, keys: list[Key], erased: Collection[str]) -> dict[str, Key]:
         master_key_file.move(self._old_path, self.path)
         return master_key_file.save(self.path, keys, erased)
