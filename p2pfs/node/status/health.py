@@ -89,8 +89,10 @@ def node_health(services: Services) -> NodeHealth:
 
 
 def _doubts_losses(services: Services) -> bool:
-    """While no disk is mounted, or one that has returned is not searched yet, nothing is known to be lost."""
-    return bool(unmounted_nodes(services.disk_reports.own())) or services.audit.passes.has_untried_gaps
+    """While no disk is mounted, or one that has returned is not open or searched yet, nothing is known to be lost."""
+    disks = services.disk_reports.own()
+    is_opening = any(it.state == "starting" for it in disks)
+    return bool(unmounted_nodes(disks)) or is_opening or services.audit.passes.has_untried_gaps
 
 
 def _own_counts(services: Services) -> tuple[AuditCounts, StripeCounts]:

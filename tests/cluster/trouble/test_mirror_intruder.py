@@ -454,9 +454,9 @@ def test_a_promotion_without_a_master_key_is_not_healthy(source: Site, mirror: S
     source.do("PUT", "/docs/key", b"secret", x_amz_server_side_encryption="AES256")
     mirror.follow(source, only=["s3://docs"])
     mirror.sync()
-    assert "master key" not in reasons()  # a mirror at a friend's has none
+    assert "only its source has their master key" in reasons()
     mirror.client.promote_mirror(NAME, force=True)
-    wait_until(lambda: "promoted without the master key" in reasons(), 10, "the problem")
+    wait_until(lambda: "this cluster lacks their master key" in reasons(), 10, "the problem")
     source.client.export_master_keys(tmp_path / "keys")
     mirror.client.import_master_keys(tmp_path / "keys")
     wait_until(lambda: "master key" not in reasons(), 10, "its end")

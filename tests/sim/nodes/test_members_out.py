@@ -51,7 +51,7 @@ def test_a_drain_names_the_member_that_it_waits_for(folder, accident):
 def test_a_conversion_does_not_count_its_replicas(folder, accident):
     def confirm():
         try:
-            _confirm_replicas(a.services, [block_of(content)], replicas=3, on_disks=3)
+            _confirm_replicas(a.services, [block_of(content)], replicas=3, on_disks=3, mode="verify")
         except errors.TooFewNodes as error:
             return str(error)
 
