@@ -206,6 +206,8 @@ def hdd_puts(bench: Bench) -> None:
     """Put objects on four hard disks at 2+2, beside version 0.9.0, which did not sync their rows to those disks."""
     with bench.run_dir() as folder:
         old = checkout(VERSION_0_9, folder / "old")
+        for built in ROOT.glob("p2pfs/**/*.so"):  # or it would hash more slowly
+            shutil.copy(built, old / built.relative_to(ROOT))
         pairs = [(_put_rates(bench, ROOT), _put_rates(bench, old)) for _ in range(bench.runs)]
     for index, (size, clients) in enumerate(PUT_LOADS):
         bench.add(BenchRow(f"{size / 1e6:.3g} MB, {clients} at a time", "PUTs/s", [new[index] for new, _ in pairs]))
