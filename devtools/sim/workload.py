@@ -70,6 +70,7 @@ class Workload:
         self.races = KeyClients()
         self.has_buckets = not {"put", "put_in_parts", "race"}.isdisjoint(actions)
         self._actions = actions
+        self._has_emptied_trash = False
         self._cluster, self._layout, self._rng, self._promises = cluster, layout, rng, cluster.promises
         self._leaves = [rng.randbytes(LEAF_BYTES) for _ in range(SHARED_LEAVES)]
         self._sharing = rng.choice([0.0, 0.5, 0.5, 0.9])
@@ -197,7 +198,7 @@ class Workload:
             self.items[to] = versions
 
     def _restore(self, machine: Machine) -> None:
-        if name := self._pick(self.removed, is_object=False):
+        if not self._has_emptied_trash and (name := self._pick(self.removed, is_object=False)):
             log.info("restores %s at %s", name, machine)
             versions, lost = {it.name: it for it in self.removed.pop(name)}, len(self._promises.lost)
             (restored,) = machine.ask("restore", name)
@@ -281,6 +282,13 @@ class Workload:
     def _collect(self, machine: Machine) -> None:
         log.info("collects garbage at %s", machine)
         machine.ask("gc")
+
+    def _empty_trash(self, machine: Machine) -> None:
+        """Do so on all machines, since each keeps its own."""
+        self._has_emptied_trash = True
+        for it in dict.fromkeys([machine, *self._cluster.running]):
+            log.info("empties the trash at %s", it)
+            it.ask("gc", empty_trash=True)
 
     def _read(self, machine: Machine) -> None:
         if name := self._pick(self.items):

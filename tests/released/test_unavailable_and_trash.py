@@ -11,10 +11,11 @@ import pytest
 
 from devtools.harness.block_copies import block_copies
 from devtools.harness.checkout import checkout, is_in_history
-from devtools.harness.cluster import clean_environment
+from devtools.harness.cluster import clean_environment, wait_until
 from devtools.harness.processes import MIB
-from p2pfs import errors
+from p2pfs import Client, errors
 from tests.released.mixed import MixedCluster, use
+from tests.sim.nodes.clusters import PausingSource
 
 RELEASE = "fb999b7c"
 
@@ -33,6 +34,13 @@ def test_with_an_older_member_and_client(tmp_path: Path) -> None:
         old.cli("rm", "Gone")
         assert new.json("gc", "--empty-trash")[0]["collected_bytes"] > 3 * MIB
         assert not any(it.json("gc")[0]["held_up"] for it in cluster)
+
+        def empty_trash() -> None:
+            wait_until(lambda: new.json("gc", "--dry-run")[0]["waiting_bytes"] >= 8 * MIB, 30, "leaves have arrived")
+            assert not new.json("gc", "--empty-trash")[0]["collected_bytes"]
+
+        with Client(str(old.control)) as client:
+            client.store(PausingSource(random.randbytes(32 * MIB), 30 * MIB, empty_trash), name="Running")
 
         new.stop()
         old.kill()

@@ -17,6 +17,8 @@ class Writes(NamedTuple):
     """For how long its oldest uncommitted write has relied on its copies."""
     places_caller: bool = False
     """Whether its writes may still put copies on this node."""
+    borrowed_s: float | None = None
+    """For how long its oldest snapshot or rename has been running, if it has one."""
 
 
 def ask_writes(cluster: Cluster, timeout_s: float) -> dict[str, Writes | None]:
@@ -27,10 +29,10 @@ def ask_writes(cluster: Cluster, timeout_s: float) -> dict[str, Writes | None]:
         except errors.UnknownVerb:
             return Writes()
         fields = wire.parse_json(body, dict)
-        age_s = fields.get("relied_s")
-        if age_s is not None and not (isinstance(age_s, int | float) and 0 <= age_s < 1e9):
-            raise errors.ProtocolError("relied_s must be a duration")
-        return Writes(age_s, bool(fields.get("places_caller")))
+        ages = fields.get("relied_s"), fields.get("borrowed_s")
+        if not all(it is None or (isinstance(it, int | float) and 0 <= it < 1e9) for it in ages):
+            raise errors.ProtocolError("relied_s and borrowed_s must be durations")
+        return Writes(ages[0], bool(fields.get("places_caller")), ages[1])
 
     answers = cluster.ask_peers(ask, timeout_s).results
     return {it.id: answers.get(it.id) for it in cluster.members() if it.id != cluster.id}

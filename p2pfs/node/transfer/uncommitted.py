@@ -53,6 +53,7 @@ class Uncommitted:
 
     def __init__(self) -> None:
         self._holds: dict[object, float] = {}
+        self._borrowers: dict[object, float] = {}
         self._waiting: collections.OrderedDict[Content, Upload] = collections.OrderedDict()
         """By `active_at`."""
         self._lapsed: collections.OrderedDict[Content, Upload] = collections.OrderedDict()
@@ -72,6 +73,19 @@ class Uncommitted:
             yield since
         finally:
             del self._holds[key]
+
+    @contextlib.contextmanager
+    def borrowing(self) -> Iterator[None]:
+        """Note a write that renews nothing, and counts on the records that are live when the `with` block begins."""
+        self._borrowers[key := object()] = since_boot_s()
+        try:
+            yield
+        finally:
+            del self._borrowers[key]
+
+    def borrowed_s(self) -> float | None:
+        """Return for how long the oldest such write has been running, or None if there is none."""
+        return max((since_boot_s() - it for it in self._borrowers.values()), default=None)
 
     def add(self, content: Content, since: float, replicas: int, placement: object, writers: int) -> Upload:
         """Note content whose store is about to end. It replaces an earlier upload, whose copies it has confirmed."""

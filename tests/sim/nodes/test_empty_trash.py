@@ -6,10 +6,15 @@ import gevent
 import pytest
 
 from devtools.sim.cluster import HOUR_S, pass_time, until
+from devtools.sim.gate import before
 from p2pfs import errors
 from p2pfs.core.ipld import car
 from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.s3.handlers import multipart
+from p2pfs.node.content.snapshot_builder import SnapshotBuilder
 from tests.sim.nodes.blocks import delete
+from tests.sim.nodes.buckets import get, put, with_bucket
 from tests.sim.nodes.clusters import (
     LEAF_BYTES,
     PausingSource,
@@ -26,7 +31,7 @@ from tests.sim.nodes.clusters import (
     stop,
     store,
 )
-from tests.sim.nodes.uploads import DATA
+from tests.sim.nodes.uploads import DATA, put_in_parts
 
 POLICIES = pytest.mark.parametrize("parity", ["off", "2+1"])
 
@@ -160,3 +165,91 @@ def test_it_spares_the_blocks_of_an_import_whose_rows_are_still_to_come(folder):
     assert not a.ask("gc", empty_trash=True).collected_blocks
     gevent.sleep(120)
     assert a.ask("gc", empty_trash=True).collected_blocks == 1 and not layout(cluster)
+
+
+def empty_everywhere(cluster):
+    return [it.ask("gc", empty_trash=True) for it in cluster.running]
+
+
+@POLICIES
+@pytest.mark.parametrize("skew_s", [0, -50, 50])
+def test_it_spares_the_parts_of_an_upload_that_removed_content_has_too(folder, parity, skew_s):
+    a, b, _ = cluster = with_bucket(folder, [0, 0, 0], cluster__parity=parity)
+    b.host.skew_s, parts = skew_s, [leaves(20), leaves(3)]
+    for number, part in enumerate([*parts, b"".join(parts)]):
+        put(a, "gone", part)
+        store(b, part, f"gone-{number}"), b.ask("remove", f"gone-{number}")
+    assert a.s3("DELETE", "/bkt/gone").status == 204
+    for method in ("_resolve_parts", "_check_size"):
+        before(multipart, method, lambda: (gevent.sleep(8), empty_everywhere(cluster)))
+    put_in_parts(b, "object", parts)
+    empty_everywhere(cluster)
+    cluster.settle()
+    assert all(get(it, "object") == b"".join(parts) for it in cluster)
+
+
+@POLICIES
+def test_a_snapshot_keeps_an_object_that_is_deleted_while_it_is_taken(folder, parity):
+    def delete_for_good():
+        assert b.s3("DELETE", "/bkt/photo").status == 204
+        gevent.sleep(1)
+        empty_everywhere(cluster)
+
+    a, b, _ = cluster = with_bucket(folder, [0, 0, 0], cluster__parity=parity)
+    put(a, "photo", content := leaves(6))
+    cluster.settle()
+    before(SnapshotBuilder, "finish", delete_for_good)
+    assert read(b, f"{a.ask('snapshot', 'bkt').name}/photo") == content
+
+
+def test_a_rename_keeps_a_version_that_is_removed_meanwhile(folder):
+    def remove_for_good():
+        b.ask("remove", "file")
+        gevent.sleep(1)
+        empty_everywhere(cluster)
+
+    a, b, _ = cluster = start(folder, [0, 0, 0])
+    store(a, content := leaves(6))
+    cluster.settle()
+    before(a.services.replicated_catalog, "superseding", remove_for_good)
+    with a.client(), NodeClient(str(a.control)) as client, pytest.raises(errors.Refused, match="both names stay"):
+        client.catalog.repin("file", "admin", to="new")
+    assert read(b, "new") == content
+
+
+def test_it_waits_for_the_other_side_of_a_partition(folder):
+    cluster, _ = with_trash(folder, "off", [0, 0, 0])
+    a, b, c = cluster
+    with cluster.partition([a]):
+        b.ask("restore", "gone")
+        blocks = layout(cluster)
+        assert a.ask("gc", empty_trash=True).held_up and layout(cluster) >= blocks
+    cluster.settle()
+    empty_everywhere(cluster)
+    assert all(read(it, "gone") for it in (a, c))
+
+
+@pytest.mark.parametrize("skew_s", [-50, 50, 3 * HOUR_S])
+def test_what_is_removed_afterwards_can_be_restored_whatever_the_clocks_say(folder, skew_s):
+    a, b, _ = cluster = start(folder, [0, 0, 0])
+    store(a, content := leaves(6))
+    cluster.settle()
+    a.host.skew_s = skew_s
+    gevent.sleep(20)
+    empty_everywhere(cluster)
+    b.ask("remove", "file")
+    gevent.sleep(5)
+    assert not any(it.ask("gc").collected_blocks for it in cluster)
+    a.ask("restore", "file")
+    assert read(b, "file") == content
+
+
+def test_a_dry_run_gives_up_nothing(folder):
+    cluster, _ = with_trash(folder, "2+1", [0, 0, 0])
+    blocks = layout(cluster)
+    assert all(it.ask("gc", empty_trash=True, dry_run=True).collected_blocks for it in cluster)
+    pass_time(HOUR_S)
+    restart(*cluster)
+    cluster.settle()
+    assert not any(it.ask("gc").collected_blocks for it in cluster) and layout(cluster) == blocks
+    cluster[0].ask("restore", "gone")

@@ -70,6 +70,19 @@ def test_the_stripe_is_collected_only_after_the_leaf_has_replicas(folder, disks,
     assert not cluster[0].call(lambda: cluster[0].services.raft_node.read(lambda it: it.dropped(0, "", 1)))
 
 
+def test_emptying_the_trash_waits_for_those_too(folder):
+    cluster, cid, other = sharing(folder, [0, 0, 0])
+    with slow_repair():
+        cluster[0].ask("remove", "pin")
+        for machine in [*cluster] * 2:
+            machine.ask("gc", empty_trash=True)
+        assert survival(cluster, cid).nodes == 1
+    cluster.settle()
+    for machine in cluster:
+        machine.ask("gc", empty_trash=True)
+    assert not copies(cluster, other) and survival(cluster, cid).nodes == 1
+
+
 def test_full_disks_do_not_wait_for_those(folder):
     cluster, _, other = remove_and_stop(folder, [3], "pin")
     for drive in cluster[0].bays.values():

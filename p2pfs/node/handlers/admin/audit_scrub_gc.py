@@ -7,6 +7,9 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.requests import read_flags
 from p2pfs.node.handlers.responses import AuditWaiter
+from p2pfs.node.members.cluster_view import QUERY_TIMEOUT_S
+from p2pfs.node.members.peer_writes import ask_writes
+from p2pfs.node.repair.garbage_collection import MAX_CLOCK_SKEW_S
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.progress import Work, report_progress
@@ -61,10 +64,9 @@ def scrub(services: Services, session: Session, line: Line) -> None:
 def gc(services: Services, session: Session, line: Line) -> None:
     """GC: run audit passes until garbage collection is complete, and report what was collected."""
     flags = read_flags(session.body(), "dry_run", "empty_trash")
-    dry_run, empty_until_ms = flags["dry_run"], services.replicated_catalog.now_ms() + 1 if flags["empty_trash"] else 0
-    waiter = AuditWaiter(services)
-    collected = ZERO_AMOUNT
+    dry_run, waiter, collected = flags["dry_run"], AuditWaiter(services), ZERO_AMOUNT
     with report_progress(session, waiter.progress, waiter.fail):
+        empty_until_ms = _end_of_trash_ms(services) if flags["empty_trash"] else 0
         while True:
             request = services.audit.run(is_dry=dry_run, empty_until_ms=empty_until_ms)
             waiter.wait_for_pass(request)
@@ -78,3 +80,12 @@ def gc(services: Services, session: Session, line: Line) -> None:
         "waiting_blocks": report.waiting.blocks, "waiting_bytes": report.waiting.bytes,
         "held_up": report.gc_blocker or refusal * bool(report.refused.blocks), "dry_run": dry_run,
     }))
+
+
+def _end_of_trash_ms(services: Services) -> int:
+    """Return the present, or the time since which a running snapshot or rename may need what was removed."""
+    now_ms, grace_s = services.replicated_catalog.now_ms(), services.config.storage.gc_grace
+    answers = ask_writes(services.cluster, QUERY_TIMEOUT_S).values()
+    ages = [services.replicator.uncommitted.borrowed_s(), *(it.borrowed_s if it else grace_s for it in answers)]
+    # Another member's clock may have dated the removal.
+    return now_ms + 1 - int(1000 * max((it + MAX_CLOCK_SKEW_S for it in ages if it is not None), default=0))

@@ -85,6 +85,7 @@ def health(services: Services, session: Session, line: Line) -> None:
         "lacks_records": lacks_records, "missing_shards": services.audit.missing_shards,
         "lost_shards": services.audit.lost_shards, "is_busy": services.audit.pace.clients.is_busy(time.monotonic()),
         "oldest_store_s": services.replicator.oldest_store_s(), "relied_s": services.replicator.relied_s(),
+        "borrowed_s": services.replicator.uncommitted.borrowed_s(),
         "places_caller": session.peer.id in services.cluster.order(0), "is_stuck": services.audit.trouble.is_stuck,
     }
     session.reply(wire.dump_json(encode(node_health(services)) | extra))

@@ -29,7 +29,11 @@ def snapshot(services: Services, session: Session, line: Line) -> None:
 
     The pin has the bucket's policy, and shares the stripes of its objects.
     """
-    bucket = line.args[0].removeprefix(SCHEME).rstrip("/")
+    with services.replicator.uncommitted.borrowing():
+        _snapshot(services, session, line.args[0].removeprefix(SCHEME).rstrip("/"))
+
+
+def _snapshot(services: Services, session: Session, bucket: str) -> None:
     services.objects.bucket(bucket)
     name = f"{bucket}@{time.strftime(DATE_FORMAT, time.gmtime())}"
     session.title = name

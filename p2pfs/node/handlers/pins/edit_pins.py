@@ -70,7 +70,10 @@ def _rename(services: Services, session: Session, options: dict[str, Any]) -> Pi
         return current._replace(name=to)
     ingest = new_ingest(services, {"replicas": current.replicas})
     first, second = sorted((name, to))  # opposite renames must not wait for each other
-    with run_ingest(session, ingest), _exclusive(services, ingest, first), _exclusive(services, ingest, second):
+    with (
+        run_ingest(session, ingest), _exclusive(services, ingest, first), _exclusive(services, ingest, second),
+        services.replicator.uncommitted.borrowing(),
+    ):
         versions = _versions_to_rename(services, name, to)
         renamed = [it._replace(name=to, origin=services.cluster.id) for it in reversed(versions)]
         for start in range(0, len(renamed), pin_versions.PAGE):
