@@ -284,12 +284,17 @@ class Object(_Record):
         return RowKey(VERSION, bucket, self.key, -self.id)
 
 
+def size_runs(sizes: list[int]) -> list[list[int]]:
+    """Return [size, count] pairs."""
+    return [[size, len(list(run))] for size, run in itertools.groupby(sizes)]
+
+
 def pack_sizes(sizes: list[int]) -> list[Any]:
     """Encode part sizes to fit in a row. A long list is run-length encoded as [size, count] pairs.
 
     If even that does not fit, the result is empty and parts cannot be requested by number.
     """
-    runs = [[size, len(list(run))] for size, run in itertools.groupby(sizes)]
+    runs = size_runs(sizes)
     if len(sizes) <= min(MAX_PLAIN_PARTS, max(MAX_SHORT_PARTS, 2 * len(runs))):
         return list(sizes)
     return runs if len(runs) <= MAX_PLAIN_PARTS else []

@@ -16,7 +16,7 @@ from p2pfs.batcher import Batcher
 from p2pfs.core.meta.ledger import FULL, MIRRORED, RowKey, Txn, value_of
 from p2pfs.core.protocol import wire
 from p2pfs.core.raft.log import Position
-from p2pfs.core.raft.messages import AppendEntries, from_wire, to_wire
+from p2pfs.core.raft.messages import MAX_BODY_BYTES, AppendEntries, from_wire, to_wire
 from p2pfs.core.raft.state_machine import AppliedState, LogEntry, NotLeader
 from p2pfs.net.client_connection import Connection
 from p2pfs.node.members.peer_client import PeerClient
@@ -279,6 +279,8 @@ class Proposer:
 
     def _propose(self, body: bytes) -> int:
         raft = self._raft_node.raft
+        if len(body) > MAX_BODY_BYTES:  # such a change is alone in its batch
+            raise errors.Refused(f"the rows of this transaction take {len(body)} bytes; the limit is {MAX_BODY_BYTES}")
         try:
             step = raft.propose(since_boot_s(), [body])
         except NotLeader:

@@ -4,6 +4,7 @@ longer.
 
 from __future__ import annotations
 
+import bisect
 import itertools
 import random
 from collections.abc import Iterator
@@ -14,11 +15,11 @@ import pytest
 
 from devtools.harness.cluster import Node
 from devtools.harness.s3 import S3Client
-from p2pfs import Client
+from p2pfs import Client, errors
 from p2pfs.core.buckets.rows import MAX_PLAIN_PARTS
 from p2pfs.core.ipld.directory import MAX_NAME_BYTES as MAX_ENTRY_BYTES
 from p2pfs.core.ipld.directory import MAX_TARGET_BYTES
-from p2pfs.core.meta.ledger import MAX_KEY_BYTES
+from p2pfs.core.meta.ledger import MAX_KEY_BYTES, MAX_VALUE_BYTES, RowKey
 from p2pfs.core.meta.pins import MAX_NAME_BYTES
 from p2pfs.gateway.s3.handlers.multipart import MIN_PART_BYTES
 from p2pfs.gateway.s3.handlers.put_object import MAX_META_BYTES
@@ -101,6 +102,34 @@ def test_the_most_changes_of_the_part_size(node: Node, s3: S3Client, bucket: str
     # An encrypted object needs its part sizes, and they share the 16 KiB of its row with the properties.
     properties = {name: it for name, it in PROPERTIES.items() if mode == "plain" or "redirect" not in name}
     assert_completes(node, s3, f"{bucket}/{longest_key()}", sizes, mode, properties)
+
+
+def test_part_sizes_that_do_not_fit_beside_the_properties(node: Node, s3: S3Client, bucket: str) -> None:
+    sizes = [MIN_PART_BYTES + run % 2 for run in range(MAX_PLAIN_PARTS) for _ in range(MAX_PARTS // MAX_PLAIN_PARTS)]
+    upload = upload_with_parts(node, s3, f"{bucket}/key", sizes, SSE_C | PROPERTIES, SSE_C)
+    refused = upload.complete(s3, SSE_C)
+    assert refused.outcome == (400, "MetadataTooLarge") and b"use parts of equal size" in refused.body
+    assert len(s3("GET", upload.path, query=upload.query, headers=SSE_C).texts("}Size")) == 1000
+
+
+@EVERY_MODE
+def test_an_upload_that_could_never_be_completed_is_not_begun(node: Node, s3: S3Client, bucket: str, mode: str) -> None:
+    def properties(padding: int) -> dict[str, str]:
+        return PROPERTIES | {"Content-Disposition": "d" * (padding // 2), "Content-Language": "l" * (padding // 2)}
+
+    def is_refused(padding: int) -> bool:
+        headers = MODES[mode] | properties(padding)
+        return s3("POST", f"{bucket}/key", query={"uploads": ""}, headers=headers).status != 200
+
+    most = bisect.bisect(range(MAX_VALUE_BYTES), False, key=is_refused) - 1
+    assert_completes(node, s3, f"{bucket}/key", [MIN_PART_BYTES] * 99 + [MIN_PART_BYTES + 1], mode, properties(most))
+
+
+def test_a_transaction_that_is_too_large_is_refused(node: Node) -> None:
+    rows = [(RowKey("test", "", str(it)), {"padding": "x" * 16_000}) for it in range(40)]
+    with pytest.raises(errors.Refused, match="the limit is 524288"):
+        buckets.change(node, *rows)
+    buckets.change(node, *rows[:32])
 
 
 @EVERY_MODE

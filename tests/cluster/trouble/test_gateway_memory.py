@@ -6,6 +6,7 @@ import collections
 import contextlib
 import http.client
 import resource
+import socket
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -87,6 +88,36 @@ def test_completions(node: Node, s3: S3Client, listed: int) -> None:
 def test_documents_of_many_elements(node: Node, s3: S3Client) -> None:
     document = b"<Delete>" + b"<Object/>" * (MAX_BYTES // 9 - 2) + b"</Delete>"
     assert_bounded(node, 40, lambda _: s3("POST", "/bkt", document, {"delete": ""}), 400)
+
+
+def send_slowly(s3: S3Client, method: str, query: dict[str, str], start: bytes = b"") -> http.client.HTTPConnection:
+    """Send a request with only the start of its body, and read no response."""
+    port, target = s3.signed_url(method, "/bkt", query=query)
+    connection = http.client.HTTPConnection("127.0.0.1", port)
+    connection.sock = socket.socket()
+    connection.sock.settimeout(60)
+    connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+    connection.sock.connect(("127.0.0.1", port))
+    connection.request(method, target, start, {"Content-Length": str(2 * len(start))})
+    return connection
+
+
+def test_slow_clients_hold_no_turn_and_little_memory(node: Node, s3: S3Client) -> None:
+    assert s3("PUT", "/bkt/first", b"x").status == 200
+    (row,) = buckets.rows(node, "object", "bkt")
+    write_rows(node, [(row.row_key._replace(key=f"{it:04}".ljust(1024, "&")), row.value) for it in range(1000)], 50)
+    reset_peak((pids := processes(node))[0])
+    with contextlib.ExitStack() as stack:
+        senders = [send_slowly(s3, "POST", {"delete": ""}, b" " * size) for size in [5000, 50_000, 200_000] * 20]
+        readers = [send_slowly(s3, "GET", {}) for _ in range(100)]
+        for connection in (*senders, *readers):
+            stack.callback(connection.close)
+        assert all(it.sock.recv(12, socket.MSG_PEEK) in (b"HTTP/1.1 200", b"HTTP/1.1 503") for it in readers)
+        assert s3("GET", "/bkt").status == 200
+        for size in (5000, 200_000):
+            document = b"<Delete><Object><Key>first</Key></Object></Delete>".ljust(size)
+            assert s3("POST", "/bkt", document, {"delete": ""}).status == 200
+        assert peak_mib(pids[0]) < MOST_MIB
 
 
 def deny_more_memory(pid: int) -> None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from itertools import islice
 from urllib.parse import quote
 
@@ -57,6 +57,8 @@ MIN_PART_BYTES = 5 * 1024 * 1024
 PARTS_PER_READ = 500
 VERSION_BYTES = 512
 """Room in a row for what the commit adds, such as the version's ID and its retention."""
+CONTENT_BYTES = 768
+"""Room for what a completion adds, with parts of equal size: the CID, the coding, checksums and the MAC."""
 _RANGE = re.compile("bytes=([0-9]{1,15})-([0-9]{1,15})")
 _PART_ETAG = re.compile("(?:[0-9a-f]{2})+")
 SIZE = "x-amz-mp-object-size"
@@ -82,10 +84,12 @@ def create(request: S3Request) -> S3Response:
     )
     if request.principal.is_write_once:
         upload = upload.replace(initiator=request.principal.access_key)
+    if (size := len(upload.value())) > (limit := MAX_VALUE_BYTES - VERSION_BYTES - CONTENT_BYTES):
+        raise S3Error("MetadataTooLarge", f"{size} bytes of metadata; the limit for an upload in parts is {limit}")
     row_key = _upload_row_key(request, number)
     bucket = rows.bucket_row_key(request.bucket)
     change = Txn(((row_key, upload.value()),), ((bucket, EXISTS), (row_key, ABSENT)))
-    if (outcome := request.node.ledger.change(checks.check_size(change))) == bucket:
+    if (outcome := request.node.ledger.change(change)) == bucket:
         raise S3Error("NoSuchBucket", BucketName=request.bucket)
     if isinstance(outcome, RowKey):
         raise errors.Busy("another upload drew the same ID; try again")
@@ -224,9 +228,7 @@ def _complete(request: S3Request, listed: list[CompletedPart]) -> Object:
     )
     if isinstance(key, sse.ManagedKey):  # the master key may have been rotated since the upload's row was read
         new = sse.with_metadata(request.node, new, sse.ManagedKey(key.key, upload.encryption), new.length)
-    new = sse.bind(new, upload, key)
-    if not upload.encryption and len(new.value()) > MAX_VALUE_BYTES - VERSION_BYTES:
-        new = new.replace(parts=[], part_sums=[])  # only requests for a part by its number need them
+    new = _fitted(new, [it.length for it in parts], lambda it: sse.bind(it, upload, key))
 
     def check(current: Object | None) -> None:
         for headers in (upload.conditions, request.headers):
@@ -243,6 +245,17 @@ def _complete(request: S3Request, listed: list[CompletedPart]) -> Object:
     written = request.backend.put(request.bucket, new, check, along_with=end_upload)
     _delete_parts(request, row_key)
     return written
+
+
+def _fitted(whole: Object, sizes: list[int], bind: Callable[[Object], Object]) -> Object:
+    """Leave out what only requests for a single part need, if the row has no room for it. Raises S3Error."""
+    obj, limit = bind(whole), MAX_VALUE_BYTES - VERSION_BYTES
+    if len(obj.value()) > limit:
+        obj = bind(whole.replace(parts=rows.size_runs(sizes) if whole.encryption else [], part_sums=[]))
+    if obj.encryption and (size := len(obj.value())) > limit:
+        raise S3Error("MetadataTooLarge", f"An encrypted object's metadata and part sizes take {size} bytes, and the "
+                                          f"limit is {limit}: use parts of equal size, or less metadata")
+    return obj
 
 
 def _completed_object(request: S3Request, listed: list[CompletedPart]) -> Object | None:
