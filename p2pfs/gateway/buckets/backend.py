@@ -371,11 +371,14 @@ class Backend:
     def delete(self, bucket_name: str, key: str, conditions: DeleteConditions = NO_CONDITIONS) -> Object | None:
         """Delete a key. In a versioned bucket, write a delete marker and return it.
 
-        If-Match raises S3Error NoSuchKey if the key has no object. The other conditions hold for an unused key.
+        If-Match raises S3Error NoSuchKey for an unused key, for which the other conditions hold, and PreconditionFailed
+        for a delete marker.
         """
         def decide(state: KeyState, _: Object | None) -> Change:
             if any(conditions):
                 if state.current is None and conditions.etag:
+                    if state.newest is not None:
+                        raise S3Error("PreconditionFailed", Condition="If-Match")
                     raise S3Error("NoSuchKey", Key=key)
                 if state.newest is None:
                     return Change(NO_CHANGE, None)

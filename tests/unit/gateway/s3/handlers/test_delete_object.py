@@ -226,13 +226,14 @@ def test_a_size_that_events_made_too_large_is_not_tried_again(monkeypatch: pytes
 def test_only_one_delete_with_if_match_claims_an_object(versioning: str, etag: str) -> None:
     ledger = FakeLedger(versioning)
     claim = DeleteOp("job", conditions=DeleteConditions(etag))
-    for ops in ([claim], [claim, claim]):
+    taken = "PreconditionFailed" if versioning else "NoSuchKey"  # as Amazon's guide says of a delete marker
+    for ops, code in (([claim], "NoSuchKey"), ([claim, claim], taken)):
         before = ledger.values()
-        assert [it.code for it in delete_all(ledger, ledger.backend, "b", ops)] == ["NoSuchKey"] * len(ops)
+        assert [it.code for it in delete_all(ledger, ledger.backend, "b", ops)] == [code] * len(ops)
         assert ledger.values() == before
         ledger.put("job", etag="e")
         first, second = delete_all(ledger, ledger.backend, "b", [claim, claim])
-        assert not isinstance(first, S3Error) and second.code == "NoSuchKey"
+        assert not isinstance(first, S3Error) and second.code == taken
     claim = claim._replace(version_id=ledger.put("job", etag="e").version_id)
     first, second = delete_all(ledger, ledger.backend, "b", [claim, claim])
     assert not isinstance(first, S3Error) and second.code == "NoSuchVersion"
