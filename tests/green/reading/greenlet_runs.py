@@ -287,7 +287,7 @@ def test_a_leaf_that_was_missed_reaches_the_file_while_another_hangs(site: RunSi
     with open(tmp_path / "out", "w+b") as file, closing(green.Group("get")) as group, green.deadline(10, "the rest"):
         group.spawn("get", site.reader.fetch_into, root, file.fileno(), transfer)
         while transfer.bytes < len(CONTENT) - LEAF_BYTES:
-            green.sleep(0)
+            green.sleep(0.01)  # a hub that never blocks can keep the GIL from the threads that write
     assert site.missed
     assert (tmp_path / "out").read_bytes()[LEAF_BYTES:] == CONTENT[LEAF_BYTES:]
 
