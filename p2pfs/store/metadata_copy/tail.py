@@ -113,7 +113,7 @@ class Tail:
         return max(it.last for it in self._files)
 
     def prepare(self) -> None:
-        """Create the files that are missing."""
+        """Create the files that are missing, but not their folder: the disk may have been unmounted meanwhile."""
         with self._lock:
             self._prepare()
 
@@ -121,6 +121,7 @@ class Tail:
         """Durably add a batch. The disk's copy has all batches up to `covered`."""
         line = batch.encode()
         with self._lock:
+            make_folder(self._folder)  # this may come before the copy's first update
             self._prepare()
             current, other = self._files
             if current.end + len(line) > FILE_BYTES and other.last <= covered:
@@ -140,7 +141,6 @@ class Tail:
     def _prepare(self) -> None:
         for file in self._files:
             if not os.path.exists(file.path):
-                make_folder(self._folder)
                 with open(os.open(file.path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as new:
                     sync_folder(self._folder)
                     sync_folder(os.path.dirname(self._folder))

@@ -43,3 +43,9 @@ def test_the_tails_of_several_disks_fill_each_others_gaps(tmp_path):
         for folder in holders:
             Tail(folder).append(Batch(seq, ledger=(LedgerChange(seq, f"{seq}\n"),)), 0)
     assert ledger_lines(read_batches(folders, 0), after_seq=1) == [b"2\n", b"3\n", b"4\n"]
+
+
+def test_an_update_whose_disk_has_gone_prepares_nothing_in_the_mount_point(tmp_path):
+    with pytest.raises(FileNotFoundError):
+        Tail(str(tmp_path / "metadata")).prepare()
+    assert not list(tmp_path.iterdir())
