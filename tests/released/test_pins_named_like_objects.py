@@ -100,4 +100,4 @@ def test_pin_is_readable_while_bucket_state_is_unknown(tmp_path: Path) -> None:
         one.cli("import", str(tmp_path / "car"), "--name=s3://bkt/key")
         other.kill()
         assert one.cli("cat", "s3://bkt/key").stdout == "text"
-        assert one.cli("cat", "s3://bkt/other", check=False).returncode == errors.Unready.exit_code
+        assert one.cli("cat", "s3://bkt/other", check=False).returncode == errors.Unavailable.exit_code

@@ -64,7 +64,7 @@ class Folder(Directory):
             return next((it for shown, it in self._beginning_with(names.stem(name).decode()) if shown == name), None)
         grown = self._window * 4 if self._hits * 4 >= self._window else self._window // 4
         self._window, self._hits = max(MIN_WINDOW, min(grown, MAX_ENTRIES)), 0
-        page, following = self._page(self._prefix + text, self._window)
+        page, following = self._page(self._prefix + text, self._window, is_lookup=True)
         subfolder = f"{self._prefix}{text}/"
         if name not in page and following is not None and following <= subfolder:  # `a.txt` comes before `a/`
             page, _ = self._page(subfolder, 1)
@@ -76,8 +76,10 @@ class Folder(Directory):
             page, start = self._page(start, MAX_ENTRIES, begins)
             yield from page.items()
 
-    def _page(self, start: str, limit: int, begins: str = "") -> tuple[dict[bytes, Node], str | None]:
-        request = FolderRequest(self._bucket, self._prefix, start, limit, begins, self.WITH_DELETED)
+    def _page(
+        self, start: str, limit: int, begins: str = "", is_lookup: bool = False
+    ) -> tuple[dict[bytes, Node], str | None]:
+        request = FolderRequest(self._bucket, self._prefix, start, limit, begins, self.WITH_DELETED, is_lookup)
         body = wire.dump_json(encode(request))
         entries, following = wire.decode_body(
             FolderPage, self._blocks.remote.ask(lambda calls, deadline: calls.request(deadline, "FOLDER", body=body))

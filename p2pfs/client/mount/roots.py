@@ -27,7 +27,8 @@ def find_root(blocks: Blocks, ref: str | EncryptedRef | None) -> Directory:
     if isinstance(ref, EncryptedRef):
         return _decrypted(blocks, ref, now_ns)
     if ref is None or ref == SCHEME:
-        Folder(blocks, now_ns).lookup(b"-")  # fails now if the node is away or too old
+        with contextlib.suppress(errors.Unavailable):  # other names may be within reach
+            Folder(blocks, now_ns).lookup(b"-")  # fails now if the node is away or too old
         return Buckets(blocks, now_ns) if ref else cluster_root(blocks, now_ns)
     if ref.startswith(SCHEME):
         return _bucket_folder(blocks, ref, now_ns)

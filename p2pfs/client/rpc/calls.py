@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Generator, Iterator, Mapping
 from typing import Any, Generic, NamedTuple, TypeVar
 
@@ -10,6 +11,7 @@ from p2pfs.client.answers import Explanation, Placement
 from p2pfs.client.rpc.connection_pool import Pool
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.verbs import READ, VERBS
 
 Row = TypeVar("Row")
 End = TypeVar("End")
@@ -76,7 +78,7 @@ class Calls:
 
     def request(self, deadline: Deadline, verb: str, *args: Any, body: bytes | None = None) -> bytes:
         """Send a non-streaming request and return the response's bytes."""
-        with self.pool.connection(deadline) as connection:
+        with _as_unavailable(verb, args), self.pool.connection(deadline) as connection:
             return connection.request(verb, *args, body=body)
 
     def object(self, deadline: Deadline, verb: str, *args: Any) -> dict[str, Any]:
@@ -92,7 +94,7 @@ class Calls:
     ) -> ResponseStream[bytes, bytes]:
         """Send a streaming request and return its raw parts and final result."""
         def source() -> Generator[bytes, None, bytes]:
-            with self.pool.connection(deadline) as connection:
+            with _as_unavailable(verb, args), self.pool.connection(deadline) as connection:
                 stream = connection.stream(verb, *args, body=body, fds=fds)
                 for part in stream:
                     deadline.wait_s()
@@ -134,6 +136,23 @@ class Calls:
     def explain(self, deadline: Deadline, ref: str) -> ResponseStream[Placement, Explanation]:
         """Send EXPLAIN, and return one row per block followed by the summary."""
         return ResponseStream(_decoding_end(self.rows(deadline, Placement, "EXPLAIN", ref), Explanation))
+
+
+class _Unanswerable(errors.Unavailable, errors.Unready):
+    """The node is there, but lacks what it needs to look the data up, such as a majority. Another try may succeed."""
+
+
+@contextlib.contextmanager
+def _as_unavailable(verb: str, args: tuple[Any, ...]) -> Iterator[None]:
+    """To someone who reads, a node that is not ready means that the data is unavailable."""
+    try:
+        yield
+    except errors.Unready as error:
+        if VERBS[verb].needs & READ and "ref" in dict(VERBS[verb].args[:1]):
+            raise _Unanswerable(str(errors.Unavailable(str(error)).about(str(args[0])))) from None
+        if verb in ("LISTOBJECTS", "FOLDER"):
+            raise _Unanswerable(str(error)) from None
+        raise
 
 
 def _decoding_end(items: ResponseStream[Row, bytes], result_type: type[Shape]) -> Generator[Row, None, Shape]:

@@ -24,6 +24,8 @@ class FolderRequest(NamedTuple):
     begins: _Text = ""
     with_deleted: bool = False
     """Also list the keys that have only older versions."""
+    is_lookup: bool = False
+    """Whether the caller looks for the name `start`, and takes a page without it as proof that it does not exist."""
 
 
 class FolderEntry(NamedTuple):

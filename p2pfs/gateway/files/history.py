@@ -42,6 +42,7 @@ def list_versions(node: CallerNode, path: str, limit: int, after: str | None) ->
         found = [(state, partial(_of_pin, node, name, state == "removed")) for state in states if name]
     rows, following = read_page(found, after, limit)
     if not (rows or following or after):
+        lookup.ask_others(node, path)
         raise errors.NotFound(f"{path[:200]!r} has no versions")
     return History(rows, following)
 

@@ -67,6 +67,8 @@ def list_folder(node: CallerNode, path: str, query: Query) -> Folder:
     folder, found = _open(node, path, selected)
     if query.order == "name":
         rows, following = read_page(found, query.after, query.limit)
+        if folder.kind == "prefix" and not (rows or following or query.after or is_recursive or query.begins):
+            lookup.ask_others(node, path)
         rows = _shown(path, rows)
         return folder._replace(rows=rows, next=following, total=None if query.after or following else len(rows))
     name, offset = decode_cursor(query.after or encode_cursor(query.order, "0"))

@@ -90,13 +90,17 @@ def in_pin(node: CallerNode, path: str) -> InPin | None:
     return found
 
 
-def _in_pin_of_others(node: CallerNode, path: str) -> InPin | None:
-    """Like `in_pin`, after the node has asked the other members. Raises Unavailable if absent ones may know it."""
-    if not node.principal.is_limited:
+def ask_others(node: CallerNode, path: str) -> bool:
+    """Return whether a path that seems unused is in a pin after all. Raises Unavailable if absent members may know."""
+    if not node.principal.is_limited and not path.startswith((SCHEME, BY_CID)):
         with contextlib.suppress(errors.NotFound, errors.UsageError, errors.Refused):
-            node.resolve(name_in(path))
-            return in_pin(node, path)
-    return None
+            return bool(node.resolve(path[:-1] if is_folder(path) else name_in(path)))
+    return False
+
+
+def _pinned_entry(node: CallerNode, path: str) -> FileRow | None:
+    place = in_pin(node, path)
+    return place and entry_at(node, place)
 
 
 def entry_at(node: CallerNode, place: InPin, root: CID | None = None) -> FileRow | None:
@@ -132,8 +136,8 @@ def find(node: CallerNode, path: str, version: str = "") -> FileRow:
             row = object_row(place.bucket.name, obj, node.ledger.stamp_ms()) if obj.cid else None
     elif version:
         row = _pin_version(node, path, CID.parse(version))
-    elif pinned := in_pin(node, path) or _in_pin_of_others(node, path):
-        row = entry_at(node, pinned)
+    elif (row := _pinned_entry(node, path)) is None and ask_others(node, path):
+        row = _pinned_entry(node, path)
     if row is None:
         raise errors.NotFound(f"there is no {'such version of ' if version else ''}{path[:200]!r}")
     return row._replace(version=version or None)

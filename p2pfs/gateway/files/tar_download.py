@@ -38,6 +38,7 @@ def respond(request: Request, node: CallerNode, folder: str, select: Sequence[st
         else:
             rows, following = selection.expand(node, path)("", 1)
             if not rows and following is None:
+                lookup.ask_others(node, path)
                 raise errors.NotFound(f"there is no {path[:200]!r}")
     top = last_segment(folder).strip("/.") or "files"
     rows_found = chain.from_iterable(all_rows(selection.expand(node, path)) for path in paths)

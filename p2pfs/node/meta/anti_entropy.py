@@ -70,7 +70,7 @@ class AntiEntropy(Worker):
         self._pulled_at: dict[str, float] = {}
         """When the last sync began that brought all records of each member."""
         self._failed: set[str] = set()
-        """The members with which the last sync failed."""
+        """The members with which the last sync failed, or is overdue."""
         self._scheduled: set[str] = set()
         self._wake = green.Event()
         self._catching_up: set[str] = set()
@@ -131,17 +131,19 @@ class AntiEntropy(Worker):
             green.sleep(JOIN_POLL_S)
         self._catch_up_batcher.submit(None, 2 * CATCH_UP_S)
 
-    def require_witnesses(self, write_quorum: int) -> None:
-        """Call this after `catch_up`, before saying that a pin does not exist.
-
-        Raises Unavailable if so many members are unheard of that they alone could have acknowledged it.
-        """
+    def missing_witnesses(self, write_quorum: int) -> set[str]:
+        """Return the members that are unheard of, if they are so many that they alone could have acknowledged a pin."""
         cluster = self._cluster
         heard = {it.member.id for it in cluster.live_peers()}.intersection(self._pulled_at) - self._failed
         unheard = {it.id for it in cluster.members()} - heard - {cluster.id}
-        if len(unheard) >= cluster.quorum(write_quorum):
+        # A pin with two replicas is acknowledged by two members, even if the quorum is higher.
+        return unheard if len(unheard) >= cluster.quorum(min(2, write_quorum)) else set()
+
+    def require_witnesses(self, write_quorum: int) -> None:
+        """Call this after `catch_up`, before saying that a pin does not exist. Raises Unavailable."""
+        if unheard := self.missing_witnesses(write_quorum):
             raise errors.Unavailable(
-                f"the members that answer know no such pin, but {cluster.names(unheard)} may, and cannot be asked"
+                f"the members that answer do not know it, but {self._cluster.names(unheard)} may, and cannot be asked"
             )
 
     def _catch_up(self, requests: list[None]) -> list[None]:
@@ -158,6 +160,7 @@ class AntiEntropy(Worker):
         }
         self._catching_up.update(tasks)
         green.wait(list(tasks.values()), CATCH_UP_S)
+        self._failed |= self._catching_up
         return requests
 
     def sync_all(self, cutoff_ms: int = 0) -> dict[str, str]:

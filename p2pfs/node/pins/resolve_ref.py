@@ -45,10 +45,6 @@ class ResolvedRef(NamedTuple):
     """Whether the object was stored from a private file."""
 
 
-class UnknownName(errors.NotFound):
-    """This node's catalog has no such pin."""
-
-
 class Resolver:
     """Resolves REFs, including names that so far only other nodes know."""
 
@@ -86,15 +82,20 @@ class Resolver:
             return _from_object(ref, object_row)
         self._anti_entropy.catch_up()
         try:
+            return self._find_after_sync(ref, is_exact)
+        except errors.NotFound:  # even a path that is not there may be in a version that only absent members know
+            self._anti_entropy.require_witnesses(self._write_quorum)
+            raise
+
+    def _find_after_sync(self, ref: str, is_exact: bool) -> ResolvedRef:
+        try:
             return resolve(ref, self._replicated_catalog, self._fetcher, self._grace_s)
-        except errors.NotFound as error:
+        except errors.NotFound:
             if version := self.version(ref, is_exact):
                 return version
             was_pin = trash.restorable_until(self._replicated_catalog, ref, self._grace_s) is not None
             if not was_pin and self._objects.has_bucket(split_name(ref)[0]):
                 return _from_object(ref, None)
-            if isinstance(error, UnknownName):
-                self._anti_entropy.require_witnesses(self._write_quorum)
             raise
 
     def version(self, ref: str, is_exact: bool = False) -> ResolvedRef | None:
@@ -196,8 +197,8 @@ def _by_name_and_path(
         if pin:
             return pin.cid, parts[count:]
     if hint := _restore_hint(parts, replicated_catalog, grace_s):
-        raise UnknownName(f"{ref!r}: no pin has this name any more; {hint}")
-    raise UnknownName(f"{ref!r}: no pin has this name, and it is no CID ({error})")
+        raise errors.NotFound(f"{ref!r}: no pin has this name any more; {hint}")
+    raise errors.NotFound(f"{ref!r}: no pin has this name, and it is no CID ({error})")
 
 
 def _restore_hint(parts: list[str], replicated_catalog: ReplicatedCatalog, grace_s: float) -> str | None:
@@ -217,5 +218,5 @@ def _by_sha256(digest: str, replicated_catalog: ReplicatedCatalog) -> ResolvedRe
         raise errors.UsageError(f"sha256:{digest[:80]}: expected 64 hex digits, as sha256sum prints them")
     pin = replicated_catalog.run(replicated_catalog.catalog.find_sha256, digest)
     if pin is None:
-        raise UnknownName(f"no pinned file has the SHA-256 {digest}")
+        raise errors.NotFound(f"no pinned file has the SHA-256 {digest}")
     return ResolvedRef(pin.cid, pin, (), (pin.cid,))

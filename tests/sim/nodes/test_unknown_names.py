@@ -3,13 +3,16 @@
 import hashlib
 import time
 
+import gevent
 import pytest
 
 from devtools.sim.cluster import DAY_S, pass_time, until
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID, RAW
+from tests.sim.nodes.blocks import delete
+from tests.sim.nodes.buckets import put, with_bucket
 from tests.sim.nodes.catalogs import plant, record, start_passive
-from tests.sim.nodes.clusters import block_of, kill, read, requests, start
+from tests.sim.nodes.clusters import block_of, kill, leaf_on, read, requests, start, stop, store, store_files
 
 
 def assert_unknown(machine, ref, words):
@@ -76,3 +79,50 @@ def test_a_block_is_missing_only_if_every_disk_was_searched(folder):
     until(lambda: a.services.cluster.membership.me.absent_disks, "the failure is noticed")
     with pytest.raises(errors.Unavailable, match="a disk is missing or has failed"):
         a.ask("exists", never_stored)
+
+
+def test_members_that_were_cut_off_just_now_are_no_witnesses(folder):
+    a, b, _ = cluster = start(folder, [0, 0, 0])
+    cluster.settle()
+    with cluster.partition([a]):
+        plant(b, [record("My photos")])
+        with pytest.raises(errors.Unavailable):
+            a.ask("exists", "My photos")
+
+
+def test_two_members_can_acknowledge_a_pin_whatever_the_quorum(folder):
+    a, b, c, d = cluster = start(folder, [0, 0, 0, 0], cluster__replicas="3", cluster__write_quorum="3")
+    stop(c, d)
+    store(a, b"content", "My photos", replicas=2)
+    stop(a, b)
+    c.start(), d.start()
+    gevent.sleep(30)
+    with pytest.raises(errors.Unavailable):
+        cluster[2].ask("exists", "My photos")
+
+
+def test_the_absent_members_may_have_a_newer_version(folder):
+    a, b, c = start(folder, [0, 0, 0])
+    store_files(a, folder, "Tree", 1)
+    gevent.sleep(10)
+    stop(a)
+    (folder / "Tree/new").write_text("new")
+    cid = str(b.ask("store", folder / "Tree").cid)
+    stop(b, c)
+    a.start()
+    for ref in ("Tree/new", f"{cid[:12]}...{cid[-6:]}"):
+        with pytest.raises(errors.Unavailable):
+            a.ask("exists", ref)
+
+
+def test_an_object_whose_blocks_are_on_an_absent_member(folder):
+    a, b, c = cluster = with_bucket(folder, [0, 0, 0])
+    put(a, "key", content := leaf_on(c))
+    stop(*cluster)
+    delete([*a.drives, *b.drives], lambda block, _: block == block_of(content))
+    a.start(), b.start()
+    until(lambda: a.s3("HEAD", "/bkt/key").status == 200, "there is a leader")
+    assert a.s3("GET", "/bkt/key").status == 503
+    assert a.cli("cat", "s3://bkt/key", code=11)
+    with pytest.raises(errors.Unavailable):
+        a.ask("exists", "s3://bkt/key")

@@ -62,7 +62,23 @@ def _pins(services: Services, request: FolderRequest) -> list[Fields]:
         found = _scan(request, lambda start, count: catalog.names_from(start, count, is_removed=False), str)
         return [fields if name is None else fields | describe(name) for fields, name in found]
 
+    if request.is_lookup:
+        _require_certainty(services, request.start)
     return services.replicated_catalog.run(read)
+
+
+def _require_certainty(services: Services, name: str) -> None:
+    """Raise Unavailable if this node knows no such pin or folder, but absent members may."""
+    catalog, quorum = services.replicated_catalog.catalog, services.config.cluster.write_quorum
+
+    def is_known() -> bool:
+        below = catalog.names_from(f"{name}/", 1, is_removed=False)
+        return bool(catalog.find_name(name)) or any(it.startswith(f"{name}/") for it in below)
+
+    # Programs probe many names that do not exist, so the others are asked only if there is reason for doubt.
+    if services.anti_entropy.missing_witnesses(quorum) and not services.replicated_catalog.run(is_known):
+        services.anti_entropy.catch_up()
+        services.anti_entropy.require_witnesses(quorum)
 
 
 def _objects(services: Services, request: FolderRequest) -> list[Fields]:
