@@ -13,7 +13,6 @@ import itertools
 import os
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.meta.hlc import ms_of, stamp_of
@@ -24,8 +23,9 @@ from p2pfs.store.meta import members_file, revoked_file
 from p2pfs.store.meta.catalog import Catalog
 from p2pfs.store.meta.catalog_schema import quarantine
 from p2pfs.store.meta.ledger_recovery import move_to_superseded, open_ledger
-from p2pfs.store.metadata_copy.disk_copy import CATALOG, LEDGER, Manifest, read_entry, read_tails
+from p2pfs.store.metadata_copy.disk_copy import CATALOG, LEDGER, read_entry, read_tails
 from p2pfs.store.metadata_copy.position import (
+    Copy,
     Position,
     later_ledger_lines,
     load_starts,
@@ -39,14 +39,6 @@ from p2pfs.store.metadata_copy.restore import ledger_header, stored_file, write_
 from p2pfs.store.metadata_copy.tail import pin_lines
 
 LEDGER_DATABASE = "ledger.sqlite"
-
-
-class Copy(NamedTuple):
-    """A disk's copy of the metadata."""
-
-    disk: str
-    manifest: Manifest
-    position: Position
 
 
 class MetadataMerge:
@@ -64,7 +56,7 @@ class MetadataMerge:
             return own_position(self._catalog, ledger)
 
     def _base(self, copy: Copy) -> Position:
-        start = start_after(self._starts, copy.manifest)
+        start = start_after(self._starts, copy)
         return start.position if start else self._own
 
     def newer(self, copies: Iterable[Copy]) -> list[Copy]:
@@ -99,7 +91,7 @@ class MetadataMerge:
         if ledgers := [it for it in newer if it.position.has_newer_ledger(self._base(it))]:
             best = max(ledgers, key=lambda it: (it.position.seq, _is_intact(it, LEDGER), it.manifest.order))
             self._take_ledger(best, [it.disk for it in ledgers], self._base(best).digest != own.digest, opens_buckets)
-        settle(str(self._data_dir), [own, *(it.position for it in newer)], (it.manifest for it in newer))
+        settle(str(self._data_dir), newer, own)
 
     def _take_features(self, copy: Copy) -> None:
         version = _small_file(copy, datadir.FORMAT_FILE).partition(b"\n")[0]

@@ -63,6 +63,16 @@ class Position(NamedTuple):
         return self.stamp > other.stamp or self.has_newer_ledger(other)
 
 
+class Copy(NamedTuple):
+    """A disk's copy of the metadata."""
+
+    disk: str
+    manifest: Manifest
+    position: Position
+    sequence: int
+    """That of its last write: of the manifest, or of the tail, which may be of a later run."""
+
+
 class Start(NamedTuple):
     """The position at one start of the node."""
 
@@ -78,8 +88,8 @@ def own_position(catalog: Catalog, ledger: RaftStorage) -> Position:
     return Position(stamp, Log(saved.applied, saved.entries).last.seq, ledger.digest)
 
 
-def copy_position(disk: str, manifest: Manifest, data_dir: str) -> Position:
-    """Return the position of a copy's intact lines and its tail, with zeros for what `data_dir` has whole."""
+def locate_copy(disk: str, manifest: Manifest, data_dir: str) -> Copy:
+    """Find the position of a copy's intact lines and its tail, with zeros for what `data_dir` has whole."""
     batches = read_tails([disk], manifest)
     stamp, checkpoint = max(map(stamp_in, pin_lines(batches)), default=0), _last_checkpoint(ledger_lines(batches, 0))
     if (entry := manifest.files.get(CATALOG)) and not _is_contained(disk, entry, os.path.join(data_dir, CATALOG)):
@@ -88,7 +98,8 @@ def copy_position(disk: str, manifest: Manifest, data_dir: str) -> Position:
                 stamp = found
     if (entry := manifest.files.get(LEDGER)) and not _has_last_changes(disk, entry, os.path.join(data_dir, LEDGER)):
         checkpoint = max(checkpoint, _stored_checkpoint(disk, entry))
-    return Position(stamp, *checkpoint)
+    sequence = max([manifest.sequence, *(it.sequence for it in batches)])
+    return Copy(disk, manifest, Position(stamp, *checkpoint), sequence)
 
 
 def later_ledger_lines(disk: str, manifest: Manifest, batches: Sequence[Batch]) -> list[bytes]:
@@ -179,13 +190,14 @@ def next_sequence(earlier: Iterable[int]) -> int:
     return max([time.time_ns(), *earlier]) + 1
 
 
-def start_after(starts: list[Start], manifest: Manifest) -> Start | None:
+def start_after(starts: list[Start], copy: Copy) -> Start | None:
     """Return the first start after a copy was written."""
-    return next((it for it in starts if it.sequence > manifest.sequence), None)
+    return next((it for it in starts if it.sequence > copy.sequence), None)
 
 
-def settle(data_dir: str, positions: list[Position], manifests: Iterable[Manifest]) -> None:
+def settle(data_dir: str, copies: Sequence[Copy], *own: Position) -> None:
     """Record that `data_dir` has what these copies can give, so that none counts as newer again. Raises NoSpace."""
+    positions = [*own, *(it.position for it in copies)]
     furthest = max(positions, key=lambda it: it.seq)._replace(stamp=max(it.stamp for it in positions))
-    earlier = [*(it.sequence for it in manifests), *(it.sequence for it in load_starts(data_dir))]
+    earlier = [*(it.sequence for it in copies), *(it.sequence for it in load_starts(data_dir))]
     save_starts(data_dir, [Start(next_sequence(earlier), furthest)])

@@ -36,7 +36,7 @@ from p2pfs.store.metadata_copy.disk_copy import (
     read_manifests,
     read_tails,
 )
-from p2pfs.store.metadata_copy.position import STARTS_FILE, copy_position, later_ledger_lines, settle, stored_lines
+from p2pfs.store.metadata_copy.position import STARTS_FILE, later_ledger_lines, locate_copy, settle, stored_lines
 from p2pfs.store.metadata_copy.settings_file import parse_settings
 from p2pfs.store.metadata_copy.tail import pin_lines
 
@@ -93,8 +93,8 @@ def restore(
     with contextlib.closing(datadir.lock_data_dir(data_dir)):
         skipped: list[str] = []
         _remove_files(data_dir)
-        positions = [copy_position(*it, data_dir) for it in dict(reversed(copies)).items()]
-        settle(data_dir, positions, (manifest for _, manifest in copies))
+        latest = dict(sorted(copies, key=lambda it: it[1].sequence))
+        settle(data_dir, [locate_copy(*it, data_dir) for it in latest.items()])
         for disk, manifest in copies:
             try:
                 _write_files(data_dir, disk, manifest, paths, opens_buckets)

@@ -16,8 +16,8 @@ from p2pfs.store.disks.registry import DRAINED, FORGOTTEN
 from p2pfs.store.meta.catalog import Catalog
 from p2pfs.store.metadata_copy import position as positions
 from p2pfs.store.metadata_copy.disk_copy import COPIES, read_manifests
-from p2pfs.store.metadata_copy.merge import Copy, MetadataMerge
-from p2pfs.store.metadata_copy.position import Position, Start
+from p2pfs.store.metadata_copy.merge import MetadataMerge
+from p2pfs.store.metadata_copy.position import Copy, Position, Start
 
 log = logging.getLogger(__name__)
 
@@ -45,7 +45,7 @@ class RollbackGuard:
         copies = self._read([disk for disk in self._disks.disks[1:] if disk.id])
         merge = MetadataMerge(self._data_dir, catalog, self._disks.registry.node_id)
         if newer := merge.newer(filter(None, copies.values())):
-            disk, manifest, _ = newer[0]
+            disk, manifest = newer[0].disk, newer[0].manifest
             found = f"{self._data_dir} is older than the metadata on {disk}, which is of {manifest.written}"
             if not has_members:
                 raise errors.Refused(
@@ -100,7 +100,7 @@ class RollbackGuard:
     def _judge(self, disk: Disk, copy: Copy | None) -> None:
         if not (id := disk.id) or id in self._checked:  # the copy may be this run's by now
             return
-        if copy and copy.position.is_newer((positions.start_after(self._starts, copy.manifest) or self.start).position):
+        if copy and copy.position.is_newer((positions.start_after(self._starts, copy) or self.start).position):
             log.error("%s has newer metadata than %s; restart the node", disk.path, self._data_dir)
             self.newer = self.newer | {id: disk.path}
         self._checked.add(id)
@@ -121,4 +121,4 @@ class RollbackGuard:
 def read_copy(disk: str, data_dir: str) -> Copy | None:
     """Return a disk's newest copy, if it has one. Raises Refused if a newer version wrote it."""
     manifest = max(read_manifests(disk).values(), key=lambda it: it.sequence, default=None)
-    return manifest and Copy(disk, manifest, positions.copy_position(disk, manifest, data_dir))
+    return manifest and positions.locate_copy(disk, manifest, data_dir)

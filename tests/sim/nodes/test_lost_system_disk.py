@@ -97,6 +97,18 @@ def test_a_backup_of_data_dir_that_lacks_only_the_tail_is_noticed(folder, monkey
     assert_has_writes(a)
 
 
+def test_a_run_that_wrote_only_to_the_tails_is_not_taken_for_a_backup(folder, monkeypatch):
+    a = filled(folder, 2)
+    stop(a)
+    with monkeypatch.context() as patch:
+        stop_copying(patch)
+        a.start()
+        write_some(a)
+        a.crash()
+    a.start()
+    assert_has_writes(a)
+
+
 def test_writes_do_not_wait_for_a_long_update_of_the_copy(folder):
     a = filled(folder, 2)
     with Gate(MetadataCopy, "_copy_files") as copying:
