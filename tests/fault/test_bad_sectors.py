@@ -35,7 +35,7 @@ def drive(tmp_path, request):
 def disk(drive, tmp_path):
     disk = PackedDisk(drive.path, index_path=str(tmp_path / "index.sqlite"))
     yield disk
-    disk.store.close()
+    disk.store.abandon()
 
 
 def evict(path):
@@ -148,3 +148,14 @@ def test_a_slow_bad_sector_of_a_file_is_remembered(drive, disk, can_move):
         with pytest.raises((errors.Corrupt, errors.NotFound)):
             read(block, BUFFER)
     assert drive.counts().failed_reads == 1
+
+
+@SIZES
+@pytest.mark.parametrize("drops_out", [False, True])
+def test_unreadable_blocks_speak_against_a_disk_only_while_it_works(drive, disk, size, drops_out):
+    (block,) = disk.put(1, size)
+    assert disk.store.verify(block, BUFFER) == size
+    drive.cut_power() if drops_out else drive.break_sector(disk.record(block).path, size - 1)
+    with pytest.raises(errors.Corrupt):
+        disk.store.verify(block, BUFFER)
+    assert disk.store.take_damaged() == (0 if drops_out else 1, 0)

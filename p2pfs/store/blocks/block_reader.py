@@ -38,7 +38,7 @@ class BlockReader:
         """See `BlockStore.read`, and for `from_device`, `BlockStore.verify`."""
         check_buffer(into)
         path = self._path(block)
-        inode = None
+        inode = read_error = None
         try:
             # O_NONBLOCK keeps a FIFO in place of a block from hanging the thread.
             fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
@@ -48,7 +48,6 @@ class BlockReader:
                 # A FIFO yields no bytes, so it would pass for the empty block.
                 if length is not None and stat.S_ISREG(info.st_mode) and matches(block, into[:length]):
                     return length
-                reason = "its content does not match its hash"
             finally:
                 close(fd)
         except NOT_FOUND_ERRORS:
@@ -57,11 +56,11 @@ class BlockReader:
         except OSError as error:
             if error.errno in RESOURCE_ERRNOS:
                 raise disk_error(f"cannot read {path}", error) from error
-            reason = f"it cannot be read: {error.strerror}"
-        raise self._give_up(block, inode, reason)
+            read_error = error.strerror
+        raise self._give_up(block, inode, read_error)
 
-    def _give_up(self, block: Multihash, inode: int | None, reason: str) -> errors.Corrupt:
-        error = self._quarantine.add_corrupt(block, self._path(block), inode, reason)
+    def _give_up(self, block: Multihash, inode: int | None, read_error: str | None) -> errors.Corrupt:
+        error = self._quarantine.add_corrupt(block, self._path(block), inode, read_error)
         if not error.is_in_place:
             self._bad_sectors.forget((block, inode))
         return error
@@ -88,7 +87,7 @@ class BlockReader:
             raise not_found(block) from None
         except OSError as error:
             if isinstance(error, ReadFailed) and error.errno not in RESOURCE_ERRNOS:  # `read` would wait for it again
-                raise self._give_up(block, info.st_ino, f"it cannot be read: {error.strerror}") from None
+                raise self._give_up(block, info.st_ino, error.strerror) from None
             raise errors.Refused(f"block {layout.block_name(block)} cannot be read: {error.strerror}") from None
         raise errors.Refused(f"block {layout.block_name(block)} does not have the expected size")
 

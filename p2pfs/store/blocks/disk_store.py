@@ -80,7 +80,7 @@ class DiskStore:
             self.index = PackIndex(index_path or own_index, generation(self._data_dir), is_new)
             self._leases: Leases = FileLeases() if index_path is None else IndexLeases(self.index)
             self._space = Space(self._data_dir, max_size, reserve_free, is_new)
-            self._quarantine = Quarantine(self._data_dir, self._space, self._locks, self.index)
+            self._quarantine = Quarantine(self._data_dir, self._space, self._locks, self.index, self._mount_check)
             self.packs = PackStore(self._data_dir, self.index, Host(
                 is_read_only, lambda: self.is_mounted, self._locks.lock_blocks, self._on_record_gone,
                 self._quarantine.save, self._quarantine.move, self._quarantine.note_damage,

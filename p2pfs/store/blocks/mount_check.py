@@ -53,6 +53,13 @@ class MountCheck:
             self._probed_at = time.monotonic()
         return self._fault
 
+    def takes_writes(self) -> bool:
+        """Return whether a write reaches the device now. If not, the next `fault` looks closer."""
+        if self.is_mounted and not self._probe_write(_touch_folder):
+            return True
+        self.needs_probe = True
+        return False
+
     def _probe_write(self, write: Callable[[str], None]) -> str:
         try:
             write(self._path)

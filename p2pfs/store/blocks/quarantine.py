@@ -14,6 +14,7 @@ from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.store import layout
 from p2pfs.store.blocks.block_locks import BlockLocks
 from p2pfs.store.blocks.blockfile import NOT_FOUND_ERRORS
+from p2pfs.store.blocks.mount_check import MountCheck
 from p2pfs.store.blocks.space_accounting import Space
 from p2pfs.store.datadir import disk_error, make_folder, sync_folder, write_all
 from p2pfs.store.index.pack_index import PackIndex
@@ -22,11 +23,12 @@ from p2pfs.store.index.pack_index import PackIndex
 class Quarantine:
     """The quarantine directory. Blocks that are moved here are subtracted from the store's usage."""
 
-    def __init__(self, data_dir: str, space: Space, locks: BlockLocks, index: PackIndex) -> None:
+    def __init__(self, data_dir: str, space: Space, locks: BlockLocks, index: PackIndex, mount: MountCheck) -> None:
         self._folder = os.path.join(data_dir, layout.QUARANTINE)
         self._space = space
         self._locks = locks
         self._index = index
+        self._mount = mount
         self._damaged = 0
         self._counting = threading.Lock()
         self.earlier_blocks = 0
@@ -35,10 +37,14 @@ class Quarantine:
             names = (it.rpartition(".")[0] for it in os.listdir(self._folder))
             self.earlier_blocks = sum(layout.parse_name(it) is not None for it in names)
 
-    def note_damage(self) -> None:
-        """Count a block that the disk has corrupted, or cannot read."""
-        with self._counting:
-            self._damaged += 1
+    def note_damage(self, is_unreadable: bool) -> None:
+        """Count a block that the disk has corrupted, or cannot read.
+
+        A disk that has dropped out fails every read. That says nothing of its surface, and is reported as a fault.
+        """
+        if not is_unreadable or self._mount.takes_writes():
+            with self._counting:
+                self._damaged += 1
 
     def take_damaged(self) -> int:
         """Return that count since the last call."""
@@ -46,28 +52,29 @@ class Quarantine:
             count, self._damaged = self._damaged, 0
             return count
 
-    def add(self, block: Multihash, path: str) -> str:
+    def add(self, block: Multihash, path: str, is_unreadable: bool = False) -> str:
         """Quarantine whatever is at a block's path and return its new path. Raises OSError.
 
         The caller must hold the block's lock.
         """
         info = os.lstat(path)
         target = move(path, self._folder)
-        self.note_damage()
+        self.note_damage(is_unreadable)
         if stat.S_ISREG(info.st_mode) and not self._index.place(block):
             self._space.remove(shard_of(block), info.st_size)
         self._index.remove(block, is_lost=True)
         return target
 
-    def add_corrupt(self, block: Multihash, path: str, inode: int | None, reason: str) -> errors.Corrupt:
+    def add_corrupt(self, block: Multihash, path: str, inode: int | None, read_error: str | None) -> errors.Corrupt:
         """Quarantine the file that was read, unless it has been replaced, and return the error to raise."""
+        reason = f"it cannot be read: {read_error}" if read_error else "its content does not match its hash"
         is_in_place = False
         try:
             with self._locks.lock_block(block):
                 if inode is not None and os.stat(path).st_ino != inode:
                     outcome = "it was replaced meanwhile"
                 else:
-                    outcome = f"moved to {self.add(block, path)}"
+                    outcome = f"moved to {self.add(block, path, bool(read_error))}"
         except OSError as error:
             # The missing path may be the destination rather than the block.
             if isinstance(error, NOT_FOUND_ERRORS) and not os.path.lexists(path):

@@ -46,7 +46,7 @@ class Host(NamedTuple):
     quarantine: Callable[[str, bytes], str] = lambda name, data: ""
     """Saves damaged bytes, and returns their path. Raises OSError, like the next."""
     quarantine_file: Callable[[str], str] = str
-    on_damage: Callable[[], None] = lambda: None
+    on_damage: Callable[[bool], None] = lambda is_unreadable: None
     """Called for each block that the disk has corrupted, or cannot read."""
 
 
@@ -118,8 +118,8 @@ class Records:
     def _give_up(self, block: Multihash, place: Place, damage: _Damaged) -> errors.Corrupt:
         name, outcome = layout.block_name(block), "it counts as lost"
         self._lose(block, place)
-        if damage.__cause__ is None or isinstance(damage.__cause__, ReadFailed):  # not if the whole disk is gone
-            self.host.on_damage()
+        if damage.__cause__ is None or isinstance(damage.__cause__, ReadFailed):  # not if the pack is gone
+            self.host.on_damage(damage.__cause__ is not None)
         if damage.content is not None and not self.host.is_read_only:
             with contextlib.suppress(OSError):  # then the bytes stay where they are
                 outcome = f"moved to {self.host.quarantine(name, damage.content)}"
