@@ -159,3 +159,14 @@ def test_unreadable_blocks_speak_against_a_disk_only_while_it_works(drive, disk,
     with pytest.raises(errors.Corrupt):
         disk.store.verify(block, BUFFER)
     assert disk.store.take_damaged() == (0 if drops_out else 1, 0)
+
+
+def test_a_file_stays_in_place_if_the_whole_disk_has_dropped_out(drive, disk, monkeypatch):
+    (block,) = disk.put(1, 2**20)
+    assert disk.store.verify(block, BUFFER) == 2**20
+    moves = []
+    monkeypatch.setattr(os, "rename", lambda *paths: moves.append(paths))  # in its memory, a file system still can
+    drive.cut_power()
+    with pytest.raises(errors.Corrupt):
+        disk.store.verify(block, BUFFER)
+    assert not moves

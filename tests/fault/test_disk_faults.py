@@ -14,6 +14,7 @@ from p2pfs.core.ipld.multihash import SHA2_256, Buffer, multihash
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.store.blocks import block_reader
 from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.store.blocks.mount_check import MountCheck
 from tests.fault.small_disk import run_on_failing_disk, run_on_small_disk
 
 BUFFER = memoryview(bytearray(MAX_BLOCK))
@@ -152,6 +153,7 @@ def test_an_unreadable_file_goes_to_quarantine(
 ) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(os, call, fail_with(number))
+        patch.setattr(MountCheck, "takes_writes", lambda _: True)  # only this file fails, not the whole disk
         with pytest.raises(errors.Corrupt, match=f"cannot be read: {os.strerror(number)}; moved to"):
             store.read(BLOCK, BUFFER)
     assert store.quarantined() == 1 and not store.has(BLOCK)

@@ -37,10 +37,10 @@ class Quarantine:
             names = (it.rpartition(".")[0] for it in os.listdir(self._folder))
             self.earlier_blocks = sum(layout.parse_name(it) is not None for it in names)
 
-    def note_damage(self, is_unreadable: bool) -> None:
+    def note_damage(self, is_unreadable: bool = False) -> None:
         """Count a block that the disk has corrupted, or cannot read.
 
-        A disk that has dropped out fails every read. That says nothing of its surface, and is reported as a fault.
+        A disk that has dropped out fails every read. That says nothing of its blocks, and is reported as a fault.
         """
         if not is_unreadable or self._mount.takes_writes():
             with self._counting:
@@ -52,14 +52,14 @@ class Quarantine:
             count, self._damaged = self._damaged, 0
             return count
 
-    def add(self, block: Multihash, path: str, is_unreadable: bool = False) -> str:
+    def add(self, block: Multihash, path: str) -> str:
         """Quarantine whatever is at a block's path and return its new path. Raises OSError.
 
         The caller must hold the block's lock.
         """
         info = os.lstat(path)
         target = move(path, self._folder)
-        self.note_damage(is_unreadable)
+        self.note_damage()
         if stat.S_ISREG(info.st_mode) and not self._index.place(block):
             self._space.remove(shard_of(block), info.st_size)
         self._index.remove(block, is_lost=True)
@@ -73,8 +73,10 @@ class Quarantine:
             with self._locks.lock_block(block):
                 if inode is not None and os.stat(path).st_ino != inode:
                     outcome = "it was replaced meanwhile"
+                elif read_error and not self._mount.takes_writes():
+                    is_in_place, outcome = True, "it stays, since the disk takes no writes either"
                 else:
-                    outcome = f"moved to {self.add(block, path, bool(read_error))}"
+                    outcome = f"moved to {self.add(block, path)}"
         except OSError as error:
             # The missing path may be the destination rather than the block.
             if isinstance(error, NOT_FOUND_ERRORS) and not os.path.lexists(path):
