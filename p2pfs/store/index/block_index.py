@@ -219,6 +219,12 @@ class BlockIndex(SqliteCache):
                 self._max_pending = max(MAX_PENDING, 2 * len(self._pending))
         return not self._pending
 
+    def sync(self) -> None:
+        """Like `flush`, so that they survive a power cut too."""
+        with self._guarded(), _unless_full():
+            self.flush()
+            self._query("PRAGMA wal_checkpoint")
+
     def _write_pending(self, db: sqlite3.Connection) -> None:
         removed = [block for block, entry in self._pending.items() if not entry]
         with transaction(db):

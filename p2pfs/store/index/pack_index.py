@@ -27,6 +27,7 @@ class PackIndex(BlockIndex):
     def __init__(self, path: str, generation: int | None, is_empty: bool) -> None:
         super().__init__(path, generation, is_empty)
         self._verified_absent: set[Multihash] = set()
+        self._durably_doubted: set[PackId] = set()
 
     def ensure_exists(self) -> int:
         """Call `create_if_dropped`, and return `drops` of that moment."""
@@ -79,12 +80,23 @@ class PackIndex(BlockIndex):
         with self._lock:
             self.resize(pack, size := self.packs[pack].size, min(size, 0) - 1)
 
+    def doubt_durably(self, pack: PackId) -> None:
+        """Make sure that a power cut which takes back the next entries of a pack leaves it in doubt."""
+        with self._lock:
+            if pack not in self.packs.doubted:
+                self.doubt(pack)
+            if pack not in self._durably_doubted:
+                self.sync()
+                self._durably_doubted = set(self.packs.doubted)
+
     def resize(self, pack: PackId, old: int, new: int | None) -> bool:
         """Change the `PackState.size` of a pack, and return False if that is not `old`. None forgets the pack."""
         with self._lock:
             if self._db is None or (state := self.packs[pack]).size != old:
                 return False
             self.packs.set(pack, None if new is None else state._replace(size=new))
+            if pack not in self.packs.doubted:
+                self._durably_doubted.discard(pack)
             return True
 
     def recount(self, pack: PackId, old: PackState, live_bytes: int) -> None:

@@ -184,8 +184,10 @@ class Records:
                     with contextlib.suppress(OSError):  # a second record does no harm
                         self._mark(block, place)
                 return
-            if old is None and block in self.index:
-                self.index.unpacked_shards.add(shard_of(block))  # its file is now redundant
+            if old is None:
+                self.index.doubt_durably(place.pack)  # other copies may be given up for this one
+                if block in self.index:
+                    self.index.unpacked_shards.add(shard_of(block))  # its file is now redundant
             if not self.index.repoint(block, old, place, stamp_ns()):
                 self.index.doubt(place.pack)
             self.index.has_corrected = True

@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from devtools.chaos.drives import fill
-from p2pfs.store.packs import compaction
+from p2pfs.store.packs import compaction, pack_store
 from tests.unit.store.packs.packed_disk import PackedDisk
 
 
@@ -50,9 +50,11 @@ def test_the_small_packs_of_many_starts_are_merged(disk):
     assert len(disk.packs) == 1
 
 
-def test_a_record_that_the_index_lacks_is_kept(disk):
+def test_a_record_that_the_index_lacks_is_kept(disk, monkeypatch):
+    monkeypatch.setattr(pack_store, "RETRY_S", 1e-9)
     for block in disk.put(20)[:10]:
         disk.store.index.repoint(block, disk.store.index.place(block), None)
+    assert disk.compact() and not disk.unreadable()  # this finds them, which puts the pack in doubt
     assert disk.compact()
     disk.check()
 
