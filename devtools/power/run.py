@@ -201,7 +201,8 @@ class Run:
         try:
             wait_until(lambda: node.status()["verdict"] == "healthy", TIMEOUT_S, "status is healthy")
         except TimeoutError as error:
-            raise TimeoutError(f"{error}: {node.status()['reasons']}") from None
+            status = node.status()  # it also knows the parts of unfinished uploads, which no writer reads
+            raise (DataLoss if status["verdict"] == "lost" else TimeoutError)(f"{error}: {status['reasons']}") from None
 
 
 def _ask(machine: Machine, call: Callable[[Client], object]) -> None:
