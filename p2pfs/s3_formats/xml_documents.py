@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from itertools import pairwise
 from typing import NamedTuple
@@ -231,14 +231,14 @@ def read(body: bytes, name: str, elements: str | None = None) -> Element:
         raise S3Error("MalformedXML", f"The document is longer than {MAX_BYTES} bytes")
     builder, depth, count = TreeBuilder(), 0, 0
 
-    def start(tag: str, attributes: Mapping[str, str]) -> None:
+    def start(tag: str, attributes: list[str]) -> None:
         nonlocal depth, count
         depth, count = depth + 1, count + 1
         if count > MAX_ELEMENTS:
             raise S3Error("MalformedXML", f"The document has more than {MAX_ELEMENTS} elements")
         if depth > MAX_DEPTH:
             raise S3Error("MalformedXML", f"Elements are nested more than {MAX_DEPTH} deep")
-        builder.start(tag.rpartition("}")[2], {})
+        builder.start(tag.rpartition(":")[2], {})
 
     def end(tag: str) -> None:
         nonlocal depth
@@ -248,8 +248,9 @@ def read(body: bytes, name: str, elements: str | None = None) -> Element:
     def reject(*_: object) -> None:
         raise S3Error("MalformedXML", "DTDs and entities are not allowed")
 
-    parser = expat.ParserCreate("utf-8", "}")
-    parser.buffer_text = True
+    # Namespaces are not resolved: expat would copy a long one for each name, which turns 100 KB into 400 MiB.
+    parser = expat.ParserCreate("utf-8", intern=None)
+    parser.buffer_text = parser.ordered_attributes = True  # a list takes less memory than a dict
     parser.StartElementHandler, parser.EndElementHandler = start, end
     parser.CharacterDataHandler = builder.data
     parser.StartDoctypeDeclHandler = reject

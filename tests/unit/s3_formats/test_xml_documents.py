@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from xml.etree import ElementTree
 
 import pytest
@@ -64,6 +65,24 @@ def test_delete() -> None:
     expected = DeleteRequest([ObjectIdentifier(" a\n<", "null"), ObjectIdentifier("b", etag='"e"', size="3")], True)
     assert xml_documents.read_delete(body.encode()) == expected
     assert xml_documents.read_delete(body.replace(f' xmlns="{NAMESPACE}"', "").encode()) == expected
+
+
+def test_prefixes_are_dropped() -> None:
+    body = f'<s3:Delete xmlns:s3="{NAMESPACE}"><s3:Object><s3:Key>a</s3:Key></s3:Object></s3:Delete>'
+    assert xml_documents.read_delete(body.encode()).objects == [ObjectIdentifier("a")]
+
+
+@pytest.mark.parametrize(("template", "item"), [
+    ('<Delete xmlns="{}">{}</Delete>', "<a{}/>"), ('<Delete xmlns:p="{}"{}/>', ' p:a{}=""'),
+], ids=["elements", "attributes"])
+def test_a_long_namespace_is_not_copied_for_each_name(template: str, item: str) -> None:
+    body = template.format("n" * 50_000, "".join(map(item.format, range(500)))).encode()
+    tracemalloc.start()
+    try:
+        xml_documents.read(body, "Delete")
+        assert tracemalloc.get_traced_memory()[1] < 25 * len(body)
+    finally:
+        tracemalloc.stop()
 
 
 @pytest.mark.parametrize("etag", ['"e-1"', "e-1", "&#34;e-1&#34;", "&quot;e-1&quot;"])
