@@ -9,6 +9,7 @@ import pytest
 
 PROGRAM = """
 import sys, threading, gevent
+from unittest.mock import Mock
 from p2pfs import green, logs, out_of_memory
 
 def fail():
@@ -16,6 +17,16 @@ def fail():
 
 class Doomed:
     __del__ = lambda self: fail()
+
+def respond():
+    from p2pfs.gateway.http.server import ResponseWriter
+    writer = ResponseWriter(Mock(send=lambda data, _: len(data)), Mock(target="/"), Mock())
+    writer.start("200 OK", [("Content-Length", "2")])
+    try:
+        writer.write(make() for make in (lambda: b"1", fail))
+    except Exception as error:
+        writer.fail(error)
+    assert writer.is_cut_off
 
 out_of_memory.exit_on_memory_error()
 logs.set_up("error", "text")
@@ -27,6 +38,7 @@ PLACES = {
     "event loop": "gevent.get_hub().loop.run_callback(fail)",
     "thread": "(thread := threading.Thread(target=fail)).start(); thread.join()",
     "finalizer": "Doomed()",
+    "response that has begun": "respond()",
 }
 
 

@@ -402,7 +402,10 @@ class ResponseWriter:
         self.must_close = True
         if self._has_started:
             self.is_cut_off = True
-            log.info("%s: a response was cut off: %s", self, error)
+            if isinstance(error, OSError | errors.P2pfsError | green.GreenletExit):
+                log.info("%s: a response was cut off: %s", self, error)
+            else:
+                log.error("%s failed", self, exc_info=error)
             with contextlib.suppress(OSError):
                 self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # close with RST
         else:
