@@ -25,12 +25,15 @@ _OTHER_TAGS = (*range(6), 25, *range(28, 31), *range(35, 38), 43, 52, 54, 100, 2
 
 
 def parse(cid: CID, block: Buffer) -> tuple[Any, list[CID]]:
-    """Return a block's value, with links as CIDs, and the list of its links in order. Raises Malformed."""
+    """Return a block's value, with links as CIDs, and the list of its links in order. Raises Malformed, Busy."""
     links: list[CID] = []
     try:
         with _gc_paused():
             return (_parse_cbor if cid.codec == DAG_CBOR else _parse_json)(bytes(block), links), links
     except (errors.BadCid, cbor2.CBORError, ValueError, RecursionError, MemoryError) as error:
+        if isinstance(error.__cause__ or error, MemoryError):
+            # Malformed would be final. Nor may the process exit, since it would meet the same block again.
+            raise errors.Busy(f"there is not enough memory to read {cid}") from None
         raise errors.Malformed(f"{cid} cannot be read: {str(error.__cause__ or error)[:300]}") from None
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from p2pfs import errors
@@ -55,3 +57,11 @@ def test_json_and_cbor_have_no_links() -> None:
 def test_malformed_documents_are_rejected(codec: int, data: bytes) -> None:
     with pytest.raises(errors.Malformed):
         dag_cbor_json.parse(block(codec, data).cid, data)
+
+
+@pytest.mark.parametrize("encode", [dag_cbor, dag_json])
+def test_a_lack_of_memory_makes_no_block_malformed(encode, monkeypatch: pytest.MonkeyPatch) -> None:
+    document = encode([link(LEAF.cid) if encode is dag_cbor else {"/": str(LEAF.cid)}])
+    monkeypatch.setattr(dag_cbor_json, "CID", Mock(**{f"{it}.side_effect": MemoryError for it in ("decode", "parse")}))
+    with pytest.raises(errors.Busy):
+        dag_cbor_json.parse(document.cid, document.data)
