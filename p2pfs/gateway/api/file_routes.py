@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import gzip
 import hashlib
+import io
 from typing import Any
 
+from werkzeug.formparser import FormDataParser
 from werkzeug.wrappers import Response
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.json_records import encode
 from p2pfs.core.protocol.wire import dump_json
-from p2pfs.gateway.api.json_body import MAX_BYTES, parse_body
+from p2pfs.gateway.api.json_body import parse_body, read_document
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
 from p2pfs.gateway.files import (
     deletion,
@@ -67,10 +69,12 @@ def _content(call: ApiCall) -> Response:
 def _archive(call: ApiCall) -> Response:
     request, text = call.ctx.request, call.query.get("select")
     if request.method == "POST":
-        request.max_content_length = request.max_form_memory_size = MAX_BYTES
-        if list(request.form) != ["select"]:
+        # `request.form` would keep the body in memory while it arrives, and then for the whole download.
+        body, parser = read_document(request), FormDataParser(max_form_parts=request.max_form_parts)
+        _, form, _ = parser.parse(io.BytesIO(body), request.mimetype, len(body), request.mimetype_params)
+        if list(form) != ["select"]:
             raise errors.UsageError("the body must be a form with the one field select")
-        text = request.form["select"]
+        text = form["select"]
     strings: Any = list[str]
     select = None if text is None else parse_body(text.encode("utf-8", "surrogateescape"), strings)
     return tar_download.respond(request, call.ctx.node, call.query.get("path", ""), select)

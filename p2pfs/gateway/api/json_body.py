@@ -15,14 +15,19 @@ MAX_BYTES = 1024 * 1024
 
 
 def read_body(request: Request, body_type: type) -> Any:
-    """Read and parse a request's body. Raises UsageError, TooBig or Interrupted."""
+    """Read and parse a request's body. Raises UsageError, and the errors of `read_document`."""
+    return parse_body(read_document(request), body_type)
+
+
+def read_document(request: Request) -> bytes:
+    """Read a request's body, and wait for the turn to parse it. Raises TooBig, Interrupted or Busy."""
     try:
         data = gather_document(request.environ, request.environ["wsgi.input"].read, MAX_BYTES + 1)
     except (OSError, ValueError) as error:
         raise errors.Interrupted(f"the body ended early: {error}") from None
     if len(data) > MAX_BYTES:
         raise errors.TooBig(f"a JSON body may have up to {MAX_BYTES} bytes")
-    return parse_body(data, body_type)
+    return data
 
 
 def parse_body(data: bytes, body_type: type) -> Any:

@@ -29,7 +29,8 @@ def respond(request: Request, node: CallerNode, folder: str, select: Sequence[st
     """Respond with an archive of a folder, or of the paths in it that end with `select`. Raises NotFound."""
     if not is_folder(folder):
         raise errors.UsageError(f"the path of a folder ends with a slash, unlike {folder[:200]!r}")
-    paths = selection.outermost([folder] if select is None else [folder + it for it in select])
+    names = [""] if select is None else select[: selection.MAX_PATHS + 1]  # each gets a copy of the folder's path
+    paths = selection.outermost([folder + it for it in names])
     if folder and any(path.startswith((SCHEME, BY_CID)) != folder.startswith((SCHEME, BY_CID)) for path in paths):
         raise errors.UsageError(f"the selection is not inside {folder[:200]!r}")
     for path in paths:  # afterwards, an error can only abort the download

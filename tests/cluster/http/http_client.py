@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http.client
+import socket
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
@@ -23,3 +24,13 @@ def http_request(url: str, method: str = "GET", body: bytes | None = None, **hea
     result = HttpResponse(response.status, response.headers, response.read())
     connection.close()
     return result
+
+
+def connect_slowly(port: int) -> http.client.HTTPConnection:
+    """Connect with so small a buffer that a response stays with the gateway until it is read."""
+    connection = http.client.HTTPConnection("127.0.0.1", port)
+    connection.sock = socket.socket()
+    connection.sock.settimeout(60)
+    connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+    connection.sock.connect(("127.0.0.1", port))
+    return connection

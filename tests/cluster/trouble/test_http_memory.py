@@ -1,0 +1,59 @@
+"""The HTTP gateway's memory under large requests. For S3, see test_gateway_memory.py."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+
+from devtools.harness.cluster import Cluster
+from devtools.harness.processes import peak_mib, reset_peak
+from p2pfs.gateway.api.json_body import MAX_BYTES
+from tests.cluster.http.files_client import Files, unpacked
+from tests.cluster.http.http_client import connect_slowly, http_request
+
+pytestmark = pytest.mark.slow
+
+MOST_MIB = 300
+"""For the node and its gateway together, on a machine of 512 MiB."""
+FORM = {"Content-Type": "application/x-www-form-urlencoded"}
+
+
+@pytest.fixture
+def files(tmp_path: Path) -> Iterator[Files]:
+    cluster = Cluster(tmp_path, 1, gateway__listen="127.0.0.1:0", gateway__anonymous="read")
+    cluster[0].is_warm = False
+    with cluster:
+        files = Files(cluster[0])
+        files.put("folder/file", b"content")
+        yield files
+
+
+@contextlib.contextmanager
+def bounded(files: Files) -> Iterator[None]:
+    """`pytest -s` shows the figure."""
+    assert files.node.process is not None
+    reset_peak(pid := files.node.process.pid)
+    yield
+    print(f"\ngateway with its node {(total_mib := peak_mib(pid)):.0f} MiB")
+    assert total_mib < MOST_MIB
+
+
+def test_a_selection_of_too_many_paths_in_a_long_folder(files: Files) -> None:
+    form = b"select=[" + b'"a",' * (MAX_BYTES // 4 - 10) + b'"a"]'
+    with bounded(files):
+        assert http_request(f"{files.url}archive?path={'a' * 2000}/", "POST", form, **FORM).status == 400
+
+
+def test_slow_senders_of_a_selection(files: Files) -> None:
+    url, form = urlsplit(f"{files.url}archive?path=folder/"), b'select=["file"]'.ljust(MAX_BYTES)
+    assert url.port is not None
+    with contextlib.ExitStack() as stack, bounded(files):
+        for _ in range(250):
+            stack.callback((sender := connect_slowly(url.port)).close)
+            sender.request("POST", f"{url.path}?{url.query}", form[:-1], FORM | {"Content-Length": str(len(form))})
+        assert unpacked(http_request(url.geturl(), "POST", form, **FORM)) == {"file": b"content"}
+    assert http_request(url.geturl(), "POST", form + b" ", **FORM).status == 413
