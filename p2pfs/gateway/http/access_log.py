@@ -22,8 +22,8 @@ from p2pfs.gateway.http.log_writer import LogWriter
 log = logging.getLogger(__name__)
 
 DETAILS = "p2pfs.access"
-"""The WSGI environ key for the further fields of each of a request's lines: an iterable, which is read after the
-response. Empty values are omitted."""
+"""The WSGI environ key for the further fields of each of a request's lines: an iterable, which is read once the
+response is made. The first line is the request's own. Empty values are omitted."""
 MAX_TEXT_CHARS = 1024
 FLUSH_S = 1.0
 """How long a process that stops waits for its last lines to be written."""
@@ -68,6 +68,13 @@ class AccessLog:
         if writer is not None:
             writer.close(wait_s)
 
+    def settle(self, environ: dict[str, Any], peer: str, started: float, status: int) -> None:
+        """Log all but a request's own line before the response is sent, so that a slow client keeps only that one."""
+        lines = _details(environ)
+        environ[DETAILS] = lines[:1]
+        if lines[1:]:
+            self.record(environ | {DETAILS: lines[1:]}, peer, started, status=status)
+
     def record(self, environ: Mapping[str, Any], peer: str, started: float, **outcome: Any) -> None:
         """Log a request from the address `peer` that began at the monotonic time `started`. It may be malformed."""
         if self._writer is None:
@@ -77,14 +84,17 @@ class AccessLog:
             "client": environ.get("REMOTE_ADDR") or peer, "method": environ.get("REQUEST_METHOD"), **outcome,
             "duration_ms": round(1000 * (time.monotonic() - started), 1),
         }
-        try:
-            lines = list(environ.get(DETAILS, [{}]))
-        except Exception:
-            log.exception("cannot describe a request for the access log")
-            lines = [{}]
         path = redacted(unquote(environ.get("RAW_URI", "").partition("?")[0]))
-        for details in lines:
+        for details in _details(environ):
             self._writer.add(_line({**common, "path": path, **details}))
+
+
+def _details(environ: Mapping[str, Any]) -> list[dict[str, Any]]:
+    try:
+        return list(environ.get(DETAILS, [{}]))
+    except Exception:
+        log.exception("cannot describe a request for the access log")
+        return [{}]
 
 
 def _now() -> str:

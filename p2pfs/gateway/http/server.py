@@ -218,7 +218,7 @@ class HttpConnection:
             environ[REFUSAL] = errors.Busy("too many requests are in progress, and this address has its share of them")
             writer.must_close = True
         try:
-            self._respond(environ, writer)
+            self._respond(environ, writer, started)
         except BaseException as error:
             writer.fail(error)
             self._is_cut_off = writer.is_cut_off
@@ -243,21 +243,24 @@ class HttpConnection:
             self._linger(LINGER_S)
         return False
 
-    def _respond(self, environ: dict[str, Any], writer: ResponseWriter) -> None:
+    def _respond(self, environ: dict[str, Any], writer: ResponseWriter, started: float) -> None:
         try:
-            writer.write(self._call_application(environ, writer))
+            writer.write(self._call_application(environ, writer, started))
         except errors.P2pfsError as error:
             if not writer.is_pending:
                 raise
             log.warning("%s: the content cannot be read: %s", writer, error)  # it may name blocks and members
             environ[REFUSAL] = errors.Unavailable("the content cannot be read at the moment; try again later")
-            writer.write(self._call_application(environ, writer))
+            writer.write(self._call_application(environ, writer, started))
 
-    def _call_application(self, environ: dict[str, Any], writer: ResponseWriter) -> Iterable[bytes]:
+    def _call_application(self, environ: dict[str, Any], writer: ResponseWriter, started: float) -> Iterable[bytes]:
         try:
-            return self._server.application(environ, writer.start)
+            result = self._server.application(environ, writer.start)
         finally:
             turns.release(environ)
+        if ACCESS_LOG.is_on:
+            ACCESS_LOG.settle(environ, self._client, started, writer.outcome()["status"])
+        return result
 
     def _environ(self, head: Head, body: Body) -> dict[str, Any]:
         """Build the WSGI environ, adding the raw request target (RAW_URI) and the headers by their real names (FIELDS).

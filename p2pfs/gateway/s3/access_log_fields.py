@@ -42,10 +42,7 @@ def describe(request: S3Request, response: S3Response) -> Iterator[dict[str, Any
                 fields[f"{prefix}bucket"], _, fields[f"{prefix}object"] = path.partition("/")
     yield fields
     for key, version_id, error_code in response.deletions:
-        yield fields | {
-            "operation": "DeleteObjects.Object", "object": key, "version": version_id, "error": error_code,
-            "bytes_in": None, "bytes_out": None,
-        }
+        yield fields | {"operation": "DeleteObjects.Object", "object": key, "version": version_id, "error": error_code}
 
 
 def _caller(request: S3Request, error_code: str) -> dict[str, str]:

@@ -38,8 +38,7 @@ class S3Response:
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Start the response and return its body."""
         start_response(_STATUS_LINES[self.status_code], [*self.headers.items()])
-        content, self.content = self.content, b""  # the access log keeps the response until a slow client has it all
-        return content if isinstance(content, RangeBody) else (content,)
+        return self.content if isinstance(self.content, RangeBody) else (self.content,)
 
 
 def xml_response(name: str, content: Any, headers: Mapping[str, str] | None = None, status: int = 200) -> S3Response:

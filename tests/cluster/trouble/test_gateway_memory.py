@@ -21,6 +21,7 @@ from p2pfs.gateway.s3.handlers.multipart import MIN_PART_BYTES
 from p2pfs.gateway.s3.paging import MAX_BUCKETS, MAX_ENTRIES
 from p2pfs.s3_formats.xml_documents import MAX_BYTES, MAX_PARTS
 from tests.cluster import buckets
+from tests.cluster.http.http_client import connect_slowly
 from tests.cluster.operations.many_parts import upload_with_parts, write_rows
 
 pytestmark = pytest.mark.slow
@@ -30,8 +31,10 @@ MOST_MIB = 300
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[Node]:
+def node(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Node]:
     cluster = Cluster(tmp_path, 1, s3__listen=f"127.0.0.1:{free_port()}", s3__processes="1")
+    if getattr(request, "param", "") == "logging":
+        cluster[0].options["log.access"] = str(tmp_path / "access.log")
     cluster[0].is_warm = False
     with cluster:
         make_key(cluster[0].control)
@@ -90,15 +93,13 @@ def test_documents_of_many_elements(node: Node, s3: S3Client) -> None:
     assert_bounded(node, 40, lambda _: s3("POST", "/bkt", document, {"delete": ""}), 400)
 
 
-def send_slowly(s3: S3Client, method: str, query: dict[str, str], start: bytes = b"") -> http.client.HTTPConnection:
+def send_slowly(
+    s3: S3Client, method: str, query: dict[str, str], start: bytes = b"", is_whole: bool = False
+) -> http.client.HTTPConnection:
     """Send a request with only the start of its body, and read no response."""
     port, target = s3.signed_url(method, "/bkt", query=query)
-    connection = http.client.HTTPConnection("127.0.0.1", port)
-    connection.sock = socket.socket()
-    connection.sock.settimeout(60)
-    connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-    connection.sock.connect(("127.0.0.1", port))
-    connection.request(method, target, start, {"Content-Length": str(2 * len(start))})
+    connection = connect_slowly(port)
+    connection.request(method, target, start, {} if is_whole else {"Content-Length": str(2 * len(start))})
     return connection
 
 
@@ -118,6 +119,17 @@ def test_slow_clients_hold_no_turn_and_little_memory(node: Node, s3: S3Client) -
             document = b"<Delete><Object><Key>first</Key></Object></Delete>".ljust(size)
             assert s3("POST", "/bkt", document, {"delete": ""}).status == 200
         assert peak_mib(pids[0]) < MOST_MIB
+
+
+@pytest.mark.parametrize("node", ["logging"], indirect=True)
+def test_the_access_log_keeps_no_document_for_a_slow_client(node: Node, s3: S3Client) -> None:
+    objects = "".join(f"<Object><Key>{it:>>1000}</Key></Object>" for it in range(1000))
+    document = f"<Delete>{objects}</Delete>".encode().ljust(MAX_BYTES)
+    with contextlib.ExitStack() as stack:
+        for _ in range(50):
+            stack.callback((reader := send_slowly(s3, "POST", {"delete": ""}, document, is_whole=True)).close)
+            assert reader.sock.recv(12, socket.MSG_PEEK) == b"HTTP/1.1 200"
+        assert peak_mib(processes(node)[0]) < MOST_MIB
 
 
 def deny_more_memory(pid: int) -> None:
