@@ -38,7 +38,7 @@ from p2pfs.gateway.http.threads import SPOOL
 from p2pfs.net.connection_limits import host_key
 from p2pfs.net.socket_sink import SocketSink, limit_unsent
 from p2pfs.pacing import sending
-from p2pfs.pacing.hold_timeout import HOLD_S
+from p2pfs.pacing.hold_timeout import HoldTimeout
 from p2pfs.pacing.sending import PacedSender
 from p2pfs.pacing.spool import Backlog
 
@@ -211,8 +211,8 @@ class HttpConnection:
             send(self._sock, _ERROR_TEMPLATE.format(status, len(str(error)) + 1, error).encode("ascii", "replace"))
             self._linger(LINGER_S)
             return False
-        writer = ResponseWriter(self._sock, head, body)
         environ = self._environ(head, body)
+        writer = ResponseWriter(self._sock, head, body, functools.partial(turns.release, environ))
         party = _party(environ["REMOTE_ADDR"] or self._client)
         if is_refused := not self._server.requests.try_acquire(party):
             environ[REFUSAL] = errors.Busy("too many requests are in progress, and this address has its share of them")
@@ -225,11 +225,12 @@ class HttpConnection:
             if not isinstance(error, Exception):
                 raise
         finally:
+            turns.release(environ)
             if not is_refused:
                 self._server.requests.release(party)
             metrics.record_sent(environ, writer.sent)
             if outcome := environ.get(metrics.S3_KEY):
-                metrics.record_s3(outcome, body.received, writer.sent - writer.head_bytes, writer.is_cut_off)
+                metrics.record_s3(outcome, body.received, writer.body_bytes, writer.is_cut_off)
             log.debug("%s: %s", self._client, writer)
             if ACCESS_LOG.is_on:
                 ACCESS_LOG.record(environ, self._client, started, bytes_in=body.received, **writer.outcome())
@@ -254,10 +255,7 @@ class HttpConnection:
             writer.write(self._call_application(environ, writer, started))
 
     def _call_application(self, environ: dict[str, Any], writer: ResponseWriter, started: float) -> Iterable[bytes]:
-        try:
-            result = self._server.application(environ, writer.start)
-        finally:
-            turns.release(environ)
+        result = self._server.application(environ, writer.start)
         if ACCESS_LOG.is_on:
             ACCESS_LOG.settle(environ, self._client, started, writer.outcome()["status"])
         return result
@@ -290,7 +288,9 @@ class HttpConnection:
 class ResponseWriter:
     """Writes the response to one request."""
 
-    def __init__(self, sock: socket.socket, head: Head, body: Body) -> None:
+    def __init__(self, sock: socket.socket, head: Head, body: Body, end_turn: Callable[[], object] = bool) -> None:
+        """`end_turn` is called before any long wait for the client, but after a document has left the memory."""
+        self._end_turn = end_turn
         self._sock = sock
         self._head = head
         self._body = body
@@ -331,6 +331,11 @@ class ResponseWriter:
         """Whether there is a response of which nothing was sent, so that another can replace it."""
         return bool(self._status) and not self._has_started
 
+    @property
+    def body_bytes(self) -> int:
+        """How much of the body was sent."""
+        return max(0, self.sent - self.head_bytes)
+
     def write(self, result: Iterable[bytes]) -> None:
         """Send the application's response. Raises OSError, Busy and whatever the application raises."""
         rest = self._write_or_begin(result)
@@ -340,6 +345,7 @@ class ResponseWriter:
             with contextlib.closing(Backlog(SPOOL)) as backlog:
                 backlog.append(rest)
                 del rest
+                self._end_turn()
                 try:
                     sender.drain(backlog)
                 finally:
@@ -349,6 +355,7 @@ class ResponseWriter:
         """Send the response, but return the rest of a large document if the client is slow."""
         try:
             if isinstance(result, RangeBody) and self._has_body:
+                self._end_turn()
                 result.head, size = self._pending_head, len(self._pending_head)
                 try:
                     result.send_to(self._sock)
@@ -365,33 +372,37 @@ class ResponseWriter:
     def _write_chunks(self, chunks: Iterable[bytes]) -> memoryview | None:
         for chunk in chunks:
             if len(chunk) > SMALL_BYTES and self._length == str(len(chunk)):
-                self._send(b"", has_more=True)
-                return self._send_while_fast(memoryview(chunk))
+                return self._send_while_fast(chunk)
             if chunk:
                 self._send(b"%x\r\n%b\r\n" % (len(chunk), chunk) if self._is_chunked else chunk)
         if self._is_chunked or self._pending_head:
             self._send(b"0\r\n\r\n" if self._is_chunked else b"")
         return None
 
-    def _send_while_fast(self, rest: memoryview) -> memoryview:
-        sink = SocketSink(self._sock)
+    def _send_while_fast(self, document: bytes) -> memoryview:
+        """Return what is left when the client has been waited for a moment in all. That may include the headers."""
+        head, self._pending_head = self._pending_head, b""
+        self._has_started = True
+        self.head_bytes += len(head)
+        sink, hold, rest = SocketSink(self._sock), HoldTimeout(), memoryview(head + document)
         while True:
             self.sent += (count := sink.offer(rest))
-            if not (rest := rest[count:]) or not sink.await_room(HOLD_S):
+            if not (rest := rest[count:]) or not hold.wait(sink.await_room, is_contended=bool):
                 return rest
 
-    def _send(self, data: bytes, has_more: bool = False) -> None:
+    def _send(self, data: bytes) -> None:
         """Send data. Pending headers go out in the same write."""
+        self._end_turn()
         head, self._pending_head = self._pending_head, b""
         self._has_started = True  # a send that fails may still have sent a part
-        send(self._sock, head + data if head else data, has_more)
+        send(self._sock, head + data if head else data)
         self.sent += len(head) + len(data)
         self.head_bytes += len(head)
 
     def outcome(self) -> dict[str, Any]:
         """Return the fields of the access log that describe the response."""
         return {
-            "status": int(self._status[:3] or 0), "bytes_out": self.sent - self.head_bytes,
+            "status": int(self._status[:3] or 0), "bytes_out": self.body_bytes,
             "aborted": self.is_cut_off or None,
         }
 

@@ -1,7 +1,8 @@
 """Bounds the memory of the requests that hold many rows or a large document: they take turns.
 
-A request has at most one turn, from when its body has arrived until its response is made. So it never waits for its
-client, or for another turn, while it has one. Each kind has its own queue, so that a slow kind cannot stall the others.
+A request has at most one turn, from when its body has arrived until its response is sent or in the spool. While it has
+one, it waits for no other, and for its client only a moment. Each kind has its own queue, so that a slow kind cannot
+stall the others.
 """
 
 from __future__ import annotations

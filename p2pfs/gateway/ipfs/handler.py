@@ -30,8 +30,6 @@ INDEX = "index.html"
 _CODEC_FORMATS = {JSON: "json", CBOR: "cbor", DAG_JSON: "dag-json", DAG_CBOR: "dag-cbor"}
 _AS_STORED = {"json": (JSON, DAG_JSON), "cbor": (CBOR, DAG_CBOR), "dag-json": (DAG_JSON,), "dag-cbor": (DAG_CBOR,)}
 """For each format, the codecs whose blocks can be served without conversion."""
-_MAX_BUFFERED_BYTES = 64 * 1024
-"""A listing up to this size stays in memory until it is sent."""
 
 
 class _IpfsRequest(NamedTuple):
@@ -268,14 +266,8 @@ def _directory(req: _IpfsRequest, resolved: Resolved) -> _Draft | Response:
         response = file_response.respond(ctx.request, read, index.size or 0, html_template.HTML, etag)
         return _Draft(response, resolved.trail, etag)
     number = listing.number(ctx.request.args.get("page"))
-    render = partial(listing.render, ctx.node, resolved.cid, address, number)
     turns.take_for_listing(ctx.request.environ)
-    text = render()
-    if len(text) > _MAX_BUFFERED_BYTES:  # render the page again for a slow client instead of buffering it
-        is_chunked = ctx.request.environ["SERVER_PROTOCOL"] != "HTTP/1.0"
-        response = Response(CompositeBody(iter((render,)), is_chunked), direct_passthrough=True)
-    else:
-        response = Response(text)
+    response = Response(listing.render(ctx.node, resolved.cid, address, number))
     response.content_type = html_template.HTML
     response.headers["Content-Security-Policy"] = html_template.CSP
     return _Draft(

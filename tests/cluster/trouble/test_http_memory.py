@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 import pytest
 
 from devtools.harness.cluster import Cluster
 from devtools.harness.processes import peak_mib, reset_peak
 from p2pfs.gateway.api.json_body import MAX_BYTES
-from tests.cluster.http.files_client import Files, unpacked
+from p2pfs.gateway.ipfs import listing
+from tests.cluster.http.files_client import Files, tar_of, unpacked
 from tests.cluster.http.http_client import connect_slowly, http_request
 
 pytestmark = pytest.mark.slow
@@ -57,3 +59,12 @@ def test_slow_senders_of_a_selection(files: Files) -> None:
             sender.request("POST", f"{url.path}?{url.query}", form[:-1], FORM | {"Content-Length": str(len(form))})
         assert unpacked(http_request(url.geturl(), "POST", form, **FORM)) == {"file": b"content"}
     assert http_request(url.geturl(), "POST", form + b" ", **FORM).status == 413
+
+
+def test_pages_of_a_directory(files: Files) -> None:
+    """Its blocks are cached, so nothing else runs while a page is made."""
+    folder = "/".join(["é" * 100] * 2)
+    cid = files.put("large/", tar_of({f"{folder}/{it:0245}": b"" for it in range(listing.ROWS_PER_PAGE)}))["cid"]
+    url = files.url.replace("api/v1/", f"ipfs/{cid}/{quote(folder)}/")
+    with ThreadPoolExecutor(150) as threads, bounded(files):
+        assert set(threads.map(lambda _: http_request(url).status, range(150))) - {503} == {200}
