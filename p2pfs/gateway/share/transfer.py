@@ -15,6 +15,7 @@ from p2pfs.core.protocol.share_transfer import DIGEST_BYTES, PIECE_BYTES, Entry,
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files.download import opaque_etag
 from p2pfs.gateway.files.file_rows import EncryptedRow, FileRow
+from p2pfs.gateway.http import turns
 from p2pfs.gateway.http.streaming import CompositeBody, PieceFactory
 from p2pfs.gateway.http.threads import compute
 from p2pfs.gateway.share.folder_listing import page_of_rows
@@ -25,7 +26,9 @@ def respond(request: Request, node: CallerNode, opened: Opened, path: str) -> Re
     """Respond with a range of a file, or a page of a folder. Raises UsageError."""
     name = path.rstrip("/").rpartition("/")[2] or opened.name
     if opened.cid is None or opened.size is None:
-        return _response(_page(node, opened, name, request.args.get("after")))
+        turns.take_for_listing(request.environ)
+        page = _page(node, opened, name, request.args.get("after"))
+        return Response(share_transfer.encode_head(page), content_type=share_transfer.CONTENT_TYPE)
     cid, size, row = opened.cid, opened.size, opened.row(node, name)
     read = partial(node.read_plain, row.content(node)) if isinstance(row, EncryptedRow) else partial(node.read, cid)
     stop = min(size, _number(request, "stop", size))
@@ -76,7 +79,7 @@ def _number(request: Request, name: str, default: int) -> int:
     return int(text)
 
 
-def _response(head: Head, pieces: Iterable[PieceFactory] = (), pieces_bytes: int = 0) -> Response:
+def _response(head: Head, pieces: Iterable[PieceFactory], pieces_bytes: int) -> Response:
     first = share_transfer.encode_head(head)
     body = CompositeBody(chain([partial(bytes, first)], pieces), is_chunked=False)
     response = Response(body, content_type=share_transfer.CONTENT_TYPE, direct_passthrough=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import resource
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -12,8 +13,10 @@ import pytest
 
 from devtools.harness.cluster import Cluster
 from devtools.harness.processes import peak_mib, reset_peak
+from p2pfs import Client
 from p2pfs.gateway.api.json_body import MAX_BYTES
 from p2pfs.gateway.ipfs import listing
+from p2pfs.gateway.share.folder_listing import ROWS_PER_PAGE
 from tests.cluster.http.files_client import Files, tar_of, unpacked
 from tests.cluster.http.http_client import connect_slowly, http_request
 
@@ -68,3 +71,17 @@ def test_pages_of_a_directory(files: Files) -> None:
     url = files.url.replace("api/v1/", f"ipfs/{cid}/{quote(folder)}/")
     with ThreadPoolExecutor(150) as threads, bounded(files):
         assert set(threads.map(lambda _: http_request(url).status, range(150))) - {503} == {200}
+
+
+def test_pages_of_a_share_link_for_the_command_line(files: Files) -> None:
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    for number in range(ROWS_PER_PAGE // 5):  # the node cuts a page of such long names short
+        files.put(f"shared/{number:01000}", b"")
+    with Client(files.node.control) as client:
+        url = urlsplit(client.share("shared/").url)
+    assert url.port is not None
+    with contextlib.ExitStack() as stack, bounded(files):
+        visitors = [stack.enter_context(contextlib.closing(connect_slowly(url.port))) for _ in range(2500)]
+        for visitor in visitors:
+            visitor.request("GET", f"{url.path}?transfer")
+        assert {it.getresponse().status for it in visitors} - {503} == {200}
