@@ -7,6 +7,7 @@ import itertools
 import json
 import os
 import random
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -58,9 +59,10 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace]:
 
 @pytest.mark.parametrize("name", [*NAMES, "Late.bin", OBJECTS[0]])
 def test_the_commands_exit_with_11_and_name_the_file(site: SimpleNamespace, name: str, tmp_path: Path) -> None:
+    wanted = "node-[cde]" if name in OBJECTS else "node-e"  # for a bucket, only the absent voters are named
     for command in (("get", name, str(tmp_path / "copy")), ("cat", name)):
         done = site.node.cli(*command, check=False)
-        assert done.returncode == 11 and f"{name!r} is unavailable" in done.stderr and "node-e" in done.stderr
+        assert done.returncode == 11 and f"{name!r} is unavailable" in done.stderr and re.search(wanted, done.stderr)
     assert not (tmp_path / "copy").exists()
 
 
