@@ -241,8 +241,8 @@ def _check_consistency(config: Config, settings: Mapping[str, Setting]) -> None:
     if website := config.s3.website_listen:
         if website in (gateway.listen, config.s3.listen) and not website.endswith(":0"):
             reject("s3.website_listen", f"s3.website_listen = {website} is taken: websites need a port of their own")
-        suffixes = tuple(f".{domain.strip('.')}" for domain in config.s3.website_domains.split())
-        if shared := [name for name in gateway.names.split() if name.rstrip(".").endswith(suffixes)]:
+        suffixes = tuple(f".{domain}" for domain in config.s3.website_domains.split())
+        if shared := [name for name in gateway.names.split() if name.endswith(suffixes)]:
             reject("s3.website_domains", (
                 f"{shared[0]} of gateway.names is below s3.website_domains: a site would share the console's cookies"
             ))

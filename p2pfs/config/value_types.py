@@ -163,13 +163,13 @@ def split_address(address: str) -> tuple[str, int]:
 def is_loopback(address: str) -> bool:
     """Return whether only this machine can connect to the address."""
     host, _ = split_address(address)
-    return host == "localhost" or (_is_ip(host) and ipaddress.ip_address(host).is_loopback)
+    return host == "localhost" or (is_ip(host) and ipaddress.ip_address(host).is_loopback)
 
 
 def is_wildcard(address: str) -> bool:
     """Return whether the address means all interfaces, which is valid for listening but not for connecting."""
     host, _ = split_address(address)
-    return _is_ip(host) and ipaddress.ip_address(host).is_unspecified
+    return is_ip(host) and ipaddress.ip_address(host).is_unspecified
 
 
 def is_url(text: str) -> bool:
@@ -185,7 +185,8 @@ def is_url(text: str) -> bool:
         return False
 
 
-def _is_ip(host: str) -> bool:
+def is_ip(host: str) -> bool:
+    """Return whether the host is an IP address, and not a name."""
     try:
         ipaddress.ip_address(host)
     except ValueError:
@@ -199,7 +200,7 @@ def _address(min_port: int) -> Callable[[str], str]:
     def parse(text: str) -> str:
         match = re.fullmatch(r"(\[[0-9A-Fa-f:.]{2,45}\]|[A-Za-z0-9_.-]{1,253}):([0-9]{1,5})", text)
         is_valid = match is not None and min_port <= int(match[2]) <= 65535
-        if match is None or not is_valid or (match[1][0] == "[" and not _is_ip(match[1].strip("[]"))):
+        if match is None or not is_valid or (match[1][0] == "[" and not is_ip(match[1].strip("[]"))):
             raise errors.UsageError(f"{text[:80]!r} is not an address; allowed: {allowed}")
         return f"{match[1]}:{int(match[2])}"
 
@@ -224,9 +225,13 @@ def _list_of(parse: Callable[[str], str]) -> Callable[[str], tuple[str, ...]]:
 
 
 def host_names(example: str) -> Kind[str]:
-    """Return a type for a list of host names, parsed to a string with a space between two."""
+    """Return a type for a list of host names, parsed to a string with a space between two.
+
+    A dot before a name, as Garage writes a domain, and one after it, as DNS does, are dropped.
+    """
     def parse(text: str) -> str:
-        return _checked(text.lower(), "[a-z0-9.-]+", f"names such as {example}, without a scheme, a port or a *")
+        rule = f"names such as {example}, without a scheme, a port or a *"
+        return _checked(text.lower(), r"\.?[a-z0-9-]+(\.[a-z0-9-]+)*\.?", rule).strip(".")
 
     allowed = f"names such as {example}, separated by commas or spaces; or empty"
     return Kind("text", allowed, lambda text: " ".join(_list_of(parse)(text)))

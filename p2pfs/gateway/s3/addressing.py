@@ -32,9 +32,10 @@ def parse_address(path: str, host: str = "", domains: Collection[str] = ()) -> S
     creation (`check_bucket_name`); otherwise an invalid name is simply a bucket that does not exist.
     """
     name = host.lower().partition(":")[0].rstrip(".")
-    for domain in domains:
-        if name.endswith("." + domain.lower()):
-            return S3Address(name[: -len(domain) - 1], decode_key(path[1:]), True)
+    # One domain may be below another. The longest counts, and it is no bucket of the other.
+    domain = max((it for it in domains if f".{name}".endswith(f".{it.lower()}")), key=len, default=name)
+    if len(name) > len(domain):
+        return S3Address(name[: -len(domain) - 1], decode_key(path[1:]), True)
     bucket, _, key = path[1:].partition("/")
     return S3Address(_unquote(bucket), decode_key(key))
 

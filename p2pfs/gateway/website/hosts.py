@@ -20,8 +20,8 @@ class Hosts:
     """The host names under which sites are served."""
 
     def __init__(self, domains: Iterable[str] = (), console_names: Iterable[str] = ()) -> None:
-        self._suffixes = sorted((f".{domain.strip('.')}" for domain in domains), key=len, reverse=True)
-        self._console_names = frozenset(name.lower().rstrip(".") for name in console_names)
+        self._suffixes = sorted((f".{domain}" for domain in domains), key=len, reverse=True)
+        self._console_names = frozenset(console_names)
 
     def bucket(self, host: str, cookies: str = "") -> str:
         """Return the bucket for a Host header, which is then also safe to use in a URL. Raises S3Error."""

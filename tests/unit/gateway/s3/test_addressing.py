@@ -8,6 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from p2pfs import errors
+from p2pfs.config import load
 from p2pfs.gateway.s3.addressing import S3Address, parse_address
 from p2pfs.s3_formats.checks import check_bucket_name
 from p2pfs.s3_formats.error_codes import S3Error
@@ -29,6 +31,22 @@ from p2pfs.s3_formats.error_codes import S3Error
 ])
 def test_addresses(path: str, host: str, wanted: S3Address) -> None:
     assert parse_address(path, host, ["s3.example.com"]) == wanted
+
+
+@pytest.mark.parametrize("domains", [
+    ".s3.example.org", "s3.example.org.", "S3.example.org", "example.org s3.example.org", "s3.example.org, .org",
+])
+def test_a_put_lands_in_the_bucket_of_its_host_however_the_domains_are_written(domains: str) -> None:
+    parsed = load(None, [f"s3.domains={domains}"], {}).s3.domains.split()
+    assert parse_address("/other/key", "mine.s3.example.org", parsed) == S3Address("mine", "other/key", True)
+    assert parse_address("/other/key", "s3.example.org", parsed) == S3Address("other", "key")
+
+
+@pytest.mark.parametrize("option", ["s3.domains", "s3.website_domains", "gateway.names"])
+@pytest.mark.parametrize("name", [".", "..example.org", "s3..example.org"])
+def test_a_name_that_no_host_has_is_refused(option: str, name: str) -> None:
+    with pytest.raises(errors.ConfigError, match=option):
+        load(None, [f"{option}={name}"], {})
 
 
 @given(st.text("a/%+?#\0\n\x7f\xa0ü\uffff\U0001f600", min_size=1, max_size=256))
