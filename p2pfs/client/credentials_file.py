@@ -1,15 +1,17 @@
 """Reads an S3 access key and its secret from the files in which other programs keep them.
 
-No message quotes a value, since any of them may be a secret.
+A file must be valid in one format as a whole, since a misread value would become a working secret. No message quotes a
+value.
 """
 
 from __future__ import annotations
 
+import configparser
 import csv
 import io
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
@@ -25,19 +27,23 @@ _PAIRS = (
 )
 """The names of an access key and of its secret, in lowercase. The last two pairs are those in JSON."""
 _TOKENS = ("aws_session_token", "session_token", "sessiontoken")
-_NAMES = "|".join((*(name for pair in _PAIRS for name in pair), *_TOKENS))
-_START = re.compile(r"(?:-\s+|(?:export|set|declare -x)\s+|\$env:)?", re.IGNORECASE)
+_KEYS = [name for pair in _PAIRS for name in pair]
+_NAMES = frozenset((*_KEYS, *(f"{it}_file" for it in _KEYS), *_TOKENS))
+_START = re.compile(r"(?:(?:export|set|declare -x)\s+|\$env:)?", re.IGNORECASE)
 _QUOTED = "|".join(f"{pair[0]}[^{pair}]*{pair[1]}" for pair in ini.QUOTES)
-_SETTING = re.compile(rf"([\w.]+)\s*[=:]\s*({_QUOTED}|\S*)(?:\s+|$)")
-_SECTION = re.compile(r"\[([^]]*)\]\s*(?:[#;].*)?")
+_SETTING = re.compile(rf"([\w.]+)\s*=\s*({_QUOTED}|\S*)(?:\s+|$)")
+_PLACEHOLDER = re.compile(r"<.*>|\{\{.*\}\}|\$\{.*\}|\$\(.*\)|%\w+%|\*+|\W?REDACTED\W?", re.IGNORECASE)
 _CSV_HEADER = re.compile(
     r"""access[ _]key[ _]id["' \xa0]*([,;\t|])|([,;\t|])["' \xa0]*access[ _]key[ _]id["' \xa0]*$""", re.IGNORECASE
 )
 _CSV_COLUMNS = {"access key id": "access_key_id", "secret access key": "secret_access_key", "user name": "name"}
 _FORMS = (
-    "lines such as AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…, an AWS credentials or CSV file, "
-    "or mc's --json output"
+    "lines such as AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…, a compose file, an AWS credentials or CSV file, "
+    "rclone.conf, or mc's --json output"
 )
+
+Records = Iterable[tuple[str, dict[str, Any]]]
+"""A file's fields by their names in lowercase, for each profile."""
 
 
 class Credentials(NamedTuple):
@@ -59,7 +65,7 @@ def parse(data: bytes, source: str, profile: str | None = None) -> Credentials:
         raise errors.UsageError(f"{source} has over {MAX_BYTES} bytes; is it the right file?")
     try:
         text = ini.decode(data, "input from", source).strip(ini.PADDING)
-        return _select(_settings_records(text) or list(_csv_records(text)), profile)
+        return _select([it for it in _format_of(text)(text) if it[1]], profile)
     except errors.ConfigError as error:
         raise errors.UsageError(str(error)) from None
     except errors.UsageError as error:
@@ -68,11 +74,18 @@ def parse(data: bytes, source: str, profile: str | None = None) -> Credentials:
 
 def is_csv(data: bytes) -> bool:
     """Return whether a file that `parse` accepted is a table, as AWS's console writes."""
-    return bool(data) and not _settings_records(ini.decode(data, "input", "").strip(ini.PADDING))
+    return _format_of(ini.decode(data, "input", "").strip(ini.PADDING)) is _csv_records
 
 
-def _settings_records(text: str) -> list[tuple[str, dict[str, Any]]]:
-    return list(_json_records(text) if re.match(r"\{|\[\s*\{", text) else _sections(text).items())
+def _format_of(text: str) -> Callable[[str], Records]:
+    lines = [it for it in text.split("\n") if it.strip(ini.PADDING)[:1] not in ("", "#", ";")]
+    if re.match(r"\{|\[\s*\{", text):
+        return _json_records
+    if lines and lines[0].lstrip(ini.PADDING).startswith("["):
+        return _ini_records
+    if any(re.match(r"""["']?services["']? *:""", it) for it in lines):
+        return _compose_records
+    return _csv_records if any(map(_CSV_HEADER.search, lines)) else _env_records
 
 
 def _select(records: list[tuple[str, dict[str, Any]]], profile: str | None) -> Credentials:
@@ -80,7 +93,7 @@ def _select(records: list[tuple[str, dict[str, Any]]], profile: str | None) -> C
     chosen = [fields for name, fields in records if profile in (None, name)]
     if profile is not None and not chosen:
         raise errors.UsageError(f"there is no key in a profile {profile[:40]!r}; profiles: {sections or 'none'}")
-    if len(chosen) > 1 and sections:
+    if sections and any(it != chosen[0] for it in chosen):
         raise errors.UsageError(f"there are several profiles; choose one with --profile: {sections}")
     found = {it for fields in chosen for it in _credentials(fields)}
     if not found:
@@ -95,6 +108,8 @@ def _credentials(fields: dict[str, Any]) -> Iterator[Credentials]:
         raise errors.UsageError("this is a temporary key with a session token, which cannot be imported")
     if fields.get("accountstatus") in ("disabled", "off") or fields.get("status") == "Inactive":
         raise errors.UsageError("this key is disabled")
+    if name := next((it for it in _KEYS if fields.get(f"{it}_file")), ""):
+        raise errors.UsageError(f"{name.upper()}_FILE takes the value from another file; enter the key at the prompt")
     for access_name, secret_name in _PAIRS:
         access_key, secret_key = fields.get(access_name), fields.get(secret_name)
         if not access_key and not secret_key:
@@ -105,6 +120,8 @@ def _credentials(fields: dict[str, Any]) -> Iterator[Credentials]:
             raise errors.UsageError(key_format.ACCESS_KEY_RULE)
         if not isinstance(secret_key, str) or not key_format.SECRET_KEY.fullmatch(secret_key):
             raise errors.UsageError(f"{key_format.SECRET_KEY_RULE}, without spaces")
+        if _PLACEHOLDER.fullmatch(secret_key):
+            raise errors.UsageError("the secret key looks like a placeholder; if it is real, enter it at the prompt")
         expires = parse_expiry(fields.get("expiration"))
         yield Credentials(access_key, secret_key, str(fields.get("name") or ""), expires)
 
@@ -121,7 +138,7 @@ def parse_expiry(text: object) -> float | None:
     return seconds if seconds > 0 else None  # MinIO writes the year 1970 or 1 for "never"
 
 
-def _json_records(text: str) -> Iterator[tuple[str, dict[str, Any]]]:
+def _json_records(text: str) -> Records:
     """Yield the objects of a JSON document, or of several in a row, with their names in lowercase."""
     decoder, position = json.JSONDecoder(), 0
     while start := re.compile(r"\S").search(text, position):
@@ -137,7 +154,7 @@ def _json_records(text: str) -> Iterator[tuple[str, dict[str, Any]]]:
                 yield "", {name.lower(): value for name, value in fields.items()}
 
 
-def _csv_records(text: str) -> Iterator[tuple[str, dict[str, Any]]]:
+def _csv_records(text: str) -> Records:
     """Yield the rows that have a key, by user name. Lines above the header are skipped."""
     lines = io.StringIO(text)
     header = next(filter(None, map(_CSV_HEADER.search, lines)), None)
@@ -157,43 +174,62 @@ def _csv_records(text: str) -> Iterator[tuple[str, dict[str, Any]]]:
             yield fields.get("name", ""), fields
 
 
-def _sections(text: str) -> dict[str, dict[str, Any]]:
-    """Return the settings of interest by section, which is "" in an env file. Other lines are skipped."""
-    sections: dict[str, dict[str, Any]] = {}
-    section = ""
+def _compose_records(text: str) -> Records:
+    from p2pfs.client import compose_file  # only this format needs YAML
+
+    return compose_file.environments(text, _NAMES)
+
+
+def _ini_records(text: str) -> Records:
+    """Read AWS's and rclone's files with the parser that aws uses."""
+    parser = configparser.RawConfigParser(default_section="\n")
+    try:
+        parser.read_string(text)
+    except (configparser.Error, AttributeError) as error:  # it raises the latter for a continued line without a name
+        line = getattr(error, "lineno", None) or next(iter(getattr(error, "errors", ())), "?")[0]
+        raise errors.UsageError(f"line {line} is no section or setting, or sets one twice") from None
+    for section in parser.sections():
+        fields = {name: value for name, value in parser.items(section) if name in _NAMES}
+        if quoted := [name for name, value in fields.items() if ini.unquote(value) != value or value[:1] == "`"]:
+            raise errors.UsageError(f"programs differ on whether the quotes are part of {quoted[0]}; remove them")
+        yield section.strip().removeprefix("profile "), fields
+
+
+def _env_records(text: str) -> Records:
+    """Read a file of assignments. With any other line it is a program, or a format that we do not know."""
+    fields: dict[str, str] = {}
     for number, line in enumerate(text.split("\n"), 1):
-        line = line.strip(ini.PADDING)
-        if header := _SECTION.fullmatch(line):
-            section = header[1].strip().removeprefix("profile ")
-            continue
         try:
-            for name, value in _settings(line, is_literal=bool(section)):
-                if sections.setdefault(section, {}).setdefault(name, value) != value:
+            for name, value in _settings(line.strip(ini.PADDING)):
+                if fields.setdefault(name, value) != value:
                     raise errors.UsageError(f"{name.upper()} is set twice; import one key at a time")
         except errors.UsageError as error:
             raise errors.UsageError(f"line {number}: {error}") from None
-    return sections
+    yield "", fields
 
 
-def _settings(line: str, is_literal: bool) -> Iterator[tuple[str, str]]:
+def _settings(line: str) -> Iterator[tuple[str, str]]:
     """Yield the known names and their values. A line may have several, as after `export`."""
-    line = ini.unquote(_START.sub("", line, count=1))  # a compose file's list may quote the whole item
-    position, name = 0, ""
+    line, position, name = _START.sub("", line, count=1), 0, ""
     while match := _SETTING.match(line, position):
-        position, name = match.end(), match[1].lower() if re.fullmatch(_NAMES, match[1].lower()) else ""
-        if name:
-            yield name, _value(name, match[2], is_literal)
-    if name and line[position : position + 1] not in ("", "#", ";", "\\"):
-        raise errors.UsageError(f"the value of {name.upper()} has a space")
+        position, name = match.end(), match[1].lower()
+        if ini.unquote(match[2]) == match[2] and match[2].startswith(tuple(pair[0] for pair in ini.QUOTES)):
+            raise errors.UsageError("the quotes of a value do not match")
+        if name in _NAMES:
+            yield name, _value(name, match[2])
+    if line[position : position + 1] not in ("", "#", ";", "\\"):
+        if not name:
+            raise errors.UsageError(f"this is no assignment; expected {_FORMS}")
+        if name in _NAMES:
+            raise errors.UsageError(f"the value of {name.upper()} has a space")
 
 
-def _value(name: str, text: str, is_literal: bool) -> str:
+def _value(name: str, text: str) -> str:
     value = ini.unquote(text)
-    if value == text and any(text.startswith(pair[0]) for pair in ini.QUOTES):
-        raise errors.UsageError(f"the quotes in the value of {name.upper()} do not match")
-    # A shell and compose expand these, and `docker run --env-file` does not: the file does not tell which one read it.
-    if not is_literal and not text.startswith("'") and re.search(r"[$\\`]", value):
+    # A shell acts on these, and `docker run --env-file` does not: the file does not tell which one read it.
+    special = r"[$\\`]" if value != text else r"""[$\\`;&|<>()"']"""
+    if not text.startswith("'") and re.search(special, value):
         raise errors.UsageError(
-            f"the value of {name.upper()} has $, ` or \\; put the value that applications use in single quotes"
+            f"a shell would not read {name.upper()} as it is; put the value that applications use in single quotes"
         )
     return value

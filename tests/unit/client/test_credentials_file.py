@@ -10,6 +10,8 @@ from p2pfs.client.credentials_file import MAX_BYTES, is_csv, parse
 SECRET = "abc/def+g#i="
 ENV = f"AWS_ACCESS_KEY_ID=loki\nAWS_SECRET_ACCESS_KEY={SECRET}\n"
 JSON = f'{{"status":"success","accessKey":"loki","secretKey":"{SECRET}"%s}}\n'
+SERVICE = "services:\n minio:\n  environment:\n"
+COMPOSE = SERVICE + "   MINIO_ROOT_USER: loki\n   MINIO_ROOT_PASSWORD: %s\n"
 PROFILES = f"[default]\n{ENV.replace('loki', 'other')}[profile logs]\n{ENV}[empty]\nregion = x\n"
 
 
@@ -17,8 +19,12 @@ PROFILES = f"[default]\n{ENV.replace('loki', 'other')}[profile logs]\n{ENV}[empt
 @pytest.mark.parametrize("text", [
     ENV,
     f"# AWS_ACCESS_KEY_ID=old\nexport A=b AWS_ACCESS_KEY_ID='loki' AWS_SECRET_ACCESS_KEY=\"{SECRET}\"  # note\n",
-    f"environment:\n  - MINIO_ROOT_USER=loki\n  - \"MINIO_ROOT_PASSWORD={SECRET}\"\n",
-    f"environment:\n  MINIO_ACCESS_KEY: loki\n  MINIO_SECRET_KEY: {SECRET}\n{ENV}",
+    f"{SERVICE}  - MINIO_ROOT_USER=loki\n  - \"MINIO_ROOT_PASSWORD={SECRET}\"\n",
+    f"x-secret: &password {SECRET}\n{COMPOSE % '*password'}",
+    COMPOSE % f">-\n    {SECRET}",
+    f"x-old:\n MINIO_ROOT_PASSWORD: not-in-use\n{COMPOSE % SECRET} web:\n  environment: [A=$B]\n",
+    f"x-key: &key {{MINIO_ROOT_USER: old, MINIO_ROOT_PASSWORD: '{SECRET}'}}\n{SERVICE}   <<: *key\n"
+    "   MINIO_ROOT_USER: loki\n",
     f'$Env:AWS_ACCESS_KEY_ID="loki"\n$Env:AWS_SECRET_ACCESS_KEY="{SECRET}"',
     f"[default]\naws_access_key_id = loki\naws_secret_access_key = {SECRET}\n",
     JSON % ',"accountStatus":"enabled","expiration":"1970-01-01T00:00:00Z"',
@@ -33,6 +39,14 @@ def test_name_expiry_profile_and_literal_values() -> None:
     assert parse(text.encode(), "f")[2:] == ("logs", 86400)
     assert parse(PROFILES.encode(), "f", "logs").access_key == "loki"
     assert parse(ENV.replace(SECRET, "'pa$$word'").encode(), "f").secret_key == "pa$$word"
+    for written, read in (("pa$$words", "pa$words"), ("'it''s-secret'", "it's-secret"), ("12345678", "12345678")):
+        assert parse((COMPOSE % written).encode(), "f").secret_key == read
+
+
+def test_merges_of_merges_do_not_multiply() -> None:
+    levels = "".join(f"x{n + 1}: &x{n + 1} {{<<: [*x{n}, *x{n}]}}\n" for n in range(60))
+    text = f"x0: &x0 {{MINIO_ROOT_USER: loki, MINIO_ROOT_PASSWORD: {SECRET}}}\n{levels}{SERVICE}   <<: *x60\n"
+    assert parse(text.encode(), "f").secret_key == SECRET
 
 
 @pytest.mark.parametrize(("text", "cause"), [
@@ -48,6 +62,18 @@ def test_name_expiry_profile_and_literal_values() -> None:
     (JSON % ',"accountStatus":"disabled"', "disabled"),
     (JSON % ',"expiration":"soon"', "expiration"),
     (JSON % ",", "JSON"),
+    (COMPOSE % "*password", "line 5 is not valid YAML"),
+    (COMPOSE % "${PASSWORD}", "compose config"),
+    (COMPOSE % "[password]", "as text"),
+    (COMPOSE % "012345670", "as text"),
+    (COMPOSE % SECRET + "   MINIO_ROOT_PASSWORD_FILE: other\n", "another file"),
+    (f"kind: Secret\ndata:\n  MINIO_ROOT_USER: bG9raQ\n  MINIO_ROOT_PASSWORD: {SECRET}\n", "line 1: .* no assignment"),
+    ("access_key = var.key\nsecret_key = var.secret_key\n}", "line 3: .* no assignment"),
+    (f'NOTE="as in\n{ENV}"', "line 1: .* quotes"),
+    (ENV.replace(SECRET, f"{SECRET};"), "single quotes"),
+    (f"[default]\n{ENV.replace(SECRET, '<your-secret>')}", "placeholder"),
+    (f"[default]\n{ENV.replace(SECRET, repr(SECRET))}", "quotes"),
+    (f"[default]\n{ENV}{SECRET[:-1]}\n", "line 4"),
     pytest.param(" " * MAX_BYTES + ENV, "right file", id="long"),
 ])
 def test_refusals_name_the_cause_and_not_the_secret(text: str, cause: str) -> None:
