@@ -14,7 +14,10 @@ NO_LONGER_PUBLIC = "Public URLs will stop working, except for objects that have 
 
 def of_versioning(bucket: BucketInfo, status: str) -> list[str]:
     """Warn of a suspension."""
-    lost = ["Objects written from now on will be overwritten and deleted permanently. Existing versions stay."]
+    lost = [
+        "Objects written from now on will be overwritten and deleted permanently.",
+        "So will versions from a time when versioning was off or suspended. Other existing versions stay.",
+    ]
     return lost if (bucket.versioning, status) == ("Enabled", "Suspended") else []
 
 

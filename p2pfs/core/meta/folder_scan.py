@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import unicodedata
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple, TypeVar
 
@@ -34,9 +35,14 @@ class Scan(NamedTuple):
     """List the names at any depth, instead of subfolders."""
 
 
+def fold(text: str) -> str:
+    """Return the form in which a search compares: macOS decomposes the accents that a keyboard composes."""
+    return unicodedata.normalize("NFD", text).casefold()
+
+
 def has_words(name: str, words: Sequence[str]) -> bool:
-    """Return whether the name contains all of these casefolded words."""
-    folded = name.casefold()
+    """Return whether the name contains all of these folded words."""
+    folded = fold(name) if words else ""
     return all(word in folded for word in words)
 
 
@@ -95,7 +101,7 @@ def scan_folder(
     name's fields, or None to omit it. Each entry has its name as `key`; a subfolder has nothing else.
     """
     entries: list[Entry] = []
-    words, position, work, size = scan.search.casefold().split(), scan.start, 0, 0
+    words, position, work, size = fold(scan.search).split(), scan.start, 0, 0
 
     def read(start: str, count: int) -> list[str]:
         nonlocal work

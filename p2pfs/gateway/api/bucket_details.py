@@ -11,6 +11,7 @@ from p2pfs.core.buckets.rows import DEFAULT_PARITY, OBJECT, PART, UPLOAD, VERSIO
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.gateway.common.request_context import RequestContext
+from p2pfs.gateway.files.revisions import revision_of
 from p2pfs.s3_formats.access import public_access
 from p2pfs.s3_formats.lifecycle_rules import LifecycleRule, from_stored
 
@@ -84,6 +85,8 @@ class BucketDetails(NamedTuple):
     website: BucketWebsite | None
     cors_rules: int | None
     """The number of CORS rules; null if the caller may not read them."""
+    revisions: dict[str, str]
+    """For `access`, `encryption`, `lock`, `quota` and each `lifecycle/ID`; empty for roles below admin."""
 
 
 def access_of(bucket: BucketInfo) -> str:
@@ -107,7 +110,18 @@ def describe(ctx: RequestContext, bucket: BucketInfo) -> BucketDetails:
         None if is_limited else _redundancy(ctx, bucket.name), list(map(from_stored, bucket.lifecycle)),
         _encryption(bucket), _website(bucket.website),
         len(bucket.cors) if ctx.node.checks.may("GetBucketCORS", bucket.name) else None,
+        revisions(ctx, bucket),
     )
+
+
+def revisions(ctx: RequestContext, bucket: BucketInfo) -> dict[str, str]:
+    """Return the revision of each setting that the caller can edit."""
+    settings = {
+        "access": (bucket.policy, bucket.acl), "encryption": bucket.encryption, "lock": bucket.lock,
+        **({} if ctx.principal.is_limited else {"quota": bucket.quota}),
+        **{f"lifecycle/{rule['id']}": rule for rule in bucket.lifecycle},
+    }
+    return {name: revision_of(it) for name, it in settings.items()} if ctx.principal.may(Right.ADMINISTER) else {}
 
 
 def _website(stored: dict[str, Any]) -> BucketWebsite | None:

@@ -11,11 +11,12 @@ from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.buckets.transactions import write_bucket
 from p2pfs.core.features import Feature, require
-from p2pfs.gateway.api.bucket_details import BucketDetails, BucketEncryption, BucketLock, access_of, describe
+from p2pfs.gateway.api.bucket_details import BucketDetails, BucketEncryption, BucketLock, access_of, describe, revisions
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
 from p2pfs.gateway.buckets import default_encryption
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.files.revisions import check_revision, revision_of
+from p2pfs.gateway.s3.auth.policy_context import HEADER_KEYS, decide_for, global_value
 from p2pfs.gateway.s3.handlers.access_control import read_policy
 from p2pfs.s3_formats import bucket_losses, checks, cors_json, encryption_config, lifecycle_rules, object_lock_xml
 from p2pfs.s3_formats.access import public_access
@@ -27,11 +28,16 @@ from p2pfs.s3_formats.xml_documents import document
 from p2pfs.units import format_size
 
 PAGE_SIZE = 100
+NO_REVISION = "none"
+REVISION = Parameter("revision", str, f"the setting's entry in `revisions`, or `{NO_REVISION}`: 412 if it has another")
+_REVISED = (DRY_RUN, REVISION)
 _DETAIL_ACTIONS = (
     "GetBucketAcl", "GetBucketVersioning", "GetBucketObjectLockConfiguration", "GetBucketPolicyStatus",
     "GetLifecycleConfiguration", "GetEncryptionConfiguration", "GetBucketWebsite", "GetBucketPublicAccessBlock",
 )
 """What an S3 client would need to learn a bucket's details, besides the listings."""
+_EVERYDAY_ACTIONS = {"GetObject": "/file", "PutObject": "/file", "ListBucket": "", "PutBucketPolicy": ""}
+"""Each with what follows the bucket in a resource that it is tried on."""
 _SETTING_NAMES = {
     "versioning": "versioning", "lock": "Object Lock", "quota": "quota", "lifecycle": "lifecycle rules",
     "policy": "policy", "acl": "ACL", "block": "public access block", "ownership": "ownership controls",
@@ -173,6 +179,11 @@ def _delete(call: ApiCall) -> BucketChange:
     return BucketChange(details, lost, call.is_dry_run)
 
 
+def _check_unchanged(call: ApiCall, bucket: BucketInfo, setting: str, subject: str) -> None:
+    if seen := call.query.get(REVISION.name):
+        check_revision(seen, revisions(call.ctx, bucket).get(setting, NO_REVISION), subject)
+
+
 def _update(plan: Callable[[ApiCall, BucketInfo], _Planned]) -> Callable[[ApiCall], BucketChange]:
     """Make a handler that changes settings as `plan` says, except in a dry run. It plans again if they change."""
     def handle(call: ApiCall) -> BucketChange:
@@ -196,6 +207,7 @@ def _update(plan: Callable[[ApiCall, BucketInfo], _Planned]) -> Callable[[ApiCal
 
 @_update
 def _set_quota(call: ApiCall, bucket: BucketInfo) -> _Planned:
+    _check_unchanged(call, bucket, "quota", "the quota")
     used = describe(call.ctx, bucket).bytes
     lost = [f"The bucket already holds {format_size(used)}. That stays, but uploads will be refused."]
     return lost if 0 < call.body.bytes <= used else [], {"quota": call.body.bytes}
@@ -210,6 +222,7 @@ def _set_versioning(call: ApiCall, bucket: BucketInfo) -> _Planned:
 
 @_update
 def _set_lock(call: ApiCall, bucket: BucketInfo) -> _Planned:
+    _check_unchanged(call, bucket, "lock", "Object Lock")
     checks.check_lock(bucket)
     retention = [(name.capitalize(), value) for name, value in call.body._asdict().items() if value is not None]
     lock = object_lock_xml.read_configuration(document("ObjectLockConfiguration", [
@@ -220,6 +233,7 @@ def _set_lock(call: ApiCall, bucket: BucketInfo) -> _Planned:
 
 @_update
 def _set_access(call: ApiCall, bucket: BucketInfo) -> _Planned:
+    _check_unchanged(call, bucket, "access", "the policy or the ACL")
     lost = []
     policy = public_policy(bucket.name) if call.body.access == "public" else ""
     public_access.check_policy(bucket, policy)
@@ -263,7 +277,27 @@ def _set_policy(call: ApiCall, bucket: BucketInfo) -> _Planned:
         return bucket_losses.of_policy(bucket, ""), {"policy": ""}
     policy = read_policy(call.ctx.node, bucket.name, body)
     public_access.check_policy(bucket, policy)
-    return bucket_losses.of_policy(bucket, policy), {"policy": policy}
+    return [*_lockout(call, bucket, policy), *bucket_losses.of_policy(bucket, policy)], {"policy": policy}
+
+
+def _lockout(call: ApiCall, bucket: BucketInfo, policy: str) -> list[str]:
+    """Warn if a policy begins to deny everyday requests that arrive as this one has."""
+    ctx, request = call.ctx, call.ctx.request
+
+    def context(name: str) -> str | None:
+        header = HEADER_KEYS.get(name)
+        return request.headers.get(header) if header else global_value(name, request, ctx.principal, ctx.node)
+
+    def denies(text: str, action: str) -> bool:
+        resource = bucket.name + _EVERYDAY_ACTIONS[action]
+        return bool(text) and decide_for(request, text, ctx.principal.access_key, action, resource, context) is False
+
+    denied = [it for it in _EVERYDAY_ACTIONS if denies(policy, it) and not denies(bucket.policy, it)]
+    origin = f"over {'HTTPS' if request.is_secure else 'plain HTTP'} from {request.remote_addr or 'an unknown address'}"
+    return [
+        f"This policy denies {', '.join(denied)} to requests like yours, which reach the node {origin}. S3 clients and "
+        "console logins with an access key that connect so will be locked out. A login with a token can undo it."
+    ] if denied else []
 
 
 @_update
@@ -284,6 +318,7 @@ def _set_redundancy(call: ApiCall) -> BucketChange:
 
 def _set_encryption(call: ApiCall) -> BucketChange:
     bucket, (algorithm, key) = _read(call), call.body
+    _check_unchanged(call, bucket, "encryption", "the default encryption")
     replaced = ("sse", "key", "key_id", *(("bucket_key",) if algorithm == "off" else ()))
     setting = {name: value for name, value in bucket.encryption.items() if name not in replaced}
     if algorithm != "off":
@@ -298,6 +333,7 @@ def _set_encryption(call: ApiCall) -> BucketChange:
 
 @_update
 def _put_rule(call: ApiCall, bucket: BucketInfo) -> _Planned:
+    _check_unchanged(call, bucket, f"lifecycle/{call.body.id}", "the rule")
     rules = lifecycle_rules.with_rule(bucket.lifecycle, call.body)
     if call.body.is_filtered:
         require(Feature.LIFECYCLE_FILTERS, call.ctx.node.peers())
@@ -313,6 +349,7 @@ def _delete_rule(call: ApiCall, bucket: BucketInfo) -> _Planned:
     rules = [it for it in bucket.lifecycle if it["id"] != rule_id]
     if len(rules) == len(bucket.lifecycle):
         raise errors.NotFound(f"{bucket.name} has no lifecycle rule {rule_id[:255]!r}")
+    _check_unchanged(call, bucket, f"lifecycle/{rule_id}", "the rule")
     return [f"The rule {rule_id} will be removed."], {"lifecycle": rules}
 
 
@@ -342,12 +379,12 @@ ROUTES = (
     Route("GET", "buckets/{bucket}", Right.READ, lambda call: describe(call.ctx, _read(call)),
           "a bucket's usage and settings", BucketDetails, admits_keys=True),
     _change("DELETE", "", _delete, "delete an empty bucket", action="DeleteBucket"),
-    _change("PUT", "/quota", _set_quota, "set or remove the quota", Quota),
+    _change("PUT", "/quota", _set_quota, "set or remove the quota", Quota, _REVISED),
     _change("PUT", "/versioning", _set_versioning, "enable or suspend versioning", Versioning,
             action="PutBucketVersioning"),
-    _change("PUT", "/lock", _set_lock, "enable Object Lock, and set its default retention", BucketLock,
+    _change("PUT", "/lock", _set_lock, "enable Object Lock, and set its default retention", BucketLock, _REVISED,
             action="PutBucketObjectLockConfiguration"),
-    _change("PUT", "/access", _set_access, "make the bucket public or private", Access,
+    _change("PUT", "/access", _set_access, "make the bucket public or private", Access, _REVISED,
             action="PutBucketPolicy"),
     Route("GET", "buckets/{bucket}/policy", Right.ADMINISTER, _get_document("GetBucketPolicy", lambda it: it.policy),
           "the policy", BucketDocument, admits_keys=True),
@@ -358,10 +395,10 @@ ROUTES = (
     _change("PUT", "/cors", _set_cors, "replace or remove the CORS rules", BucketDocument, action="PutBucketCORS"),
     _change("PUT", "/redundancy", _set_redundancy, "choose parity or replicas", RedundancySetting, ()),
     _change("PUT", "/encryption", _set_encryption, "set or remove the default encryption", BucketEncryption,
-            action="PutEncryptionConfiguration"),
+            _REVISED, action="PutEncryptionConfiguration"),
     _change("POST", "/lifecycle", _put_rule, "add a lifecycle rule, or replace the one with its ID", LifecycleRule,
-            action="PutLifecycleConfiguration"),
+            _REVISED, action="PutLifecycleConfiguration"),
     _change("DELETE", "/lifecycle", _delete_rule, "remove a lifecycle rule",
-            parameters=(Parameter("id", str, "the rule's ID", is_required=True), DRY_RUN),
+            parameters=(Parameter("id", str, "the rule's ID", is_required=True), *_REVISED),
             action="PutLifecycleConfiguration"),
 )

@@ -103,6 +103,7 @@ _ROUTES = (
             Parameter("search", str, "only paths that contain all these words, at any depth", pattern=".{0,200}"),
             Parameter("begins", str, "only names that begin like this"),
             Parameter("removed", bool, "list the removed files that can be restored, at any depth"),
+            Parameter("grouped", bool, "with `removed`: list a subfolder in place of the removed files below it"),
             Parameter(
                 "order", str, f"default: name; the others need a folder of at most {listing.MAX_SORTED_ROWS} rows",
                 choices=("name", *listing.ORDERS),

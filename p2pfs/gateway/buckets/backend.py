@@ -211,6 +211,13 @@ class Backend:
         """
         return self._require(bucket, key, version_id)[2]
 
+    def replaced_version(self, bucket: str, key: str) -> Object | None:
+        """Return the content that a write or deletion destroys while versioning is suspended. It may be noncurrent."""
+        if self.bucket(bucket).versioning != "Suspended":
+            return None
+        null = self._find(bucket, key, rows.NULL_VERSION)[2]
+        return null if null and null.cid else None
+
     def _require(self, bucket: str, key: str, version_id: str) -> tuple[BucketInfo, RowKey, Object]:
         """Like `object`, with the bucket and the key of the version's row."""
         settings, current, version = self._find(bucket, key, version_id)

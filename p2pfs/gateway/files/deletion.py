@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections import defaultdict
 from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.buckets import object_lock
 from p2pfs.core.buckets.names import split_name
-from p2pfs.core.buckets.rows import NULL_VERSION, Object
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.batch_deletion import DeleteOp, delete_all
 from p2pfs.gateway.common.caller_node import CallerNode
@@ -122,17 +120,10 @@ class _Plan:
         self._node.checks.authorize("DeleteObject", bucket, key, row.version or "")
         self._objects[bucket].append(DeleteOp(key))
         row = row._replace(versions=1)
-        if versioning == "Suspended" and (null := self._null_version(bucket, key)):
+        if versioning == "Suspended" and (null := self._backend.replaced_version(bucket, key)):
             self.lost.append(row._replace(size=null.length))
         else:
             (self.restorable if versioning else self.lost).append(row)
-
-    def _null_version(self, bucket: str, key: str) -> Object | None:
-        """Return the content that a delete marker replaces while versioning is suspended. It need not be current."""
-        with contextlib.suppress(S3Error):
-            null = self._backend.object(bucket, key, NULL_VERSION)
-            return null if null.cid else None
-        return None
 
     def _add_versions(self, row: FileRow, bucket: str, key: str) -> None:
         if row.version:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import hashlib
+import re
+from collections.abc import Callable
 from functools import partial
 
 from werkzeug.wrappers import Request, Response
@@ -14,6 +16,9 @@ from p2pfs.gateway.common.file_response import add_sandbox, respond, set_etag
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files.file_rows import EncryptedRow, FileRow, last_segment
 from p2pfs.gateway.http.conditional import NOT_MODIFIED, Validators, failed_precondition
+
+_LACKS_CHARSET = re.compile(r"text/(?!html|xml)[\w.-]+", re.IGNORECASE)
+"""Browsers and S3 clients upload text so. HTML and XML name their encoding themselves."""
 
 
 def file_response(request: Request, node: NodeClient, row: FileRow, is_download: bool, etag: str = "") -> Response:
@@ -39,9 +44,17 @@ def file_response(request: Request, node: NodeClient, row: FileRow, is_download:
     if failed is not None and failed not in NOT_MODIFIED:
         raise ConditionFailed(f"{failed} does not hold: the ETag is {etag}")
     content_type, encoding = row.content_type or sniff, "" if is_download else row.content_encoding or ""
+    if _LACKS_CHARSET.fullmatch(stored := row.content_type or "") and not (failed or is_download or encoding):
+        content_type = _with_charset(stored, sniff) if "Range" not in request.headers else stored
     response = Response(status=304) if failed else respond(request, read, size, content_type, etag, encoding)
     set_etag(response, etag)
     return sandboxed(response, "attachment" if is_download else "inline", last_segment(row.path))
+
+
+def _with_charset(content_type: str, sniff: Callable[[], str]) -> str:
+    """Name UTF-8 if the file begins so. Otherwise a browser assumes a legacy encoding."""
+    is_utf8 = sniff().endswith(("charset=utf-8", "json"))
+    return f"{content_type}; charset=utf-8" if is_utf8 else content_type
 
 
 def opaque_etag(row: FileRow) -> str:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.gateway.common.caller_node import CallerNode
-from p2pfs.gateway.files import lookup, row_sources
+from p2pfs.gateway.files import lookup, removed_entries, row_sources
 from p2pfs.gateway.files.cursors import Page, Source, decode_cursor, encode_cursor, read_page
 from p2pfs.gateway.files.file_rows import BY_CID, FILE_MARK, FileRow, is_folder, pin_name, relative_to
 from p2pfs.gateway.files.row_sources import Filter
@@ -35,6 +35,7 @@ class Query(NamedTuple):
     begins: str = ""
     removed: bool = False
     order: str = "name"
+    grouped: bool = False
 
 
 class Folder(NamedTuple):
@@ -64,6 +65,7 @@ def list_folder(node: CallerNode, path: str, query: Query) -> Folder:
         node.require_token("removed files")
     is_recursive = query.removed or bool(query.search.strip())
     selected = Filter(query.search, query.begins, "removed" if query.removed else "live", is_recursive)
+    selected = selected._replace(is_grouped=query.grouped and query.removed and not query.search.strip())
     folder, found = _open(node, path, selected)
     if query.order == "name":
         rows, following = read_page(found, query.after, query.limit)
@@ -122,6 +124,8 @@ def _open(node: CallerNode, path: str, selected: Filter) -> tuple[Folder, Source
     if pinned is None:
         return Folder(path, "prefix", True), found
     name = pin_name(pinned.pin)
+    if name and selected.state == "removed":
+        found.insert(0, ("entries", partial(removed_entries.page, node, pinned, path, selected)))
     return Folder(path, "directory", bool(name), name or None), found
 
 

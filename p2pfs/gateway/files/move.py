@@ -20,8 +20,9 @@ from p2pfs.core.meta.folder_scan import Scan
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.caller_node import CallerNode
+from p2pfs.gateway.common.error_status import ConditionFailed
 from p2pfs.gateway.files import lookup, selection
-from p2pfs.gateway.files.file_rows import BY_CID, FileRow, file_path, is_folder, name_in, pin_name
+from p2pfs.gateway.files.file_rows import BY_CID, FileRow, file_path, is_folder, last_segment, name_in, pin_name
 from p2pfs.gateway.files.object_copy import NEEDS_CUSTOMER_KEY, ObjectCopy
 from p2pfs.s3_formats.access import policies
 from p2pfs.s3_formats.checks import check_key
@@ -42,6 +43,8 @@ class MoveRequest(NamedTuple):
     """A new name for a single path."""
     after: str | None = None
     """The `next` value of the previous response."""
+    merge: bool = True
+    """False: 412 if a folder would join one that exists. To continue a move without `after` is such a merge."""
 
 
 class Skipped(NamedTuple):
@@ -62,6 +65,8 @@ class Moved(NamedTuple):
     """What does not move along, is exposed or cannot be undone, in sentences."""
     next: str | None
     """If it is not null, more may remain: repeat the request with this as `after`."""
+    merges: list[str]
+    """The existing folders that moved ones join. Only the first request tells."""
 
 
 def move(node: CallerNode, request: MoveRequest, is_dry_run: bool) -> Moved:
@@ -72,11 +77,15 @@ def move(node: CallerNode, request: MoveRequest, is_dry_run: bool) -> Moved:
     plan = _Plan(node, request)
     for row in rows:
         plan.add(row)
+    merges = [] if request.after else plan.merges()
+    if merges and not request.merge:
+        raise ConditionFailed(f"the folder {merges[0][:200]!r} already exists, so nothing was moved")
+    lost = [*plan.lost, *([] if request.after else plan.exposures())]
     if not is_dry_run:
         plan.apply()
     skipped = {it.path for it in plan.skipped}
     sizes = [row.size or 0 for row in rows if row.path not in skipped]
-    return Moved(len(sizes), sum(sizes), plan.skipped, list(plan.lost), following)
+    return Moved(len(sizes), sum(sizes), plan.skipped, lost, following, merges)
 
 
 def _check_request(node: CallerNode, request: MoveRequest) -> None:
@@ -116,6 +125,35 @@ class _Plan:
             target = self._target_of(row)
             {"object": self._add_object, "pin": self._add_pin, "entry": self._add_entry}[row.kind](row, target)
             self._targets.add(target)
+
+    def merges(self) -> list[str]:
+        """Return the new paths of the selected folders that exist already."""
+        return [new for old, new in self._new_paths() if is_folder(old) and self._exists(new)]
+
+    def exposures(self) -> Iterator[str]:
+        """Yield a sentence for each shared folder that files enter."""
+        try:
+            shared = {it.ref for it in self._node.shares() if it.type == "folder"}
+        except (errors.Unready, errors.Unreachable):  # pins move without a Raft leader
+            yield "The share links cannot be checked now, so the new folder may be shared."
+            return
+        paths = self._new_paths()
+        for ref in sorted(shared):
+            enters = any(new.startswith(ref) or (is_folder(new) and ref.startswith(new)) for _, new in paths)
+            if enters and not all(old.startswith(ref) for old, _ in paths):
+                yield f"{ref} is shared: anyone who has its link will be able to read what is moved there."
+
+    def _new_paths(self) -> list[tuple[str, str]]:
+        """Return each selected path that is not skipped, and what it becomes."""
+        to, name, skipped = self._request.to, self._request.name, {it.path for it in self.skipped}
+        pairs = ((it, to + (name or last_segment(it)) + "/" * is_folder(it)) for it in self._request.paths)
+        return [(old, new) for old, new in pairs if old != new and old not in skipped]
+
+    def _exists(self, folder: str) -> bool:
+        try:
+            return any(selection.expand(self._node, folder)("", 1))
+        except (errors.Forbidden, errors.UsageError):  # a key may write where it may not list; a path may be too long
+            return False
 
     def apply(self) -> None:
         for pin, changes in self._entries.items():

@@ -45,6 +45,8 @@ def recover(node: CallerNode, request: RecoverRequest, role: str, is_dry_run: bo
     for row in rows:  # a refusal comes before any change
         if row.kind == "object" and node.principal.access_key:
             _authorize(node, backend, row, is_copy=bool(request.version))
+        if row.kind == "object" and request.version:
+            _check_harmless(backend, row)
     for row in () if is_dry_run else rows:
         if row.kind == "object":
             _recover_object(node, backend, row, is_copy=bool(request.version))
@@ -70,6 +72,16 @@ def _authorize(node: CallerNode, backend: Backend, row: FileRow, is_copy: bool) 
     ObjectCopy(bucket, old, bucket, key).authorize(node, backend, row.version or "")
 
 
+def _check_harmless(backend: Backend, row: FileRow) -> None:
+    """Raise Refused if a copy of this version would take the place of another one."""
+    bucket, key = split_name(name_in(row.path))
+    if (replaced := backend.replaced_version(bucket, key)) and replaced.version_id != row.version:
+        raise errors.Refused(
+            f"versioning of {bucket} is suspended, so this would destroy another version of {key[:200]!r}; enable "
+            "versioning first"
+        )
+
+
 def _markers(backend: Backend, bucket: str, key: str) -> list[Object]:
     """Return the delete markers that hide a key, oldest first."""
     return list(takewhile(lambda it: not it.cid, backend.history(bucket, key)))[::-1]
@@ -81,7 +93,8 @@ def _recover_object(node: CallerNode, backend: Backend, row: FileRow, is_copy: b
         copy = ObjectCopy(bucket, backend.object(bucket, key, row.version or ""), bucket, key)
         if not node.checks.may_overwrite(bucket, key):
             backend = backend.without_overwrites()
-        backend.copying(bucket, copy.source, row.version or "").put(bucket, copy.build(node, backend), None)
+        view = backend.copying(bucket, copy.source, row.version or "")
+        view.put(bucket, copy.build(node, backend), lambda _: _check_harmless(backend, row))
         return
     for marker in _markers(backend, bucket, key):
         backend.delete_version(bucket, key, marker.version_id)

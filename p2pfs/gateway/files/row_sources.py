@@ -10,7 +10,16 @@ from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.rows import OBJECT, BucketInfo, parse_object
 from p2pfs.core.ipld.directory_pages import entries_from
-from p2pfs.core.meta.folder_scan import MAX_WORK, Entry, Scan, has_words, name_before, position_after
+from p2pfs.core.meta.folder_scan import (
+    MAX_WORK,
+    Entry,
+    Scan,
+    fold,
+    has_words,
+    name_before,
+    position_after,
+    subfolder_of,
+)
 from p2pfs.gateway.common import block_loader
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files.cursors import Page
@@ -28,10 +37,12 @@ class Filter(NamedTuple):
     state: str = "live"
     """`live`, `removed`, or for objects `any`, which includes keys that have only delete markers."""
     is_recursive: bool = False
+    is_grouped: bool = False
+    """With `removed`, a subfolder stands for all that is removed below it."""
 
     def matches(self, name: str) -> bool:
         """Return whether a name relative to the folder is selected."""
-        return name.startswith(self.begins) and has_words(name, self.search.casefold().split())
+        return name.startswith(self.begins) and has_words(name, fold(self.search).split())
 
 
 def visible_buckets(node: CallerNode, after: str = "") -> Iterator[BucketInfo]:
@@ -64,14 +75,28 @@ def names(node: CallerNode, bucket: str, folder: str, selected: Filter, position
         if "cid" in entry:
             return pin_row(node, key, entry)
         if "value" not in entry:
-            return FileRow(last_segment(key), base + key, "folder", "prefix")
+            return FileRow(last_segment(key), base + key, "folder", "prefix", removed=selected.state == "removed")
         obj = parse_object(key, entry["value"])
         found = object_row(bucket, obj, now_ms)._replace(versions=entry["versions"])
         return found._replace(removed=True, version=obj.version_id) if selected.state == "removed" else found
 
+    if selected.is_grouped:
+        entries, following = _grouped(entries, following, folder)
     rows = list(map(row, entries))
     pinned = {it.path for it in rows if it.kind == "pin"}  # the node knows only the directories on its own disk
     return [it for it in rows if it.kind != "prefix" or it.path not in pinned], following
+
+
+def _grouped(entries: list[Entry], following: str | None, folder: str) -> tuple[list[Entry], str | None]:
+    """Replace the entries of each subfolder by that. The node would list every subfolder that has older versions."""
+    grouped: dict[str, Entry] = {}
+    subfolder = ""
+    for entry in entries:
+        subfolder = subfolder_of(entry["key"], "/", len(folder))
+        grouped[subfolder or entry["key"]] = {"key": subfolder} if subfolder else entry
+    if subfolder and following is not None:
+        following = max(following, position_after(subfolder, is_subfolder=True))
+    return list(grouped.values()), following
 
 
 def _browse_visible(node: CallerNode, scan: Scan, bucket: str, state: str) -> tuple[list[Entry], str | None]:

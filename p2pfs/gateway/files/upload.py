@@ -98,6 +98,8 @@ def _put_object(
     def require_absent(current: Object | None) -> None:
         if current is not None:
             raise ConditionFailed(f"{SCHEME}{bucket}/{key} already exists")
+        if backend.cached_bucket(bucket).versioning and backend.replaced_version(bucket, key):
+            raise ConditionFailed(f"{SCHEME}{bucket}/{key} has a removed version that this would destroy")
 
     check_key(key)
     node.checks.authorize("PutObject", bucket, key)
