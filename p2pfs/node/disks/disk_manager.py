@@ -90,6 +90,8 @@ class DiskManager(Worker):
         self._pressures: object = None
         self._pending: set[int] = set()
         """Shards to plan, including those being moved."""
+        self._moved_before_bytes = 0
+        """`mover.moved_bytes` when no shard was last pending."""
         self._unsettled: dict[int, ShardPlan] = {}
         self._with_unpinned: set[int] = set()
         self._waiting: dict[int, float] = {}
@@ -135,6 +137,11 @@ class DiskManager(Worker):
     def pending_shards(self) -> int:
         """The number of shards that are still to be checked or moved after the last change of the disks."""
         return len(self._pending.union(self._waiting))
+
+    @property
+    def moved_bytes(self) -> int:
+        """What has been copied for those shards. It grows also during a walk or a large job, unlike their number."""
+        return self.mover.moved_bytes - self._moved_before_bytes
 
     @property
     def time_left_s(self) -> float | None:
@@ -210,6 +217,8 @@ class DiskManager(Worker):
         if not is_changed and self._pending <= self._counted and not self._resumed:
             self._checked = redundancy
         self._checked[0].update(redundancy[0])  # a new disk takes copies, so its loss counts before the pass ends
+        if not self.pending_shards:
+            self._moved_before_bytes = self.mover.moved_bytes
         if is_changed or (not self._pending and pressures != self._pressures):  # fuller disks restart no pass
             self._topology, self._pressures = topology, pressures
             self._pending, self._are_empty_shards_pending = set(range(SHARDS)), True

@@ -27,7 +27,7 @@ from p2pfs.node.repair.lost_pins import DamagedPin
 from p2pfs.node.services import Services
 from p2pfs.node.status.local_problems import own_problems
 from p2pfs.node.status.parity import lacks_isal, policy_shortage, stored_stripes
-from p2pfs.units import format_duration
+from p2pfs.units import format_duration, format_size
 
 MAX_LOST_PINS = 100
 """Maximum number of lost pins that one member reports."""
@@ -69,6 +69,8 @@ class NodeHealth(NamedTuple):
     """The size of its copies of blocks that are also where they belong, and will be dropped."""
     time_left_s: Annotated[int, between(0, 2**63 - 1)] | None = None
     """How long its own repairs and moves will take at their recent speed. None from an older version."""
+    moved_bytes: Annotated[int, between(0, 2**63 - 1)] = 0
+    """What it has copied between its disks since it had no `pending_shards`."""
 
 
 def node_health(services: Services) -> NodeHealth:
@@ -84,7 +86,7 @@ def node_health(services: Services) -> NodeHealth:
         tuple(own_problems(services)), LedgerReport(services.ledger.status(), is_failing),
         tuple(services.disk_reports.own()), services.disk_manager.pending_shards, stripes,
         services.conversions.backlog, lacks_isal=lacks_isal(services), temporary_bytes=audit.stripes.temporary_bytes,
-        time_left_s=round(left_s),
+        time_left_s=round(left_s), moved_bytes=services.disk_manager.moved_bytes,
     )
 
 
@@ -175,6 +177,7 @@ def cluster_health(services: Services) -> ClusterHealth:
     )
     rebalancing = [
         f"rebalancing the disks of {name}: {report.pending_shards} of {SHARDS} shards to go"
+        + (f", {format_size(report.moved_bytes)} copied" if report.moved_bytes else "")
         + (f", about {format_duration(report.time_left_s)}" if report.time_left_s else "")
         for name, report in sorted(reports.items()) if report.pending_shards
     ]

@@ -43,11 +43,16 @@ class HealthMonitor(Worker):
         before = self._seen
         self.log_changes(local_faults(self._services))
         is_counted = self._services.audit.is_current and self._seen <= self._logged.keys()
-        self._services.history.note_faults(time.time(), [*self._logged.values()], is_counted)
+        self._services.history.note_faults(time.time(), [*self._logged.values()], is_counted, self._what_works())
         if before and not self._seen and self._services.audit.report.gc_blocker:
             self._services.audit.retry_collection()  # otherwise `status` shows the stale reason for up to an hour
         self._recheck_catalog(time.monotonic())
         return INTERVAL_S
+
+    def _what_works(self) -> dict[str, bool]:
+        members = {it.name: it.state != "dead" for it in self._services.cluster.members()}
+        disks = self._services.disk_reports.own()
+        return members | {it.title: it.is_working or it.state in ("draining", "drained") for it in disks}
 
     def log_changes(self, faults: list[str]) -> None:
         """Log each fault once it is seen twice in a row. Faults that differ only in their numbers count as one."""

@@ -52,3 +52,40 @@ def test_the_oldest_events_go():
     for now in range(MAX_EVENTS + 1):
         history.note_alert(now, "ntfy", "x" * 1000, is_sent=False)
     assert (len(history.events), history.events[-1].at) == (MAX_EVENTS, 1)
+
+
+DISK = "the disk /mnt/b of a"
+
+
+def test_an_absence_is_over_only_if_the_disk_or_node_is_back():
+    history = History()
+    history.note_faults(0, [f"{DISK} is missing (not mounted); mount it", "dead: b; go", "dead: c; go"], True)
+    history.note_faults(5, [f"{DISK} is unused (no such directory); correct that", "dead: c; start it"], True)
+    assert not any(it.startswith("over") for it in texts(history))
+    history.note_faults(7, [], True, {DISK: False, "c": True})
+    history.note_faults(9, [], True, {"c": True})
+    assert texts(history)[3:] == [
+        "given up after 5.0 s: b is dead", f"{DISK} is unused (no such directory)", "over after 7.0 s: c is dead",
+        f"given up after 9.0 s: {DISK} is unused (no such directory)",
+    ]
+
+
+def test_what_began_before_a_restart_ends_once():
+    history = History()
+    history.note_faults(0, ["dead: b; start it", f"{'long ' * 99}; look", SHORT], True)
+    for start in (100, 200):
+        history = History(history.events)
+        history.note_faults(start, [], True, {"b": True})
+        assert len(history.events) == (3 if start == 100 else 6), "the faults may not have been noticed yet"
+        history.note_faults(start + 80, [], True, {"b": True})
+    assert texts(history)[3::2] == ["over after at most 3 m: b is dead", "nothing is left to repair, after at most 3 m"]
+    assert len(history.events) == 6
+
+
+def test_a_fault_that_outlasts_a_restart_is_one_fault():
+    history = History()
+    history.note_faults(0, ["dead: b; start it"], True)
+    history = History(history.events)
+    history.note_faults(50, ["dead: b; start it"], True)
+    history.note_faults(60, [], True, {"b": True})
+    assert texts(history) == ["b is dead", "over after 1 m: b is dead"]
