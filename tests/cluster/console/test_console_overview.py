@@ -64,12 +64,12 @@ def test_objects_alone_fill_a_node(page: Page) -> None:
     page.node.options["storage.max_size"] = "180MiB"  # on smaller disks, chance may fill three to the last 2 MiB
     page.node.start()
     page.open("", "read")
-    page.wait_text("#headline", "nothing is stored yet")
+    page.wait_text("#headline", "some disks are on one device")
+    assert page.element("#health").get_attribute("data-verdict") == "degraded"
     page.wait_text("#reasons", "3 replicas does not survive the loss of a disk")  # all are on one
     page.wait_text("#forecast", "No forecast yet")
     assert send(s3_port(page.node), "GET", "/minio/health/live").status == 200
     s3 = fill(page, 1, MIB)
-    page.wait_text("#headline", "some disks are on one device")
     assert Api(page.node).json("GET", "usage")["fits_bytes"] == page.node.json("df")[0]["fits"]
     assert [s3("PUT", "/backups/large", os.urandom(54 * MIB)).status, s3("GET", "/backups/none").status] == [200, 404]
     page.wait_text("#headline", "nearly full")
@@ -145,6 +145,10 @@ def test_a_dead_disk_stands_once_and_is_forgotten(page: Page, disks: list[Path])
     page.press(f"Forget: {disks[1]}")
     page.confirm("No loss is to be expected")
     page.wait(lambda: "missing" not in page.text(".disks"), "it is forgotten")
+    page.press("Overview", "nav")
+    page.wait_text("#headline", f"the disk {disks[1]} of node-a is unused")
+    page.wait_text("#history", "is unused")
+    assert "Over after" not in page.text("#history")
 
 
 def test_a_failing_disk_is_marked(page: Page, disks: list[Path]) -> None:
@@ -163,6 +167,30 @@ def test_a_single_disk_is_healthy_without_redundancy(driver: Browser, tmp_path: 
         fill(page := Page(cluster[0], driver), 1, 100)
         page.open("")
         page.wait_text("#headline", "Healthy, but without redundancy")
+        assert page.element("#health").get_attribute("data-verdict") == "degraded"
+
+
+def test_fewer_replicas_after_a_forgotten_member_are_not_green(driver: Browser, tmp_path: Path) -> None:
+    with buckets.serving(tmp_path, 3, gateway__listen="127.0.0.1:0") as cluster:
+        fill(page := Page(cluster[0], driver), 1, 100)
+        page.open("")
+        page.wait_text("#headline", "all data has its full redundancy")
+        cluster[2].kill()
+        page.wait_text("#history", "node-c is dead")
+        cluster[0].cli("forget", "node-c")
+        page.wait_text("#history", "Given up after")
+        page.wait_text("#headline", "2 of 3 replicas")
+        assert page.element("#health").get_attribute("data-verdict") == "degraded"
+
+
+def test_a_rebuild_between_disks_shows_progress(page: Page, disks: list[Path]) -> None:
+    fill(page, 20, MIB)
+    page.node.stop()
+    page.node.options["repair.rate"] = "1MiB"
+    page.node.start()
+    page.open("cluster")
+    disks[1].rename(disks[1].with_name("away"))
+    page.wait_text("#repair", "MiB copied")
 
 
 def test_forget_first_names_what_would_be_lost(page: Page, disks: list[Path]) -> None:

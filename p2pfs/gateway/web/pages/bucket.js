@@ -5,6 +5,7 @@ import { Lifecycle } from "./bucket_lifecycle.js";
 import { Settings } from "./bucket_settings.js";
 import { confirmChange } from "./changes.js";
 import { Button, Loaded, Meter, PageHeader, toast } from "./components.js";
+import { deleteRows } from "./file_actions.js";
 import { Icon } from "./icons.js";
 import { html } from "./lib.js";
 import { navigate } from "./router.js";
@@ -26,7 +27,11 @@ const Usage = ({ bucket }) => html`<dl id="usage" class="figures">
   <${Figure} label="Unfinished uploads" value=${count(bucket.uploads)} />
 </dl>`;
 
-function Deletion({ name }) {
+function Deletion({ name, onChange }) {
+  async function empty() {
+    await deleteRows([{ path: `s3://${name}/`, type: "folder", kind: "bucket" }], { permanent: true });
+    onChange();
+  }
   async function remove() {
     const question = { title: `Delete the bucket ${name}?`, action: "Delete" };
     if (!await confirmChange({ path: `buckets/${name}`, method: "DELETE" }, question)) return;
@@ -36,9 +41,12 @@ function Deletion({ name }) {
   return html`<section class="card card-head" aria-labelledby="deletion-title">
     <div>
       <h2 id="deletion-title">Deletion</h2>
-      <p class="help">The bucket must have no objects and no older versions.</p>
+      <p class="help">Only an empty bucket can be deleted. Emptying deletes all objects with their older versions.</p>
     </div>
-    <${Button} kind="risky" icon="remove" onClick=${remove}>Delete bucket<//>
+    <div class="buttons">
+      <${Button} kind="risky" onClick=${empty}>Empty bucket<//>
+      <${Button} kind="risky" icon="remove" onClick=${remove}>Delete bucket<//>
+    </div>
   </section>`;
 }
 
@@ -55,6 +63,6 @@ export function Bucket({ name }) {
       <${Usage} bucket=${bucket} />
       <${Settings} bucket=${bucket} onChange=${details.reload} />
       <${Lifecycle} bucket=${bucket} onChange=${details.reload} />
-      ${may("delete") && html`<${Deletion} name=${name} />`}`}
+      ${may("delete") && html`<${Deletion} name=${name} onChange=${details.reload} />`}`}
     <//></div>`;
 }

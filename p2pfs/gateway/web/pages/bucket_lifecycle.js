@@ -50,6 +50,9 @@ function unusedId(rules) {
   return `rule-${number}`;
 }
 
+// With it, the node refuses to change a rule that is no longer as this page has shown it.
+const revisionOf = (bucket, id) => bucket.revisions[`lifecycle/${id}`] ?? "none";
+
 function RuleForm({ bucket, old, close }) {
   const [rule, setRule] = useState(old ?? { id: unusedId(bucket.lifecycle), prefix: "", is_enabled: true, tags: [] });
   const bind = (name) =>
@@ -63,7 +66,7 @@ function RuleForm({ bucket, old, close }) {
     const body = { ...rule, expire_date: rule.expire_date || null };
     for (const name of NUMBERS) body[name] = rule[name] ? Number(rule[name]) : null;
     for (const name of SIZES) body[name] = (rule[name] ?? "") === "" ? null : Number(rule[name]);
-    const request = { path: `buckets/${bucket.name}/lifecycle`, method: "POST", body };
+    const request = { path: `buckets/${bucket.name}/lifecycle`, method: "POST", query: { revision: revisionOf(bucket, rule.id) }, body };
     return change(request, { title: `Let this rule delete from ${bucket.name}?`, action: "Save the rule" });
   }
   const hasVersions = bucket.versioning !== "off" || old?.noncurrent_days || old?.noncurrent_kept
@@ -99,13 +102,12 @@ function RuleForm({ bucket, old, close }) {
 
 export function Lifecycle({ bucket, onChange }) {
   async function report(text, changing) {
-    if (!await changing) return;
-    toast(text);
+    if (await changing) toast(text);
     onChange();
   }
   const edit = (old) => report("Saved the rule.", openDialog(RuleForm, { bucket, old }));
   const remove = ({ id }) => report("Removed the rule.", confirmChange(
-    { path: `buckets/${bucket.name}/lifecycle`, method: "DELETE", query: { id } },
+    { path: `buckets/${bucket.name}/lifecycle`, method: "DELETE", query: { id, revision: revisionOf(bucket, id) } },
     { title: `Remove the rule ${id}?`, action: "Remove" },
   ));
   const columns = [

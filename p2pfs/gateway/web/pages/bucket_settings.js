@@ -11,7 +11,8 @@ import { many, sentence, size } from "./text.js";
 
 const QUOTA_UNITS = { bytes: 1, KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 };
 
-const put = (bucket, setting, body) => ({ path: `buckets/${bucket.name}/${setting}`, method: "PUT", body });
+const put = (bucket, setting, body) =>
+  ({ path: `buckets/${bucket.name}/${setting}`, method: "PUT", query: { revision: bucket.revisions[setting] }, body });
 
 // What new objects get, which is less than the setting where disks or nodes are too few.
 export function Redundancy({ parity, replicas }) {
@@ -49,7 +50,8 @@ function versioning(bucket) {
   const set = (status, action) => [action, () =>
     change(put(bucket, "versioning", { status }), { title: `${action} versioning of ${bucket.name}?`, action })];
   if (bucket.versioning !== "enabled") {
-    const help = "Overwriting or deleting an object destroys its content.";
+    const help = `Overwriting or deleting an object destroys its content${
+      bucket.versioning === "suspended" ? ", unless that was written while versioning was enabled" : ""}.`;
     return { value: sentence(bucket.versioning), help, actions: [set("enabled", "Enable")] };
   }
   const help = "Overwritten and deleted objects are kept as older versions, and can be restored.";
@@ -214,8 +216,7 @@ const SETTINGS = [
 
 function Setting({ id, title, value, help, actions, onChange }) {
   async function perform(run) {
-    if (!await run().catch(toastError)) return;
-    toast(`${title}: saved.`);
+    if (await run().catch(toastError)) toast(`${title}: saved.`);
     onChange();
   }
   return html`<div id=${id}>

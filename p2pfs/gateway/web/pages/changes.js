@@ -20,10 +20,10 @@ export async function change(request, question) {
   return (await send({ dry_run: true })).lost.length ? confirmChange(request, question) : send({});
 }
 
-// A form that closes with the result of `save()`. It stays open if there is none: the user declined a confirmation.
+// A form that closes with the result of `save(task)`. It stays open if there is none: the user declined a confirmation.
 export function FormDialog({ title, size, submit = "Save", save, disabled, close, children }) {
-  async function onSubmit() {
-    const result = await save();
+  async function onSubmit(task) {
+    const result = await save(task);
     if (result) close(result);
   }
   return html`<${Dialog} title=${title} size=${size} onClose=${close}>

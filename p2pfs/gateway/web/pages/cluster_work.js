@@ -1,6 +1,6 @@
 // Repair and scrub, in words.
 
-import { duration, many, size } from "./text.js";
+import { duration, many, sentence, size } from "./text.js";
 
 export const isStuck = (status) => !status.left_bytes && Boolean(status.stripes?.degraded || status.stripes?.at_risk);
 
@@ -12,7 +12,9 @@ export function repairText(status) {
   if (status.shortage) return "Not possible until there is another node";
   if (isStuck(status)) return "Not possible until there is another disk or node";
   // Copies between the disks of one node are not in `left_bytes`.
-  return status.verdict === "healthy" ? "Nothing to do" : "Nothing to copy between nodes";
+  const work = status.digest.activity.filter((text) => text.startsWith("rebalancing"));
+  if (work.length) return work.map(sentence).join(". ");
+  return status.verdict === "healthy" ? "Nothing to do" : "Nothing is being copied";
 }
 
 export function scrubText(state) {

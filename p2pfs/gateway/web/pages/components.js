@@ -1,7 +1,7 @@
 // The parts that all pages are made of.
 
 import { Icon } from "./icons.js";
-import { createStore, html, useEffect, useId, useRef, useState } from "./lib.js";
+import { createContext, createStore, html, useContext, useEffect, useId, useLayoutEffect, useRef, useState } from "./lib.js";
 import { ago, sentence } from "./text.js";
 
 const TOAST_MS = 8000;
@@ -87,25 +87,39 @@ export function Field({ label, help, options, value, onValue, ...rest }) {
   </div>`;
 }
 
-// Awaits `onSubmit()`, and shows what it throws.
+// A form tells its dialog with this function whether it is at work.
+export const OnBusy = createContext(null);
+
+// Awaits `onSubmit(task)`, and shows what it throws. A request cannot be taken back, so Cancel is off meanwhile.
+// Work in several requests calls `task.report(text)` between them. That offers Stop, which aborts `task.signal`.
 export function Form({ onSubmit, submit, kind = "primary", disabled, onCancel, children }) {
-  const [{ isBusy, error }, setState] = useState({});
+  const [{ stop, progress, error }, setState] = useState({});
+  const isBusy = Boolean(stop);
+  const onBusy = useContext(OnBusy);
+  useLayoutEffect(() => onBusy?.(isBusy), [isBusy]);
   async function send(event) {
     event.preventDefault();
     if (isBusy) return;
-    setState({ isBusy: true });
+    const control = new AbortController();
+    setState({ stop: control });
     try {
-      await onSubmit();
+      await onSubmit({ signal: control.signal, report: (text) => setState({ stop: control, progress: text }) });
       setState({});
     } catch (failure) {
       setState({ error: failure });
     }
   }
+  function onStop() {
+    stop.abort();
+    setState({ stop, progress: "Stopping …" });
+  }
   return html`<form class="form" onSubmit=${send} aria-busy=${isBusy}>
     ${children}
+    ${progress && html`<p class="help" role="status">${progress}</p>`}
     <${ErrorNote} error=${error} />
     <div class="buttons">
-      ${onCancel && html`<${Button} onClick=${onCancel}>Cancel<//>`}
+      ${progress ? html`<${Button} disabled=${stop.signal.aborted} onClick=${onStop}>Stop<//>`
+        : onCancel && html`<${Button} disabled=${isBusy} onClick=${onCancel}>Cancel<//>`}
       <${Button} type="submit" kind=${kind} disabled=${disabled} aria-disabled=${isBusy}>${submit}<//>
     </div>
   </form>`;
@@ -169,8 +183,11 @@ export const Toasts = () => html`<div class="toasts" role="status">${toasts.use(
 export function SearchBox({ label, value, onValue }) {
   const input = useRef(null);
   const timer = useRef(0);
-  useEffect(() => {
-    if (input.current.value.trim() !== value) input.current.value = value;
+  const sent = useRef(null);
+  // What it has sent comes back as `value`, when the user may have typed on.
+  useLayoutEffect(() => {
+    if (value !== sent.current) input.current.value = value;
+    sent.current = null;
   }, [value]);
   useEffect(() => {
     function onKey(event) {
@@ -184,7 +201,10 @@ export function SearchBox({ label, value, onValue }) {
   }, []);
   function onInput() {
     clearTimeout(timer.current);
-    timer.current = setTimeout(() => onValue(input.current.value.trim()), 200);
+    timer.current = setTimeout(() => {
+      sent.current = input.current.value.trim();
+      onValue(sent.current);
+    }, 200);
   }
   return html`<label class="search"><${Icon} name="search" />
     <input ref=${input} id="search" type="search" placeholder=${label} aria-label=${label} autocomplete="off"

@@ -1,13 +1,14 @@
 // Modal dialogs, and the confirmation that says what an action will destroy.
 
 import { useLoad } from "./api.js";
-import { Field, Form, IconButton, Loaded, Toasts } from "./components.js";
+import { Field, Form, IconButton, Loaded, OnBusy, Toasts } from "./components.js";
 import { createStore, html, useId, useLayoutEffect, useRef, useState } from "./lib.js";
 
-// Open for as long as it is rendered. size: "wide", "full", or none
+// Open for as long as it is rendered. It cannot be closed while its form is at work. size: "wide", "full", or none
 export function Dialog({ title, size = "", onClose, tools, children, ...rest }) {
   const element = useRef(null);
   const id = useId();
+  const [isBusy, setBusy] = useState(false);
   useLayoutEffect(() => {
     const dialog = element.current;
     dialog.showModal();
@@ -17,11 +18,15 @@ export function Dialog({ title, size = "", onClose, tools, children, ...rest }) 
   function onCancel(event) {
     if (event.target !== element.current) return;
     event.preventDefault();
-    onClose();
+    if (!isBusy) onClose();
   }
-  return html`<dialog ref=${element} class=${size} tabindex="-1" aria-labelledby=${id} onCancel=${onCancel} ...${rest}>
-    <header><h2 id=${id}><bdi>${title}</bdi></h2>${tools}<${IconButton} icon="close" label="Close" onClick=${onClose} /></header>
-    ${children}
+  // A browser that lacks `closedby` closes a dialog at the second Escape, without asking.
+  const stayOpen = ({ target }) => isBusy && target.isConnected && target.showModal();
+  return html`<dialog ref=${element} class=${size} tabindex="-1" aria-labelledby=${id} closedby=${isBusy ? "none" : null}
+    onCancel=${onCancel} onClose=${stayOpen} ...${rest}>
+    <header><h2 id=${id}><bdi>${title}</bdi></h2>${tools}
+      <${IconButton} icon="close" label="Close" disabled=${isBusy} onClick=${onClose} /></header>
+    <${OnBusy.Provider} value=${setBusy}>${children}<//>
     <div class="corner"><${Toasts} /></div>
   </dialog>`;
 }
@@ -40,7 +45,9 @@ export function openDialog(Component, props = {}) {
   });
 }
 
-export const closeDialogs = () => opened.get().forEach((entry) => entry.close());
+export function closeDialogs() {
+  if (!document.querySelector("dialog [aria-busy=true]")) opened.get().forEach((entry) => entry.close());
+}
 
 export const Dialogs = () =>
   opened.use().map((entry) => html`<${entry.Component} key=${entry} ...${entry.props} close=${entry.close} />`);
@@ -50,7 +57,7 @@ function Confirmation({ title, action, kind = "danger", run, describe, typed, cl
   const [text, setText] = useState("");
   const word = loss.data !== undefined && (typeof typed === "function" ? typed(loss.data) : typed);
   return html`<${Dialog} title=${title} onClose=${close}>
-    <${Form} submit=${action} kind=${kind} onCancel=${close} onSubmit=${async () => close((await run({})) ?? true)}
+    <${Form} submit=${action} kind=${kind} onCancel=${close} onSubmit=${async (task) => close((await run({}, task)) ?? true)}
       disabled=${loss.data === undefined || Boolean(word && text !== word)}>
       <${Loaded} from=${loss}>${(data) => html`<div class="loss" role="status">${describe(data)}</div>`}<//>
       ${word && html`<${Field} label=${html`Type <b>${word}</b> to confirm`} value=${text} onValue=${setText} />`}
@@ -58,6 +65,6 @@ function Confirmation({ title, action, kind = "danger", run, describe, typed, cl
   <//>`;
 }
 
-// Shows `describe(await run({ dry_run: true }))`, and only then offers `run({})`.
+// Shows `describe(await run({ dry_run: true }))`, and only then offers `run({}, task)`; see Form.
 // Resolves with its answer, or with undefined if the user declines.
 export const confirmLoss = (props) => openDialog(Confirmation, props);

@@ -6,7 +6,7 @@ import { Button, Field, toast } from "./components.js";
 import { confirmLoss, Dialog, openDialog } from "./dialogs.js";
 import { postAll, subject } from "./file_actions.js";
 import { Icon } from "./icons.js";
-import { html, useEffect, useMemo, useState } from "./lib.js";
+import { html, useState } from "./lib.js";
 import { addressOf, asFolder, bucketOf, nameOf, parentOf } from "./paths.js";
 import { navigate } from "./router.js";
 import { count, many, size } from "./text.js";
@@ -42,6 +42,8 @@ const Skipped = ({ skipped }) => skipped.length > 0 && html`
 
 const describe = (plan) => html`
   <p>This moves <b>${plan.next && "at least "}${many(plan.files, "file")}</b> (${size(plan.bytes)}).</p>
+  ${plan.merges.slice(0, MAX_REASONS).map((path) => html`
+    <p><b>The folder <bdi>${path}</bdi> exists already.</b> The files of both will be in it.</p>`)}
   ${plan.lost.map((text) => html`<p>${text}</p>`)}
   <${Skipped} skipped=${plan.skipped} />`;
 
@@ -55,21 +57,19 @@ function MoveForm({ rows, close }) {
   const isOne = rows.length === 1;
   const [name, setName] = useState(nameOf(path));
   const [typed, setTyped] = useState(parentOf(path));
-  const [progress, setProgress] = useState(null);
-  const stop = useMemo(() => new AbortController(), []);
-  useEffect(() => () => stop.abort(), []);
   const to = asFolder(typed);
   const isSameFolder = rows.every((row) => parentOf(row.path) === to);
   const action = isOne && isSameFolder ? "Rename" : "Move";
   const body = { paths: rows.map((row) => row.path), to, name: name === nameOf(path) ? null : name };
-  async function save() {
+  async function save(task) {
     const plan = await postAll("move", body, { dry_run: true });
     if (!plan.files && !plan.next) throw new Error(plan.skipped[0]?.reason ?? "there is nothing left to move");
-    const question = { title: `${action} ${subject(rows)}?`, action, kind: "primary", run: async () => plan, describe };
-    if ((plan.lost.length || plan.skipped.length || plan.next) && !await confirmLoss(question)) return null;
-    const done = await postAll("move", body, {}, { signal: stop.signal, onPart: ({ files }) => setProgress(files) })
-      .catch((error) => { throw new Error(`${error.message}. Nothing is lost: try again to move what is left.`); })
-      .finally(() => setProgress(null));
+    const merge = plan.merges.length > 0;
+    const verb = merge ? "Merge" : action;
+    const question = { title: `${verb} ${subject(rows)}?`, action: verb, kind: "primary", run: async () => plan, describe };
+    if ((merge || plan.lost.length || plan.skipped.length || plan.next) && !await confirmLoss(question)) return null;
+    const done = await postAll("move", { ...body, merge }, {}, task)
+      .catch((error) => { throw new Error(`${error.message}. Nothing is lost: try again to move what is left.`); });
     // The dry run looks only at the first files, and a policy or a rule may concern later ones.
     const surprises = done.lost.filter((text) => !plan.lost.includes(text));
     if (done.next) toast(`Stopped after ${many(done.files, "file")}. The same move continues from there.`);
@@ -84,9 +84,7 @@ function MoveForm({ rows, close }) {
     <${Field} label="Folder" name="to" placeholder=${bucketOf(path) ? "Choose a bucket" : "The top of Files"}
       value=${typed} onValue=${setTyped} />
     <${Folders} typed=${typed} moved=${rows} onPick=${setTyped} />
-    <p class="help" role="status">${progress === null
-      ? "Type a new folder to create it. Nothing is overwritten. Share links do not follow."
-      : `Moved ${many(progress, "file")} so far. Keep this page open.`}</p>
+    <p class="help">Type a new folder to create it. Nothing is overwritten. Share links do not follow.</p>
   <//>`;
 }
 

@@ -17,11 +17,11 @@ const MAX_VERSIONS = 1000;
 function Name({ row, link }) {
   // No listing would lead to an access key's folder while that is empty.
   const path = row.kind === "bucket" ? row.path + prefix : row.path;
-  const address = row.type === "folder" ? withQuery("/files", { path }) : link({ file: row.path });
+  const address = row.type === "folder" ? withQuery("/files", { path, removed: row.removed }) : link({ file: row.path });
   const name = html`<bdi title=${row.name}>${row.name || "/"}</bdi>`;
   return html`<div class="file-name">
     <${Icon} name=${iconOf(row)} />
-    ${row.removed ? name : html`<a href=${address} data-keeps-scroll=${row.type !== "folder" || null}>${name}</a>`}
+    ${row.removed && row.kind !== "prefix" ? name : html`<a href=${address} data-keeps-scroll=${row.type !== "folder" || null}>${name}</a>`}
     ${row.kind === "bucket" && html`<${Badge}>bucket<//>`}
     ${row.type === "symlink" && html`<${Badge}>symlink<//>`}
     ${row.locked && html`<${Badge} tone="warn">locked<//>`}

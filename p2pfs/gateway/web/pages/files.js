@@ -19,8 +19,8 @@ import { UploadControls } from "./upload_controls.js";
 
 const PAGE_ROWS = 100;
 const SEARCH_MS = 3000;
-// What proxies commonly accept as a request line.
-const MAX_URL_LENGTH = 8000;
+// Well below what proxies accept as a request line.
+const MAX_URL_LENGTH = 2000;
 // A cursor leads only forward. This maps a page's address to that of the page before it.
 const previousPages = new Map();
 
@@ -30,7 +30,7 @@ async function loadPage({ path, search, order, removed, after }, signal) {
   const isFirst = !after;
   const rows = [];
   for (;;) {
-    const query = { path, search, order, removed, after, limit: PAGE_ROWS - rows.length };
+    const query = { path, search, order, removed, grouped: removed, after, limit: PAGE_ROWS - rows.length };
     const page = await api("folder", { query, signal });
     rows.push(...page.rows);
     after = page.next;
@@ -75,14 +75,23 @@ function PinNote() {
       <${Button} kind="link" onClick=${choose}>Use a bucket<//></span></p>`;
 }
 
+// A form has no limit to its length. It opens a tab, so that an error would not replace the console.
+function postSelection(path, select) {
+  const form = Object.assign(document.createElement("form"), { method: "POST", action: apiUrl("archive", { path }), target: "_blank" });
+  form.append(Object.assign(document.createElement("input"), { type: "hidden", name: "select", value: select }));
+  document.body.append(form);
+  form.submit();
+  form.remove();
+}
+
 function Selection({ view, folder, rows, clear }) {
-  const isWhole = rows.length === folder.rows.length && !folder.next && !view.after && !view.search;
+  const isWhole = view.path && rows.length === folder.rows.length && !folder.next && !view.after && !view.search;
   const select = isWhole ? null : JSON.stringify(rows.map((row) => row.path.slice(view.path.length)));
   const archive = apiUrl("archive", { path: view.path, select });
-  function checkLength(event) {
+  function postIfLong(event) {
     if (archive.length <= MAX_URL_LENGTH) return;
     event.preventDefault();
-    toast("Too many names for one archive. Select fewer, or download the whole folder.", { isError: true });
+    postSelection(view.path, select);
   }
   const act = (action) => async () => { if (await action(rows)) clear(); };
   return html`<div class="toolbar selection">
@@ -90,7 +99,7 @@ function Selection({ view, folder, rows, clear }) {
     <b role="status">${count(rows.length)} selected</b>
     <div class="buttons">
       ${view.removed ? may("restore") && html`<${Button} icon="restore" onClick=${act(restoreRows)}>Restore<//>`
-        : html`<${Button} icon="download" href=${archive} download="" onClick=${checkLength}>Download<//>`}
+        : html`<${Button} icon="download" href=${archive} download="" onClick=${postIfLong}>Download<//>`}
       ${may("delete") && rows.every(isMovable) && html`<${Button} icon="folder" onClick=${act(moveRows)}>Move<//>`}
       ${!view.removed && may("delete") && !view.path.startsWith("ipfs://") && html`
         <${Button} icon="remove" onClick=${act(deleteRows)}>Delete<//>`}
@@ -98,7 +107,7 @@ function Selection({ view, folder, rows, clear }) {
   </div>`;
 }
 
-function Toolbar({ view, link }) {
+function Toolbar({ view, folder, link }) {
   const { path } = view;
   const bucket = bucketOf(path);
   const onSearch = (search) => navigate(link({ search, after: null }), { replace: Boolean(view.search) });
@@ -107,7 +116,10 @@ function Toolbar({ view, link }) {
   return html`<div class="toolbar">
     <${SearchBox} key="${path} ${view.removed}" label=${path ? "Search this folder" : "Search all files"} value=${view.search ?? ""} onValue=${onSearch} />
     ${!path.startsWith("ipfs://") && html`<nav class="tabs" aria-label="View">${tab(false, "Current")}${tab(true, "Removed")}</nav>`}
-    ${path && html`<div class="tools">
+    ${path && view.removed && !view.search && may("restore") && folder?.rows.length > 0 && !folder.pin && html`<div class="tools">
+      <${Button} icon="restore" onClick=${() => restoreRows([{ path, kind: "prefix" }])}>Restore all<//>
+    </div>`}
+    ${path && !view.removed && html`<div class="tools">
       <${IconButton} icon="download" label="Download this folder" href=${apiUrl("archive", { path })} download="" />
       ${may("share") && html`<${IconButton} icon="share" label="Share this folder" onClick=${() => shareRow({ path })} />`}
       ${bucket && may("see buckets") && html`
@@ -122,7 +134,7 @@ function Nothing({ view, folder }) {
   if (view.removed) {
     const isFinal = bucketOf(view.path) && !folder.versioning;
     return html`<${Empty} icon="restore" title="Nothing to restore"><p>${
-      isFinal ? "This bucket has no versioning, so deleted objects are gone at once."
+      isFinal ? "Versioning is not enabled in this bucket, so deleted objects are gone at once."
         : folder.pin ? `Files deleted here remain in the earlier versions of ${folder.pin}.`
           : "Deleted files appear here for as long as they can be restored."}</p><//>`;
   }
@@ -182,7 +194,7 @@ export default function Files({ query }) {
     <section id="files" class="card flush" aria-label="Contents">
       ${selected.length
         ? html`<${Selection} view=${view} folder=${folder} rows=${selected} clear=${() => setChosen(new Set())} />`
-        : html`<${Toolbar} view=${view} link=${link} />`}
+        : html`<${Toolbar} view=${view} folder=${folder} link=${link} />`}
       <${Loaded} from=${listing}>${() => html`
         ${folder.rows.length ? html`<${FileTable} rows=${folder.rows} view=${view} link=${link} chosen=${chosen} setChosen=${setChosen} />`
           : html`<${Nothing} view=${view} folder=${folder} />`}

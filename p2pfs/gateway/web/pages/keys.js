@@ -10,7 +10,7 @@ import { Dialog, openDialog } from "./dialogs.js";
 import { Icon } from "./icons.js";
 import { html, useEffect, useState } from "./lib.js";
 import { navigate } from "./router.js";
-import { sentence } from "./text.js";
+import { contains, sentence } from "./text.js";
 
 const REFRESH_MS = 10000;
 const DAY_S = 86400;
@@ -176,7 +176,7 @@ export default function Keys({ query }) {
       <${IconButton} icon="remove" label="Revoke" of=${titleOf(key)} onClick=${() => revoke(key)} />` },
   ];
   const matches = (key) =>
-    [key.name, key.access_key, scopeOf(key)].join("\n").toLowerCase().includes(search.toLowerCase());
+    contains([key.name, key.access_key, scopeOf(key)].join("\n"), search);
   const empty = search ? html`<${Empty} icon="search" title="No key matches" />`
     : html`<${Empty} icon="key" title="No keys yet">
     <p>Give each program a key of its own, so that you can revoke one without stopping the others.</p><//>`;

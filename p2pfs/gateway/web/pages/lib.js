@@ -4,7 +4,7 @@ import { useEffect, useReducer } from "./vendor/hooks.js";
 import htm from "./vendor/htm.js";
 import { h } from "./vendor/preact.js";
 
-export { render } from "./vendor/preact.js";
+export { createContext, render } from "./vendor/preact.js";
 export * from "./vendor/hooks.js";
 
 export const html = htm.bind(h);

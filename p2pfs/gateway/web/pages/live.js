@@ -61,9 +61,7 @@ function connect() {
 
 // A refusal, unlike a broken connection, ends an EventSource: the token may have expired.
 async function reconnect() {
-  try {
-    if ((await fetch("/", { method: "HEAD" })).status === 401) location.reload();
-  } catch { /* the node is down; the next try will tell */ }
+  await checkLogin();
   connect();
 }
 

@@ -1,7 +1,7 @@
 // The frame around every page: the navigation, the verdict, and the page that the address names.
 
-import { isLimited, isLoggedIn, loginUrl, may, role, useLoad, user } from "./api.js";
-import { Empty, ErrorNote, Loaded, Toasts } from "./components.js";
+import { errorOf, isLimited, isLoggedIn, loginUrl, may, role, useLoad, user } from "./api.js";
+import { Empty, ErrorNote, Loaded, toast, Toasts } from "./components.js";
 import { closeDialogs, Dialogs } from "./dialogs.js";
 import { Icon } from "./icons.js";
 import { html, render, useEffect, useErrorBoundary, useRef } from "./lib.js";
@@ -14,8 +14,10 @@ const ICONS = { overview: "gauge", files: "folder", shares: "share", buckets: "b
 const isAllowed = (page) => may(PAGES[page].right ?? "read");
 
 async function logOut() {
-  await fetch("/logout", { method: "POST", redirect: "manual" });
-  location.assign("/");
+  const answer = await fetch("/logout", { method: "POST", redirect: "manual" }).catch(() => null);
+  if (answer?.ok || answer?.type === "opaqueredirect") return location.assign("/");
+  const { message } = errorOf(answer?.status ?? 0, (await answer?.text()) ?? "");
+  return toast(`You are still logged in: ${message}.`, { isError: true, action: { label: "Try again", run: logOut } });
 }
 
 function Navigation({ page }) {

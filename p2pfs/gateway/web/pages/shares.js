@@ -8,7 +8,7 @@ import { Icon } from "./icons.js";
 import { html, useState } from "./lib.js";
 import { addressOf, iconOf, nameOf } from "./paths.js";
 import { navigate } from "./router.js";
-import { count, dateTime } from "./text.js";
+import { contains, count, dateTime } from "./text.js";
 
 const DAY_S = 86400;
 const LIFETIMES = [[3600, "1 hour"], [DAY_S, "1 day"], [7 * DAY_S, "7 days"], [30 * DAY_S, "30 days"], [365 * DAY_S, "1 year"]];
@@ -76,7 +76,7 @@ export default function Shares({ query: { search = "" } }) {
     },
   ];
   // A pasted link finds its own row.
-  const matches = (share) => share.ref.toLowerCase().includes(search.toLowerCase()) || search.includes(share.path);
+  const matches = (share) => contains(share.ref, search) || search.includes(share.path);
   return html`
     <${PageHeader} title="Share links" help="Each link opens one file or folder without a login, until it expires." />
     <section id="shares" class="card flush" aria-label="Links"><${Loaded} from=${shares}>${(all) => {

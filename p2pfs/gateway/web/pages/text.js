@@ -35,4 +35,8 @@ export function ago(unixSeconds) {
   return seconds > 0 ? `${duration(seconds)} ago` : `in ${duration(-seconds)}`;
 }
 
+// Ignores case, and whether accents are composed.
+const fold = (text) => text.normalize("NFD").toLowerCase();
+export const contains = (text, part) => fold(text).includes(fold(part));
+
 export const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);

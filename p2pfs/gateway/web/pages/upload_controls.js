@@ -5,7 +5,6 @@ import { Button, toast, toastError } from "./components.js";
 import { Icon } from "./icons.js";
 import { html, useEffect, useRef, useState } from "./lib.js";
 import { bucketOf, nameOf } from "./paths.js";
-import { tarOf } from "./tar.js";
 import { many } from "./text.js";
 import { enqueue } from "./uploads.js";
 
@@ -21,10 +20,9 @@ async function upload(path, items) {
   const isBucket = Boolean(bucketOf(path));
   function partsOf(group) {
     // A bucket takes each file alone. A stored directory takes one archive, and so gets one new version.
-    if (isBucket) return group.flatMap(entriesOf).filter(([, file]) => file).map(([name, body]) => ({ path: path + name, body }));
-    if (folder.pin) return [{ path, body: tarOf(group.flatMap(entriesOf)) }];
-    return group.map(({ name, file, entries }) =>
-      (file ? { path: path + name, body: file } : { path: `${path}${name}/`, body: tarOf(entries) }));
+    if (isBucket) return group.flatMap(entriesOf).filter(([, file]) => file).map(([name, file]) => ({ path: path + name, file }));
+    if (folder.pin) return [{ path, entries: group.flatMap(entriesOf) }];
+    return group.map(({ name, file, entries }) => (file ? { path: path + name, file } : { path: `${path}${name}/`, entries }));
   }
   for (const group of folder.pin || items.length > MAX_LINES ? [items] : items.map((item) => [item])) {
     const name = group.length > 1 ? many(group.length, "item") : group[0].name;

@@ -1,5 +1,6 @@
 // The cluster's verdict: as a word in the navigation, as a notice above other pages, and as the overview's headline.
 
+import { loginEnded } from "./api.js";
 import { html } from "./lib.js";
 import { live } from "./live.js";
 import { many, sentence } from "./text.js";
@@ -16,42 +17,59 @@ const isNearlyFull = (peer) => peer.state === "alive" && peer.free != null && pe
 const isEmpty = (status, peers) => !status.pins && !status.blocks && !status.health?.live_blocks
   && !status.stripes?.stripes && !peers.some((peer) => peer.used);
 
-function healthyHeadline(status, peers) {
+// What keeps a healthy cluster from being green, or nothing.
+function reservation(status, peers) {
   const full = peers.filter(isNearlyFull).length;
   const fullDisks = (status.disks ?? []).filter((disk) => disk.state === "full").length;
-  if (full) return `Healthy, but ${peers.length > 1 ? `${many(full, "node is", "nodes are")} ` : ""}nearly full`;
-  if (fullDisks) return `Healthy, but ${many(fullDisks, "disk is", "disks are")} full`;
-  if (status.parity && !status.parity.survives) return `Healthy, but parity ${status.parity.code} is not possible`;
-  if (isEmpty(status, peers)) return "Healthy, and nothing is stored yet";
-  if (status.disks?.some((disk) => disk.device_group)) return "Healthy, but some disks are on one device";
-  const isBare = status.replicas_kept < 2 && !status.parity && !status.stripes?.stripes;
-  return isBare ? "Healthy, but without redundancy" : "Healthy: all data has its full redundancy";
+  const { parity, stripes, replicas, replicas_kept: kept } = status;
+  if (full) return `${peers.length > 1 ? `${many(full, "node is", "nodes are")} ` : ""}nearly full`;
+  if (fullDisks) return `${many(fullDisks, "disk is", "disks are")} full`;
+  if (parity && !parity.survives) return `parity ${parity.code} is not possible`;
+  if (status.disks?.some((disk) => disk.device_group && disk.state !== "drained")) return "some disks are on one device";
+  if (isEmpty(status, peers)) return "";
+  if (!parity && kept < 2 && !stripes?.stripes) return "without redundancy";
+  if (!parity && kept < replicas) return `with only ${kept} of ${replicas} replicas`;
+  if (stripes?.survival?.disks < (parity?.survives.disks ?? 1)) return "some data survives fewer losses";
+  return inShort(status.digest.issues[0]?.what ?? "");
 }
 
-function headline(status, peers) {
-  if (status.verdict === "healthy") return healthyHeadline(status, peers);
-  const [cause] = status.digest.issues;
-  if (cause?.is_absence) return cause.what;
+// The first clause, without brackets. The list of problems has the rest.
+const inShort = (text) => text.replace(/ \([^()]*\)/g, "").split(/[:;.] /)[0].replaceAll("`", "");
+
+function worstFault(status) {
+  const { verdict, digest } = status;
   const health = status.health ?? {};
   const dead = (status.members.dead ?? 0) + (status.members["no-disk"] ?? 0);
   const stripes = status.stripes ?? {};
-  if (status.verdict === "lost" && stripes.lost) return "Lost: some data cannot be rebuilt";
-  if (status.verdict === "at-risk" && stripes.unreachable) return "At risk: some data is unreachable";
-  if (status.verdict === "at-risk" && stripes.at_risk) return "At risk: some data survives no further loss";
-  if (status.verdict === "degraded" && stripes.degraded) return "Degraded: some data survives fewer losses";
-  // The first reason is the worst.
-  if (status.problems?.some((problem) => problem.text === status.reasons[0])) {
-    return `${WORDS[status.verdict] ?? status.verdict}: a node reports a problem`;
+  if (verdict === "lost" && stripes.lost) return "some data cannot be rebuilt";
+  if (verdict === "at-risk" && stripes.unreachable) return "some data is unreachable";
+  if (verdict === "at-risk" && stripes.at_risk) return "some data survives no further loss";
+  if (verdict === "degraded" && stripes.degraded) return "some data survives fewer losses";
+  const [worst] = status.reasons;
+  if (status.problems?.some((problem) => problem.text === worst)) {
+    // Work in hand is no cause while there is a problem to name.
+    return inShort(digest.activity.includes(worst) ? digest.issues[0]?.what ?? worst : worst);
   }
-  switch (status.verdict) {
-    case "lost": return "Lost: some blocks have no replica left";
-    case "at-risk": return health.silent_blocks
-      ? "At risk: some blocks are unreachable" : "At risk: some blocks have one replica left";
+  switch (verdict) {
+    case "lost": return "some blocks have no replica left";
+    case "at-risk": return health.silent_blocks ? "some blocks are unreachable" : "some blocks have one replica left";
     default:
-      if (status.shortage) return `Degraded: ${status.replicas_possible} of ${status.replicas} replicas`;
-      if (health.below_blocks) return "Degraded: some blocks are under-replicated";
-      return dead ? `Degraded: ${many(dead, "node is", "nodes are")} dead` : "Degraded: some state is still unknown";
+      if (status.shortage) return `${status.replicas_possible} of ${status.replicas} replicas`;
+      if (health.below_blocks) return "some blocks are under-replicated";
+      return dead ? `${many(dead, "node is", "nodes are")} dead` : "some state is still unknown";
   }
+}
+
+// `tone` is the verdict whose colour is shown.
+function headline(status, peers) {
+  const { verdict, digest: { issues: [first] } } = status;
+  if (verdict !== "healthy") {
+    return { tone: verdict, headline: first?.is_absence ? first.what : `${WORDS[verdict] ?? verdict}: ${worstFault(status)}` };
+  }
+  const but = reservation(status, peers);
+  if (but) return { tone: "degraded", word: "Caution", headline: `Healthy, but ${but}` };
+  const text = isEmpty(status, peers) ? "Healthy, and nothing is stored yet" : "Healthy: all data has its full redundancy";
+  return { tone: verdict, headline: text };
 }
 
 // A node's name keeps its case.
@@ -64,6 +82,7 @@ export const withCode = (text) =>
 
 export function useVerdict() {
   const { status, peers, isStale, heardAt, trouble } = live.use();
+  if (loginEnded.use()) return { verdict: "trouble", word: "Logged out", headline: "Your login has ended", reasons: [] };
   if (isStale) {
     const age = heardAt ? [`Last updated ${heardAt.toLocaleString()}.`] : [];
     const reasons = [...age, trouble || "This page keeps trying to reach it."];
@@ -72,7 +91,7 @@ export function useVerdict() {
   if (!status) return { verdict: "waiting", headline: "Connecting to the node …", reasons: [] };
   const { survival, issues, activity } = status.digest;
   return {
-    verdict: status.verdict, headline: headline(status, peers), reasons: survival,
+    verdict: status.verdict, ...headline(status, peers), reasons: survival,
     cause: issues[0]?.is_absence ? survival[0] : issues[0]?.what ?? activity[0],
   };
 }
@@ -80,11 +99,11 @@ export function useVerdict() {
 const Sign = ({ verdict }) => html`<span class="sign" aria-hidden="true">${SIGNS[verdict] ?? "!"}</span>`;
 
 export function VerdictBadge() {
-  const { verdict, headline: text } = useVerdict();
+  const { verdict, tone = verdict, word = WORDS[verdict] ?? verdict, headline: text } = useVerdict();
   const { status } = live.use();
-  return html`<a id="health" href="/" data-verdict=${verdict} title=${text}>
-    <${Sign} verdict=${verdict} />
-    <span><b aria-live="polite">${WORDS[verdict] ?? verdict}</b><small id="node">${status?.node}</small></span>
+  return html`<a id="health" href="/" data-verdict=${tone} title=${text}>
+    <${Sign} verdict=${tone} />
+    <span><b aria-live="polite">${word}</b><small id="node">${status?.node}</small></span>
   </a>`;
 }
 
@@ -98,8 +117,7 @@ export function VerdictNotice() {
 }
 
 export function Verdict() {
-  const { verdict, headline: text, reasons } = useVerdict();
-  const tone = text.startsWith("Healthy, but") ? "degraded" : verdict;
+  const { verdict, tone = verdict, headline: text, reasons } = useVerdict();
   return html`<section id="verdict" data-verdict=${tone} aria-label="Cluster health">
     <${Sign} verdict=${tone} />
     <div>
