@@ -14,7 +14,7 @@ ENVIRONMENTS = ROOT / ".peers"
 CONDA_PACKAGES = {
     "caddy": "caddy", "docker-compose": "docker-compose", "garage": "garage", "helm": "kubernetes-helm",
     "mc": "minio-client", "minio": "minio-server", "node": "nodejs", "npm": "nodejs", "rclone": "rclone",
-    "s5cmd": "s5cmd", "tofu": "opentofu", "weed": "seaweedfs", "etcd": "etcd",
+    "s5cmd": "s5cmd", "tofu": "opentofu", "weed": "seaweedfs", "etcd": "etcd", "geckodriver": "geckodriver",
     "kube-apiserver": "kubernetes-server", "kube-controller-manager": "kubernetes-server",
 }
 """The conda-forge package of each program. Other programs are in Debian packages of their own name."""

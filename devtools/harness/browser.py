@@ -1,4 +1,4 @@
-"""Headless Chromium from Debian, for testing the console and taking screenshots."""
+"""Headless Chromium and Firefox from Debian, for testing the console and taking screenshots."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from pathlib import Path
 
 from selenium import webdriver
 from selenium.webdriver.chrome.service import Service
+from selenium.webdriver.firefox.service import Service as FirefoxService
 
 CHROMIUM, DRIVER = shutil.which("chromium"), shutil.which("chromedriver")
 OFFLINE_FLAGS = (
@@ -17,6 +18,20 @@ OFFLINE_FLAGS = (
     "--disable-component-update", "--disable-sync", "--disable-dev-shm-usage", "--hide-scrollbars",
 )
 """Flags for a headless browser that contacts only the page's own host."""
+FIREFOX, GECKODRIVER = shutil.which("firefox-esr") or shutil.which("firefox"), shutil.which("geckodriver")
+OFFLINE_PREFERENCES: dict[str, str | int | bool] = {
+    **dict.fromkeys((
+        "app.normandy.enabled", "app.update.auto", "browser.region.update.enabled", "browser.search.update",
+        "browser.safebrowsing.downloads.enabled", "browser.safebrowsing.malware.enabled",
+        "browser.safebrowsing.phishing.enabled", "datareporting.healthreport.uploadEnabled",
+        "datareporting.policy.dataSubmissionEnabled", "datareporting.usage.uploadEnabled",
+        "extensions.getAddons.cache.enabled", "extensions.update.enabled", "media.gmp-manager.updateEnabled",
+        "network.captive-portal-service.enabled", "network.connectivity-service.enabled", "toolkit.telemetry.enabled",
+        "dom.push.connection.enabled",
+    ), False),
+    "network.dns.disabled": True, "network.proxy.type": 0, "network.trr.mode": 5,
+}
+"""The same for Firefox. It resolves no names, so what these miss reaches no host either."""
 
 
 class Browser(webdriver.Chrome):
@@ -31,6 +46,9 @@ class Browser(webdriver.Chrome):
             options.add_argument(flag)
         if os.geteuid() == 0:
             options.add_argument("--no-sandbox")  # required when running as root
+        self.downloads = Path(self._folder, "downloads")
+        options.add_experimental_option("prefs", {"download.default_directory": str(self.downloads)})
+        options.accept_insecure_certs = True  # of a test's own proxy
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
         super().__init__(options, Service(DRIVER))
         self.resize(width, height)
@@ -57,5 +75,27 @@ class Browser(webdriver.Chrome):
 
     def quit(self) -> None:
         """Quit the browser and remove its profile."""
+        super().quit()
+        shutil.rmtree(self._folder, ignore_errors=True)
+
+
+class Firefox(webdriver.Firefox):
+    """Like `Browser`, for the tests that need none of Chromium's own commands."""
+
+    def __init__(self, width: int = 1400, height: int = 1000) -> None:
+        assert FIREFOX and GECKODRIVER, "apt-get install firefox-esr; geckodriver is in conda-forge"
+        self._folder = tempfile.mkdtemp(prefix="p2pfs-browser-")
+        self.downloads = Path(self._folder, "downloads")
+        options = webdriver.FirefoxOptions()
+        options.binary_location, options.accept_insecure_certs = FIREFOX, True
+        options.add_argument("-headless")
+        downloads = {"browser.download.folderList": 2, "browser.download.dir": str(self.downloads)}
+        for name, value in (*OFFLINE_PREFERENCES.items(), *downloads.items()):
+            options.preferences[name] = value
+        super().__init__(options, FirefoxService(GECKODRIVER, env=os.environ | {"HOME": self._folder}))
+        self.set_window_size(width, height)
+
+    def quit(self) -> None:
+        """Quit the browser and remove its files."""
         super().quit()
         shutil.rmtree(self._folder, ignore_errors=True)

@@ -71,7 +71,8 @@ class Page:
             elif field.get_attribute("type") == "radio":
                 self.element(f'{DIALOG} [name={name}][value="{value}"]').click()
             else:
-                field.send_keys(Keys.CONTROL + "a" + Keys.NULL, Keys.DELETE, value)
+                field.send_keys(Keys.CONTROL + "a")
+                field.send_keys(Keys.DELETE, value)
 
     def submit(self) -> None:
         self.element(f"{DIALOG} [type=submit]:enabled").click()
