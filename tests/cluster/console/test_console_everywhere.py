@@ -79,7 +79,7 @@ class ProxiedPage(Page):
         picker.send_keys("\n".join(map(str, folder.iterdir())))
 
     def release(self) -> None:
-        """Let the next request pass that HOLD_CHANGES holds."""
+        """Let the next request pass that a script has put into `held`."""
         self.wait(lambda: self.driver.execute_script("return held.length"), "a request")
         self.driver.execute_script("held.shift()()")
 
@@ -289,6 +289,26 @@ def test_a_file_that_changes_is_named_and_the_others_arrive(page: ProxiedPage, t
     page.element("#uploads input").send_keys(str(folder / "b"))
     page.wait_text("#uploads", "Stored")
     assert page.files.get("content", f"{top}work/b").body == b"new"
+
+
+def test_a_cancelled_upload_says_what_was_stored(page: ProxiedPage, tmp_path: Path) -> None:
+    top = page.bucket("cancelled")
+    for name in "abcdefgh":
+        (tmp_path / name).write_text(name)
+    page.open(f"files?path={top}")
+    page.wait_text("#files", "This folder is empty")
+    page.driver.execute_script("""
+        const { send } = XMLHttpRequest.prototype;
+        window.held = [];
+        XMLHttpRequest.prototype.send = function (body) { held.push(() => send.call(this, body)); };
+    """)
+    page.pick_folder(tmp_path)
+    page.wait(lambda: page.driver.execute_script("return held.length") == 3, "three requests are under way")
+    page.press(f"Cancel: {tmp_path.name}", "#uploads")
+    for _ in range(3):
+        page.release()
+    page.wait_text("#uploads", "Cancelled. 3 of 8 files had been stored.")
+    assert len(page.files.listed(f"{top}{tmp_path.name}/")) == 3
 
 
 def test_an_upload_outlasts_the_login(page: ProxiedPage, tmp_path: Path) -> None:
