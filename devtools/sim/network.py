@@ -330,6 +330,10 @@ class TlsSocket(Socket):
         if self.is_server:
             self.send(b"!")
 
+    def version(self) -> str:
+        """Return the version of the protocol."""
+        return "TLSv1.3"
+
     def getpeercert(self, binary_form: bool = False) -> Any:
         """Return the peer's certificate."""
         return self._peer.certificate if binary_form else {"subject": ()}

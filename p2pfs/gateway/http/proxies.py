@@ -15,6 +15,8 @@ UNKNOWN = ""
 """Stands for an unknown address. It matches no network."""
 MAX_HOPS = 16
 """The number of addresses that are read from the end of a forwarding header."""
+TLS_VERSION = "p2pfs.tls_version"
+"""The WSGI environ key for the client's version of TLS, such as `1.3`. It is empty without TLS, or behind a proxy."""
 _CLAIMED = "p2pfs.claimed"
 _WITH_PORT = re.compile(r"\[([^\]]*)\](?::[0-9]+)?|([0-9.]+):[0-9]+")
 _FOR = re.compile(r'\bfor="?([^";,]{0,100})', re.IGNORECASE)
@@ -58,6 +60,7 @@ class Proxies:
         if hops is not None or scheme is not None:  # otherwise keep the scheme of the connection
             is_secure = {it.strip().lower() for it in (scheme or "").split(",")} == {"https"}
             origin["wsgi.url_scheme"] = "https" if is_secure else "http"
+            origin[TLS_VERSION] = ""
         return origin
 
     def _client_address(self, header: str) -> str:

@@ -32,7 +32,7 @@ from p2pfs.gateway.http.access_log import ACCESS_LOG
 from p2pfs.gateway.http.body import Body
 from p2pfs.gateway.http.gather import SMALL_BYTES
 from p2pfs.gateway.http.parser import READ_BYTES, Head, RequestReader, TargetTooLong
-from p2pfs.gateway.http.proxies import Proxies
+from p2pfs.gateway.http.proxies import TLS_VERSION, Proxies
 from p2pfs.gateway.http.streaming import RangeBody, send
 from p2pfs.gateway.http.threads import SPOOL
 from p2pfs.net.connection_limits import host_key
@@ -145,10 +145,12 @@ class HttpServer:
 
     def _serve(self, sock: socket.socket, address: Any) -> None:
         try:
+            tls_version = ""
             if self.tls is not None:
                 sock.settimeout(HANDSHAKE_S)
                 sock = self.tls.wrap_socket(sock, server_side=True)
-            HttpConnection(self, sock, address).run()
+                tls_version = (sock.version() or "").removeprefix("TLSv")
+            HttpConnection(self, sock, address, tls_version).run()
         except OSError as error:
             log.debug("%s disconnected: %s", address, error)
         finally:
@@ -168,11 +170,12 @@ class HttpServer:
 class HttpConnection:
     """Handles the requests of one connection in sequence, until either side closes it."""
 
-    def __init__(self, server: HttpServer, sock: socket.socket, address: Any) -> None:
+    def __init__(self, server: HttpServer, sock: socket.socket, address: Any, tls_version: str = "") -> None:
         self._server = server
         self._sock = sock
         self._reader = RequestReader(sock)
         self._client = _IPV4_MAPPED.sub("", address[0]) if address else ""
+        self._tls_version = tls_version
         self._is_cut_off = False
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
@@ -267,7 +270,7 @@ class HttpConnection:
         environ = {
             **self._server.environ, "REQUEST_METHOD": head.method, "SERVER_PROTOCOL": f"HTTP/{head.version}",
             "PATH_INFO": unquote_to_bytes(path).decode("latin-1") if "%" in path else path, "QUERY_STRING": query,
-            "RAW_URI": head.target, FIELDS: head.fields, "wsgi.input": body,
+            "RAW_URI": head.target, FIELDS: head.fields, "wsgi.input": body, TLS_VERSION: self._tls_version,
             **self._server.proxies.origin(self._client, head.fields),
         }
         for name, value in head.fields.items():

@@ -37,9 +37,10 @@ def values(principal: Principal) -> dict[str, str]:
     key = principal.access_key
     if not key:
         return {"aws:principaltype": "Anonymous", "aws:userid": user_id(principal)}
+    no_service = {"aws:principalisawsservice": "false", "aws:viaawsservice": "false"}
     if not principal.session_name:
-        return {"aws:principaltype": "User", **user_values(key)}
-    return {
+        return {"aws:principaltype": "User", **user_values(key), **no_service}
+    return no_service | {
         "aws:principaltype": "AssumedRole", "aws:userid": user_id(principal),
         "aws:principalarn": f"{ACCOUNT_ARN}role/{key}", PARENT: key,
     }

@@ -24,14 +24,16 @@ Value = str | list[str] | frozenset[str | None] | None
 Context = Callable[[str], Value]
 """Returns a request's value for a condition key normalized by `normalize_key`, or None if it has none."""
 
+TLS_VERSION = "s3:tlsversion"
 TAG_KEYS = "s3:requestobjecttagkeys"
 """The only key with several values."""
 MASTER_KEY = "s3:x-amz-server-side-encryption-aws-kms-key-id"
 MASTER_KEY_ARN = "arn:aws:kms:p2pfs:p2pfs:key/"
 """A master key has several spellings. Requests and policies are compared in this one."""
 _KEYS = re.compile(
-    "aws:(sourceip|securetransport|referer|useragent|username|userid|principalarn|principaltype|currenttime|epochtime)"
-    "|s3:(prefix|delimiter|max-keys|versionid|(existing|request)objecttag/.+|requestobjecttagkeys"
+    "aws:(sourceip|securetransport|referer|useragent|username|userid|principalarn|principaltype|currenttime|epochtime"
+    "|principalisawsservice|viaawsservice)"
+    "|s3:(tlsversion|prefix|delimiter|max-keys|versionid|(existing|request)objecttag/.+|requestobjecttagkeys"
     "|object-lock-(mode|legal-hold|retain-until-date|remaining-retention-days)|x-amz-.+)"
 )
 _HEADER_KEYS = re.compile(

@@ -17,6 +17,7 @@ from p2pfs.core.auth.principal import Principal
 from p2pfs.core.buckets import rows
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.http import proxies
 from p2pfs.gateway.http.proxies import source_addresses
 from p2pfs.gateway.s3.addressing import decode_source
 from p2pfs.gateway.s3.request import S3Request
@@ -28,6 +29,7 @@ from p2pfs.s3_formats.access.policy_conditions import (
     MASTER_KEY,
     MASTER_KEY_ARN,
     TAG_KEYS,
+    TLS_VERSION,
     Context,
     Value,
     one_of,
@@ -67,8 +69,10 @@ def _from_address(address: str, context: Context) -> Context:
     return lambda name: address or None if name == "aws:sourceip" else context(name)
 
 
-def global_value(name: str, request: Request, caller: Principal, node: NodeClient) -> str | None:
-    """Return the value of an `aws:` key other than SourceIp and the headers."""
+def global_value(name: str, request: Request, caller: Principal, node: NodeClient) -> Value:
+    """Return the value of a key that any request has, other than SourceIp and the headers."""
+    if name == TLS_VERSION:  # a proxy does not tell it, and current ones accept no older version
+        return request.environ.get(proxies.TLS_VERSION) or one_of("1.2", "1.3") if request.is_secure else None
     if name in ("aws:currenttime", "aws:epochtime"):
         now_ms = node.ledger.stamp_ms()
         return object_lock_xml.format_date(now_ms) if name == "aws:currenttime" else str(now_ms // 1000)
@@ -103,7 +107,7 @@ class AccessCheck(NamedTuple):
         request, detail = self.request, name.partition(":")[2]
         if name in HEADER_KEYS:
             return request.headers.get(HEADER_KEYS[name])
-        if not name.startswith("s3:"):
+        if not name.startswith("s3:") or name == TLS_VERSION:
             return global_value(name, request.wsgi, request.principal, request.node)
         if detail == "versionid":
             return self.version_id or None
