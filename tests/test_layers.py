@@ -96,7 +96,7 @@ ORDER = {
     "< buckets disks gateway_process "
     "< certificate_watcher services < content < pins recovery < mirror < status < alerts conversion < handlers < node",
     "node/handlers": "requests responses < access admin buckets content peers pins < verb_table",
-    "node/mirror/s3": "back_off omissions < server < listing bucket_settings < content_check minio_totals plan "
+    "node/mirror/s3": "back_off < server < listing < locks minio_account < bucket_settings content_check plan "
     "< objects < download hidden_keys < source",
     "client": "answers reports minio_iam < rpc < download < encrypted_links < upload mount share < backup "
     "< api < client",

@@ -91,7 +91,7 @@ def mirror_idle(bench: Bench) -> None:
             bench.add(BenchRow(f"{count:,} objects: requests of an idle round", "", [requests]))
             bench.add(BenchRow(f"{count:,} objects: CPU time of both", "ms", [1000 * it / ROUNDS for it in spent]))
         start = time.monotonic()
-        copy.client.promote_mirror(NAME, force=True)
+        copy.client.promote_mirror(NAME, force=True, sync=False)
         bench.add(BenchRow(f"{count:,} objects: rows promoted", "1/s", [count / (time.monotonic() - start)]))
 
 

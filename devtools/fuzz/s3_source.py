@@ -7,11 +7,11 @@ from typing import cast
 
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.meta.ledger import Row
+from p2pfs.core.mirror.omissions import Omissions
 from p2pfs.core.mirror.source_rows import checked
 from p2pfs.node.mirror.s3.bucket_settings import read_bucket
 from p2pfs.node.mirror.s3.listing import Keys, list_keys
-from p2pfs.node.mirror.s3.minio_totals import Total
-from p2pfs.node.mirror.s3.omissions import Omissions
+from p2pfs.node.mirror.s3.minio_account import BucketFacts
 from p2pfs.node.mirror.s3.server import Server
 from p2pfs.s3_formats.access import policies
 
@@ -44,9 +44,9 @@ def check_settings(info: BucketInfo) -> None:
     assert anyone or not user
 
 
-def check_totals(totals: dict[str, Total]) -> None:
+def check_totals(buckets: dict[str, BucketFacts]) -> None:
     """Each total can be compared with a listing's."""
-    assert all(it.keys >= 0 and it.bytes >= 0 for it in totals.values())
+    assert all(min(*it.total, it.quota_bytes) >= 0 for it in buckets.values())
 
 
 def _server(get: object) -> Server:

@@ -53,7 +53,7 @@ from p2pfs.node.handlers.admin.ledger import ConflictsRequest
 from p2pfs.node.handlers.requests import OPTIONS
 from p2pfs.node.members.handshake import parse_hello
 from p2pfs.node.meta.replicated_catalog import PinResponse
-from p2pfs.node.mirror.s3.minio_totals import parse_totals
+from p2pfs.node.mirror.s3.minio_account import parse_account
 from p2pfs.node.mirror.s3.server import UNREADABLE
 from p2pfs.node.status.health import NodeHealth
 from p2pfs.s3_formats.error_codes import S3Error
@@ -143,7 +143,7 @@ TARGETS: dict[str, Target] = {
             "mirror-s3-settings", s3_source.parse_settings, UNREADABLE, s3_source.check_settings,
             ("Allow", "Deny", "Not", "*", "&#13;", "<Filter/>", "<Transition/>", "<Rule/>", *_JSON),
         ),
-        Target("mirror-s3-totals", parse_totals, UNREADABLE, s3_source.check_totals, _JSON),
+        Target("mirror-s3-totals", parse_account, UNREADABLE, s3_source.check_totals, _JSON),
         # content
         Target("varint", content.parse_varints, (Malformed,), content.check_varints, max_bytes=16),
         Target("cid", CID.decode, (errors.BadCid,), content.check_cid, _BINARY, max_bytes=256),

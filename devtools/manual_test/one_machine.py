@@ -101,8 +101,9 @@ def take_over(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
     b.root(f"p2pfs-cli mirror add --credentials=offsite home {a.ip}:4801; p2pfs-cli mirror sync --wait home")
     a.reinstall()
     b.root(page("p2pfs-cli mirror ls --removed", **{"2026-03-01T14:30": "$(date +%FT%T)", "2h": "1s"}))
-    b.root(page("p2pfs-cli mirror promote --dry-run") + " --force")
-    b.root(page("p2pfs-cli mirror promote home") + " --force; p2pfs-cli cat s3://photos/2025/a | cmp - LICENSE")
+    b.root(page("p2pfs-cli mirror promote --skip-sync --dry-run") + " --force")
+    b.root(page("p2pfs-cli mirror promote --skip-sync home") + " --force")
+    b.root("p2pfs-cli cat s3://photos/2025/a | cmp - LICENSE")
     b.reinstall()
 
 

@@ -116,9 +116,9 @@ Usage:
   p2pfs-cli [options] mirror ack NAME
   p2pfs-cli [options] mirror restore [--as-of=TIME] [--incomplete] [--] NAME SOURCE TARGET
   p2pfs-cli [options] mirror promote [--as-of=TIME] [--incomplete] [--secret-file=FILE] [--force]
-                      [--dry-run] NAME
+                      [--skip-sync] [--dry-run] NAME
   p2pfs-cli [options] mirror prune [--as-of=TIME] [--force] NAME
-  p2pfs-cli [options] mirror rm [--force] NAME
+  p2pfs-cli [options] mirror rm [--force] [--discard-copy] NAME
   p2pfs-cli [options] completion SHELL
   p2pfs-cli [options] manual [PAGE]
   p2pfs-cli [options] help [VERB]
@@ -232,10 +232,10 @@ Verbs for mirrors:
   mirror verify  compare everything, copy what is lacking, and look for the keys that a promotion needs
   mirror ack  confirm that a mass deletion at the source was intended, so that it can expire here
   mirror restore  give s3://BUCKET[/PREFIX] as it was the name s3://NEW_BUCKET, or a pin a new name
-  mirror promote  stop following, and make the last complete state this cluster's own; with --force, even
-            if keys are missing. --dry-run lists the rules, locks and keys that would take effect
+  mirror promote  run a last round, stop following, and make the copy this cluster's own; with --force, even
+            if keys are missing or settings differ. --dry-run lists what would take effect
   mirror prune  after a promotion, delete the history that is later than the promoted state, or than --as-of
-  mirror rm  remove a mirror; with --force, also its history and all of its copy that is not promoted
+  mirror rm  remove a mirror; with --force, also the history that a promoted one retains
 
 Verbs for your shell:
   completion  print the script that completes verbs, options and names in bash, zsh or fish:
@@ -303,6 +303,8 @@ Options of some verbs:
   --adopt            make this cluster's buckets of the same names part of the copy, as for a failback
   --as-of=TIME       use the last state up to a time, such as 2026-03-01T14:30, or up to 2h ago
   --secret-file=FILE  the source's cluster secret, to decrypt its access keys; it is not stored
+  --skip-sync        promote the last complete state without asking the source, as when that is gone
+  --discard-copy     delete all that a mirror has copied, although it is not promoted
   --incomplete       use what has arrived, even if the source never had just that state
   --update           synchronize an existing directory with REF; files that are not in REF stay
   --delete           with --update, delete files that are not in REF, but none that its store left out

@@ -66,6 +66,7 @@ class Feature(enum.Enum):
     ACCEPTANCE = "accepting a restored state", (0, 9), "ACCEPT"
     """Early builds of 0.9 lack it too. Only `p2pfs-node accept` sends it, and goes by its own node's response."""
     NOTES = "the notes of versions", (0, 10), "NOTES PRIVATEOBJECT"
+    FINISHED_ROUNDS = "recording that a mirror's round has finished", (0, 10), ""
     VERIFIED_REMOVALS = "verifying copies for a member", (0, 10), ""
 
     def __init__(self, title: str, since: tuple[int, int], adds: str) -> None:

@@ -178,6 +178,8 @@ def check(row: Row) -> None:
         is_valid = is_bucket_name(bucket) and bool(key) and "at" in value and value.get("id", 0) > 0
         is_valid &= version == -value.get("id", 0) if kind == VERSION else not version and "cid" in value
         is_valid &= "until" not in lock or (type(lock["until"]) is int and lock.get("mode") in object_lock.MODES)
+        days = lock.get(object_lock.AFTER_HOLD)
+        is_valid &= days is None or (type(days) is int and 0 < days < 10**6 and "until" in lock)
         if "foreign_id" in value:
             is_valid &= isinstance(foreign := value["foreign_id"], str) and is_foreign_id(foreign)
             is_valid &= not value.get("is_null")

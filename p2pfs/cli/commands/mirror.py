@@ -112,10 +112,12 @@ def _promote(call: Invocation, name: str) -> int:
         kinds.add(entry.kind)
         _show(call, entry)
 
-    result = call.client.promote_mirror(
-        name, as_of=_parse_time(options["--as-of"]), incomplete=options["--incomplete"], force=options["--force"],
-        dry_run=options["--dry-run"], secret_file=options["--secret-file"], report=show,
-    )
+    with call.output.steps(_sync_step) as progress:
+        result = call.client.promote_mirror(
+            name, as_of=_parse_time(options["--as-of"]), incomplete=options["--incomplete"], force=options["--force"],
+            dry_run=options["--dry-run"], secret_file=options["--secret-file"], report=show,
+            sync=not options["--skip-sync"], progress=progress,
+        )
     verb = "would be" if options["--dry-run"] else "is"
     call.output.result(jsonable(result), f"{name} {verb} promoted with {_state(result)}")
     _warn(call, result.mirror)
@@ -133,7 +135,8 @@ def _prune(call: Invocation, name: str) -> int:
 
 
 def _remove(call: Invocation, name: str) -> int:
-    call.output.result(jsonable(call.client.remove_mirror(name, force=call.options["--force"])), f"removed {name}")
+    state = call.client.remove_mirror(name, force=call.options["--force"], discard_copy=call.options["--discard-copy"])
+    call.output.result(jsonable(state), f"removed {name}")
     return 0
 
 

@@ -80,20 +80,24 @@ class MirrorsApi(ClientBase):
     def promote_mirror(
         self, name: str, *, as_of: float | None = None, incomplete: bool = False, force: bool = False,
         dry_run: bool = False, secret_file: str | os.PathLike[str] | None = None, report: OnEntry | None = None,
+        sync: bool = True, progress: OnProgress | None = None,
     ) -> MirrorResult:
-        """Stop following, and make a complete state this cluster's own. With `force`, keys may be missing."""
+        """Run a last round, stop following, and make a complete state this cluster's own.
+
+        There is no round with `as_of`, or without `sync`. With `force`, keys may be missing, and settings may differ.
+        """
         return self._ask_mirror(
-            "promote", name, report, as_of_ms=_ms(as_of), incomplete=bool(incomplete), force=bool(force),
-            dry_run=bool(dry_run), secrets=_secrets(secret_file),
+            "promote", name, report, progress, as_of_ms=_ms(as_of), incomplete=bool(incomplete), force=bool(force),
+            dry_run=bool(dry_run), secrets=_secrets(secret_file), sync=bool(sync),
         )
 
     def prune_mirror(self, name: str, *, as_of: float | None = None, force: bool = False) -> MirrorResult:
         """Delete a promoted mirror's history after a time, by default after the promoted state. That takes `force`."""
         return self._ask_mirror("prune", name, as_of_ms=_ms(as_of), force=bool(force))
 
-    def remove_mirror(self, name: str, *, force: bool = False) -> MirrorState:
-        """Remove a mirror, and return what it was. Deleting its copy or its history takes `force`."""
-        return self._ask_mirror("remove", name, force=bool(force)).mirror
+    def remove_mirror(self, name: str, *, force: bool = False, discard_copy: bool = False) -> MirrorState:
+        """Remove a mirror, and return what it was. A promoted one's history takes `force`, a copy `discard_copy`."""
+        return self._ask_mirror("remove", name, force=bool(force), discard_copy=bool(discard_copy)).mirror
 
     def _ask_mirror(
         self, do: str, name: str, report: OnEntry | None = None, progress: OnProgress | None = None, **fields: object

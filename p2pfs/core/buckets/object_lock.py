@@ -3,7 +3,7 @@
 A bucket's row may have a `lock` with the default for new versions, and an object's row one for that version:
 
     bucket   is_on, mode, and days or years
-    object   mode, until (Unix milliseconds), and hold
+    object   mode, until (Unix milliseconds), hold, and after_hold_days
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ GOVERNANCE, COMPLIANCE = "GOVERNANCE", "COMPLIANCE"
 MODES = (GOVERNANCE, COMPLIANCE)
 RETENTION = ("mode", "until")
 """The fields of a version's lock that describe its retention."""
+AFTER_HOLD = "after_hold_days"
+"""For how long the retention goes on after the hold is released. Only an event hold from Amazon S3 has this."""
 DAY_MS = 24 * 3600 * 1000
 DAYS_PER_YEAR = 365
 
@@ -28,6 +30,16 @@ def with_default_retention(default: Lock, own: Lock, at_ms: int) -> Lock:
         return own
     days = default.get("days") or default["years"] * DAYS_PER_YEAR
     return {**own, "mode": default["mode"], "until": at_ms + days * DAY_MS}
+
+
+def with_hold(lock: Lock, is_on: bool, now_ms: int) -> dict[str, Any]:
+    """Return the lock with its legal hold set or released."""
+    if is_on:
+        return {**lock, "hold": True}
+    released = {name: it for name, it in lock.items() if name not in ("hold", AFTER_HOLD)}
+    if AFTER_HOLD in lock:
+        released["until"] = max(lock["until"], now_ms + lock[AFTER_HOLD] * DAY_MS)
+    return released
 
 
 def is_locked(lock: Lock, now_ms: int | None, may_bypass: bool = False) -> bool:

@@ -69,3 +69,5 @@ class Command(NamedTuple):
     incomplete: bool = False
     force: bool = False
     dry_run: bool = False
+    sync: bool = True
+    discard_copy: bool = False

@@ -109,6 +109,8 @@ class Progress(NamedTuple):
     """The last checkpoint before the losses of the open alert."""
     served: int = 0
     """The last request after which a round has ended."""
+    finished: int = 0
+    """Likewise, for the rounds that no error has stopped."""
     error: str = ""
     received_bytes: int = 0
     repaired: int = 0

@@ -132,7 +132,7 @@ class _Runner:
         self._stopped.pop(self._mirror.name, None)
         self._source = self._source or open_source(self._services, self._mirror)
         period = self._source.sync(copy, depth)
-        copy.note(served=copy.requests.last)
+        copy.note(served=copy.requests.last, finished=copy.requests.last)
         copy.end_round(period.end_ms, period.start_ms)
         self._served, self._pause_s = copy.requests.last, TICK_S
         self._round_at = time.monotonic() + self._mirror.interval_s

@@ -266,6 +266,21 @@ def validate(policy: str, bucket: str, get_role: RoleLookup) -> None:
             raise _malformed(error)
 
 
+def can_evaluate(policy: str) -> bool:
+    """Return whether each principal, resource and condition is understood, so that a Deny denies no more than it says.
+    """
+    try:
+        statements = _parse_statements(_load(policy, None))
+    except S3Error:
+        return False
+    return not any(
+        any(it != "*" and (re.search("[*?]", it) or _ACCOUNT.fullmatch(it)) for it in statement.principals)
+        or any(error for values in statement.resources.values() for it in values for error in it.errors())
+        or any(error for it in statement.conditions for error in it.errors())
+        for statement in statements
+    )
+
+
 def validate_for_session(policy: str) -> None:
     """Validate a session policy. Raises S3Error MalformedPolicy or PackedPolicyTooLarge."""
     if len(policy.encode()) > MAX_POLICY_BYTES:

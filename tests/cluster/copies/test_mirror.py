@@ -72,10 +72,10 @@ def test_copy_is_equal_private_and_read_only_until_promoted(source: Site, mirror
     assert "read-only" in mirror.node.cli("rm", "s3://docs/null", check=False).stderr
 
     source.node.kill()
-    refused = mirror.node.cli("mirror", "promote", NAME, check=False)
+    refused = mirror.node.cli("mirror", "promote", "--skip-sync", NAME, check=False)
     assert refused.returncode and "missing  key  -  source" in refused.stdout
     (secret := source.cluster.folder / "secret").write_text(source.node.options["cluster.secret"] + "\r\n")
-    mirror.node.cli("mirror", "promote", f"--secret-file={secret}", NAME)
+    mirror.node.cli("mirror", "promote", "--skip-sync", f"--secret-file={secret}", NAME)
     S3Client([mirror.port], access="source")("PUT", "/docs/new", b"new")
     assert send(mirror.port, "GET", "/docs/new").body == b"new"
     mirror.client.remove_mirror(NAME, force=True)
@@ -133,9 +133,9 @@ def test_what_the_source_destroys_is_restored_and_expires_only_after_ack(source:
     wait_until(lambda: not state(mirror).retained, 20, "expiry")
     with pytest.raises(errors.NotFound, match="oldest state"):
         mirror.client.restore_from_mirror(NAME, "s3://docs", "s3://late", as_of=good)
-    with pytest.raises(errors.Refused, match="--force"):
+    with pytest.raises(errors.Refused, match="--discard-copy"):
         mirror.client.remove_mirror(NAME)
-    assert mirror.client.remove_mirror(NAME, force=True).received_bytes == received + len(b"ransom")
+    assert mirror.client.remove_mirror(NAME, discard_copy=True).received_bytes == received + len(b"ransom")
     wait_until(lambda: mirror.node.cli("gc") and mirror.node.status()["stored_bytes"] < 13e6, 30, "collection")
     assert (mirror.versions("saved"), mirror.node.cli("cat", "found").stdout) == (before[:6], "pinned")
     assert mirror.s3("GET", "/").texts("}Name") == ["saved"]
@@ -215,7 +215,7 @@ def test_keys_locks_and_failback(source: Site, mirror: Site, tmp_path) -> None:
     source.do("PUT", "/vault/key", LARGE, x_amz_server_side_encryption="AES256", **LOCK)
     mirror.follow(source, only=["s3://vault"])
     mirror.sync()
-    mirror.client.remove_mirror(NAME, force=True)  # the source's lock does not bind
+    mirror.client.remove_mirror(NAME, discard_copy=True)  # the source's lock does not bind
     mirror.follow(source, only=["s3://vault"])
     assert "missing  master-key" in mirror.node.cli("mirror", "verify", NAME, check=False).stdout
     assert mirror.s3("GET", "/vault/key").status >= 400
@@ -243,7 +243,7 @@ def test_keys_locks_and_failback(source: Site, mirror: Site, tmp_path) -> None:
     source.node.cli("mirror", "restore", f"--as-of={as_of}", NAME, "s3://vault", "s3://stranded")
     assert source.versions("stranded") == own
     with pytest.raises(errors.Refused, match="locked"):
-        source.client.remove_mirror(NAME, force=True)
+        source.client.remove_mirror(NAME, discard_copy=True)
     source.node.cli("mirror", "promote", NAME)
     source.do("PUT", "/vault/back", b"home")
     source.client.remove_mirror(NAME, force=True)

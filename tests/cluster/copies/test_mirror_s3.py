@@ -15,36 +15,13 @@ import pytest
 from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import free_port, wait_until
 from devtools.harness.mirror import NAME, VERSIONING, Site
-from devtools.harness.s3_source import Throttling, answer, chunked, faulty_proxy, follow_s3, with_headers
+from devtools.harness.s3_source import Throttling, answer, chunked, follow_s3, with_headers
 from p2pfs import errors
+from tests.cluster.copies.s3_sites import DENIED, HOLD, LOCKING, failures, mirror, source
 
+__all__ = ["mirror", "source"]
 LARGE = random.Random(1).randbytes((5 << 20) + 7)
-DENIED = answer(403, "<Error><Code>AccessDenied</Code></Error>")
 TAGGING = b"<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>"
-HOLD = b"<LegalHold><Status>ON</Status></LegalHold>"
-LOCKING = b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>"
-
-
-@pytest.fixture
-def source(tmp_path):
-    with Site(tmp_path / "source") as site:
-        site.do("PUT", "/docs")
-        site.faults = {}
-        site.url = site.enter_context(faulty_proxy(site.port, site.faults))
-        yield site
-
-
-@pytest.fixture
-def mirror(tmp_path, request):
-    with Site(tmp_path / "mirror", **getattr(request, "param", {})) as site:
-        yield site
-        assert "Traceback" not in site.node.log()
-
-
-def failures(mirror: Site) -> dict[str, str]:
-    found = []
-    assert not mirror.client.sync_mirror(NAME, wait=True, report=found.append).mirror.error
-    return {it.name.removeprefix("s3://"): it.reason for it in found}
 
 
 def put_parts(site: Site, path: str, *parts: bytes, **headers: str) -> None:
@@ -118,6 +95,7 @@ def test_bad_objects_are_named_and_hold_up_no_other(source: Site, mirror: Site) 
     for key in ("rotten", "moved", "tagged", "cut"):
         source.do("PUT", f"/docs/{key}", b"content")
     put_parts(source, "/docs/rotten-parts", LARGE, b"end")
+    put_parts(source, "/docs/rotten-sse", LARGE, b"end", x_amz_server_side_encryption="AES256")
     sse_c = {"algorithm": "AES256", "key": base64.b64encode(bytes(32)).decode(),
              "key_md5": base64.b64encode(hashlib.md5(bytes(32)).digest()).decode()}
     source.do("PUT", "/docs/ssec", b"x", **{f"x_amz_server_side_encryption_customer_{k}": sse_c[k] for k in sse_c})
@@ -126,6 +104,7 @@ def test_bad_objects_are_named_and_hold_up_no_other(source: Site, mirror: Site) 
         "/moved": answer(307, "", Location=f"{source.url}/docs/cut"), "/cut$": lambda it: it._replace(body=it.body[:3]),
     }
     expected = {"rotten": "ETag", "rotten-parts": "ETag", "moved": "redirect", "tagged": "Denied", "ssec": "SSE-C"}
+    expected["rotten-sse"] = "ETag"
     found = failures(mirror)
     assert len(found) == len(expected) and all(word in found[f"docs/{key}"] for key, word in expected.items()), found
     assert [mirror.do("GET", f"/docs/{it}") for it in ("cut", "rotten")] == [b"content", b"old"]
@@ -213,7 +192,7 @@ def test_checksums_are_verified_where_the_etag_is_no_md5(source: Site, mirror: S
 
     source.do("PUT", "/docs/kms", b"kms", x_amz_server_side_encryption="aws:kms", x_amz_checksum_crc32=crc32(b"kms"))
     for key in ("composite", "full"):
-        put_parts(source, f"/docs/{key}", LARGE, b"end", x_amz_server_side_encryption="AES256")
+        put_parts(source, f"/docs/{key}", LARGE, b"end", x_amz_server_side_encryption="aws:kms")
     of_parts = crc32(base64.b64decode(crc32(LARGE)) + base64.b64decode(crc32(b"end")))
     source.faults |= {
         "/composite$": with_headers(x_amz_checksum_crc32=f"{of_parts}-2"),
@@ -275,8 +254,12 @@ def test_keys_that_minio_counts_and_does_not_list_are_a_failure(source: Site, mi
     for outdated in ((0, 0), (1, 4)):
         count(*outdated)
         assert "MinIO may hide" in omitted()
+        with pytest.raises(errors.Refused, match=r"MinIO may hide.*--incomplete"):
+            mirror.client.promote_mirror(NAME, force=True)
     source.faults["accountinfo"] = DENIED
     assert "AccessDenied" in omitted()
+    with pytest.raises(errors.Refused, match="--incomplete"):
+        mirror.client.promote_mirror(NAME)
     count(1, 1)
     assert not omitted()
     count(2, 5)
@@ -308,7 +291,7 @@ def test_foreign_version_ids_work_everywhere(source: Site, mirror: Site, tmp_pat
     assert [(it[1], it[-1]) for it in versions] == [(it, hashlib.sha256(it.encode()).hexdigest()) for it in ids]
     mirror.client.restore_from_mirror(NAME, "s3://docs", "s3://saved")
     assert mirror.versions("saved") == versions
-    mirror.client.promote_mirror(NAME)
+    mirror.client.promote_mirror(NAME, incomplete=True)  # this MinIO has no count
     mirror.node.cli("s3", "export", str(tmp_path / "backup"))
     source.node.cli("s3", "import", str(tmp_path / "backup"), "s3://saved")
     assert source.versions("saved") == versions

@@ -170,7 +170,7 @@ def test_a_rule_that_expires_everything_alarms_is_named_and_destroys_nothing(sou
     assert "lifecycle" not in mirror.node.cli(*command, "--dry-run").stdout
 
     mirror.client.acknowledge_mirror(NAME)
-    assert "changed  lifecycle  -  s3://docs" in mirror.node.cli("mirror", "promote", NAME).stdout
+    assert "changed  lifecycle  -  s3://docs" in mirror.node.cli("mirror", "promote", "--skip-sync", NAME).stdout
     await_lifecycle_pass(mirror)
     collect(mirror)
     assert not mirror.versions("docs")

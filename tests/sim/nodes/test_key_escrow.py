@@ -186,7 +186,7 @@ def mirrored(folder, has_kit):
 def promote_with_secret(mirror, source):
     (path := mirror.node.folder / "secret").write_text(source.node.options["cluster.secret"])
     path.chmod(0o600)
-    mirror.node.cli("mirror", "promote", f"--secret-file={path}", NAME)
+    mirror.node.cli("mirror", "promote", "--skip-sync", f"--secret-file={path}", NAME)
 
 
 def test_a_mirror_is_degraded_until_its_source_has_a_kit(folder):
@@ -204,10 +204,10 @@ def test_a_promotion_opens_keys_that_are_later_than_the_kit(folder, given):
     assert not any(it in files_in(mirror.node.system.path) for it in secrets_of(source.node))
     source.node.crash()
     with pytest.raises(errors.Refused, match="keys are missing"):
-        mirror.client.promote_mirror(NAME)
+        mirror.client.promote_mirror(NAME, sync=False)
     if given == "kit":
         mirror.node.cli("s3", "kms", "import", kit)
-        mirror.node.cli("mirror", "promote", NAME)
+        mirror.node.cli("mirror", "promote", "--skip-sync", NAME)
     else:
         promote_with_secret(mirror, source)
     assert mirror.do("GET", "/docs/key") == b"content"

@@ -144,7 +144,7 @@ def test_promotion_in_the_middle_of_a_round_survives_a_kill(folder):
     until(lambda: mirror.state.objects == 403, "the later objects are there", 30)
     honest, promotion.import_rows = promotion.import_rows, lambda *args: os._exit(9)  # after the rollback
     with pytest.raises(errors.Unreachable):
-        mirror.client.promote_mirror(NAME)
+        mirror.client.promote_mirror(NAME, sync=False)
     promotion.import_rows = honest
     mirror.node.start()
     assert mirror.state.state == "promoting"

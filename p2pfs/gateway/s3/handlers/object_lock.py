@@ -63,8 +63,8 @@ def legal_hold(request: S3Request) -> S3Response:
     obj = _lockable_version(request)
     if request.method == "GET":
         return xml_response("LegalHold", [("Status", "ON" if obj.lock.get("hold") else "OFF")])
-    hold = object_lock_xml.read_hold(request.document())
-    update_version(request, lambda it: it.replace(lock={**_without(it.lock, "hold"), **hold}))
+    is_on, now_ms = bool(object_lock_xml.read_hold(request.document())), request.node.ledger.stamp_ms()
+    update_version(request, lambda it: it.replace(lock=object_lock.with_hold(it.lock, is_on, now_ms)))
     return S3Response(status=200)
 
 

@@ -16,6 +16,7 @@ from p2pfs.core.json_records import encode
 from p2pfs.core.ledger_merge import DISPLACED, NOT_APPLIED, MergePolicy, Scope
 from p2pfs.core.master_keys.escrow import recovery_key
 from p2pfs.core.meta.pins import check_name
+from p2pfs.core.mirror import omissions
 from p2pfs.core.mirror.messages import Command
 from p2pfs.core.mirror.records import PIN_GROUPS, Checkpoint, Progress, Requests, load_record
 from p2pfs.core.mirror.reports import MirrorEntry, MirrorResult, MirrorState
@@ -37,6 +38,8 @@ from p2pfs.node.transfer.progress import Work, report_progress
 log = logging.getLogger(__name__)
 
 POLL_S = 0.05
+LAST_ROUNDS = 3
+"""One that was under way and the next may still find the source's last writes."""
 
 
 def handle_mirrors(services: Services, session: Session, line: Line) -> None:
@@ -110,20 +113,39 @@ class _Call:
             self._send(report.failed_entries(view))
 
     def _sync(self) -> None:
-        def ask(old: Requests, _: Progress) -> Requests:
-            return old._replace(last=old.last + 1, verify=old.last + 1 if is_verify else old.verify)
-
-        is_verify = self._command.do == "verify"
-        number = settings.request(self._services, self._command.name, ask).last
-        if self._command.wait or is_verify:
-            view, work = self._open(), Work()
-            start = view.progress.received_bytes
-            with report_progress(self._session, lambda: {"bytes": view.progress.received_bytes - start}, work.fail):
-                while view.progress.served < number:
-                    view.require_state("following")
-                    view = self._await_change(view, work)
+        number = self._request_round()
+        if self._command.wait or self._command.do == "verify":
+            view = self._await_round(number)
             self._last_state = report.state_of(view)
             self._send(report.failed_entries(view))
+
+    def _request_round(self) -> int:
+        def ask(old: Requests, _: Progress) -> Requests:
+            return old._replace(last=old.last + 1, verify=old.last + 1 if self._command.do == "verify" else old.verify)
+
+        return settings.request(self._services, self._command.name, ask).last
+
+    def _await_round(self, number: int) -> Copy:
+        view, work = self._open(), Work()
+        start = view.progress.received_bytes
+        with report_progress(self._session, lambda: {"bytes": view.progress.received_bytes - start}, work.fail):
+            while view.progress.served < number:
+                view.require_state("following")
+                view = self._await_change(view, work)
+        return view
+
+    def _catch_up(self, copy: Copy) -> Copy:
+        """Run rounds until one finds no change. Raises Refused."""
+        remedy = "--skip-sync promotes the last complete state, and gives up all that the source has got since"
+        for _ in range(LAST_ROUNDS):
+            before, copy = copy, self._await_round(number := self._request_round())
+            is_recorded = not lacking(Feature.FINISHED_ROUNDS, self._services.cluster.members())
+            if copy.progress.finished < number and (is_recorded or copy.progress.error):
+                reason = copy.progress.error or "it is being repeated"
+                raise errors.Refused(f"the last round has failed: {reason}. If the source is gone, {remedy}")
+            if copy.progress.epoch == before.progress.epoch:
+                return copy
+        raise errors.Refused(f"the source keeps changing, so stop the programs that write to it; {remedy}")
 
     def _await_change(self, view: Copy, work: Work) -> Copy:
         """Read the mirror again once it has changed, or after a while to notice that the ledger has no leader."""
@@ -177,6 +199,10 @@ class _Call:
     def _promote(self) -> None:
         command, copy = self._command, self._open()
         copy.require_state("following", "promoting")
+        if copy.mirror.state == "following" and command.sync and command.as_of_ms is None and not copy.has_alert:
+            copy = self._catch_up(copy)
+            if not command.incomplete:
+                self._send(report.failed_entries(copy))
         epoch = self._promoted_epoch(copy) if copy.mirror.state == "following" else self._resumed_epoch(copy)
         effects = Effects(copy, epoch)
         self._send(effects.entries())
@@ -186,6 +212,8 @@ class _Call:
                 "the source has deleted much of its data, or has a rule that will; choose an earlier state with "
                 f"--as-of, or if that was intended, run `p2pfs-cli mirror ack {command.name}`"
             )
+        if copy.mirror.state == "following":
+            self._check_omissions(copy.progress.omitted)
         self._send(promotion.missing_keys(copy, epoch, self._source_keys, self._recovery_keys, not command.dry_run))
         older = lacking(Feature.PROMOTED_HISTORY, self._services.cluster.members())
         risk = "the source's rules and keys could destroy the history"
@@ -201,6 +229,18 @@ class _Call:
         copy.stop(state="promoting", promoted_epoch=epoch)
         log.warning("promoting the mirror %s", command.name)
         self._send(promotion.promote(self._open(), self._restorer, self._source_keys))
+
+    def _check_omissions(self, lines: tuple[str, ...]) -> None:
+        for line in lines:
+            if line.startswith(omissions.UNCONFIRMED) and not self._command.incomplete:
+                raise errors.Refused(
+                    f"the copy could lack {line}. Wait until MinIO has counted, or look for them as "
+                    "`p2pfs-cli manual migration` says; --incomplete promotes anyway"
+                )
+        if not self._command.force and (unsafe := [it for it in lines if it.startswith(omissions.UNSAFE)]):
+            raise errors.Refused(
+                f"the copy lacks {'; '.join(unsafe)}. Change that at the source, or add --force and then change it here"
+            )
 
     def _promoted_epoch(self, copy: Copy) -> int:
         command = self._command
@@ -231,10 +271,14 @@ class _Call:
     def _remove(self) -> None:
         copy = self._open()
         state = self._last_state = report.state_of(copy)
-        if (state.objects or state.pins or state.retained) and not self._command.force:
+        if state.state in ("promoted", "removing"):
+            if state.retained and not (self._command.force or self._command.discard_copy):
+                raise errors.Refused(f"this would delete the mirror's history ({state.retained}); --force does so")
+        elif (state.objects or state.pins or state.retained) and not self._command.discard_copy:
             raise errors.Refused(
-                f"this would delete the mirror's objects ({state.objects}), pins ({state.pins}) and history "
-                f"({state.retained}); --force does so. Its buckets: {', '.join(sorted(copy.buckets)[:10]) or 'none'}"
+                f"{state.name} is not promoted, so this would delete its objects ({state.objects}), pins "
+                f"({state.pins}) and history ({state.retained}). `p2pfs-cli mirror promote {state.name}` keeps them, "
+                f"and --discard-copy deletes them. Its buckets: {', '.join(sorted(copy.buckets)[:10]) or 'none'}"
             )
         self._send(expiry.check_unlocked(copy))
         copy.stop(state="removing")

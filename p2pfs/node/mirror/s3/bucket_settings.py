@@ -10,8 +10,11 @@ from xml.etree.ElementTree import Element, tostring
 
 from p2pfs.core.buckets import lifecycle
 from p2pfs.core.buckets.encryption import SSE_S3
+from p2pfs.core.buckets.names import NAME_RULE, is_bucket_name
 from p2pfs.core.buckets.rows import BucketInfo, dump_value
-from p2pfs.node.mirror.s3.omissions import Omissions
+from p2pfs.core.mirror.omissions import ACCOUNT_BLOCK, DEFAULT_EVENT_HOLDS, WIDER_DENIES, Omissions
+from p2pfs.node.mirror.s3.locks import max_days
+from p2pfs.node.mirror.s3.minio_account import MinioAccount
 from p2pfs.node.mirror.s3.server import UNREADABLE, Failed, Server
 from p2pfs.s3_formats import cors_xml, encryption_config, lifecycle_xml, object_lock_xml
 from p2pfs.s3_formats.access import policies
@@ -37,10 +40,22 @@ _NOT_KEPT = {
     "uploads": ("ListMultipartUploadsResult", "Upload", "unfinished uploads, counted up to 1000 a bucket"),
 }
 """By subresource: the root element, the elements to count, and their name for users."""
+_AMAZON_ONLY = {
+    "inventory": ("ListInventoryConfigurationsResult", "InventoryConfiguration", "inventories"),
+    "analytics": ("ListBucketAnalyticsConfigurationResult", "AnalyticsConfiguration", "analyses of storage classes"),
+    "metrics": ("ListMetricsConfigurationsResult", "MetricsConfiguration", "request metrics"),
+    "intelligent-tiering": (
+        "ListIntelligentTieringConfigurationsOutput", "IntelligentTieringConfiguration", "archive tiers"
+    ),
+    "requestPayment": ("RequestPaymentConfiguration", "Payer[.='Requester']", "charges to requesters"),
+    "accelerate": ("AccelerateConfiguration", "Status[.='Enabled']", "transfer acceleration"),
+}
 
 
-def read_bucket(server: Server, name: str, at_ms: int, omissions: Omissions) -> BucketInfo:
+def read_bucket(server: Server, account: MinioAccount, name: str, at_ms: int, omissions: Omissions) -> BucketInfo:
     """Return a bucket's settings. This fails if one that p2pfs would keep cannot be read."""
+    if not is_bucket_name(name):
+        raise Failed(f"p2pfs does not allow its name: {NAME_RULE}")
     settings = {}
     translator = Translator(name)
     for subresource, (field, translate) in translator.table().items():
@@ -49,7 +64,7 @@ def read_bucket(server: Server, name: str, at_ms: int, omissions: Omissions) -> 
                 settings[field] = server.run(translate, body)
         except UNREADABLE as error:
             raise Failed(f"its setting `{subresource}` cannot be read: {error}") from None
-    for subresource in ("acl", *_NOT_KEPT):
+    for subresource in ("acl", *_NOT_KEPT, *(_AMAZON_ONLY if server.is_amazon else ())):
         try:
             if body := _document(server, name, subresource):
                 server.run(translator.count, subresource, body)
@@ -59,7 +74,14 @@ def read_bucket(server: Server, name: str, at_ms: int, omissions: Omissions) -> 
             omissions.add("settings that cannot be read, and would not be kept", f"{name} {subresource}")
     for kind, detail in translator.omitted:
         omissions.add(kind, f"{name} {detail}".strip())
-    return BucketInfo(name, 0, at_ms, **settings)
+    if server.is_minio and (facts := account.facts(name)):
+        settings["quota"] = facts.quota_bytes
+    elif server.is_minio:
+        omissions.add("quotas, which cannot be read", name)
+    info = BucketInfo(name, 0, at_ms, **settings)
+    if server.is_amazon and policies.is_public(info.policy) and not info.block.get("RestrictPublicBuckets"):
+        omissions.add(ACCOUNT_BLOCK, name)
+    return info
 
 
 def has_grants(acl: Element) -> bool:
@@ -92,7 +114,7 @@ class Translator:
     def table(self) -> dict[str, tuple[str, Callable[[bytes], Any]]]:
         """Return the field and the parser of each subresource."""
         return {
-            "versioning": ("versioning", self.versioning), "object-lock": ("lock", object_lock_xml.read_configuration),
+            "versioning": ("versioning", self.versioning), "object-lock": ("lock", self.lock),
             "encryption": ("encryption", self.encryption), "policy": ("policy", self.policy),
             "publicAccessBlock": ("block", _block), "ownershipControls": ("ownership", _ownership),
             "lifecycle": ("lifecycle", self.lifecycle), "cors": ("cors", self._optional("CORS", cors_xml.read_rules)),
@@ -103,7 +125,7 @@ class Translator:
     def count(self, subresource: str, body: bytes) -> None:
         """Note what is in a setting that is never kept."""
         if subresource != "acl":
-            root, path, kind = _NOT_KEPT[subresource]
+            root, path, kind = (_NOT_KEPT | _AMAZON_ONLY)[subresource]
             found = (it for it in read(body, root).iterfind(path) if len(it) or it.text or path == "*")
             self.omitted += ((kind, value_at(it, "Key")) for it in found)
         elif has_grants(read(body, "AccessControlPolicy")):
@@ -117,6 +139,15 @@ class Translator:
             if len(option) or option.text not in (None, "Disabled", "false"):
                 self.omitted.append(("options of versioning", option.tag))
         return read_versioning(tostring(root)) if value_at(root, "Status") else ""
+
+    def lock(self, body: bytes) -> dict[str, Any]:
+        """Return the default lock. An event hold becomes a retention of at least its duration."""
+        root = read(body, "ObjectLockConfiguration")
+        for rule in root.iterfind("Rule/DefaultRetention[DefaultEventHold]"):
+            self.omitted.append((DEFAULT_EVENT_HOLDS, ""))
+            periods = (max_days(value_at(it, "Days"), value_at(it, "Years")) for it in (rule, *rule))
+            rule[:] = [*rule.iterfind("Mode"), _element("Days", min(object_lock_xml.MAX_DAYS, max(periods)))]
+        return object_lock_xml.read_configuration(tostring(root))
 
     def encryption(self, body: bytes) -> dict[str, Any]:
         """Return the default encryption. An unsupported one must not end as none."""
@@ -169,10 +200,13 @@ class Translator:
             self.omitted.append(("policy statements that allow something unsupported, or name users", name))
             return None
         # In a stored Deny, what cannot be evaluated counts as a match.
-        self.omitted.append(("the exact meaning of policy statements that deny, so review them", name))
-        if isinstance(principal, dict) and principal.keys() == {"AWS"}:
-            return statement
-        return {field: it for field, it in statement.items() if field != "NotPrincipal"} | {"Principal": "*"}
+        kept = statement
+        if principal != "*" and not (isinstance(principal, dict) and principal.keys() == {"AWS"}):
+            kept = {field: it for field, it in statement.items() if field != "NotPrincipal"} | {"Principal": "*"}
+        is_wider = kept != statement or not policies.can_evaluate(dump_value(frame | {"Statement": kept}))
+        kind = WIDER_DENIES if is_wider else "the exact meaning of policy statements that deny, so review them"
+        self.omitted.append((kind, name))
+        return kept
 
     def _optional(self, setting: str, parse: Callable[[bytes], Any]) -> Callable[[bytes], Any]:
         def translate(body: bytes) -> Any:
@@ -183,6 +217,11 @@ class Translator:
                 return None
 
         return translate
+
+
+def _element(tag: str, value: object) -> Element:
+    (element := Element(tag)).text = str(value)
+    return element
 
 
 def _xml(item: Element) -> bytes:

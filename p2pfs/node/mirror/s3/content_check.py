@@ -43,7 +43,7 @@ class ContentCheck:
         if (etag := _MD5_ETAG.fullmatch(version.etag)) and headers.get(encryption_config.ALGORITHM, "") in ("", SSE_S3):
             if not etag[2]:
                 self._claims["ETag"] = encode(bytes.fromhex(etag[1])), [ALGORITHMS["MD5"].new()]
-            elif not headers.get(encryption_config.ALGORITHM) and (sizes := part_sizes(part_count(version))):
+            elif sizes := part_sizes(part_count(version)):
                 self._claims["ETag"] = encode(bytes.fromhex(etag[1])), [_Composite(ALGORITHMS["MD5"].new, sizes)]
         for name, match in _checksums(headers).items():
             algorithm, count = ALGORITHMS[name], int(match[2] or part_count(version))

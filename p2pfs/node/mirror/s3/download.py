@@ -16,6 +16,7 @@ from p2pfs.core.ipld.balanced import DagLink
 from p2pfs.core.ipld.chunker import Chunker
 from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
+from p2pfs.core.mirror.omissions import OBJECT_KEYS
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.stripes.pieces import MIN_CONTENT_BYTES
 from p2pfs.crypt import segments
@@ -27,7 +28,6 @@ from p2pfs.node.mirror.copy import Copy
 from p2pfs.node.mirror.s3.content_check import ContentCheck, part_count
 from p2pfs.node.mirror.s3.listing import Version
 from p2pfs.node.mirror.s3.objects import Details, SourceBucket
-from p2pfs.node.mirror.s3.omissions import OBJECT_KEYS
 from p2pfs.node.mirror.s3.plan import KeyPlan
 from p2pfs.node.mirror.s3.server import UNREADABLE
 from p2pfs.node.mirror.source import capacity_bytes, for_each, too_large

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from p2pfs.core.buckets.rows import OBJECT
 from p2pfs.core.meta.ledger import RowKey
+from p2pfs.core.mirror.omissions import UNCONFIRMED
 from p2pfs.node.mirror.copy import Copy
-from p2pfs.node.mirror.s3.minio_totals import Total, read_totals
+from p2pfs.node.mirror.s3.minio_account import MinioAccount, Total
 from p2pfs.node.mirror.s3.objects import SourceBucket
-from p2pfs.node.mirror.s3.server import Failed, Server
+from p2pfs.node.mirror.s3.server import Server
 
-UNCONFIRMED = "keys that MinIO may hide, as `a/b` behind `a`, since its count does not confirm its listing"
 _FAILURE = "MinIO counts "
 
 
@@ -18,8 +18,7 @@ class HiddenKeys:
 
     def __init__(self, server: Server) -> None:
         self._server = server
-        self._totals: dict[str, Total] | None = None
-        self._why_none = ""
+        self._account = MinioAccount(server)
         self._previous: dict[str, tuple[Total, Total]] = {}
         self._current: dict[str, tuple[Total, Total]] = {}
 
@@ -28,9 +27,9 @@ class HiddenKeys:
         """Return whether a stored failure is a result of `check`."""
         return _FAILURE in (stored or "")
 
-    def begin_round(self) -> None:
-        """Forget the counts."""
-        self._totals, self._previous, self._current = None, self._current, {}
+    def begin_round(self, account: MinioAccount) -> None:
+        """Use the counts of this round."""
+        self._account, self._previous, self._current = account, self._current, {}
 
     def check(self, copy: Copy, bucket: SourceBucket, listed: Total | None) -> str:
         """Return why a bucket's copy is incomplete, or note a doubt as an omission. `listed` is None for prefixes."""
@@ -39,9 +38,9 @@ class HiddenKeys:
             return ""
         if listed is None:
             doubt = "only prefixes are selected"
-        elif (counted := self._counted().get(name)) is None:
-            doubt = self._why_none
-        elif counted == listed:
+        elif (facts := self._account.facts(name)) is None:
+            doubt = self._account.why_none
+        elif (counted := facts.total) == listed:
             return ""
         else:
             self._current[name] = counted, listed
@@ -59,13 +58,3 @@ class HiddenKeys:
         is_attended = copy.requests.last > copy.progress.served or not copy.progress.compared_ms
         has_failed = bool(copy.stored_failures([RowKey(OBJECT, name)]))
         return is_attended or has_failed or self._previous.get(name) == self._current[name]
-
-    def _counted(self) -> dict[str, Total]:
-        if self._totals is None:
-            try:
-                self._totals, self._why_none = read_totals(self._server), "it has no count"
-            except Failed as error:
-                if error.is_throttled:
-                    raise
-                self._totals, self._why_none = {}, str(error)
-        return self._totals

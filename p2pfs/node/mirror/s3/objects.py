@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import contextlib
 import re
+import time
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.buckets.encryption import SSE_KMS, SSE_S3
+from p2pfs.core.buckets.object_lock import AFTER_HOLD
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.master_keys.wrapping import key_name
+from p2pfs.core.mirror.omissions import EVENT_HOLDS, OBJECT_GRANTS, Omissions
 from p2pfs.node.mirror.s3.bucket_settings import NOT_CONFIGURED, has_grants
 from p2pfs.node.mirror.s3.content_check import stored_checksums
 from p2pfs.node.mirror.s3.listing import Keys, Version, list_keys
-from p2pfs.node.mirror.s3.omissions import OBJECT_GRANTS, Omissions
+from p2pfs.node.mirror.s3.locks import lock_of
 from p2pfs.node.mirror.s3.server import Failed, Response, Server, Strings
 from p2pfs.s3_formats import encryption_config, object_lock_xml
 from p2pfs.s3_formats.header_text import META, STORAGE_CLASS, STORAGE_CLASSES, STORED_HEADERS, check_value
@@ -142,7 +145,9 @@ class SourceBucket:
 
     def _lock(self, version: Version, headers: Strings) -> dict[str, Any]:
         """A header is also missing if the key may not read it, so ask for what is not there."""
-        lock = object_lock_xml.from_headers({name: it for name, it in headers.items() if it}, 0)
+        lock = lock_of(version, headers, time.time_ns() // 10**6)
+        if AFTER_HOLD in lock:
+            self.omissions.add(EVENT_HOLDS, self.path(version))
         if object_lock_xml.MODE not in headers and (body := self._document(version, "retention")):
             lock |= object_lock_xml.read_retention(body, 0)
         if object_lock_xml.HOLD not in headers and (body := self._document(version, "legal-hold")):

@@ -134,6 +134,7 @@ class Server:
         self.run = run
         self.is_minio = False
         """Whether a response has come from MinIO."""
+        self.is_amazon = False
 
     def open(self, method: str, path: str, query: Mapping[str, str] = {}, headers: Mapping[str, str] = {}) -> Response:
         """Return a successful response for `BUCKET[/KEY]`. Transient errors and throttling are retried."""
@@ -147,6 +148,7 @@ class Server:
                 failure = Failed(f"{self._host} does not answer: {error}")
             else:
                 self.is_minio |= _is_minio(response.headers)
+                self.is_amazon |= response.headers.get("server") == "AmazonS3"
                 if response.status in (200, 204, 206):
                     self._back_off.succeed(time.monotonic(), pauses)
                     return response

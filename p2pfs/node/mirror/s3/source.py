@@ -7,12 +7,12 @@ import itertools
 from collections.abc import Iterable, Iterator
 
 from p2pfs import errors
-from p2pfs.core.buckets.names import NAME_RULE, is_bucket_name
-from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION_KINDS, bucket_row_key, object_of
+from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION_KINDS, BucketInfo, bucket_row_key, object_of
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ledger_merge import Scope
 from p2pfs.core.meta.ledger import MAX_KEY_BYTES, Row, RowKey, value_of
 from p2pfs.core.mirror import history
+from p2pfs.core.mirror.omissions import BUCKET_KEYS, Omissions
 from p2pfs.core.mirror.source_rows import checked
 from p2pfs.node.content.replicate_and_pin import find_incomplete
 from p2pfs.node.mirror.copy import MAX_BUCKETS, Copy, batched
@@ -21,9 +21,8 @@ from p2pfs.node.mirror.s3.content_check import part_count
 from p2pfs.node.mirror.s3.download import STREAMS, Download, Downloader, with_own_key
 from p2pfs.node.mirror.s3.hidden_keys import HiddenKeys
 from p2pfs.node.mirror.s3.listing import Keys, Version, has_bucket, list_buckets
-from p2pfs.node.mirror.s3.minio_totals import Total
+from p2pfs.node.mirror.s3.minio_account import MinioAccount, Total
 from p2pfs.node.mirror.s3.objects import Changed, SourceBucket
-from p2pfs.node.mirror.s3.omissions import BUCKET_KEYS, Omissions
 from p2pfs.node.mirror.s3.plan import KeyPlan
 from p2pfs.node.mirror.s3.server import UNREADABLE, Failed, Server
 from p2pfs.node.mirror.source import Depth, Period, for_each
@@ -60,14 +59,16 @@ class S3Source:
         """See `Source.sync`."""
         clock, omissions = copy.services.clock, Omissions()
         start_ms = clock.now_ms()
-        self._hidden_keys.begin_round()
+        self._hidden_keys.begin_round(account := MinioAccount(self._server))
         with contextlib.closing(self._server):
             listed = {_storable(name): at_ms for name, at_ms in self._listed().items()}
             known = map(BY_NAME, itertools.chain(copy.scan(BUCKET), copy.failed_rows(BUCKET, "")))
             for name in sorted({*listed, *known, *self._named}):
                 try:
                     if copy.mirror.selects(bucket_row_key(name)) and (name in listed or self._is_unlisted(copy, name)):
-                        self._copy_bucket(copy, depth, name, listed.get(name) or _created_ms(copy, name), omissions)
+                        at_ms = listed.get(name) or _created_ms(copy, name)
+                        info = read_bucket(self._server, account, name, at_ms, omissions)
+                        self._copy_bucket(copy, depth, info, omissions)
                         continue
                     if name in self._named:
                         omissions.add("selected buckets that the source does not have", name)
@@ -104,10 +105,8 @@ class S3Source:
             raise Failed("the source has it, but does not list it")
         return False
 
-    def _copy_bucket(self, copy: Copy, depth: Depth, name: str, at_ms: int, omissions: Omissions) -> None:
-        if not is_bucket_name(name):
-            raise Failed(f"p2pfs does not allow its name: {NAME_RULE}")
-        info = read_bucket(self._server, name, at_ms, omissions)
+    def _copy_bucket(self, copy: Copy, depth: Depth, info: BucketInfo, omissions: Omissions) -> None:
+        name = info.name
         if (default := with_own_key(copy.services, info.encryption)) != info.encryption:
             omissions.add(BUCKET_KEYS, f"{name} ({info.encryption['key']})")
             info = info.replace(encryption=default)

@@ -10,12 +10,13 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.buckets.rows import BucketInfo
+from p2pfs.core.mirror.omissions import Omissions
 from p2pfs.node.mirror.s3 import server as server_module
 from p2pfs.node.mirror.s3.back_off import SharedBackOff, retry_after_s
 from p2pfs.node.mirror.s3.bucket_settings import read_bucket
 from p2pfs.node.mirror.s3.listing import Version
+from p2pfs.node.mirror.s3.minio_account import MinioAccount
 from p2pfs.node.mirror.s3.objects import SourceBucket
-from p2pfs.node.mirror.s3.omissions import Omissions
 from p2pfs.node.mirror.s3.server import MAX_THROTTLED, Failed, Server
 
 DATE = "Wed, 30 Dec 2026 10:00:00 GMT"
@@ -104,7 +105,7 @@ def test_a_throttled_acl_is_a_failure_and_no_omission(server) -> None:
     server.respond = lambda it: (503, "SlowDown", {}) if "acl" in it else (200, "", {})
     omissions = Omissions()
     with pytest.raises(Failed, match="SlowDown"):
-        read_bucket(server, "docs", 1, omissions)
+        read_bucket(server, MinioAccount(server), "docs", 1, omissions)
     with pytest.raises(Failed, match="SlowDown"):
         SourceBucket(server, BucketInfo("docs", 0, 1), omissions).inspect(Version("a", "null", 1, "", 0, False))
     assert not omissions.lines()

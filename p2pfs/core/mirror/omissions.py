@@ -12,6 +12,14 @@ MAX_NAME_CHARS = 120
 BUCKET_KEYS = "KMS keys of buckets, replaced by the master key default"
 OBJECT_GRANTS = "ACL grants of objects"
 OBJECT_KEYS = "KMS keys of objects, replaced by the master key default"
+EVENT_HOLDS = "event holds, replaced by legal holds whose release begins the same retention"
+UNCONFIRMED = "keys that MinIO may hide, as `a/b` behind `a`, since its count does not confirm its listing"
+WIDER_DENIES = "the exact meaning of policy statements that would deny more here, perhaps to everyone"
+DEFAULT_EVENT_HOLDS = "default event holds, so that new versions would get only a fixed retention"
+ACCOUNT_BLOCK = "the account's block on public access, if it has one, so that these policies would publish"
+UNSAFE = WIDER_DENIES, DEFAULT_EVENT_HOLDS, ACCOUNT_BLOCK
+"""What a promotion would change for the worse."""
+_OF_VERSIONS = OBJECT_GRANTS, OBJECT_KEYS, EVENT_HOLDS
 
 
 class Omissions:
@@ -33,7 +41,7 @@ class Omissions:
             kind: f"{kind} ({self._counts[kind]}): {', '.join(names)}" + ", ..." * (self._counts[kind] > len(names))
             for kind, names in self._names.items()
         }
-        lines |= {kind: it for it in earlier for kind in (OBJECT_GRANTS, OBJECT_KEYS) if it.startswith(kind)}
+        lines |= {kind: it for it in earlier for kind in _OF_VERSIONS if it.startswith(kind)}
         return tuple(_shortened(it, MAX_JSON_BYTES // len(lines)) for it in sorted(lines.values()))
 
 
