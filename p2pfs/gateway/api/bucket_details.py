@@ -72,9 +72,9 @@ class BucketDetails(NamedTuple):
     """`off`, `enabled` or `suspended`."""
     lock: BucketLock | None
     access: str
-    """`private`, `public`, or `custom` if an S3 client set a policy or an ACL."""
+    """`private`, `public`, or `custom` if an S3 client set a policy or an ACL, or enabled those of objects."""
     is_public: bool
-    """Whether the policy or the ACL grants anything to everyone."""
+    """Whether the policy or the ACL grants anything to everyone, or the ACLs of objects can."""
     access_note: str
     """What else decides who can read the bucket, or empty."""
     policy: str | None
@@ -91,7 +91,8 @@ class BucketDetails(NamedTuple):
 
 def access_of(bucket: BucketInfo) -> str:
     """Return `private`, `public` or `custom`."""
-    if bucket.acl or bucket.policy not in ("", public_access.public_policy(bucket.name)):
+    has_acls = bucket.acl or public_access.honours_object_acls(bucket)
+    if has_acls or bucket.policy not in ("", public_access.public_policy(bucket.name)):
         return "custom"
     return "public" if bucket.policy else "private"
 
@@ -105,7 +106,7 @@ def describe(ctx: RequestContext, bucket: BucketInfo) -> BucketDetails:
         sum(usage[kind][1] for kind in (OBJECT, VERSION, PART)), None if is_limited else bucket.quota,
         bucket.versioning.lower() or "off",
         BucketLock(*map(bucket.lock.get, BucketLock._fields)) if bucket.lock else None,
-        access_of(bucket), public_access.is_public(bucket), _access_note(ctx, bucket),
+        access_of(bucket), public_access.may_be_public(bucket), _access_note(ctx, bucket),
         (bucket.policy or None) if ctx.principal.may(Right.ADMINISTER) else None,
         None if is_limited else _redundancy(ctx, bucket.name), list(map(from_stored, bucket.lifecycle)),
         _encryption(bucket), _website(bucket.website),
@@ -141,6 +142,8 @@ def _encryption(bucket: BucketInfo) -> BucketEncryption:
 
 
 def _access_note(ctx: RequestContext, bucket: BucketInfo) -> str:
+    if public_access.honours_object_acls(bucket):
+        return "Anyone can read the objects that have the ACL public-read."
     if any(bucket.block.values()):
         return f"Its public access block has {', '.join(name for name, is_on in bucket.block.items() if is_on)}."
     if ctx.is_public:

@@ -21,6 +21,7 @@ from p2pfs.gateway.s3.handlers.access_control import read_policy
 from p2pfs.s3_formats import bucket_losses, checks, cors_json, encryption_config, lifecycle_rules, object_lock_xml
 from p2pfs.s3_formats.access import public_access
 from p2pfs.s3_formats.access.policy_actions import LISTINGS
+from p2pfs.s3_formats.access.policy_conditions import Value
 from p2pfs.s3_formats.access.public_access import public_policy
 from p2pfs.s3_formats.checks import check_bucket_name
 from p2pfs.s3_formats.lifecycle_rules import LifecycleRule
@@ -247,11 +248,16 @@ def _set_access(call: ApiCall, bucket: BucketInfo) -> _Planned:
         if bucket.acl:
             call.ctx.node.checks.authorize("PutBucketAcl", bucket.name)
             lost.append(f"The bucket's ACL, {bucket.acl}, will be discarded.")
+    settings = {"policy": policy, "acl": ""}
+    if public_access.honours_object_acls(bucket.replace(acl="")):
+        call.ctx.node.checks.authorize("PutBucketOwnershipControls", bucket.name)
+        lost.append("The ACLs of its objects will have no effect any more.")
+        settings["ownership"] = ""
     if policy:
         lost.append(f"Anyone who can reach the S3 endpoint will be able to download every object in {bucket.name}.")
-    elif public_access.is_public(bucket):
+    elif public_access.may_be_public(bucket):
         lost.append(bucket_losses.NO_LONGER_PUBLIC)
-    return lost, {"policy": policy, "acl": ""}
+    return lost, settings
 
 
 def _get_document(action: str, text_of: Callable[[BucketInfo], str]) -> Callable[[ApiCall], BucketDocument]:
@@ -284,7 +290,7 @@ def _lockout(call: ApiCall, bucket: BucketInfo, policy: str) -> list[str]:
     """Warn if a policy begins to deny everyday requests that arrive as this one has."""
     ctx, request = call.ctx, call.ctx.request
 
-    def context(name: str) -> str | None:
+    def context(name: str) -> Value:
         header = HEADER_KEYS.get(name)
         return request.headers.get(header) if header else global_value(name, request, ctx.principal, ctx.node)
 

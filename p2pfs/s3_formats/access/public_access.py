@@ -9,13 +9,24 @@ from p2pfs.s3_formats.access import policies
 from p2pfs.s3_formats.error_codes import S3Error
 
 OWNERSHIPS = ("BucketOwnerEnforced", "BucketOwnerPreferred", "ObjectWriter")
-"""BucketOwnerEnforced disables ACLs. Otherwise the values are equivalent, since all access keys share one owner."""
+"""The first refuses ACLs. The others enable those of objects, and are equivalent: all access keys share one owner."""
 BLOCK_SETTINGS = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
 
 
 def is_public(bucket: BucketInfo) -> bool:
     """Return whether the bucket has a non-private ACL or a public policy."""
     return bool(bucket.acl) or policies.is_public(bucket.policy)
+
+
+def honours_object_acls(bucket: BucketInfo) -> bool:
+    """Return whether an object's own ACL can open it. As at Amazon, a bucket must ask for that."""
+    is_enabled = bucket.ownership in OWNERSHIPS[1:] or bool(bucket.acl)
+    return is_enabled and not bucket.block.get("IgnorePublicAcls")
+
+
+def may_be_public(bucket: BucketInfo) -> bool:
+    """Return whether the bucket is public, or some of its objects may be."""
+    return is_public(bucket) or honours_object_acls(bucket)
 
 
 def check_policy(bucket: BucketInfo, policy: str) -> None:

@@ -306,8 +306,15 @@ def test_a_condition_on_the_copy_source_sees_the_key_that_is_read(server: Server
         assert server.store("PUT", f"{path}/k", headers={"x-amz-copy-source": f"{path}/c++/a"}).outcome == outcome
 
 
+def with_acls(server: Server) -> str:
+    path = server.bucket()
+    rule = b"<OwnershipControls><Rule><ObjectOwnership>ObjectWriter</ObjectOwnership></Rule></OwnershipControls>"
+    assert server.admin("PUT", path, rule, {"ownershipControls": ""}).status == 200
+    return path
+
+
 def test_an_anonymous_reader_may_ask_for_a_download_of_the_same_type(server: Server) -> None:
-    path = f"{server.bucket()}/a.png"
+    path = f"{with_acls(server)}/a.png"
     server.admin("PUT", path, b"<script>", headers=PUBLIC)
     for value in ("attachment", "Attachment;", 'attachment; filename="my cat.PNG"', "attachment;filename=b.png",
                   "attachment; filename=\"u.png\"; filename*=UTF-8''%C3%BC.png",
@@ -323,7 +330,7 @@ def test_an_anonymous_reader_may_ask_for_a_download_of_the_same_type(server: Ser
 
 
 def test_an_anonymous_reader_cannot_choose_response_headers(server: Server) -> None:
-    path, as_page = server.bucket(), {"response-content-type": "text/html"}
+    path, as_page = with_acls(server), {"response-content-type": "text/html"}
     server.admin("PUT", f"{path}/k", b"<script>", headers={**PUBLIC, "content-type": "image/png"})
     for name in ("cache-control", "content-disposition", "content-encoding", "content-language", "content-type",
                  "expires"):

@@ -91,6 +91,10 @@ def test_only_what_anyone_may_read_is_served(sites: Sites) -> None:
     sites.make("private", PAGES, "index.html", "error.html", "dir/index.html", is_public=False)
     assert {sites.see("private", target) for target in ("/", "/missing", "/dir", "/error.html")} == {denied}
     s3.put_object_acl(Bucket="private", Key="error.html", ACL="public-read")
+    assert sites.see("private", "/error.html") == denied
+    s3.put_bucket_ownership_controls(
+        Bucket="private", OwnershipControls={"Rules": [{"ObjectOwnership": "ObjectWriter"}]}
+    )
     assert {sites.see("private", target) for target in ("/", "/missing", "/dir")} == {(403, "error.html")}
     s3.put_object_acl(Bucket="private", Key="dir/index.html", ACL="public-read")
     assert sites.see("private", "/dir") == (302, "/dir/")

@@ -365,6 +365,9 @@ def test_public_acls(served: tuple[Cluster, list[int]], client: S3Client) -> Non
     assert client("PUT", "/open").status == client("PUT", "/open/closed", b"x").status == 200
     assert storing("PUT", "/open/k", b"x", headers=public).outcome == (403, "AccessDenied")
     assert client("PUT", "/open/k", b"x", headers=public).status == 200
+    assert anonymous("GET", "/open/k") == (403, "AccessDenied")
+    rule = b"<OwnershipControls><Rule><ObjectOwnership>ObjectWriter</ObjectOwnership></Rule></OwnershipControls>"
+    assert client("PUT", "/open", rule, {"ownershipControls": ""}).status == 200
     assert [anonymous("GET", it) for it in ("/open/k", "/open/closed", "/open/none", "/open")] == [
         (200, ""), *3 * [(403, "AccessDenied")]]
     assert storing("PUT", "/open", query={"acl": ""}, headers=public).outcome == (403, "AccessDenied")

@@ -14,7 +14,7 @@ from p2pfs.gateway.s3.auth.policy_context import AccessCheck, decide_for, sessio
 from p2pfs.gateway.s3.paging import ListRequest
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.s3_formats import object_lock_xml
-from p2pfs.s3_formats.access import acls, policies
+from p2pfs.s3_formats.access import acls, policies, public_access
 from p2pfs.s3_formats.access.policy_actions import BUCKET_CHANGES
 from p2pfs.s3_formats.error_codes import S3Error
 
@@ -40,10 +40,7 @@ POLICY_ACTIONS = frozenset(("GetBucketPolicy", "PutBucketPolicy", "DeleteBucketP
 
 
 def authorize(request: S3Request, right: Right, action: str, bucket: str, key: str = "", version_id: str = "") -> None:
-    """Check one permission. `right` is what a role needs for it. Raises S3Error.
-
-    A Deny takes effect on every gateway within a second of being written.
-    """
+    """Check one permission. `right` is what a role needs for it. Raises S3Error."""
     if request.headers.get(EXPECTED_OWNER, acls.OWNER_ID) != acls.OWNER_ID:
         raise S3Error("AccessDenied", f"{EXPECTED_OWNER}: the owner of all buckets is {acls.OWNER_ID}")
     _enforce(_make_check(request, action, bucket, key, version_id), right)
@@ -210,7 +207,8 @@ def _is_granted(check: AccessCheck, bucket: BucketInfo, explicit_only: bool = Fa
         return bool(decision)
     request, action = check.request, check.action
     if action in OBJECT_ACL_ACTIONS:
-        return acls.allows(_object_acl(check, bucket), "READ", bool(request.principal.access_key))
+        is_open = acls.allows(_object_acl(check, bucket), "READ", bool(request.principal.access_key))
+        return is_open and public_access.honours_object_acls(bucket)
     if action in ("PutObjectAcl", "PutObjectTagging") and request.query.keys().isdisjoint(("acl", "tagging")):
         action = "PutObject"  # these are inputs of an upload, and in Amazon S3 the writer owns the new object
     return action in BUCKET_ACL_ACTIONS and acls.allows(
