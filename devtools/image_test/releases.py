@@ -85,6 +85,7 @@ def _upgrade(plane: ControlPlane) -> None:
     plane.helm("install", "old", old, "--set=buckets={photos},website.enabled=true")
     first_secret, first_ports = secret(), ports()
     few = "--set=serviceMonitor.enabled=true,ingress.s3.hosts={s3.example.org},tls.secretName=a,apply.secrets={b}"
+    few += ",serviceMonitor.tokenSecret=c"
     for flags in (["--reuse-values"], ["--reuse-values", few], ["-f", ALL_FEATURES]):
         plane.helm("upgrade", "old", CHART, *flags)
         assert secret() == first_secret and ports() >= first_ports

@@ -21,11 +21,12 @@ from devtools.sim.network import NETWORK, Socket, TlsContext
 from p2pfs import Client, cli, daemon, errors, green
 from p2pfs.config import Config, load
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.siblings import SIBLINGS, STAMP_BYTES
 from p2pfs.gateway.http.server import HttpServer
 from p2pfs.gateway.http.threads import BODY_THREADS
 from p2pfs.gateway.router import Router
 from p2pfs.gateway.s3.application import S3Application
-from p2pfs.node import gateway_process
+from p2pfs.node import gateway_child, gateway_process
 from p2pfs.node.node import Node
 from p2pfs.node.services import Services
 from p2pfs.systemd import Notifier
@@ -46,6 +47,8 @@ class NodeProcess(Process):
         """Why it has refused to start, or has stopped by itself."""
         self.handlers: dict[int, Callable[[], None]] = {}
         self.gateways: list[Process] = []
+        self.stamp = bytearray(STAMP_BYTES)
+        """The memory that it shares with them."""
         self.changed = Signal()
         self.on_exit[self] = self.changed.notify
         self.spawn(self._main, machine.read_config)
@@ -73,9 +76,10 @@ class Gateway:
         self._process.on_exit[self] = self._changed.notify
         parent.on_exit[self] = self._process.kill
         parent.gateways.append(self._process)
-        self._process.spawn(self._main, listener, json.loads(settings))
+        self._process.spawn(self._main, listener, json.loads(settings), parent.stamp)
 
-    def _main(self, listener: Socket, settings: dict[str, Any]) -> None:
+    def _main(self, listener: Socket, settings: dict[str, Any], stamp: bytearray) -> None:
+        SIBLINGS._stamp = stamp
         node = NodeClient(settings["control"], BODY_THREADS)
         application = S3Application(node) if settings["section"] == "s3" else Router(node)
         application.configure(settings)
@@ -118,6 +122,7 @@ def install() -> None:
 
     green.on_signal = lambda number, handler: LOOP.process.handlers.__setitem__(number, handler)
     gateway_process.GatewayChild = Gateway
+    gateway_child.outdate_caches = lambda: LOOP.process.stamp.__setitem__(slice(None), os.urandom(STAMP_BYTES))
     os._exit = exit_process
 
 

@@ -348,7 +348,7 @@ class GatewaySection:
     )
     anonymous: str = _option(
         value_types.choice("none", "read"), "none",
-        "Permissions without a token. none: only health checks and metrics; read: also read all stored data.",
+        "Permissions without a token. none: health checks, and local metrics; read: also read all stored data.",
         reloadable=True,
     )
     key_login: str = _option(

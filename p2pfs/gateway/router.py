@@ -41,6 +41,8 @@ class Mount(NamedTuple):
     required: Right | None
     """The right that each request needs; the handler may require more. With None, it reads the credentials itself."""
     handler: Callable[[RequestContext], Response]
+    is_for_status: bool = False
+    """See `RequestContext`."""
 
 
 SHARE_MOUNT = Mount(share_links.URL_PREFIX, "share", None, share.handle)
@@ -49,16 +51,16 @@ MOUNTS = (
     Mount("/ipfs/", "ipfs", NO_RIGHTS, ipfs.handle),
     Mount("/pins/", "pins", NO_RIGHTS, ipfs.handle_pin),
     SHARE_MOUNT,
-    Mount("/api/", "api", NO_RIGHTS, api.handle),
+    Mount("/api/", "api", None, api.handle),
     Mount("/login", "login", None, login.login),
     Mount("/logout", "login", None, login.logout),
-    Mount("/metrics", "metrics", NO_RIGHTS, health_and_metrics.metrics),
-    Mount("/healthz", "health", NO_RIGHTS, health_and_metrics.healthz),
-    Mount("/readyz", "health", NO_RIGHTS, health_and_metrics.readyz),
-    Mount("/events", "events", Right.READ, event_stream.handle),
+    Mount("/metrics", "metrics", NO_RIGHTS, health_and_metrics.metrics, is_for_status=True),
+    Mount("/healthz", "health", None, health_and_metrics.healthz),
+    Mount("/readyz", "health", None, health_and_metrics.readyz),
+    Mount("/events", "events", Right.READ, event_stream.handle, is_for_status=True),
     Mount("/dashboard/", "dashboard", Right.READ, dashboard_endpoints.handle),
     Mount("/pages/", "pages", None, assets.handle),
-    Mount("/", "pages", None, html_pages.home),
+    Mount("/", "pages", None, html_pages.home, is_for_status=True),
 )
 HEADERS = {"X-Content-Type-Options": "nosniff", "Referrer-Policy": "no-referrer", "Server": "p2pfs"}
 """These headers are added to every response."""
@@ -120,6 +122,7 @@ class Router:
             refuse_overload(ctx.request.environ)
             if mount is None:
                 raise errors.NotFound(f"there is nothing at {ctx.request.path}")
+            ctx.is_for_status = mount.is_for_status
             if mount.required is not None:
                 ctx.require(mount.required)
             return mount.handler(ctx)

@@ -21,7 +21,7 @@ from p2pfs import errors, green, linux, metrics
 
 LISTENER_FD = 3
 """The descriptor on which the process inherits the listening socket, as with systemd (sd_listen_fds(3))."""
-STAMP_FD, COUNTS_FD = 4, 5
+STAMP_FD, COUNTS_FD, STAMP_BYTES = 4, 5, 8
 """Those of `gateway/common/siblings.py`."""
 MAX_COUNTS_BYTES = 256 * 1024
 TICK_S = 2.0
@@ -37,6 +37,11 @@ def _shared_memory() -> int:
     fd = linux.memfd_create("gateways")
     os.ftruncate(fd, mmap.PAGESIZE)
     return fd
+
+
+def outdate_caches() -> None:
+    """Make all gateway processes of this node forget credentials and bucket settings before their next use."""
+    os.pwrite(_shared_memory(), os.urandom(STAMP_BYTES), 0)
 
 
 class GatewayChild:

@@ -37,6 +37,7 @@ from p2pfs.node.keys.keyring import Keyring
 from p2pfs.node.keys.master_key_worker import MasterKeyWorker
 from p2pfs.node.keys.master_keys import MasterKeys
 from p2pfs.node.keys.recovery_keys import RecoveryKeys
+from p2pfs.node.keys.revocations import Revoker
 from p2pfs.node.listeners import ListenerWatcher, options_with_host
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.gossip import Gossip
@@ -54,6 +55,7 @@ from p2pfs.node.meta.pending_records import PendingRecords
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.meta.tail_writer import TailWriter
 from p2pfs.node.mirror.worker import MirrorWorker
+from p2pfs.node.pins.dead_links import end_dead_links
 from p2pfs.node.reading.reader import Reader
 from p2pfs.node.reading.small_reads import SmallReader
 from p2pfs.node.recovery.lost_bindings import BindingWatcher
@@ -167,6 +169,7 @@ class Node:
         clock = ClusterClock(cluster, checkpoint, lambda it: local.run(save_checkpoint, self._data_dir, it))
         self._saver = MembershipSaver(self._data_dir, local, cluster, self._disks.sleep.allows_routine)
         self.services = self._assemble(started, caller, local, catalog, cluster, clock)
+        self.services.replicated_catalog.end_dead_links = lambda records: end_dead_links(self.services, records)
         raft_node = self.services.raft_node
         local.run(self._guard.record_start, raft_node.run(own_position, catalog, raft_node.ledger))
         local.run(save_settings, self.config)
@@ -273,6 +276,12 @@ class Node:
         disk_manager = DiskManager(local, self._disks, cluster, lambda: self.config, audit, stripes)
         self._gateways = [GatewaySupervisor(config, section) for section in ("gateway", "s3", "share", "website")]
         self._certificates = CertificateWatcher(lambda: self.config, self.identity, self._gateways)
+        gossip = Gossip(
+            cluster, config.cluster.seeds, self._on_members_changed, self._fail, self._on_revoke,
+            lambda: stripes.here.has_cuts,
+        )
+        metadata_copy = MetadataCopyWorker(self._copier, self._disks, local, cluster)
+        revoker = Revoker(ledger, gossip, clock.confirmed_ms, metadata_copy.await_revocations)
         return Services(
             config=config,
             caller=caller,
@@ -286,10 +295,7 @@ class Node:
             send_threads=green.NativePool("send", SEND_THREADS),
             tls_threads=self._tls_threads,
             cluster=cluster,
-            gossip=Gossip(
-                cluster, config.cluster.seeds, self._on_members_changed, self._fail, self._on_revoke,
-                lambda: stripes.here.has_cuts,
-            ),
+            gossip=gossip,
             clock=clock,
             replicated_catalog=replicated_catalog,
             anti_entropy=anti_entropy,
@@ -299,7 +305,8 @@ class Node:
             proposer=ledger.proposer,
             objects=Objects(ledger.raft_node, ledger.proposer, clock.object_stamp_ms),
             notifier=notifier,
-            access_keys=AccessKeys(ledger, self.identity, clock.object_stamp_ms),
+            revoker=revoker,
+            access_keys=AccessKeys(ledger, self.identity, self._revoked, clock.object_stamp_ms),
             master_keys=MasterKeys(
                 keyring, RecoveryKeys(local, replicated_catalog, lambda: self.config), ledger, clock.object_stamp_ms,
             ),
@@ -317,7 +324,7 @@ class Node:
             disk_reports=disk_manager.reports,
             scrub=Scrub(local, self._data_dir, lambda: self.config, scrub_checks, self._disks.sleep),
             traffic=TrafficLog(),
-            metadata_copy=MetadataCopyWorker(self._copier, self._disks, local, cluster),
+            metadata_copy=metadata_copy,
             invitations=self._invitations,
             http_gateway=self._gateways[0],
             s3_gateway=self._gateways[1],

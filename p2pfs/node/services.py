@@ -23,6 +23,7 @@ from p2pfs.node.disks.reports import DiskReports
 from p2pfs.node.gateway_process import GatewaySupervisor
 from p2pfs.node.keys.access_keys import AccessKeys
 from p2pfs.node.keys.master_keys import MasterKeys
+from p2pfs.node.keys.revocations import Revoker
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.gossip import Gossip
 from p2pfs.node.members.handshake import Caller
@@ -92,6 +93,7 @@ class Services:
     proposer: Proposer
     objects: Objects
     notifier: Notifier
+    revoker: Revoker
     access_keys: AccessKeys
     master_keys: MasterKeys
     fetcher: Fetcher

@@ -50,7 +50,7 @@ _ADVICE = {
         "events go only to webhooks that are enabled, or to those in P2PFS_S3_WEBHOOKS (p2pfs-cli manual events)",
     "ADDRESS|API_PORT": "use P2PFS_S3_LISTEN, such as 0.0.0.0:9000",
     "BROWSER|CONSOLE_": "the console is at P2PFS_GATEWAY_LISTEN; an empty value turns it off",
-    "PROMETHEUS_": "metrics are at /metrics of P2PFS_GATEWAY_LISTEN, and need no token",
+    "PROMETHEUS_": "metrics are at /metrics of P2PFS_GATEWAY_LISTEN, and need p2pfs-cli token",
     "REGION|SITE_REGION": "every region is accepted",
     "SERVER_URL": "behind a proxy, set P2PFS_GATEWAY_TRUSTED_PROXIES",
     "LOGGER_": "the log goes to standard error; see P2PFS_LOG_FORMAT",

@@ -44,7 +44,6 @@ ingress:
     className: ""
     annotations: {}
     tlsSecretName: ""
-  # This also publishes /metrics.
   console:
     hosts: []
     className: ""
@@ -58,7 +57,7 @@ serviceMonitor:
   interval: 30s
   # The alert rules take each job for one cluster, and P2pfsNodeDown looks for this name.
   job: p2pfs
-  # A Secret whose key `token` holds a token with the role read. Only metrics by bucket need it.
+  # A Secret whose key `token` holds a token with the role read. Required.
   tokenSecret: ""
   # With tls.secretName. Empty: trust ca.crt of that Secret, and expect the name SERVICE.NAMESPACE.svc.
   tlsConfig: {}

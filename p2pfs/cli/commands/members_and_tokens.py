@@ -30,9 +30,14 @@ def forget(call: Invocation) -> int:
         call.output.result(jsonable(forgotten) | impact, f"{forgotten.name} {forgotten.id[:12]} is forgotten")
         return 0
     revoked = call.client.revoke(call.options["NODE"])
-    lines = [f"{revoked.name or 'identity'} {revoked.id} is revoked: no node serves it any more"]
+    lines = [f"{revoked.name or 'identity'} {revoked.id} is revoked"]
     if revoked.untold:
-        lines.append(f"not notified yet (they learn it from any node that knows): {', '.join(revoked.untold)}")
+        lines.append(
+            f"not notified yet: {', '.join(revoked.untold)}. They refuse a token already, but accept a certificate "
+            "until they reach a node that knows"
+        )
+    else:
+        lines[0] += ": no node serves it any more"
     # An unknown ID may still belong to a former member.
     lines.append(
         ROTATE_SECRET_HINT

@@ -33,6 +33,10 @@ class Principal(NamedTuple):
     """Tells a session from the others of its key, in policies. Empty for the key itself, also in the console."""
     is_confined: bool = False
     """Whether the key came from a mirror's source, and the mirror still retains the promoted state."""
+    key_id: str = ""
+    """Changes when the access key is replaced, or gets another secret or other rights."""
+    doubt: str = ""
+    """Why the node cannot tell whether this token was revoked. It then shows only the cluster's status."""
 
     @property
     def is_anonymous(self) -> bool:

@@ -87,6 +87,11 @@ class Link(NamedTuple):
         return link if is_valid and link.target.source in (PIN, NAMES, CONTENT, BUCKET) else None
 
 
+def folders_of(name: str) -> list[str]:
+    """Return the prefixes of a name that end in a slash."""
+    return [name[: at + 1] for at, char in enumerate(name) if char == "/"]
+
+
 def signing_keys(cluster_keys: Sequence[bytes]) -> dict[str, bytes]:
     """Return the keys by their ids; the first is for new links. Without a cluster secret, only the salt is secret."""
     keys = [hmac.digest(key, _KEY_CONTEXT, "sha256") for key in cluster_keys or (b"",)]

@@ -18,14 +18,16 @@ from p2pfs import errors
 PREFIX = "p2pfs-token-"
 KEY_CONTEXT = b"p2pfs token for HTTP, version 1"
 """The context string for deriving the key."""
-VERSION = 1
+VERSION, LOGIN_VERSION = 1, 2
+"""A login is a token with LOGIN_NONCE_BYTES after its ID, so that it can end apart from the token."""
+LOGIN_NONCE_BYTES = 10
 ID_BYTES = 20
 _ROLES = ("read", "store", "admin")
 """A token stores an index into this tuple, so new roles go at the end."""
 _EXPIRES_BYTES = 5
 _MAC_BYTES = 16
 _FIXED_BYTES = 2 + _EXPIRES_BYTES + ID_BYTES
-_TOKEN_PATTERN = re.compile(re.escape(PREFIX) + "[a-z2-7]{69,274}")
+_TOKEN_PATTERN = re.compile(re.escape(PREFIX) + "[a-z2-7]{69,290}")
 """Up to version 0.5 there was no name, so those nodes refuse all but the shortest."""
 
 
@@ -45,22 +47,37 @@ def issue(key: bytes, role: str, expires: int, id_bytes: bytes, user: str = "") 
     return PREFIX + _base32(body + _mac(key, body)), Token(_base32(id_bytes), role, expires, user)
 
 
+def is_signed_by(key: bytes, text: str) -> bool:
+    """Return whether a well-formed token was issued with this key."""
+    data = _decode(text.removeprefix(PREFIX))
+    return hmac.compare_digest(data[-_MAC_BYTES:], _mac(key, data[:-_MAC_BYTES]))
+
+
+def login_for(key: bytes, text: str, nonce: bytes) -> str:
+    """Return the cookie for a verified token, which does not reveal it. That for a cookie is the cookie itself."""
+    body = _decode(text.removeprefix(PREFIX))[:-_MAC_BYTES]
+    if body[0] == LOGIN_VERSION:
+        return text
+    body = bytes([LOGIN_VERSION]) + body[1:_FIXED_BYTES] + nonce + body[_FIXED_BYTES:]
+    return PREFIX + _base32(body + _mac(key, body))
+
+
 def verify(keys: Iterable[bytes], text: str, now: float) -> Token:
     """Verify a token against any of `keys` and return its claims. Raises IdentityRefused, without quoting the token."""
     digits = text.removeprefix(PREFIX)
     if not _TOKEN_PATTERN.fullmatch(text) or len(digits) % 8 in (1, 3, 6):  # base32 has no such lengths
         raise errors.IdentityRefused("not a valid token; p2pfs-cli token prints one")
-    data = base64.b32decode(digits.upper() + "=" * (-len(digits) % 8))
-    body, mac = data[:-_MAC_BYTES], data[-_MAC_BYTES:]
-    is_authentic = any(hmac.compare_digest(mac, _mac(key, body)) for key in keys)
+    data = _decode(digits)
+    body, is_authentic = data[:-_MAC_BYTES], any(is_signed_by(key, text) for key in keys)
     # The last digit has unused bits; accept only the canonical encoding.
-    if not is_authentic or _base32(data) != digits or body[0] != VERSION or body[1] >= len(_ROLES):
+    if not is_authentic or _base32(data) != digits or body[0] not in (VERSION, LOGIN_VERSION) or body[1] >= len(_ROLES):
         raise errors.IdentityRefused(
             "the token is from another cluster, or its secret is no longer accepted; p2pfs-cli token makes a new one"
         )
     token = Token(
         _base32(body[2 + _EXPIRES_BYTES : _FIXED_BYTES]), _ROLES[body[1]],
-        int.from_bytes(body[2 : 2 + _EXPIRES_BYTES], "big"), body[_FIXED_BYTES:].decode(),
+        int.from_bytes(body[2 : 2 + _EXPIRES_BYTES], "big"),
+        body[_FIXED_BYTES + LOGIN_NONCE_BYTES * (body[0] == LOGIN_VERSION) :].decode(),
     )
     if token.expires <= now:
         raise errors.IdentityRefused("the token has expired; p2pfs-cli token makes another one")
@@ -74,6 +91,10 @@ def id_bytes(id: str) -> bytes:
 
 def _mac(key: bytes, body: bytes) -> bytes:
     return hmac.digest(key, body, hashlib.sha256)[:_MAC_BYTES]
+
+
+def _decode(digits: str) -> bytes:
+    return base64.b32decode(digits.upper() + "=" * (-len(digits) % 8))
 
 
 def _base32(data: bytes) -> str:

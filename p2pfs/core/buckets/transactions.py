@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from p2pfs import errors
 from p2pfs.core.buckets import object_lock
 from p2pfs.core.buckets.rows import (
+    BUCKET,
     OBJECT,
     VERSION,
     BucketInfo,
@@ -98,6 +99,11 @@ NO_CHANGE = Txn(())
 
 
 # --- buckets -----------------------------------------------------------------------------------------
+
+def changes_bucket(change: Txn) -> bool:
+    """Return whether a transaction changes or deletes the settings of a bucket, which gateways may have cached."""
+    return any(row_key.kind == BUCKET and (row_key, ABSENT) not in change.seen for row_key, _ in change.rows)
+
 
 def write_bucket(bucket: BucketInfo) -> Txn:
     """Write a bucket's row if that still has `bucket.seq`. With ABSENT, this creates the bucket unless it exists."""

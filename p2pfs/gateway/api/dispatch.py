@@ -10,6 +10,7 @@ from werkzeug.wrappers import Response
 
 from p2pfs import errors
 from p2pfs.client.rpc.calls import ResponseStream
+from p2pfs.core.auth.principal import NO_RIGHTS
 from p2pfs.core.json_records import encode
 from p2pfs.gateway.api import openapi
 from p2pfs.gateway.api.json_body import read_body
@@ -24,6 +25,8 @@ CHUNK_BYTES = 64 * 1024
 JSON = "application/json"
 _DOC_ENDPOINTS = {"": openapi.page, "openapi.json": openapi.openapi}
 """Endpoints that describe the API itself. They need no authentication."""
+_STATUS_ROUTES = frozenset(("status", "peers", "cluster", "usage", "activity", "doctor", "drain", "mirrors"))
+"""What an operator must be able to read during an outage."""
 _S3_ERRORS = {400: errors.UsageError, 404: errors.NotFound}
 """Routes share S3's rules, whose errors are translated by their status."""
 
@@ -31,6 +34,8 @@ _S3_ERRORS = {400: errors.UsageError, 404: errors.NotFound}
 def handle(ctx: RequestContext) -> Response:
     """Handle any request under /api/."""
     version, first, *rest = [*ctx.segments[1:], "", ""][: max(2, len(ctx.segments) - 1)]
+    ctx.is_for_status = ctx.request.method in ("GET", "HEAD") and first in _STATUS_ROUTES
+    ctx.require(NO_RIGHTS)
     matches = ((route, route.match([first, *rest])) for route in ROUTES)
     routes = {route.method: (route, path_arg) for route, path_arg in matches if path_arg is not None}
     if version == "v1" and first in _DOC_ENDPOINTS and not rest:
@@ -46,6 +51,8 @@ def handle(ctx: RequestContext) -> Response:
         ctx.require(route.required)
     query = _parse_query(route, ctx)
     body = None if route.json_body is None else read_body(ctx.request, route.json_body)
+    if route.json_body is not None:
+        ctx.confirm_caller()
     if any(it.name == "limit" for it in route.parameters):
         turns.take_for_listing(ctx.request.environ)
     try:

@@ -39,7 +39,7 @@ from p2pfs.gateway.buckets.small_object_batching import SmallObjects
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.siblings import SIBLINGS
-from p2pfs.gateway.common.ttl_cache import TtlCache
+from p2pfs.gateway.common.ttl_cache import TtlCache, now_s
 from p2pfs.s3_formats import checks
 from p2pfs.s3_formats.error_codes import S3Error
 
@@ -135,13 +135,13 @@ class Backend:
 
     def read_rows(self, name: str, *row_keys: RowKey) -> tuple[BucketInfo, list[Object | None]]:
         """Read a bucket and the given rows from one consistent snapshot."""
-        cache_key, expires_s = SIBLINGS.cache_key(name), time.monotonic() + BUCKET_TTL_S
+        cache_key, expires_s = SIBLINGS.cache_key(name), now_s() + BUCKET_TTL_S
         fetched = self._rows.rows_at([bucket_row_key(name), *row_keys])
         if fetched[0] is None:
             raise S3Error("NoSuchBucket", BucketName=name)
         bucket = to_bucket(fetched[0])
         if self._rows is self._ledger:  # a transaction may have read the row long ago
-            self._bucket_cache.put(cache_key, bucket, ttl_s=expires_s - time.monotonic())
+            self._bucket_cache.put_until(cache_key, bucket, expires_s)
         return bucket, [None if row is None else to_object(row) for row in fetched[1:]]
 
     def policy(self, name: str) -> str:
@@ -178,10 +178,6 @@ class Backend:
     def update_bucket(self, bucket: BucketInfo, **settings: Any) -> None:
         """Like `change_bucket`, for settings that depend on no other."""
         self.change_bucket(bucket.name, lambda _: settings)
-
-    def wait_for_caches(self) -> None:
-        """Wait until no gateway has bucket settings cached that were replaced before this call."""
-        green.sleep(BUCKET_TTL_S * 1.01)  # clocks run at slightly different rates
 
     def require(self, feature: Feature) -> None:
         """Raise S3Error NotImplemented while a member is too old for the feature."""

@@ -21,4 +21,3 @@ def apply(node: NodeClient, backend: Backend, bucket: BucketInfo, setting: dict[
     if "sse" in setting:
         sse.check_master_key(node, setting.get("key", DEFAULT_KEY))
     backend.update_bucket(bucket, encryption=setting)
-    backend.wait_for_caches()

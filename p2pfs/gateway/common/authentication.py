@@ -49,8 +49,11 @@ class Authenticator:
         self.anonymous = Principal(anonymous) if anonymous in ROLES else ANONYMOUS
         """A caller without credentials."""
 
-    def principal(self, request: Request) -> Principal:
-        """Return the caller. Raises IdentityRefused for an invalid token, and Forbidden for a cross-site write."""
+    def principal(self, request: Request, is_for_status: bool = False) -> Principal:
+        """Return the caller. Raises IdentityRefused for an invalid token, and Forbidden for a cross-site write.
+
+        Raises Unready for a token whose revocation the node may have missed, unless the request is only for the status.
+        """
         token = token_of(request)
         check_origin(request)
         try:
@@ -59,6 +62,13 @@ class Authenticator:
             if "Authorization" in request.headers:
                 raise
             principal = self._without_token(request)  # a stale cookie must not block anonymous access
+        if principal.doubt and not is_for_status:
+            doubt, principal = principal.doubt, self._without_token(request)
+            if not (principal.role and request.method in SAFE_METHODS):
+                raise errors.Unready(
+                    "this node cannot tell whether your token was revoked; one that you make here now works "
+                    f"(p2pfs-cli web, or token): {doubt}"
+                )
         request.environ[PRINCIPAL] = principal
         return principal
 
@@ -77,6 +87,16 @@ class Authenticator:
             log.warning("anonymous clients may not read under the name %s; see [gateway] names", name[:200])
             self._has_warned = True
         return ANONYMOUS
+
+
+def is_from_this_machine(request: Request) -> bool:
+    """Return whether a program on this machine asks for itself: not a proxy, nor a page under a rebound name."""
+    is_forwarded = any(name in request.headers for name in ("Forwarded", "X-Forwarded-For", "X-Real-IP", "Via"))
+    with contextlib.suppress(ValueError):
+        address = ipaddress.ip_address(request.remote_addr or "")
+        is_loopback = (getattr(address, "ipv4_mapped", None) or address).is_loopback
+        return is_loopback and not is_forwarded and _is_local(_host(request))
+    return False
 
 
 def _host(request: Request) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from werkzeug.wrappers import Request
@@ -88,6 +88,8 @@ class CallerNode(NodeClient):
     def __init__(self, node: NodeClient, request: Request, principal: Principal, checks: Checks) -> None:
         vars(self).update(vars(node))  # shares its connections and caches
         self.principal, self.checks = principal, checks
+        self.confirm_caller: Callable[[], object] = bool
+        """Raises if the caller has lost its rights. A slow download of a folder must not go on to later files."""
         if principal.access_key or principal.user:
             address = (request.remote_addr or "")[:MAX_ORIGIN_CHARS]
             self.origin = Origin("", principal.access_key, address, user=principal.user)
@@ -95,6 +97,7 @@ class CallerNode(NodeClient):
     def browse(self, scan: Scan, bucket: str = "", state: str = "live") -> tuple[list[dict[str, Any]], str | None]:
         """Return what the caller may list of a page of pins or of a bucket's objects, and the start of the next page.
         """
+        self.confirm_caller()
         if bucket:
             action = "ListBucket" if state == "live" else "ListBucketVersions"
             delimiter = "" if scan.is_recursive else "/"

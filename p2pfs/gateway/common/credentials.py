@@ -1,4 +1,4 @@
-"""Turns access keys, sessions and tokens into principals. The node's answers are cached for a few seconds."""
+"""Turns access keys, sessions and tokens into principals. The node's answers are cached under leases."""
 
 from __future__ import annotations
 
@@ -11,9 +11,11 @@ from typing import NamedTuple
 from p2pfs import errors, green
 from p2pfs.core.auth import sessions
 from p2pfs.core.auth.principal import Principal
+from p2pfs.core.auth.revocations import KEY_LEASE_S, LOGIN_LEASE_S
 from p2pfs.core.auth.sessions import Audience, Claims, Session
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
+from p2pfs.gateway.common.siblings import SIBLINGS
+from p2pfs.gateway.common.ttl_cache import TtlCache, now_s
 
 log = logging.getLogger(__name__)
 
@@ -42,13 +44,7 @@ class _Key:
     session_key: bytes
     """Empty if the node is older than its gateway."""
     is_use_due: bool
-
-
-class _Verified(NamedTuple):
-    signer: Signer
-    audience: Audience
-    parent: _Key
-    """The result holds only while this is the cached key."""
+    lease_end_s: float
 
 
 class Credentials:
@@ -58,7 +54,7 @@ class Credentials:
         self._node = node
         self._keys: TtlCache[_Key] = TtlCache(MAX_CACHED)
         self._tokens: TtlCache[Principal] = TtlCache(MAX_CACHED)
-        self._sessions: TtlCache[_Verified] = TtlCache(MAX_CACHED_SESSION_CHARS)
+        self._sessions: TtlCache[Signer] = TtlCache(MAX_CACHED_SESSION_CHARS)
         self._group = green.Group("key-use")
 
     def signer(self, access_key: str, token: str = "") -> Signer:
@@ -77,11 +73,13 @@ class Credentials:
         """Return the holder of a token or of a console's session. Raises IdentityRefused."""
         if token.startswith(sessions.PREFIX):
             return self._session(token, "console").principal
-        principal = self._tokens.get(token)
-        if principal is None:
-            claims = self._node.access.admit(token)
-            principal = Principal(claims.role, claims.id, claims.user)
-            self._tokens.put(token, principal, ttl_s=min(MAX_STALE_S, claims.expires - time.time()))
+        cache_key = SIBLINGS.cache_key(token)
+        if (principal := self._tokens.get(cache_key)) is None:
+            start_s, claims = now_s(), self._node.access.admit(token)
+            principal = Principal(claims.role, claims.id, claims.user, doubt=claims.doubt)
+            # A doubt grants nothing that a lease covers, and may have taken longer than one.
+            lease_end_s = (now_s() if claims.doubt else start_s) + LOGIN_LEASE_S
+            self._tokens.put_until(cache_key, principal, min(lease_end_s, now_s() + claims.expires - time.time()))
         return principal
 
     def new_session(
@@ -102,14 +100,9 @@ class Credentials:
         nonce = f"{secrets.token_hex(8)} {subject}".rstrip()
         return sessions.issue(key.session_key, Claims(audience, parent, expires, user, nonce), policy)
 
-    def forget(self, access_key: str) -> None:
-        """Make the next use of an access key ask the node."""
-        if (key := self._keys.get(access_key)) is not None:
-            self._keys.put(access_key, key, ttl_s=0)
-
     def note_use(self, access_key: str) -> None:
         """Record an authenticated use in the background, if the node asked for that when the key was fetched."""
-        key = self._keys.get(access_key)
+        key = self._keys.get(SIBLINGS.cache_key(access_key))
         if key is not None and key.is_use_due:
             key.is_use_due = False
             self._group.spawn("record", self._record_use, access_key)
@@ -121,24 +114,26 @@ class Credentials:
             log.info("cannot record the use of the access key %s: %s", access_key, error)
 
     def _session(self, token: str, audience: Audience) -> Signer:
-        known = self._sessions.get(token)
-        if known is None or known.parent is not self._keys.get(known.signer.principal.access_key):
-            known = self._verify(token)
-        if known.audience != audience:
-            raise errors.IdentityRefused(f"this session is for {known.audience} only")
-        return known.signer
+        cache_key = SIBLINGS.cache_key(f"{audience} {token}")
+        if (signer := self._sessions.get(cache_key)) is None:
+            signer, lease_end_s = self._verify(token, audience)
+            self._sessions.put_until(cache_key, signer, lease_end_s, len(token))
+        return signer
 
-    def _verify(self, token: str) -> _Verified:
+    def _verify(self, token: str, audience: Audience) -> tuple[Signer, float]:
         claims, _ = sessions.parse(token)
         key = self._parent(claims.parent)
-        session = sessions.verify(key.session_key, token)
+        session, lease_end_s = sessions.verify(key.session_key, token), key.lease_end_s
         principal = session.principal(key.signer.principal)
         left_ms = min(claims.expires, principal.expires or claims.expires) * 1000 - self._node.ledger.stamp_ms()
         if left_ms <= 0:
             raise SessionExpired("the session has expired")
-        verified = _Verified(Signer(principal, session.secret), claims.audience, key)
-        self._sessions.put(token, verified, len(token), min(MAX_STALE_S * 1000, left_ms) / 1000)
-        return verified
+        if claims.audience != audience:
+            raise errors.IdentityRefused(f"this session is for {claims.audience} only")
+        if audience == "console":
+            lease_end_s = min(lease_end_s, now_s() + LOGIN_LEASE_S)
+            self._fetch(claims.parent, login=token)
+        return Signer(principal, session.secret), min(lease_end_s, now_s() + left_ms / 1000)
 
     def _parent(self, access_key: str) -> _Key:
         key = self._key(access_key)
@@ -147,25 +142,28 @@ class Credentials:
         return key
 
     def _key(self, access_key: str) -> _Key:
-        key = self._keys.get(access_key)
-        if key is None:
-            self._keys.put(access_key, key := self._fetch(access_key))
+        cache_key = SIBLINGS.cache_key(access_key)
+        if (key := self._keys.get(cache_key)) is None:
+            key = self._fetch(access_key)
+            self._keys.put_until(cache_key, key, key.lease_end_s)
         expires = key.signer.principal.expires
         if expires is not None and expires * 1000 <= self._node.ledger.stamp_ms():
             raise UnknownKey("this access key has expired")
         return key
 
-    def _fetch(self, access_key: str) -> _Key:
+    def _fetch(self, access_key: str, login: str | None = None) -> _Key:
+        lease_end_s = now_s() + KEY_LEASE_S
         try:
-            found = self._node.access.signer(access_key)
+            found = self._node.access.signer(access_key, login)
         except errors.NotFound:
             raise UnknownKey("this access key does not exist") from None
         buckets = found.get("buckets", [found["bucket"]] if found["bucket"] else [])  # an older node omits fields
         principal = Principal(
             found["role"], access_key=found["access_key"], buckets=tuple(buckets), prefix=found.get("prefix", ""),
             expires=found.get("expires"), is_confined=found.get("is_confined", False),
+            key_id=found.get("id", ""),
         )
         return _Key(
             Signer(principal, found["secret_key"]), bytes.fromhex(found.get("session_key", "")),
-            found.get("is_use_due", False),
+            found.get("is_use_due", False), lease_end_s,
         )

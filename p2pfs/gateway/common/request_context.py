@@ -20,6 +20,11 @@ Guard = Callable[[Request, Principal], CallerNode]
 """Returns a client that does only what a caller may."""
 
 
+def _confirm(authenticator: Authenticator, request: Request, caller: Principal, is_for_status: bool) -> None:
+    if authenticator.principal(request, is_for_status)._replace(doubt=caller.doubt) != caller:
+        raise errors.IdentityRefused("your login has ended or changed during this request")
+
+
 class RequestContext:
     """The state of one request. The path and the caller are evaluated on first use."""
 
@@ -30,6 +35,8 @@ class RequestContext:
         self.credentials = authenticator.credentials
         self._authenticator = authenticator
         self._guard = guard
+        self.is_for_status = False
+        """Set before the caller is looked at, if the response shows only the state of the cluster."""
 
     @functools.cached_property
     def segments(self) -> list[str]:
@@ -43,12 +50,20 @@ class RequestContext:
     @functools.cached_property
     def principal(self) -> Principal:
         """The caller. Raises IdentityRefused or Forbidden."""
-        return self._authenticator.principal(self.request)
+        return self._authenticator.principal(self.request, self.is_for_status)
+
+    def confirm_caller(self) -> None:
+        """Raise IdentityRefused if the caller has lost its rights during the request, which it can keep open."""
+        _confirm(self._authenticator, self.request, self.principal, self.is_for_status)
 
     @functools.cached_property
     def node(self) -> CallerNode:
         """The client that acts for the caller."""
-        return self._guard(self.request, self.principal)
+        node = self._guard(self.request, self.principal)
+        node.confirm_caller = self.request.environ["wsgi.input"].confirm_sender = functools.partial(
+            _confirm, self._authenticator, self.request, self.principal, self.is_for_status
+        )
+        return node
 
     @property
     def shared_node(self) -> NodeClient:

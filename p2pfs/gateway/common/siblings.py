@@ -29,9 +29,12 @@ class Siblings:
         self._counts = socket.socket(fileno=counts_fd)
         self._counts.setblocking(False)
 
-    def cache_key(self, bucket: str) -> str:
-        """Return the key under which to cache a bucket's settings. Call this before reading them."""
-        return self._stamp[:].hex() + bucket
+    def cache_key(self, name: str) -> str:
+        """Return the key under which to cache a bucket's settings or a credential. Call this before reading it.
+
+        The node changes all keys when it recalls the leases.
+        """
+        return self._stamp[:].hex() + name
 
     def outdate_caches(self) -> None:
         """Change every `cache_key` in all processes. Unlike a counter, a random value needs no lock."""

@@ -12,9 +12,14 @@ from p2pfs import green
 
 T = TypeVar("T")
 MAX_STALE_S = 10.0
-"""The maximum time for which removed content is still served or a revoked token is still accepted."""
+"""The maximum time for which removed content is still served."""
 FETCH_WAIT_S = 10.0
 """How long a caller waits for another caller's fetch before fetching the value itself."""
+
+
+def now_s() -> float:
+    """Return the time on a clock that cannot be set, and that goes on while the machine is suspended."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 class TtlCache(Generic[T]):
@@ -30,7 +35,7 @@ class TtlCache(Generic[T]):
     def get(self, key: str) -> T | None:
         """Return the cached value, or None if it is missing or expired."""
         expires, _, value = self._entries.get(key, (0.0, 0, None))
-        return value if time.monotonic() < expires else None
+        return value if now_s() < expires else None
 
     @contextlib.contextmanager
     def fetching(self, key: str) -> Iterator[None]:
@@ -52,16 +57,24 @@ class TtlCache(Generic[T]):
         return value
 
     def get_or_fetch(self, key: str, fetch: Callable[[], T], ttl_s: float) -> T:
-        """Like `get_or_wait`, but on a miss cache and return what `fetch` returns. An error is not cached."""
+        """Like `get_or_wait`, but on a miss cache and return what `fetch` returns. An error is not cached.
+
+        The time counts from the start of the fetch, so a slow response does not extend it.
+        """
         if (value := self.get_or_wait(key)) is None:
             with self.fetching(key):
-                self.put(key, value := fetch(), ttl_s=ttl_s)
+                expires_s, value = now_s() + ttl_s, fetch()
+                self.put_until(key, value, expires_s)
         return value
 
     def put(self, key: str, value: T, weight: int = 1, ttl_s: float = MAX_STALE_S) -> None:
         """Cache a value for `ttl_s` seconds from now."""
+        self.put_until(key, value, now_s() + ttl_s, weight)
+
+    def put_until(self, key: str, value: T, expires_s: float, weight: int = 1) -> None:
+        """Cache a value until this time of `now_s`."""
         self._evict(key)
-        self._entries[key] = time.monotonic() + ttl_s, weight, value
+        self._entries[key] = expires_s, weight, value
         self._weight += weight
         while self._weight > self._max_weight:
             self._evict(next(iter(self._entries)))

@@ -55,6 +55,7 @@ class Upload:
         return data
 
     def _record(self, data: bytes | memoryview) -> None:
+        self._input.confirm_sender()
         if not data:
             self._finish()
         elif self._expected_sha256 is not None:

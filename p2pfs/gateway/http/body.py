@@ -75,6 +75,8 @@ class Body:
         # HTTP/1.0 has no interim responses (RFC 9110, 10.1.1).
         self._expects_continue = head.version == "1.1" and head.fields.get("expect", "").lower() == "100-continue"
         self._is_abandoned = False
+        self.confirm_sender: Callable[[], object] = bool
+        """Raises if the sender has lost its rights. It can take as long as it likes, so uploads call this."""
         if self.is_eof:  # botocore 1.43 misreads its next response unless it gets 100 Continue for an empty body, too
             self._send_continue()
 

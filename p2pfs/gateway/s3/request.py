@@ -137,6 +137,17 @@ class S3Request:
         address = self.environ.get("REMOTE_ADDR", "")[:MAX_ORIGIN_CHARS]
         return Origin(operation, self.principal.access_key, address, self.id, self.principal.user)
 
+    def confirm_caller(self) -> None:
+        """Raise S3Error if the caller's key was removed or narrowed while it sent the body, which it can drag out."""
+        known = self.verified_principal
+        if known.access_key:
+            try:
+                parent = self.credentials.signer(known.access_key).principal
+            except UnknownKey as error:
+                raise S3Error.of("InvalidAccessKeyId", error, AWSAccessKeyId=known.access_key) from None
+            if parent.key_id != known.key_id:
+                raise S3Error("AccessDenied", "The access key was changed during this request")
+
     def _chunk_key(self) -> SigningKey | None:
         return None if self.principal.is_anonymous else self._signing_key
 
@@ -148,6 +159,7 @@ class S3Request:
         """Read and verify a short body, ignoring headers with the prefix `ignore_prefix`. Raises S3Error."""
         if self._document is None:  # a policy's condition may have read it before the handler does
             self._document = self._read_document(ignore_prefix)
+            self.confirm_caller()
         return self._document
 
     def _read_document(self, ignore_prefix: str) -> bytes:

@@ -195,7 +195,6 @@ def _issue(
     if policy is not None:
         policies.validate_for_session(policy)
     credentials, seconds = call.request.credentials, min(int(text), max_duration_s)
-    credentials.forget(parent)  # a replaced key's session would fail within seconds, yet its client would keep it
     try:
         session = credentials.new_session(
             parent, "s3", seconds, user, policy or "", proven_secret=proven_secret, subject=subject

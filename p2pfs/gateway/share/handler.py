@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import logging
 
 from werkzeug.wrappers import Request, Response
@@ -45,6 +46,7 @@ def _respond(ctx: RequestContext) -> Response:
     if request.method not in METHODS:
         return Response("a share link is read-only\n", 405, headers={"Allow": ", ".join(METHODS)})
     secret, path = share_links.parse_request(ctx.segments[1:])
+    node.confirm_caller = functools.partial(open_link, ctx.unguarded_node, secret, path)
     opened = open_link(node, secret, path)
     if "transfer" in request.args:
         return transfer.respond(request, node, opened, path)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import logging
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from typing import Any
 
 from werkzeug.wrappers import Response
@@ -24,7 +25,7 @@ MAX_LISTENERS = 256
 HEARTBEAT_S = 15.0
 """A disconnected listener is detected only when something is sent to it."""
 MAX_STREAM_S = 300.0
-"""A stream ends after this long. The browser then reconnects, which checks its token again."""
+"""A stream ends after this long. The browser then reconnects."""
 PAUSE_S = 1.0
 """The pause between polling rounds."""
 RETRY_MS = 1000
@@ -70,13 +71,13 @@ class Feed:
         self._due: dict[str, float] = {}
         self._is_closed = False
 
-    def listen(self, node: NodeClient) -> Iterator[bytes]:
+    def listen(self, node: NodeClient) -> Generator[bytes, None, None]:
         """Return a stream of the current state, followed by its changes. Raises Busy."""
         if self._listeners >= MAX_LISTENERS:
             raise errors.Busy(f"{MAX_LISTENERS} dashboards are open at this node; close some")
         return self._listen(node)
 
-    def _listen(self, node: NodeClient) -> Iterator[bytes]:
+    def _listen(self, node: NodeClient) -> Generator[bytes, None, None]:
         self._listeners += 1
         if self._listeners == 1:
             self._latest.clear()
@@ -142,4 +143,13 @@ def handle(ctx: RequestContext) -> Response:
     if ctx.segments != ["events"]:
         raise errors.NotFound(f"there is nothing at {ctx.request.path[:200]}")
     headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-    return Response(FEED.listen(ctx.shared_node), headers=headers, content_type="text/event-stream")
+    events = _while_admitted(ctx, FEED.listen(ctx.shared_node))
+    return Response(events, headers=headers, content_type="text/event-stream")
+
+
+def _while_admitted(ctx: RequestContext, events: Generator[bytes, None, None]) -> Iterator[bytes]:
+    with contextlib.closing(events), contextlib.suppress(errors.IdentityRefused):
+        for event in events:
+            with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed):  # this outage is what it reports
+                ctx.confirm_caller()
+            yield event

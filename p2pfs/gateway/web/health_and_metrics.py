@@ -1,4 +1,4 @@
-"""The monitoring endpoints /healthz, /readyz and /metrics, which need no token."""
+"""The monitoring endpoints /healthz and /readyz, which need no token, and /metrics."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from werkzeug.wrappers import Response
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right
+from p2pfs.gateway.common.authentication import is_from_this_machine
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.common.siblings import SIBLINGS
 from p2pfs.metrics import HTTP_REQUESTS, render_http
@@ -35,12 +36,17 @@ def readyz(ctx: RequestContext) -> Response:
 
 
 def metrics(ctx: RequestContext) -> Response:
-    """Serve the node's Prometheus metrics, which include those of its gateways. Bucket names need a token."""
+    """Serve the node's Prometheus metrics, which include those of its gateways. Bucket names need a token.
+
+    The counts of blocks tell whether an upload was stored already, so they are for those who may read everything.
+    """
+    if not (ctx.principal.is_anonymous and is_from_this_machine(ctx.request)):
+        ctx.require(Right.READ)
     SIBLINGS.report_counts()
     text = ctx.unguarded_node.metrics()
     if HTTP_REQUESTS.row.name not in text:  # an older node, between an upgrade and its restart
         text += render_http().decode()
     # Even with `[gateway] anonymous = read`, a policy can hide a bucket from anonymous callers.
-    if ctx.principal.is_anonymous or Right.READ not in ctx.principal.cluster_rights:
+    if ctx.principal.is_anonymous:
         text = _BUCKET_SERIES.sub("", text)
     return Response(text, content_type=PROMETHEUS, headers={"Cache-Control": "no-store"})

@@ -1,7 +1,8 @@
-"""Browser login: a token, an access key or an identity provider gives a cookie, and POST /logout clears it."""
+"""Browser login: a token, an access key or an identity provider gives a cookie, and POST /logout ends it."""
 
 from __future__ import annotations
 
+import contextlib
 import hmac
 import logging
 import secrets
@@ -17,7 +18,7 @@ from p2pfs.gateway.common.authentication import PRINCIPAL, check_origin
 from p2pfs.gateway.common.credentials import UnknownKey
 from p2pfs.gateway.common.error_status import error_response
 from p2pfs.gateway.common.request_context import RequestContext
-from p2pfs.gateway.common.session_cookie import cookie_name, is_embedded
+from p2pfs.gateway.common.session_cookie import cookie_name, is_embedded, session_token
 from p2pfs.gateway.oidc.provider import ProviderClient
 from p2pfs.gateway.web.guess_limit import GuessLimit
 from p2pfs.gateway.web.html_pages import LOGIN_OPTIONS, console_address, login_page
@@ -53,7 +54,7 @@ def login(ctx: RequestContext) -> Response:
     try:
         match ctx.segments:
             case ["login"] if token := fields.get("token", "").strip():
-                return _logged_in(ctx, _Bearer(token, ctx.unguarded_node.access.admit(token).expires), destination)
+                return _logged_in(ctx, _admit_token(ctx, token), destination)
             case ["login"] if request.method == "POST" and "access_key" in fields:
                 bearer = _admit_key(ctx, fields["access_key"].strip(), fields.get("secret_key", "").strip())
                 return _logged_in(ctx, bearer, destination)
@@ -72,6 +73,11 @@ def login(ctx: RequestContext) -> Response:
         is_browser = "text/html" in request.headers.get("Accept", "")
         return login_page(response.status_code, destination, str(error)) if is_browser else response
     raise errors.NotFound(f"there is nothing at {request.path[:200]}")
+
+
+def _admit_token(ctx: RequestContext, token: str) -> _Bearer:
+    admitted = ctx.unguarded_node.access.admit(token, is_login=True)
+    return _Bearer(admitted.cookie or token, admitted.expires)
 
 
 def _admit_key(ctx: RequestContext, access_key: str, secret: str) -> _Bearer:
@@ -112,7 +118,8 @@ def _finish_flow(ctx: RequestContext, provider: ProviderClient, secret: str) -> 
     log.info("a login", extra={"user": identity.user, "subject": identity.subject, "as": rule.role or rule.key})
     if rule.role:
         subject = f"{provider.settings.issuer} {identity.subject}"
-        return _Bearer(*ctx.unguarded_node.access.personal_token(rule.role, rule.lifetime_s, identity.user, subject))
+        token, _ = ctx.unguarded_node.access.personal_token(rule.role, rule.lifetime_s, identity.user, subject)
+        return _admit_token(ctx, token)
     try:
         session = ctx.credentials.new_session(
             rule.key, "console", rule.lifetime_s, identity.user, subject=identity.session_name
@@ -154,13 +161,16 @@ def _logged_in(ctx: RequestContext, bearer: _Bearer, destination: str, is_cross_
 
 
 def logout(ctx: RequestContext) -> Response:
-    """Clear the cookie without revoking the token. Only POST is accepted, so that a link cannot log anyone out."""
+    """End the login everywhere, or fail and keep the cookie. It takes a POST, so that a link logs nobody out."""
     request = ctx.request
     check_origin(request)
     if ctx.segments != ["logout"]:
         raise errors.NotFound(f"there is nothing at {request.path}")
     if request.method != "POST":
         return Response("use POST to log out\n", 405, {"Allow": "POST"}, content_type="text/plain")
+    if cookie := session_token(request):
+        with contextlib.suppress(errors.IdentityRefused):
+            ctx.unguarded_node.access.log_out(cookie)
     response = Response("logged out\n", 303, {**HEADERS, "Location": "/login"}, content_type="text/plain")
     response.delete_cookie(cookie_name(request), httponly=True, samesite="Strict", secure=_is_secure(request))
     return response

@@ -55,12 +55,18 @@ def is_cluster_scope(line: Line) -> bool:
     return scope == "cluster"
 
 
-def valid_claims(services: Services, text: str) -> tokens.Token:
-    """Return the claims of a token. Raises IdentityRefused if it is invalid, expired or revoked."""
-    claims = tokens.verify(services.identity.token_keys, text, time.time())
-    if claims.id in services.cluster.membership.revoked:
-        raise errors.IdentityRefused(f"the token {claims.id} was revoked; p2pfs-cli token makes another one")
-    return claims
+def checked_token(services: Services, text: str) -> tuple[tokens.Token, str]:
+    """Return the claims of a token, and why this node may have missed its end, or "". Raises IdentityRefused."""
+    claims, revoker = tokens.verify(services.identity.token_keys, text, time.time()), services.revoker
+    doubt = revoker.catch_up()
+    try:
+        if revoker.is_revoked(claims.id):
+            raise errors.IdentityRefused(f"the token {claims.id} was revoked; p2pfs-cli token makes another one")
+        if revoker.is_logged_out(text, claims.expires):
+            raise errors.IdentityRefused("this login has ended; log in again")
+    except errors.Unready as error:  # its replica of the ledger is incomplete
+        doubt = doubt or str(error)
+    return claims, "" if revoker.vouches_for(claims.id) else doubt
 
 
 def read_flags(body: bytes, *known: str) -> dict[str, bool]:

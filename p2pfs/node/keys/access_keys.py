@@ -9,13 +9,15 @@ import base64
 import contextlib
 import json
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from p2pfs import errors
+from p2pfs.core.auth import sessions
 from p2pfs.core.auth.key_format import ACCESS_KEY
+from p2pfs.core.auth.revocations import access_key_id, revoked_key
 from p2pfs.core.auth.rights import KEY_ROLES
 from p2pfs.core.ledger_merge import KEY_KINDS, KEY_USE
 from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, value_of
@@ -58,21 +60,45 @@ def row_keys(name: str) -> list[RowKey]:
     return [RowKey(kind, "", name) for kind in KEY_KINDS]
 
 
+def replacement(name: str, old: Row | None, new: Row | None) -> Txn:
+    """Return the transaction that writes or removes an access key, and revokes the former one if that differs."""
+    rows: list[tuple[RowKey, str | None]] = [(new.row_key, new.value)] if new else []
+    rows += ((it, None) for it in row_keys(name) if old and not (new and it == new.row_key))
+    if old and (new is None or access_key_id(new) != access_key_id(old)):
+        rows.append((revoked_key(access_key_id(old)), "{}"))
+    if new is None:
+        rows.append((use_row_key(name), None))
+    return Txn(tuple(rows), tuple((it, old.seq if old and it == old.row_key else ABSENT) for it in row_keys(name)))
+
+
 class AccessKeys:
     """The access keys in this node's replica of the ledger."""
 
-    def __init__(self, ledger: ReplicatedLedger, identity: Identity, stamp_ms: Callable[[], int]) -> None:
+    def __init__(
+        self, ledger: ReplicatedLedger, identity: Identity, revoked: Container[str], stamp_ms: Callable[[], int]
+    ) -> None:
+        self._revoked = revoked
         self._raft_node, self._proposer = ledger.raft_node, ledger.proposer
         self._identity = identity
         self._stamp_ms = stamp_ms
 
     def find(self, name: str) -> Row:
         """Return a key's newest row. Raises NotFound."""
-        self._proposer.refresh()
-        row = self._raft_node.read(lambda reader: next(filter(None, map(reader.row, row_keys(name))), None))
-        if row is None:
+        row = self.stored(name)
+        if row is None or not self.unrevoked([row]):
             raise errors.NotFound(f"there is no access key {name[:128]!r}")
         return row
+
+    def stored(self, name: str) -> Row | None:
+        """Like `find`, but the key may be revoked."""
+        self._proposer.refresh()
+        return self._raft_node.read(lambda reader: next(filter(None, map(reader.row, row_keys(name))), None))
+
+    def unrevoked(self, keys: list[Row]) -> list[Row]:
+        """Leave out the revoked keys, whose rows an old ledger, or an import before a newer one, has brought back."""
+        ids = list(map(access_key_id, keys))
+        rows = self._raft_node.read(lambda reader: reader.rows_at(list(map(revoked_key, ids)))) if ids else {}
+        return [it for it, id in zip(keys, ids, strict=True) if id not in self._revoked and revoked_key(id) not in rows]
 
     def rows_after(self, name: str) -> list[Row]:
         """Return the rows of the next PAGE_ROWS access keys, sorted by key."""
@@ -107,6 +133,11 @@ class AccessKeys:
             "make another one"
         )
 
+    def session_key(self, row: Row) -> bytes:
+        """Return the key that signs an access key's sessions. Raises like `decrypt`."""
+        value = value_of(row)
+        return sessions.derive_key(self.decrypt(row), value["secret"], value["at"])
+
     def unusable(self) -> list[str]:
         """Return the access keys whose secrets this node cannot decrypt; none if the ledger is not readable now."""
         def is_unusable(row: Row) -> bool:
@@ -115,7 +146,7 @@ class AccessKeys:
             return True
 
         with contextlib.suppress(errors.Unready):
-            return [row.row_key.key for row in self._all_rows() if is_unusable(row)]
+            return [row.row_key.key for row in self.unrevoked(list(filter(is_unusable, self._all_rows())))]
         return []
 
     def reencrypted(self, row: Row, other_keys: Sequence[bytes] = ()) -> Row:

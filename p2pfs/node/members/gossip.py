@@ -164,26 +164,26 @@ class Gossip(Worker):
         """Forget a dead member. The others learn of it through the next probes. Raises NotFound, Refused."""
         self._apply_changes([self.cluster.membership.forget(time.monotonic(), id)])
 
-    def revoke(self, id: str) -> list[Member]:
-        """Revoke an ID permanently on all nodes, and return the members that have not confirmed it yet.
+    def revoke(self, *ids: str) -> list[Member]:
+        """Revoke IDs permanently on all nodes, and return the members that have not confirmed them yet.
 
         Raises NoSpace, Busy or Refused if the revocation is in force but cannot be persisted here.
         """
-        self._apply_revoked([id])
+        self._apply_revoked(list(ids))
         pushes = {
-            peer.member.id: self._group.spawn("revoke", self._push_revocation, peer, id)
+            peer.member.id: self._group.spawn("revoke", self._push_revocation, peer, set(ids))
             for peer in self.cluster.live_peers()
         }
         green.wait(list(pushes.values()), timeout=MESSAGE_TIMEOUT_S)
         confirmed = {self.cluster.id, *(member_id for member_id, greenlet in pushes.items() if greenlet.value)}
         return [member for member in self.cluster.members() if member.id not in confirmed]
 
-    def _push_revocation(self, peer: PeerClient, id: str) -> bool:
+    def _push_revocation(self, peer: PeerClient, ids: set[str]) -> bool:
         """Push the revocation and report whether the peer confirms it. Older versions respond without a list."""
         try:
             response = self._push(peer)
             self.receive_table(response, peer.member.id)
-            return id in revocation.from_wire(wire.parse_json(response, dict))
+            return ids.issubset(revocation.from_wire(wire.parse_json(response, dict)))
         except errors.P2pfsError as error:
             log.warning("%s does not know yet what was revoked: %s", peer.member.name, error)
             return False

@@ -41,6 +41,7 @@ from p2pfs.node.meta.tail_writer import TailWriter
 from p2pfs.store.age_clock import since_boot_s
 from p2pfs.store.datadir import disk_error
 from p2pfs.store.meta import ledger_recovery
+from p2pfs.store.meta.dead_links import LinkIndex
 from p2pfs.store.meta.ledger_reader import LedgerReader, WriteResult
 from p2pfs.store.meta.raft_storage import RaftStorage, encode_command
 
@@ -251,6 +252,14 @@ class RaftNode:
         if (known := self._polled.get(query)) is None or known[0] != state:
             known = self._polled[query] = state, self.read(query)
         return cast(T, known[1])
+
+    def links(self) -> LinkIndex:
+        """Return the share links in the local table, usually without a job. Raises like `read`."""
+        if not self.raft.voters:
+            return {}
+        self.check_complete(self.generation)
+        cached = self.ledger.cached_links
+        return self.run(self.ledger.links) if cached is None else cached
 
     def check_complete(self, generation: int) -> None:
         """Raise Unready unless the table is complete and still in the generation `generation`."""

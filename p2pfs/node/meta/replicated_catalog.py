@@ -129,6 +129,8 @@ class ReplicatedCatalog(Worker):
         """Called on the hub with the records that a merge changed. Must not block."""
         self.on_replaced: Callable[[list[Pin]], None] | None = None
         """Called before that with the live records that were replaced by ones that need other blocks or fewer."""
+        self.end_dead_links: Callable[[list[Pin]], None] = lambda records: None
+        """Called before this node publishes live records, and after it has published tombstones. It may block."""
         self.on_rebuilt: Callable[[], None] | None = None
         """Called on the hub after a damaged database was rebuilt from the journal. Must not block."""
         self._add_loop("expire", self.expire)
@@ -336,6 +338,8 @@ class ReplicatedCatalog(Worker):
             Pin.from_wire(row)  # once merged, an invalid record would break every future sync with this node
         if self.catalog.is_full and None in self._lookup(records):
             raise errors.NoSpace(self.full_message())
+        if live := [it for it in records if not it.removed]:
+            self.end_dead_links(live)
         for attempts_left in reversed(range(ATTEMPTS if retries else 1)):
             for pin in records:
                 self._clock.observe(pin.stamp, self.now_ms())
@@ -343,6 +347,8 @@ class ReplicatedCatalog(Worker):
             if not tombstone:
                 break
             records = [it if it.removed else it._replace(stamp=max(it.stamp, tombstone + 1)) for it in records]
+        if removed := [it for it in records if it.removed]:
+            self.end_dead_links(removed)
         return holders
 
     def _push(self, records: list[Pin], quorum: int | None, is_last: bool) -> tuple[list[str], int]:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from operator import methodcaller
 from typing import Any
 
+from p2pfs.core.auth.revocations import access_key_id
 from p2pfs.core.buckets import object_lock
 from p2pfs.core.buckets.lifecycle import Rule, active_rules, due_versions, is_filtered, removes_noncurrent
 from p2pfs.core.buckets.names import SCHEME
@@ -89,7 +90,9 @@ class Effects:
             yield self._entry("master-key", printable_text(fingerprint), f"encrypts {uses}", changes)
         for life in self._lives(KEY_KINDS):
             key, changes = self._then(life), self._changes(life, source_fields)
+            newest = {access_key_id(it.row) for it in life if it.includes(self._copy.progress.epoch)}
             if key or changes:
+                key = key if key and access_key_id(key.row) in newest else None  # see `promotion._key_states`
                 text = _key_text(key.value) if key else "removed"
                 yield self._entry(KEY, printable_text(life[0].row.row_key.key), text, changes)
         for versions in self._lives([PIN], PIN_GROUPS):

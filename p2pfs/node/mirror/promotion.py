@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Iterable, Iterator
 
 from p2pfs import errors
+from p2pfs.core.auth.revocations import access_key_id
 from p2pfs.core.buckets.read_only import claim_key
 from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_value
 from p2pfs.core.disk_report import printable_text
@@ -57,7 +58,7 @@ def missing_keys(
     for name in sorted(map(str, named - known)):
         reason = "a bucket's default; import or create it"
         yield MirrorEntry("missing", "master-key", printable_text(name), reason=reason)
-    for row in (row for _, then in copy.states(epoch, KEY_KINDS) for row in then):
+    for row in (row for _, then in _key_states(copy, epoch) for row in then):
         if not value_of(row)["secret"]:
             yield entry("missing", row, "the source cannot encrypt its secret; use `p2pfs-cli s3 key import` here")
         elif _reencrypted(copy, row, source_keys) is None:
@@ -94,9 +95,16 @@ def _all_states(copy: Copy, epoch: int) -> States:
             yield now, then
     for bucket in sorted(copy.buckets):
         yield from ((now, then * (bucket in existed)) for now, then in copy.states(epoch, VERSION_KINDS, [bucket]))
-    yield from copy.states(epoch, KEY_KINDS)
+    yield from _key_states(copy, epoch)
     for group in PIN_GROUPS:
         yield from copy.states(epoch, [PIN], [group])
+
+
+def _key_states(copy: Copy, epoch: int) -> States:
+    """Leave out the access keys that the source has removed or changed since: going back must not undo a revocation."""
+    for now, then in copy.states(epoch, KEY_KINDS):
+        ids = set(map(access_key_id, now))
+        yield now, [it for it in then if access_key_id(it) in ids]
 
 
 def _without(rows: Iterable[Row], others: Iterable[Row]) -> Iterator[Row]:

@@ -102,13 +102,29 @@ def find(services: Services, target: Target, path: str) -> Found:
     return found
 
 
+def is_gone(services: Services, target: Target) -> bool:
+    """Return whether this node's catalog has nothing for a target among the pins."""
+    if target.source == NAMES:
+        return not _has_pins(services, target.root)
+    if _pin_in(services, target) is None:
+        return True
+    try:
+        find(services, target, "")
+    except errors.P2pfsError as error:  # a directory that cannot be read now may still have the file
+        return isinstance(error, errors.NotFound)
+    return False
+
+
+def _pin_in(services: Services, target: Target) -> Pin | None:
+    return _pin_of(services, CID.parse(target.root)) if target.source == CONTENT else _pin(services, target.root)
+
+
 def _find(services: Services, target: Target, path: str) -> Found:
     if target.source == BUCKET:
         return _in_bucket(services, target, path)
     if target.source == NAMES:
         return _among_names(services, target.root, path)
-    pin = _pin_of(services, CID.parse(target.root)) if target.source == CONTENT else _pin(services, target.root)
-    if pin is None:
+    if (pin := _pin_in(services, target)) is None:
         services.anti_entropy.require_witnesses(services.config.cluster.write_quorum)
         raise no_such_file()
     return _below(services, pin, path.split("/"))

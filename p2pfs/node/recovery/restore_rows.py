@@ -7,11 +7,12 @@ from dataclasses import dataclass
 
 from p2pfs import errors
 from p2pfs.core import ledger_merge
+from p2pfs.core.auth.revocations import KEY_LEASE_S, LOGOUT, REVOKED, WAS_REVOKED, access_key_id
 from p2pfs.core.buckets import events
-from p2pfs.core.buckets.rows import BUCKET, PARITY
+from p2pfs.core.buckets.rows import BUCKET, BUCKET_TTL_S, PARITY
 from p2pfs.core.content_coding import coding_of
 from p2pfs.core.features import Feature, require
-from p2pfs.core.ledger_merge import MISSING, NOT_APPLIED, SKIPPED, MergePolicy, RestorePlan, RestoreTarget
+from p2pfs.core.ledger_merge import KEPT, MISSING, NOT_APPLIED, SKIPPED, MergePolicy, RestorePlan, RestoreTarget
 from p2pfs.core.master_keys import registry, wrapping
 from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import ABSENT, FULL, MIRRORED, Row, RowKey, Txn, value_of
@@ -89,13 +90,18 @@ class Restorer:
                         while pending := _first_of_each_key(batch):
                             work.check()
                             self._write(pending)
+            if lease_s := max(map(_outdated_lease_s, items), default=0):
+                self._services.revoker.leases.recall(lease_s)
 
     def _prepare(self, item: RestoreItem) -> None:
         try:
             if item.removed_seq is None:
                 ledger_merge.check(item.row)
                 if item.row.row_key.kind in ledger_merge.KEY_KINDS:
-                    item.row = self._services.access_keys.reencrypted(item.row)
+                    if self._services.revoker.is_revoked(access_key_id(item.row)):
+                        item.outcome, item.reason = KEPT, WAS_REVOKED
+                    else:
+                        item.row = self._services.access_keys.reencrypted(item.row)
                 elif item.row.row_key.kind == PARITY:
                     check_setting(self._services, value_of(item.row)["parity"])
                 elif item.row.row_key.kind == BUCKET:
@@ -196,6 +202,14 @@ class Restorer:
     def _preserved(item: RestoreItem, plan: RestorePlan) -> tuple[Row, ...]:
         """Return the displaced rows to keep: all, unless an import merely replays a client's overwrite."""
         return plan.displaced if item.conflict is not None or plan.is_forced else ()
+
+
+def _outdated_lease_s(item: RestoreItem) -> float:
+    """Return how long a gateway may have cached what an applied item has ended, or 0."""
+    kind, has_replaced = item.row.row_key.kind, item.outcome in (ledger_merge.REPLACED, ledger_merge.REMOVED)
+    if kind in (REVOKED, LOGOUT):
+        return KEY_LEASE_S * (item.outcome == ledger_merge.RESTORED)
+    return has_replaced * (KEY_LEASE_S if kind in ledger_merge.KEY_KINDS else BUCKET_TTL_S * (kind == BUCKET))
 
 
 def _stage(row: Row) -> int:

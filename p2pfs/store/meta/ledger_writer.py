@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.auth import share_links
 from p2pfs.core.buckets.events import EVENT
 from p2pfs.core.buckets.read_only import violated_claim
 from p2pfs.core.content_coding import coding_of
@@ -25,6 +26,7 @@ from p2pfs.core.redundancy import Coding
 from p2pfs.store import age_clock
 from p2pfs.store.meta import ledger_schema as schema
 from p2pfs.store.meta.bucket_quotas import Quotas
+from p2pfs.store.meta.dead_links import DeadLinks, LinkIndex, index_links
 from p2pfs.store.meta.event_outbox import MAX_BACKLOG, Outbox
 from p2pfs.store.meta.ledger_reader import PURGED_KEY, STATEMENT_ROWS, DroppedContent, LedgerReader, WriteResult, values
 from p2pfs.store.meta.ledger_reserve import WAL_BYTES
@@ -50,6 +52,8 @@ class Ledger(LedgerReader):
     def __init__(self, path: Path) -> None:
         super().__init__(path, may_create=True)
         self._claims = Claims()
+        self.cached_links: LinkIndex | None = None
+        """The result of `links`, unless a link has changed since. Any thread may read it."""
         self._purged_cid = ""
         try:
             with self._errors():
@@ -95,13 +99,19 @@ class Ledger(LedgerReader):
             {"level": json.dumps(applied[:-1])} | ({"terms": json.dumps(applied.terms)} if with_terms else {})
         )
 
+    def links(self) -> LinkIndex:
+        """Return all share links."""
+        if self.cached_links is None:
+            self.cached_links = index_links(self)
+        return self.cached_links
+
     def decide(
         self, changes: Sequence[Txn], seq: int, max_backlog: int = MAX_BACKLOG
     ) -> tuple[list[Row], list[RowKey | None]]:
         """Evaluate changes in order as entry `seq`. Return the resulting rows, and why each was rejected, or None.
 
-        The rows include events, and what a promoted mirror retains. If these fill the entry, the remaining changes get
-        no result. A change that is too large even alone is rejected like one that conflicts, so that it is split.
+        The rows include events, what a promoted mirror retains, and the end of dead links. If these fill the entry, the
+        remaining changes get no result. One that is too large even alone is rejected like a conflict, to be split.
         """
         row_keys = {row_key for change in changes for row_key, _ in change.seen}
         existing = self.rows_at(row_keys)
@@ -117,7 +127,7 @@ class Ledger(LedgerReader):
         current = functools.partial(overlay.current_value, stored=stored)
         outbox = Outbox(self, current, max_backlog, time.time_ns())
         promoted, retained = PromotedBuckets(self), dict[RowKey, str]()
-        now_s = time.monotonic()
+        dead_links, now_s = DeadLinks(self, self.links(), current), time.monotonic()
 
         def apply(change: Txn) -> RowKey | None:
             non_empty = [it for it in change.empty if self.after(RowKey(*it, "", MIN_VERSION), 1)]
@@ -129,13 +139,15 @@ class Ledger(LedgerReader):
         rejections: list[RowKey | None] = []
         for change in changes:
             events, replaced = outbox.events(change), promoted.retained(change)
-            if not outbox.reserve(change, events, sum(starmap(weight, replaced.items()))):
+            ended = Txn(tuple((row_key, None) for row_key in dead_links.revived_by(change)))
+            if not outbox.reserve(change, events, sum(starmap(weight, (*replaced.items(), *ended.rows)))):
                 rejections = rejections or [RowKey(EVENT)]
                 break
             rejections.append(quotas.decide(change, evaluate))
             if rejections[-1] is None:
                 outbox.add(events)
                 retained |= replaced
+                overlay.try_apply(ended)
         kept = [Row(row_key, seq, value) for row_key, value in retained.items()]
         return overlay.rows + kept + outbox.rows(seq), rejections
 
@@ -145,6 +157,8 @@ class Ledger(LedgerReader):
     def write_rows(self, rows: Iterable[Row]) -> WriteResult:
         """Write rows, which must be ordered oldest first. Call this inside `writing`."""
         rows = list(rows)
+        if self.cached_links is not None and any(row.row_key.kind == share_links.KIND for row in rows):
+            self.cached_links = None
         before = self._select_rows({row.row_key for row in rows})
         latest: dict[RowKey, Row] = {}
         usage: dict[tuple[str, str], list[int]] = collections.defaultdict(lambda: [0, 0])
@@ -192,6 +206,7 @@ class Ledger(LedgerReader):
 
     def clear(self) -> None:
         """Remove all rows. Call this inside `writing`."""
+        self.cached_links = None
         for table in ("rows", "gone", "usage"):
             self._db.execute(f"DELETE FROM {table}")
         self.set_meta({schema.DIGEST: "0", CLEARED_KEY: schema.new_id()})

@@ -20,8 +20,9 @@ from devtools.harness.s3 import S3Client, post_form, send
 from p2pfs import Client, errors
 from p2pfs.cli.commands.s3_keys import access_keys
 from p2pfs.cli.output import Output
-from p2pfs.core.meta.ledger import RowKey
+from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.node.keys.access_keys import row_keys, use_row_key
 from p2pfs.setup import s3_quickstart
 from tests.cluster.buckets import boto, change, read, rows, serving
 from tests.unit.cli.runner import Runner, on_terminal
@@ -238,10 +239,14 @@ def test_import_last_use_and_backup(node: Node, bucket: str, tmp_path: Path) -> 
         assert use_rows() == recorded and not gateway.access.signer("kept")["is_use_due"]
 
     node.cli("s3", "export", "--metadata-only", str(tmp_path / "backup"))
-    node.cli("s3", "key", "rm", "kept")
-    assert not use_rows()
+    with NodeClient(str(node.control)) as gateway:  # the rows are lost, and the key is not revoked
+        gateway.ledger.change(Txn(tuple((it, None) for it in (*row_keys("kept"), use_row_key("kept")))))
     node.cli("s3", "import", str(tmp_path / "backup"))
     assert listed() == before
+    with NodeClient(str(node.control)) as gateway:
+        gateway.ledger.change(Txn(((recorded[0].row_key, recorded[0].value),)))
+    node.cli("s3", "key", "rm", "kept")
+    assert not use_rows()
 
 
 def test_piped_key_ls_ends_with_the_name(node: Node) -> None:

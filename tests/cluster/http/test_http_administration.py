@@ -13,10 +13,12 @@ import pytest
 from botocore.exceptions import ClientError
 
 from devtools.harness.cluster import Cluster, wait_until
-from p2pfs.core.meta.ledger import RowKey
+from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.gateway.api import bucket_routes, cluster_disks, cluster_routes, key_routes
 from p2pfs.gateway.api.route_types import Route
 from p2pfs.gateway.api.routes import ROUTES
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.node.keys.access_keys import row_keys
 from tests.cluster.buckets import boto, change, listed_keys, rows, serving
 from tests.cluster.http.api_client import Api
 from tests.cluster.http.http_client import http_request
@@ -299,7 +301,9 @@ def test_key_of_the_command_line_keeps_its_limits_in_a_backup(api: Api, tmp_path
     before = listed_keys(api.node)
     assert re.search(r"store +aaa,bbb +\S+ +\d{4}\S+Z +nightly\n", api.node.cli("s3", "key", "ls").stdout)
     api.node.cli("s3", "export", "--metadata-only", str(tmp_path / "backup"))
-    api.node.cli("s3", "key", "rm", new["access_key"])
+    with NodeClient(str(api.node.control)) as gateway:  # the row is lost, and the key is not revoked
+        gateway.ledger.change(Txn(tuple((it, None) for it in row_keys(new["access_key"]))))
+    assert listed_keys(api.node) != before
     api.node.cli("s3", "import", str(tmp_path / "backup"))
     assert listed_keys(api.node) == before
     assert s3_status(api, new["access_key"], new["secret_key"], "aaa") == "NoSuchBucket"

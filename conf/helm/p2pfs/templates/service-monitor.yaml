@@ -18,10 +18,10 @@ spec:
         - {action: replace, targetLabel: job, replacement: {{ $monitor.job | default "p2pfs" | quote }}}
         # A pod keeps its name, but not its address.
         - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
-      {{- with $monitor.tokenSecret }}
       authorization:
-        credentials: {name: {{ quote . }}, key: token}
-      {{- end }}
+        credentials:
+          name: {{ required "serviceMonitor.tokenSecret must name a Secret with a token from `p2pfs-cli token --role=read`" $monitor.tokenSecret | quote }}
+          key: token
       {{- if $monitor.tlsConfig }}
       tlsConfig: {{- toYaml $monitor.tlsConfig | nindent 8 }}
       {{- else if (.Values.tls).secretName }}

@@ -77,6 +77,7 @@ def post(request: S3Request) -> S3Response:
     template, key = parse_metadata(request, request.headers), new_key(request)
     sums = {name: value for name, value in request.headers.items() if name.startswith((CHECKSUM, "content-md5"))}
     stored = store_body(request, Payload(_LimitedReader(request.form, limits), sums, None, ("MD5",)), template, key)
+    request.confirm_caller()
     written = request.backend.put(
         request.bucket, stored.replace(key=request.key, at=request.node.ledger.stamp_ms()), lambda latest: None
     )

@@ -58,6 +58,7 @@ def put(request: S3Request) -> S3Response:
                 obj = obj.replace(size=len(content))
         else:
             obj = store_body(request, payload, template, key)
+        request.confirm_caller()
         obj = obj.replace(key=request.key, at=request.node.ledger.stamp_ms())
         written = backend.put(request.bucket, obj, check, content)
     return S3Response(status=200, headers={

@@ -12,14 +12,15 @@ from typing import Any
 from p2pfs import errors
 from p2pfs.core.auth import sessions
 from p2pfs.core.auth.key_format import REGION
+from p2pfs.core.auth.revocations import access_key_id
 from p2pfs.core.auth.rights import KEY_ROLES
 from p2pfs.core.ledger_merge import KEY, RESTRICTED_KEY
-from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, value_of
+from p2pfs.core.meta.ledger import Row, RowKey, value_of
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.requests import check_role
-from p2pfs.node.keys.access_keys import PAGE_ROWS, last_use_ms, row_keys, use_row_key
+from p2pfs.node.keys.access_keys import PAGE_ROWS, last_use_ms, replacement
 from p2pfs.node.keys.key_rows import check_credentials, checked_fields, key_row
 from p2pfs.node.services import Services, gateway_url
 
@@ -42,17 +43,26 @@ def keys(services: Services, session: Session, line: Line) -> None:
 
 
 def signer(services: Services, session: Session, line: Line) -> None:
-    """SIGNER: return an access key's permissions and secret to a gateway, which checks the signature and the expiry."""
+    """SIGNER: return an access key's permissions and secret to a gateway, which checks the signature and the expiry.
+
+    With `login`, a console's session of that key, it fails after a logout.
+    """
     request = wire.parse_json(session.body(), dict)
     row = services.access_keys.find(str(request.get("access_key")))
     if row.row_key.kind == RESTRICTED_KEY and not request.get("restricted"):  # a gateway process after a downgrade
         raise errors.NotFound(f"the access key {row.row_key.key} has a prefix or the role backup")
+    if (login := request.get("login")) is not None and _is_logged_out(services, str(login)):
+        raise errors.IdentityRefused("this login has ended; log in again")
     used_ms, secret, value = services.access_keys.last_use_of(row), services.access_keys.decrypt(row), value_of(row)
     session.reply(wire.dump_json({
         **_describe(row, used_ms), "secret_key": secret, "is_use_due": services.access_keys.is_use_due(used_ms),
-        "session_key": sessions.derive_key(secret, value["secret"], value["at"]).hex(),
-        "is_confined": value.get("confined_until", 0) > (services.clock.confirmed_ms() or 0),
+        "session_key": services.access_keys.session_key(row).hex(),
+        "id": access_key_id(row), "is_confined": value.get("confined_until", 0) > (services.clock.confirmed_ms() or 0),
     }))
+
+
+def _is_logged_out(services: Services, cookie: str) -> bool:
+    return services.revoker.is_logged_out(cookie, sessions.parse(cookie)[0].expires)
 
 
 def _create(services: Services, request: dict[str, Any]) -> dict[str, Any]:
@@ -70,8 +80,9 @@ def _create(services: Services, request: dict[str, Any]) -> dict[str, Any]:
         value["expires"] = now_ms + int(lifetime_s * 1000)
     row = key_row(name, value, services.cluster.members())
     services.raft_cluster.ensure_ledger()
-    change = Txn(((row.row_key, row.value),), tuple((it, ABSENT) for it in row_keys(name)))
-    if isinstance(services.proposer.commit(change), RowKey):
+    old = services.access_keys.stored(name)
+    is_taken = old is not None and services.access_keys.unrevoked([old])
+    if is_taken or isinstance(services.proposer.commit(replacement(name, old, row)), RowKey):
         raise errors.Refused(f"there is an access key {name} already; to replace it, remove it first")
     return {**_describe(row, None), "secret_key": secret, "endpoint": _endpoint(services), "region": REGION}
 
@@ -85,13 +96,19 @@ def _list(services: Services, request: dict[str, Any]) -> dict[str, Any]:
     sizes = itertools.accumulate(len(wire.dump_json(it)) for it in described)
     page = [it for it, size in zip(described, sizes, strict=True) if size < wire.MAX_MESSAGE]
     is_last = len(page) == len(rows) < PAGE_ROWS
-    return {"keys": page, "endpoint": _endpoint(services), "next": "" if is_last else page[-1]["access_key"]}
+    names = {row.row_key.key for row in services.access_keys.unrevoked(rows)}
+    live = [it for it in page if it["access_key"] in names]
+    return {"keys": live, "endpoint": _endpoint(services), "next": "" if is_last else page[-1]["access_key"]}
 
 
 def _remove(services: Services, request: dict[str, Any]) -> dict[str, Any]:
     row = services.access_keys.find(str(request.get("access_key")))
     name, used_ms = row.row_key.key, services.access_keys.last_use_of(row)
-    services.proposer.commit(Txn(tuple((it, None) for it in (*row_keys(name), use_row_key(name)))))
+    # An older version may have left a row of another kind, which must not stop the removal.
+    change = replacement(name, row, None)._replace(seen=((row.row_key, row.seq),))
+    if isinstance(services.proposer.commit(change), RowKey):
+        raise errors.Refused(f"the access key {name} was changed or removed meanwhile; try again")
+    services.revoker.finish_keys([access_key_id(row)])
     return _describe(row, used_ms)
 
 

@@ -1,4 +1,4 @@
-"""Handles TOKEN and ADMIT, which issue and verify HTTP tokens. Gateways call the node, which keeps the signing key."""
+"""Handles TOKEN, ADMIT and LOGOUT, which issue, verify and end logins. Only the node has the signing key."""
 
 from __future__ import annotations
 
@@ -9,13 +9,14 @@ import time
 from typing import Annotated, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.auth import tokens
+from p2pfs.core.auth import sessions, tokens
 from p2pfs.core.auth.principal import user_name
 from p2pfs.core.auth.rights import ROLES, Right
+from p2pfs.core.features import Feature, lacking
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
-from p2pfs.node.handlers.requests import check_role, valid_claims
+from p2pfs.node.handlers.requests import check_role, checked_token
 from p2pfs.node.services import Services, gateway_url
 
 log = logging.getLogger(__name__)
@@ -33,6 +34,7 @@ class _Issue(NamedTuple):
 
 class _Admit(NamedTuple):
     token: str
+    is_login: bool = False
 
 
 def issue_token(services: Services, session: Session, line: Line) -> None:
@@ -46,7 +48,11 @@ def issue_token(services: Services, session: Session, line: Line) -> None:
         raise errors.UsageError(f"a token must be valid for a minute to {MAX_VALIDITY_S // 86400} days")
     # A token must not outlive the caller's own credentials either.
     expires = int(min(time.time() + seconds, session.peer.expires))
-    text, claims = tokens.issue(services.identity.token_keys[0], role, expires, _new_id(session, subject), user)
+    shared_id = _shared_id(session, subject)
+    id_bytes = shared_id or os.urandom(tokens.ID_BYTES)
+    text, claims = tokens.issue(services.identity.token_keys[0], role, expires, id_bytes, user)
+    if not shared_id:
+        services.revoker.note_new_token(claims.id)
     log.info("made a token", extra={"id": claims.id, "role": role})
     session.reply(wire.dump_json({
         "token": text, **claims._asdict(),
@@ -55,17 +61,41 @@ def issue_token(services: Services, session: Session, line: Line) -> None:
     }))
 
 
-def _new_id(session: Session, subject: str) -> bytes:
-    """Return a random token ID. A person or a non-admin client has one ID, so that revoking it ends all its tokens."""
+def _shared_id(session: Session, subject: str) -> bytes | None:
+    """Return the one token ID of a person or a non-admin client, whose revocation ends all its tokens."""
     if subject:
         return hashlib.sha256(f"p2pfs person {subject}".encode(errors="surrogatepass")).digest()[: tokens.ID_BYTES]
     caller = session.peer
     if caller.kind == "client" and caller.id is not None and Right.ADMINISTER not in caller.rights:
         return tokens.id_bytes(caller.id)
-    return os.urandom(tokens.ID_BYTES)
+    return None
 
 
 def verify_token(services: Services, session: Session, line: Line) -> None:
-    """ADMIT: return `{id, role, expires, user}` for a valid token of this cluster; otherwise fail with IDENTITY."""
-    text = wire.decode_body(_Admit, session.body()).token
-    session.reply(wire.dump_json(valid_claims(services, text)._asdict()))
+    """ADMIT: return `{id, role, expires, user, doubt}` for a valid token, and with `is_login` also a `cookie`."""
+    text, is_login = wire.decode_body(_Admit, session.body())
+    claims, doubt = checked_token(services, text)
+    response = {**claims._asdict(), "doubt": doubt}
+    if is_login and not lacking(Feature.RECALL, services.cluster.members()):
+        key = next(it for it in services.identity.token_keys if tokens.is_signed_by(it, text))
+        response["cookie"] = tokens.login_for(key, text, os.urandom(tokens.LOGIN_NONCE_BYTES))
+    session.reply(wire.dump_json(response))
+
+
+def log_out(services: Services, session: Session, line: Line) -> None:
+    """LOGOUT: end the cookie `token` on every gateway. Fails with IDENTITY if it is not authentic."""
+    cookie = wire.decode_body(_Admit, session.body()).token
+    if cookie.startswith(sessions.PREFIX):
+        expires = _verified_session(services, cookie).claims.expires
+    else:
+        expires = tokens.verify(services.identity.token_keys, cookie, time.time()).expires
+    services.revoker.log_out(cookie, expires)
+    session.reply(b"{}")
+
+
+def _verified_session(services: Services, cookie: str) -> sessions.Session:
+    try:
+        parent = services.access_keys.find(sessions.parse(cookie)[0].parent)
+        return sessions.verify(services.access_keys.session_key(parent), cookie)
+    except (errors.NotFound, errors.Refused) as error:
+        raise errors.IdentityRefused(str(error)) from None

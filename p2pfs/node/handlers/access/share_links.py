@@ -16,9 +16,9 @@ from p2pfs.core.json_records import at_most, decode
 from p2pfs.core.meta.ledger import ABSENT, MAX_VALUE_BYTES, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
-from p2pfs.core.swim.revocation import ID, MAX_IDS
+from p2pfs.core.swim.revocation import ID
 from p2pfs.net.server import Session
-from p2pfs.node.handlers.requests import valid_claims
+from p2pfs.node.handlers.requests import checked_token
 from p2pfs.node.handlers.responses import send_rows
 from p2pfs.node.meta.ledger_bulk import row_pages
 from p2pfs.node.pins import share_targets
@@ -28,8 +28,6 @@ log = logging.getLogger(__name__)
 
 MIN_VALIDITY_S, MAX_VALIDITY_S = 60, 365 * 24 * 3600
 MAX_LINKS = 10_000
-MAX_REVOKED_IDS = MAX_IDS // 2
-"""Links use the revocation list only up to this length, which leaves room for stolen nodes and certificates."""
 PAGE_ROWS = 200
 LOCAL_USER = "local"
 """The issuer for users of the control socket who are not administrators."""
@@ -93,7 +91,9 @@ def _caller(services: Services, session: Session, token: str | None) -> Caller:
     if token is None:
         is_admin = Right.ADMINISTER in peer.rights
         return Caller(peer.id or ("" if is_admin else LOCAL_USER), is_admin, peer.expires)
-    claims = valid_claims(services, token)
+    claims, doubt = checked_token(services, token)
+    if doubt:
+        raise errors.Unready(doubt)
     rights = ROLES[claims.role] & peer.rights
     if reason := denial_reason(Right.STORE, rights):
         raise errors.Forbidden(f"sharing {reason}")
@@ -157,8 +157,7 @@ def _revoke(services: Services, caller: Caller, request: _Request) -> Iterator[d
     link = row and Link.from_row(row)
     if not row or not link or not caller.may_manage(link):
         raise errors.NotFound("there is no such share link; p2pfs-cli share ls lists yours with their ids")
-    revoked = services.cluster.membership.revoked
-    is_permanent = id in revoked or len(revoked) < MAX_REVOKED_IDS
+    is_permanent = services.revoker.has_room_for(id)
     if not request.dry_run:
         has_reached_all = is_permanent and not services.gossip.revoke(id)
         try:
@@ -183,8 +182,8 @@ def _working_link(services: Services, row: Row) -> Link | None:
 
 
 def _is_revoked(services: Services, row: Row, link: Link) -> bool:
-    revoked = services.cluster.membership.revoked
-    return row.row_key.key in revoked or link.issuer in revoked
+    is_listed = row.row_key.key in services.cluster.membership.revoked
+    return is_listed or bool(ID.fullmatch(link.issuer) and services.revoker.is_revoked(link.issuer))
 
 
 def _describe(services: Services, row: Row, link: Link) -> dict[str, Any]:

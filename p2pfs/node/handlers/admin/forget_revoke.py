@@ -35,7 +35,7 @@ def forget(services: Services, session: Session, line: Line) -> None:
 
 
 def revoke(services: Services, session: Session, line: Line) -> None:
-    """REVOKE: revoke an ID. By the time of the response, it is in force here and on every member not in `unnotified`.
+    """REVOKE: revoke an ID. By the time of the response, a token works nowhere, and a certificate only on `untold`.
     """
     cluster = services.cluster
     id, name = _resolve_id(services, line.args[0])
@@ -44,10 +44,8 @@ def revoke(services: Services, session: Session, line: Line) -> None:
     revoked = cluster.membership.revoked
     if id not in revoked and len(revoked) >= MAX_IDS:
         raise errors.Refused(f"{MAX_IDS} ids are revoked already; replace the secret (p2pfs-cli manual security)")
-    unnotified = services.gossip.revoke(id)
-    if len(unnotified) == cluster.size - 1:  # no other node has it
-        services.metadata_copy.await_revocations()
-    session.reply(wire.dump_json({"id": id, "name": name, "untold": sorted(member.name for member in unnotified)}))
+    untold = services.revoker.announce(id) if name else services.revoker.revoke_client(id)
+    session.reply(wire.dump_json({"id": id, "name": name, "untold": untold}))
 
 
 def _resolve_id(services: Services, text: str) -> tuple[str, str]:

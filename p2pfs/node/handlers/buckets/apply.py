@@ -6,13 +6,14 @@ import contextlib
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
-from p2pfs import errors, green
+from p2pfs import errors
+from p2pfs.core.auth.revocations import REVOKED
 from p2pfs.core.auth.rights import KEY_ROLES
 from p2pfs.core.buckets.lifecycle import is_filtered, unpack
 from p2pfs.core.buckets.names import NAME_RULE, is_bucket_name
 from p2pfs.core.buckets.read_only import claim_key
 from p2pfs.core.buckets.rows import BUCKET_TTL_S, DEFAULT_PARITY, BucketInfo
-from p2pfs.core.buckets.transactions import write_bucket
+from p2pfs.core.buckets.transactions import changes_bucket, write_bucket
 from p2pfs.core.features import Feature, require
 from p2pfs.core.json_records import encode
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
@@ -24,7 +25,7 @@ from p2pfs.net.handler_session import Session
 from p2pfs.node.buckets import orphaned_uploads
 from p2pfs.node.content.bucket_parity import check_setting, parity_row, read_settings
 from p2pfs.node.handlers.requests import check_role
-from p2pfs.node.keys.access_keys import row_keys
+from p2pfs.node.keys.access_keys import replacement
 from p2pfs.node.keys.key_rows import check_credentials, checked_fields, key_row
 from p2pfs.node.meta.proposer import check_outcome
 from p2pfs.node.services import Services
@@ -48,23 +49,33 @@ def apply(services: Services, session: Session, line: Line) -> None:
         raise errors.ConfigError("a bucket or a key has two sections")
     planner = _Planner(services, declarations)
     plans = list(map(planner.plan, declarations))
-    for declaration, plan in zip(declarations, plans, strict=True):
-        result = plan.result if request.dry_run else _commit(services, planner, declaration, plan)
-        session.part(wire.dump_json(encode(result)) + b"\n")
-    if not request.dry_run and any(it.result.outcome == "changed" for it in plans):
-        green.sleep(BUCKET_TTL_S)
+    done: list[_Plan] = []
+    try:
+        for declaration, plan in zip(declarations, plans, strict=True):
+            done.append(plan if request.dry_run else _commit(services, planner, declaration, plan))
+            session.part(wire.dump_json(encode(done[-1].result)) + b"\n")
+    finally:  # the next attempt would find these unchanged
+        if not request.dry_run:
+            _await_gateways(services, [it.change for it in done if it.result.outcome != "unchanged"])
     session.reply()
 
 
-def _commit(services: Services, planner: _Planner, declaration: Declaration, plan: _Plan) -> Applied:
+def _await_gateways(services: Services, changes: list[Txn]) -> None:
+    if revoked := [row_key.key for it in changes for row_key, _ in it.rows if row_key.kind == REVOKED]:
+        services.revoker.finish_keys(revoked)
+    elif any(map(changes_bucket, changes)):
+        services.revoker.leases.recall(BUCKET_TTL_S)
+
+
+def _commit(services: Services, planner: _Planner, declaration: Declaration, plan: _Plan) -> _Plan:
     for _ in range(ATTEMPTS):
         if plan.result.outcome == "unchanged":
-            return plan.result
+            return plan
         services.raft_cluster.ensure_ledger()
         if plan.needs_default_key:
             services.master_keys.current(DEFAULT_KEY)  # created now, it is in the next recovery kit
         if not isinstance(orphaned_uploads.apply(services.raft_node, services.proposer, plan.change), RowKey):
-            return plan.result
+            return plan
         plan = planner.plan(declaration)
     raise errors.Refused(f"others keep changing the {declaration.kind} {declaration.name}; try again")
 
@@ -140,11 +151,11 @@ class _Planner:
         if secret != old_secret:
             value["secret"] = services.access_keys.encrypt(name, secret)
         changed = [it for it in settings if value.get(_field(it)) != before.get(_field(it))]
+        if old and set(changed) - {"name"}:  # no backup may bring its former secret or rights back
+            value["revision"] = before.get("revision", 0) + 1
         row = key_row(name, value, services.cluster.members())
-        return _Plan(_result(declaration, old is None, changed, _key_warnings(before, changed) if old else ()), Txn(
-            tuple((it, row.value if it == row.row_key else None) for it in row_keys(name)),
-            tuple((it, old.seq if old and it == old.row_key else ABSENT) for it in row_keys(name)),
-        ))
+        result = _result(declaration, old is None, changed, _key_warnings(before, changed) if old else ())
+        return _Plan(result, replacement(name, old or services.access_keys.stored(name), row))
 
     def _find_key(self, name: str) -> Row | None:
         with contextlib.suppress(errors.NotFound):

@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from p2pfs import errors
+from p2pfs.core.buckets.rows import BUCKET_TTL_S
+from p2pfs.core.buckets.transactions import changes_bucket
 from p2pfs.core.buckets.version_pages import read_versions
 from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.meta.ledger import RowKey, Txn
@@ -111,4 +113,6 @@ def change(services: Services, session: Session, line: Line) -> None:
     outcome = commit_change(
         services, transaction, lambda it: orphaned_uploads.apply(services.raft_node, services.proposer, it)
     )
+    if changes_bucket(transaction) and not isinstance(outcome, RowKey):
+        services.revoker.leases.recall(BUCKET_TTL_S)
     session.reply(wire.dump_json({"outcome": outcome}))

@@ -32,7 +32,13 @@ def propose_forwarded(services: Services, session: Session, line: Line) -> None:
 
 def read_index(services: Services, session: Session, line: Line) -> None:
     """NEWEST: return the read index (the last change anyone may have seen) and the changes the caller is missing."""
+    services.revoker.leases.note_reader(member_id(session))
     session.reply(services.proposer.handle_newest(line.args[0]))
+
+
+def recall(services: Services, session: Session, line: Line) -> None:
+    """RECALL: end the leases of this node's gateways, and return the IDs of the nodes that may have others."""
+    session.reply(wire.dump_json(services.revoker.handle_recall()))
 
 
 def bootstrap_check(services: Services, session: Session, line: Line) -> None:

@@ -10,10 +10,11 @@ from werkzeug.test import EnvironBuilder
 from werkzeug.wrappers import Request
 
 from p2pfs import errors
+from p2pfs.core.auth.revocations import LOGIN_LEASE_S
 from p2pfs.core.auth.rights import ROLES, Right
-from p2pfs.core.auth.tokens import Token
 from p2pfs.gateway.common import ttl_cache
-from p2pfs.gateway.common.authentication import Authenticator
+from p2pfs.gateway.common.authentication import Authenticator, is_from_this_machine
+from p2pfs.gateway.common.node_api.access import Admitted
 
 NOTHING = Right(0)
 COOKIE = "p2pfs-4880=good"
@@ -27,11 +28,11 @@ class FakeNode:
         self.calls = 0
         self.good = "good"
 
-    def admit(self, token: str) -> Token:
+    def admit(self, token: str) -> Admitted:
         self.calls += 1
         if token != self.good:
             raise errors.IdentityRefused("no")
-        return Token("id", "admin", int(time.time()) + 3600)
+        return Admitted("id", "admin", int(time.time()) + 3600)
 
 
 def rights(
@@ -103,6 +104,16 @@ def test_dns_rebinding_gets_no_rights(host: str, may: bool) -> None:
     assert rights(host=host, Authorization="Bearer good") == ROLES["admin"]
 
 
+@pytest.mark.parametrize(("address", "headers", "expected"), [
+    ("127.0.0.1", {}, True), ("::1", {}, True), ("::ffff:127.0.0.1", {}, True), ("10.0.0.2", {}, False),
+    ("", {}, False), ("127.0.0.1", {"X-Forwarded-For": "10.0.0.2"}, False),
+    ("127.0.0.1", {"Host": "rebound.example"}, False),
+])
+def test_a_proxy_does_not_count_as_this_machine(address: str, headers: dict[str, str], expected: bool) -> None:
+    request = EnvironBuilder(headers=headers, environ_base={"REMOTE_ADDR": address}).get_request()
+    assert is_from_this_machine(request) is expected
+
+
 def test_revoked_token_expires_from_cache(monkeypatch: pytest.MonkeyPatch) -> None:
     node: Any = FakeNode()
     authenticator = Authenticator(node, "none")
@@ -110,8 +121,8 @@ def test_revoked_token_expires_from_cache(monkeypatch: pytest.MonkeyPatch) -> No
     assert authenticator.principal(request).role == authenticator.principal(request).role == "admin"
     assert node.calls == 1
     node.good = ""
-    now = time.monotonic()
-    monkeypatch.setattr(ttl_cache.time, "monotonic", lambda: now + ttl_cache.MAX_STALE_S + 1)
+    now = ttl_cache.now_s()
+    monkeypatch.setattr(ttl_cache, "now_s", lambda: now + LOGIN_LEASE_S)
     with pytest.raises(errors.IdentityRefused):
         authenticator.principal(request)
 

@@ -9,10 +9,10 @@ from typing import cast
 import pytest
 from werkzeug.test import Client
 
-from p2pfs.core.auth.tokens import Token
 from p2pfs.core.ipld.cid import CID
 from p2pfs.gateway.common import response_cache, ttl_cache
 from p2pfs.gateway.common.authentication import Authenticator
+from p2pfs.gateway.common.node_api.access import Admitted
 from p2pfs.gateway.common.node_client import NodeClient, Resolved
 from p2pfs.gateway.router import Router
 
@@ -27,7 +27,7 @@ def now(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     now = [100.0]
     clock = SimpleNamespace(monotonic=lambda: now[0])
     monkeypatch.setattr(response_cache, "time", clock)
-    monkeypatch.setattr(ttl_cache, "time", clock)
+    monkeypatch.setattr(ttl_cache, "now_s", clock.monotonic)
     return now
 
 
@@ -55,8 +55,8 @@ class FakeNode:
 
     reader = NodeClient.reader
 
-    def admit(self, token: str) -> Token:
-        return Token("id", "read", 2**40)
+    def admit(self, token: str) -> Admitted:
+        return Admitted("id", "read", 2**40)
 
 
 def make_client(node: FakeNode, anonymous: str) -> Client:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-from types import SimpleNamespace
 
 import pytest
 
@@ -29,7 +28,7 @@ def test_guesses_are_bounded_in_each_window(
 ) -> None:
     limit = GuessLimit()
     for now_s, expected in ((1, bound), (WINDOW_S, 0), (WINDOW_S + 2, bound)):
-        monkeypatch.setattr(ttl_cache, "time", SimpleNamespace(monotonic=lambda now_s=now_s: now_s))
+        monkeypatch.setattr(ttl_cache, "now_s", lambda now_s=now_s: now_s)
         assert sum(is_heard(limit, address.format(it), key.format(it)) for it in range(2 * PER_KEY)) == expected
         assert is_heard(limit, "198.51.100.1", "other")
 

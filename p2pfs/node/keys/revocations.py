@@ -1,0 +1,162 @@
+"""Ends credentials on all nodes, and tells whether one has ended (docs/internals/TRUST.md#revocation)."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+
+from p2pfs import errors, green
+from p2pfs.core.auth.revocations import (
+    KEY_LEASE_S,
+    LOGIN_LEASE_S,
+    LOGOUT,
+    logout_expiry,
+    logout_key,
+    revoked_key,
+)
+from p2pfs.core.features import Feature, lacking
+from p2pfs.core.meta.ledger import MAX_ROWS, RowKey, Txn
+from p2pfs.core.swim.revocation import MAX_IDS
+from p2pfs.node.keys.leases import Leases
+from p2pfs.node.members.gossip import Gossip
+from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
+from p2pfs.node.meta.proposer import check_outcome
+
+MAX_LISTED_IDS = MAX_IDS // 2
+"""Links and keys use the revocation list only up to this length, which leaves room for stolen nodes and certificates.
+"""
+CATCH_UP_S = 5.0
+"""How long a token waits for the ledger. An election takes less."""
+KEPT_AFTER_EXPIRY_S = 86400
+"""A node whose clock is behind would accept an expired cookie again."""
+PURGED_LOGOUTS = 100
+"""Each logout deletes up to this many rows of expired cookies."""
+
+
+class Revoker:
+    """A revocation is a row of the ledger, which orders it before all later checks. It is also on the revocation list,
+    which needs no majority and outlasts an old ledger.
+    """
+
+    def __init__(
+        self, ledger: ReplicatedLedger, gossip: Gossip, confirmed_ms: Callable[[], int | None],
+        await_disks: Callable[[], None],
+    ) -> None:
+        """`await_disks` returns once the copies of the metadata have the revocation list."""
+        self._raft_node, self._proposer, self._raft_cluster = ledger.raft_node, ledger.proposer, ledger.raft_cluster
+        self._gossip, self._cluster = gossip, gossip.cluster
+        self._confirmed_ms, self._await_disks = confirmed_ms, await_disks
+        self._listed = gossip.cluster.membership.revoked
+        self.leases = Leases(gossip.cluster)
+        self._born_in_outage: set[str] = set()
+
+    # --- checks --------------------------------------------------------------------------------------
+
+    def is_revoked(self, id: str) -> bool:
+        """Return whether this node knows that an ID is revoked."""
+        return id in self._listed or self._has_row(revoked_key(id))
+
+    def is_logged_out(self, cookie: str, expires: int) -> bool:
+        """Return whether this node knows of a cookie's logout."""
+        return self._has_row(logout_key(cookie, expires))
+
+    def _has_row(self, row_key: RowKey) -> bool:
+        return bool(self._raft_node.raft.voters) and self._raft_node.read(lambda it: it.row(row_key)) is not None
+
+    def catch_up(self) -> str:
+        """Learn of all revocations that were acknowledged before the call. Return why that fails, or ""."""
+        if not self._raft_node.raft.voters:  # without a ledger, a revocation needs every member
+            return ""
+        if outage := self._raft_cluster.outage_reason:
+            return outage
+        try:
+            with green.deadline(CATCH_UP_S, "a request to the Raft leader"):
+                self._proposer.sync()
+        except (errors.Unreachable, errors.DeadlinePassed) as error:
+            return str(error)
+        self._born_in_outage.clear()
+        return ""
+
+    def note_new_token(self, id: str) -> None:
+        """Vouch for a token with a new ID until this node is back in touch: the others have not seen it either."""
+        if self.catch_up():
+            self._born_in_outage.add(id)
+
+    def vouches_for(self, token_id: str) -> bool:
+        """Return whether a token needs no majority. See `note_new_token`."""
+        return token_id in self._born_in_outage
+
+    # --- revocations ---------------------------------------------------------------------------------
+
+    def has_room_for(self, id: str) -> bool:
+        """Return whether the ID of a link or key may go on the revocation list."""
+        return id in self._listed or len(self._listed) < MAX_LISTED_IDS
+
+    def announce(self, id: str) -> list[str]:
+        """Put an ID on the revocation list, and return the names of the members that have not confirmed it."""
+        untold = self._gossip.revoke(id)
+        if len(untold) == self._cluster.size - 1:  # no other node has it
+            self._await_disks()
+        return sorted(member.name for member in untold)
+
+    def revoke_client(self, id: str) -> list[str]:
+        """Revoke a token or certificate, and return as `announce`. Raises Unready if a token may still work there."""
+        untold, failure = self.announce(id), "there is no ledger"
+        if self._raft_node.raft.voters and not (failure := self._raft_cluster.outage_reason):
+            try:
+                check_outcome(self._proposer.submit([Txn(((revoked_key(id), "{}"),))])[0])
+            except (errors.Unreachable, errors.DeadlinePassed, errors.NoSpace) as error:
+                failure = str(error)
+        self._recall_logins()
+        if untold and failure:
+            raise errors.Unready(
+                f"{id} is revoked on the nodes that answer, but works on {', '.join(untold)} until they are back: "
+                f"{failure}"
+            )
+        return untold
+
+    def finish_keys(self, ids: list[str]) -> None:
+        """Return once no gateway accepts the access keys whose `revoked` rows were just committed."""
+        try:
+            self._list_if_room(ids)
+        finally:
+            self.leases.recall(KEY_LEASE_S)
+
+    def end_links(self, rows: list[RowKey]) -> None:
+        """End share links. Without a Raft majority, this raises Unready only if the revocation list is full."""
+        is_listed = self._list_if_room([row_key.key for row_key in rows])
+        if is_listed and self._raft_cluster.outage_reason:
+            return
+        try:
+            for start in range(0, len(rows), MAX_ROWS):
+                self._proposer.submit([Txn(tuple((row_key, None) for row_key in rows[start : start + MAX_ROWS]))])
+        except (errors.Unreachable, errors.DeadlinePassed):
+            if not is_listed:
+                raise
+
+    def _list_if_room(self, ids: list[str]) -> bool:
+        new = [id for id in ids if id not in self._listed]
+        has_room = not new or len(self._listed) + len(new) <= MAX_LISTED_IDS
+        if new and has_room:
+            self._gossip.revoke(*new)
+        return has_room
+
+    def log_out(self, cookie: str, expires: int) -> None:
+        """Return once no gateway accepts an authentic cookie. Raises Unready without a Raft majority."""
+        self._raft_cluster.ensure_ledger()
+        self._proposer.sync()
+        now_s = (self._confirmed_ms() or 0) // 1000 - KEPT_AFTER_EXPIRY_S
+        oldest = self._raft_node.read(lambda reader: reader.after(RowKey(LOGOUT), PURGED_LOGOUTS))
+        expired = ((row.row_key, None) for row in oldest if logout_expiry(row) < now_s)
+        check_outcome(self._proposer.submit([Txn((*expired, (logout_key(cookie, expires), "{}")))])[0])
+        self._recall_logins()
+
+    def _recall_logins(self) -> None:
+        self.leases.recall(KEY_LEASE_S if lacking(Feature.RECALL, self._cluster.members()) else LOGIN_LEASE_S)
+
+    def handle_recall(self) -> list[str]:
+        """Answer RECALL. A logout may have just created the ledger, and tokens must be checked against it."""
+        if not self._raft_node.raft.voters:
+            with contextlib.suppress(errors.Unready):
+                self._raft_cluster.find_ledger()
+        return self.leases.end_own()

@@ -1,0 +1,60 @@
+"""Deletes the share links to a name that is gone, in the Raft entry that gives the name to something new."""
+
+from __future__ import annotations
+
+import collections
+from collections.abc import Callable, Iterator
+
+from p2pfs.core.auth import share_links
+from p2pfs.core.auth.share_links import Link, Target, folders_of
+from p2pfs.core.buckets.rows import BUCKET, OBJECT
+from p2pfs.core.meta.ledger import RowKey, Txn, prefix_end
+from p2pfs.store.meta.ledger_reader import LedgerReader
+
+PAGE_ROWS = 1000
+LinkIndex = dict[tuple[str, str], dict[str, dict[RowKey, Target]]]
+"""All links, by the `source` and `root` of their targets, and then by the `path`."""
+
+
+def index_links(reader: LedgerReader) -> LinkIndex:
+    """Read all links."""
+    index: LinkIndex = collections.defaultdict(lambda: collections.defaultdict(dict))
+    cursor = RowKey(share_links.KIND)
+    while page := reader.after(cursor, PAGE_ROWS):
+        for row in page:
+            if link := Link.from_row(row):
+                index[link.target.source, link.target.root][link.target.path][row.row_key] = link.target
+        cursor = page[-1].row_key
+    return dict(index)
+
+
+class DeadLinks:
+    """Serves one batch of changes. `current` returns a row's value after the earlier ones."""
+
+    def __init__(self, reader: LedgerReader, index: LinkIndex, current: Callable[[RowKey], str | None]) -> None:
+        self._reader, self._index, self._current = reader, index, current
+
+    def revived_by(self, change: Txn) -> list[RowKey]:
+        """Return the rows of the links that open nothing now, and would open something after the change."""
+        written = (row_key for row_key, value in change.rows if value is not None) if self._index else ()
+        return sorted({it for row_key in written for it in self._revived_by_row(row_key)})
+
+    def _revived_by_row(self, row_key: RowKey) -> Iterator[RowKey]:
+        bucket = {BUCKET: row_key.key, OBJECT: row_key.bucket}.get(row_key.kind, "")
+        paths = self._index.get((share_links.BUCKET, bucket))
+        if not paths or self._current(row_key) is not None:
+            return
+        if row_key.kind == BUCKET:
+            yield from (link for links in paths.values() for link in links)
+            return
+        for path in (*folders_of(row_key.key), row_key.key):
+            if path in paths and not (path.endswith("/") and self._has_objects(bucket, path)):
+                yield from paths[path]
+
+    def _has_objects(self, bucket: str, prefix: str) -> bool:
+        cursor = RowKey(OBJECT, bucket, prefix)
+        while self._current(cursor) is None:
+            if not (following := self._reader.after(cursor, 1, prefix_end(prefix))):
+                return False
+            cursor = following[0].row_key
+        return True
