@@ -94,7 +94,8 @@ ORDER = {
     "store": "age_clock datadir layout < index < packs < blocks meta < disks < metadata_copy",
     "node": "worker gateway_child < members < transfer < reading stripes meta < mark scrub < keys repair "
     "< buckets disks gateway_process "
-    "< certificate_watcher services < content < pins recovery < mirror < status < alerts conversion < handlers < node",
+    "< certificate_watcher services < content < pins < recovery < mirror < status < alerts conversion < handlers "
+    "< node",
     "node/handlers": "requests responses < access admin buckets content peers pins < verb_table",
     "node/mirror/s3": "back_off < server < listing < locks minio_account < bucket_settings content_check plan "
     "< objects < download hidden_keys < source",

@@ -107,7 +107,7 @@ def buckets(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None
         machine.root(f"echo {d.ip} old >> /etc/hosts")
     a.alice(write_command("minio.env", f"MINIO_ROOT_USER={key}\nMINIO_ROOT_PASSWORD={secret}\n"))
     a.alice(page("p2pfs-cli mirror add --credentials=minio.env").replace("https://minio:9000", "http://old:4881"))
-    a.alice(page("p2pfs-cli mirror sync --wait old") + page("p2pfs-cli mirror rm --force old"))
+    a.alice(page("p2pfs-cli mirror promote old") + page("p2pfs-cli mirror rm --force old"))
     d.alice(f"kill {server_pid}; tail --pid={server_pid} -f /dev/null")
     a.alice("mkdir -p drive/{a/b/c,d/e}; touch drive/{a,a/b/c,d/e}/xl.meta")
     a.alice(f"cd drive; test \"$({page('find . -name xl.meta')})\" = ./a")

@@ -101,7 +101,7 @@ Usage:
   p2pfs-cli [options] s3 kms rebind [--] SCOPE
   p2pfs-cli [options] s3 quota [--] BUCKET [SIZE]
   p2pfs-cli [options] s3 parity [--] BUCKET [SETTING]
-  p2pfs-cli [options] s3 export [--metadata-only] [--keep=N] [--verify] [--] BACKUP
+  p2pfs-cli [options] s3 export [--metadata-only] [--keep=N] [--verify | --trust-sizes] [--] BACKUP
   p2pfs-cli [options] s3 import [--force] [--] BACKUP [SCOPE]
   p2pfs-cli [options] ledger conflicts [--history=ID] [SCOPE]
   p2pfs-cli [options] ledger restore [--history=ID] [--force] [SCOPE]
@@ -212,8 +212,8 @@ Verbs for the cluster (work that they start continues on the node if you do not 
   s3 quota  show a bucket's quota; SIZE sets it and `none` removes it
   s3 parity  show how a bucket stores new objects; SETTING is an erasure code such as 4+2, `off` for
             replicas, or `default` to follow the cluster
-  s3 export  write a point-in-time backup of all buckets, with settings, access keys and versions, to
-            the directory BACKUP; only content that is not there yet is copied
+  s3 export  write a backup of all buckets and pins, with settings, access keys and versions, to the
+            directory BACKUP; only content that is missing or damaged there is copied
   s3 import  merge BACKUP, a directory or a ledger.jsonl, into this cluster; nothing is deleted, and newer
             objects stay. SCOPE limits it to s3://BUCKET or s3://BUCKET/PREFIX
   ledger conflicts  list acknowledged bucket changes that exist only in a discarded history, as after
@@ -294,7 +294,8 @@ Options of some verbs:
   --keep=N           after storing, keep the N newest versions of the name, and the N newest complete ones; for
                      s3 export, remove all but the N newest exports, and the blocks that only they need
   --metadata-only    export no content; an import then needs the blocks to be in the cluster
-  --verify           verify the blocks already in the backup, and replace corrupt ones
+  --verify           also read the blocks that only earlier exports need
+  --trust-sizes      trust each block of the backup that has the right size
   --history=ID       only the conflicts of this history (the first column of ledger conflicts)
   --credentials=PATH  the directory from the source's `grant`, or for S3 an env or AWS credentials file
   --retain=TIME      how long a mirror keeps what its source deletes or overwrites; at first 30d

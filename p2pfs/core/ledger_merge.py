@@ -32,8 +32,10 @@ KEY_USE = "key-use"
 """When an access key was last used. In a backup, the key's own row has that time, as `used`."""
 KEY_KINDS = (RESTRICTED_KEY, LIMITED_KEY, KEY)
 """The kinds of access keys. If an older version gave one name to several, the first one counts."""
+PIN = "pin"
+"""The kind under which a backup or a mirror has a record of the catalog."""
 EXPORTED_KINDS = (BUCKET, *KEY_KINDS, *registry.ESCROW_KINDS, PARITY, OBJECT, VERSION)
-"""The kinds of rows in a backup."""
+"""The kinds of the ledger's rows in a backup."""
 PAGE_ROWS = 500
 
 RESTORED, REPLACED, REMOVED, UNCHANGED, DISCARDED = "restored", "replaced", "removed", "unchanged", "discarded"
@@ -127,7 +129,7 @@ def is_restricted(key: dict[str, Any]) -> bool:
 def describe(row: Row) -> dict[str, str]:
     """Return a row's `kind`, `name` and `version_id` as shown to users."""
     kind, bucket, key, version = row.row_key
-    name = f"{SCHEME}{key}" if kind == BUCKET else f"{SCHEME}{bucket}/{key}" if bucket else key
+    name = f"{SCHEME}{key}" if kind == BUCKET else f"{SCHEME}{bucket}/{key}" if bucket and kind != PIN else key
     name = name.removesuffix("/") if kind == PARITY else name
     version_id = ""
     if kind in (OBJECT, VERSION):

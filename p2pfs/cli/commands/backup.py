@@ -14,22 +14,25 @@ if TYPE_CHECKING:
 
 
 def export_buckets(call: Invocation) -> int:
-    """Back up all buckets. Exits with 1 if the backup is incomplete."""
+    """Back up all buckets and pins. Exits with 1 if the backup is incomplete."""
     with call.output.progress("export") as progress:
         result = call.client.export_buckets(
             call.options["BACKUP"], content=not call.options["--metadata-only"], keep=call.count("--keep"),
-            verify=call.options["--verify"], report=functools.partial(_show, call), progress=progress,
+            verify=call.options["--verify"], trust_sizes=call.options["--trust-sizes"],
+            report=functools.partial(_show, call), progress=progress,
         )
     text = (
         f"{result.path}: {plural(result.buckets, 'bucket')}, {plural(result.access_keys, 'access key')}, "
-        f"{plural(result.objects, 'object')}, {plural(result.versions, 'earlier version')}; {size(result.new_bytes)} "
-        "copied"
+        f"{plural(result.objects, 'object')}, {plural(result.versions, 'earlier version')}, "
+        f"{plural(result.pins or 0, 'pin')}; {size(result.new_bytes)} copied"
     )
     if result.removed_exports or result.removed_bytes:
         text += f"; {plural(result.removed_exports, 'earlier export')} and {size(result.removed_bytes)} removed"
     call.output.result(jsonable(result), text)
+    if result.replaced_blocks:
+        call.output.finding(f"replaced {plural(result.replaced_blocks, 'damaged block')} of the backup; check its disk")
     if result.missing:
-        call.output.finding(f"the backup is missing the content of {plural(result.missing, 'object')}")
+        call.output.finding(f"the backup is missing the content of {result.missing:,} of the objects and pins")
     for warning in result.warnings:
         call.output.finding(warning)
     if result.master_keys:

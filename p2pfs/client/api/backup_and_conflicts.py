@@ -22,14 +22,14 @@ class RecoveryApi(ClientBase):
 
     def export_buckets(
         self, path: str | os.PathLike[str], *, content: bool = True, keep: int | None = None, verify: bool = False,
-        report: OnRow | None = None, progress: OnProgress | None = None,
+        report: OnRow | None = None, progress: OnProgress | None = None, trust_sizes: bool = False,
     ) -> Exported:
-        """Write a point-in-time backup of buckets, settings, access keys, objects and versions to a directory.
+        """Write a backup of buckets, settings, access keys, objects, pins and their versions to a directory.
 
-        Only blocks that are missing from it are copied. With `verify`, existing blocks are hashed and replaced if
-        corrupt. Without `content`, no blocks are copied. Earlier exports are kept, unless `keep` limits their number
-        (including this one). `report` is called for each object whose content the cluster cannot provide. Raises
-        Refused if the directory contains other files.
+        Only blocks that are missing from it or damaged are copied. `trust_sizes` finds only a wrong size, and `verify`
+        also checks the earlier exports. Without `content`, no blocks are copied. Earlier exports are kept, unless
+        `keep` limits their number (including this one). `report` is called for each object or pin whose content the
+        cluster cannot provide. Raises Refused if the directory contains other files.
         """
         from p2pfs.client.backup import exporter
         from p2pfs.client.backup.directory_layout import BackupFolder
@@ -38,11 +38,13 @@ class RecoveryApi(ClientBase):
             raise errors.UsageError("keep must be 1 or more")
         if verify and not content:
             raise errors.UsageError("an export of metadata alone has no blocks to verify")
+        if verify and trust_sizes:
+            raise errors.UsageError("an export either trusts sizes or verifies all")
         folder = BackupFolder(local_path(path))
         with local_errors(target=folder.path):
             return exporter.export(
                 self._calls, self._deadline(), folder, content=bool(content), keep=keep, verify=bool(verify),
-                report=report, progress=progress,
+                trust_sizes=bool(trust_sizes), report=report, progress=progress,
             )
 
     def import_buckets(

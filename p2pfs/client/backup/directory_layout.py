@@ -10,6 +10,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import re
 import shutil
@@ -151,12 +152,17 @@ class BackupFolder:
             return None
 
     def read(self, cid: CID) -> bytes:
-        """Read and verify a block. Raises NotFound, Corrupt."""
+        """Read a block from the device, and verify it. Raises NotFound, Corrupt."""
         try:
             with open(self._block_path(cid), "rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
                 data = file.read(MAX_BLOCK_BYTES + 1)
         except FileNotFoundError:
             raise errors.NotFound(f"the backup is missing block {cid}") from None
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            raise errors.Corrupt(f"{self._block_path(cid)} cannot be read: {error.strerror}") from None
         if not matches(cid.multihash, data):
             raise errors.Corrupt(f"{self._block_path(cid)} is damaged")
         return data

@@ -6,6 +6,7 @@ Rows are buffered on disk, so memory use is bounded.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import sqlite3
 from collections.abc import Iterator
@@ -98,9 +99,20 @@ class Dump:
         return any(json.loads(value).get("id") == id for (value,) in values)
 
     def rows(self) -> Iterator[Row]:
-        """Yield the rows to import: buckets and access keys, then the versions of each key, newest first."""
-        query = "SELECT kind, bucket, key, version, seq, value FROM rows ORDER BY bucket, key, kind, version"
-        for *row_key, seq, value in self._db.execute(query):
+        """Yield all that can be imported."""
+        return itertools.chain(self.ledger_rows(), self.pins())
+
+    def ledger_rows(self) -> Iterator[Row]:
+        """Yield the buckets and access keys, then the versions of each key, newest first."""
+        return self._select("kind != ? ORDER BY bucket, key, kind, version")
+
+    def pins(self) -> Iterator[Row]:
+        """Yield the versions of each name, newest first."""
+        return self._select("kind = ? ORDER BY key, seq DESC")
+
+    def _select(self, condition: str) -> Iterator[Row]:
+        query = f"SELECT kind, bucket, key, version, seq, value FROM rows WHERE {condition}"  # noqa: S608
+        for *row_key, seq, value in self._db.execute(query, (ledger_merge.PIN,)):
             if not ledger_merge.is_transient(row_key[0]):
                 yield Row(RowKey(*row_key), seq, value.decode("utf-8", "surrogatepass"))
 

@@ -85,8 +85,10 @@ class Importer:
                     raise errors.NotFound(f"{self._path} has no bucket {SCHEME}{scope.bucket}")
                 if scope.prefix:  # create the bucket if necessary, but do not overwrite its settings
                     self._import(bucket, force=False)
-            chosen = (row for row in dump.rows() if scope.includes(row.row_key))
+            chosen = (row for row in dump.ledger_rows() if scope.includes(row.row_key))
             for rows in _batches(row for row in chosen if row.row_key.kind not in registry.KINDS):
+                self._import(rows, force)
+            for rows in _batches(() if scope.bucket else dump.pins()):
                 self._import(rows, force)
             kept_settings = 0 if scope.prefix else len(self._counter.kept_buckets)
             return self._counter.total(dump.ignored_lines)._replace(kept_settings=kept_settings)

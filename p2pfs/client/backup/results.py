@@ -12,7 +12,7 @@ class RowResult(NamedTuple):
     """The outcome for one bucket, access key, object or version."""
 
     kind: str
-    """`bucket`, `key` (an access key), `object` or `version`; for conflicts also `upload` or `part`."""
+    """`bucket`, `key` (an access key), `object`, `version` or `pin`; for conflicts also `upload` or `part`."""
     name: str
     version_id: str
     outcome: str
@@ -34,7 +34,7 @@ class _Exported(NamedTuple):
     new_blocks: int
     new_bytes: int
     missing: int
-    """Objects and versions whose content could not be read from the cluster."""
+    """Objects, versions and pins whose content could not be read from the cluster."""
     removed_exports: int
     removed_bytes: int
     warnings: list[str]
@@ -45,6 +45,10 @@ class Exported(ExtraFields, _Exported):
 
     master_keys: list[str] | None = None
     """The fingerprints of the master keys that its encrypted objects need. The backup does not have these keys."""
+    pins: int | None = None
+    """Including earlier versions."""
+    replaced_blocks: int | None = None
+    """The blocks that were damaged in the backup, and were fetched again."""
 
 
 class _Merged(NamedTuple):

@@ -15,13 +15,13 @@ from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, dump_value
 from p2pfs.core.json_records import decode, encode
+from p2pfs.core.ledger_merge import PIN as PIN
 from p2pfs.core.ledger_merge import Scope
 from p2pfs.core.meta.ledger import MIRROR, Row, RowKey, value_of
 from p2pfs.core.meta.pins import PARTITIONS
 from p2pfs.core.mirror.mass_deletion import LossWindow
 
 R = TypeVar("R")
-PIN = "pin"
 PIN_GROUPS = tuple(f"{number:02x}" for number in range(PARTITIONS))
 """A pin's row has its partition in place of a bucket. These are too short for a bucket's name."""
 PROGRESS, REQUESTS, CHECKPOINT, FAILED = "progress", "requests", "checkpoint", "failed"

@@ -110,8 +110,7 @@ def refresh_mirror_gauges(services: Services) -> None:
 
 def entry(outcome: str, row: Row, reason: str = "") -> MirrorEntry:
     """Describe a row of the source."""
-    shown = ledger_merge.describe(row) | ({"name": row.row_key.key} if row.row_key.kind == PIN else {})
-    return MirrorEntry(outcome, **shown, cid=value_of(row).get("cid", ""), reason=reason)
+    return MirrorEntry(outcome, **ledger_merge.describe(row), cid=value_of(row).get("cid", ""), reason=reason)
 
 
 def failed_entries(view: MirrorView) -> Iterator[MirrorEntry]:

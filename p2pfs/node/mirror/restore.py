@@ -8,14 +8,13 @@ from p2pfs import errors
 from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_of, bucket_row_key, dump_value
 from p2pfs.core.ledger_merge import MAX_LOAD_ROWS, Scope
 from p2pfs.core.meta.ledger import Row, value_of
-from p2pfs.core.meta.pins import Pin
 from p2pfs.core.mirror.records import PIN, PIN_GROUPS
 from p2pfs.core.mirror.reports import MirrorEntry
 from p2pfs.core.mirror.source_rows import pin_of
 from p2pfs.node.mirror.copy import batched
 from p2pfs.node.mirror.report import entry
 from p2pfs.node.mirror.view import MirrorView
-from p2pfs.node.pins.retention import with_notes
+from p2pfs.node.recovery.restore_pins import publish as publish
 from p2pfs.node.recovery.restore_rows import RestoreItem, Restorer
 from p2pfs.node.services import Services
 
@@ -72,18 +71,3 @@ def restore_pin(services: Services, view: MirrorView, epoch: int, name: str, tar
         raise errors.Refused(f"the pin {target[:200]!r} exists; restore to a new name")
     publish(services, [pin._replace(name=target, expires=None)])
     yield MirrorEntry("restored", PIN, target, cid=str(pin.cid))
-
-
-def publish(services: Services, pins: list[Pin]) -> None:
-    """Add mirrored pins to the catalog, each newer than the last. One that it has keeps its lifetime and redundancy."""
-    catalog = services.replicated_catalog
-    catalog.check_space()
-    pins = [with_notes(services, pin, pin.notes) for pin in pins]
-    existing = catalog.run(lambda: [catalog.catalog.record(pin.key) for pin in pins])
-    records = catalog.superseding([
-        (own if own and not own.removed else pin)._replace(stamp=catalog.stamp(), origin=services.cluster.id)
-        for pin, own in zip(pins, existing, strict=True)
-    ])
-    quorum = services.cluster.quorum(services.config.cluster.write_quorum)
-    if len(catalog.publish(records, quorum)) < quorum:
-        raise errors.TooFewNodes("too few nodes took the pins; try again")

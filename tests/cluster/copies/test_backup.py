@@ -137,9 +137,9 @@ def test_exports_are_incremental_and_keep_earlier_ones(source: BackupSource, cli
     assert client.export_buckets(backup, keep=2).removed_bytes == len(b"monday") and not monday.exists()
 
     tuesday = block_file(backup, source.node, "zz-nightly", "k")
-    for damage, verify in ((b"tues", False), (b"tuesdaY", True)):
+    for damage, trust_sizes in ((b"tues", True), (b"tuesdaY", False)):
         tuesday.write_bytes(damage)
-        assert client.export_buckets(backup, verify=verify).new_blocks == 1
+        assert client.export_buckets(backup, trust_sizes=trust_sizes).new_blocks == 1
         assert tuesday.read_bytes() == b"tuesday"
 
 

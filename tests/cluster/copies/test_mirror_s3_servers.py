@@ -132,6 +132,7 @@ def test_move_from_minio_over_https_as_the_manual_says(mirror: Site, tmp_path) -
         old.put_bucket_versioning(Bucket="bench", VersioningConfiguration={"Status": "Suspended"})
         old.put_object(Bucket="bench", Key="parts", Body=b"new")
         old.delete_object(Bucket="bench", Key="page")
+        wait_until(lambda: is_counted(mirror.client.sync_mirror("old", wait=True).mirror), 120, "MinIO's count")
         run(last)
         assert mirror.client.mirrors()[0].received_bytes == before.received_bytes + 3
         run(clean_up)

@@ -1,7 +1,8 @@
-"""Handles DUMP and LOAD, which export and import bucket metadata, and KIT. The client transfers the blocks."""
+"""Handles DUMP and LOAD, which export and import the metadata, and KIT. The client transfers the blocks."""
 
 from __future__ import annotations
 
+import itertools
 import logging
 import time
 from collections.abc import Iterator
@@ -9,9 +10,10 @@ from typing import Any, Literal, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core import ledger_merge
-from p2pfs.core.ledger_merge import MAX_LOAD_ROWS
+from p2pfs.core.ledger_merge import MAX_LOAD_ROWS, PIN
 from p2pfs.core.meta import ledger_dump
 from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey
+from p2pfs.core.mirror.source_rows import pin_row
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.verbs import MAX_PART
 from p2pfs.core.protocol.wire import Line
@@ -21,6 +23,7 @@ from p2pfs.node.keys.access_keys import with_last_use
 from p2pfs.node.keys.master_key_status import exportable_keys
 from p2pfs.node.meta.ledger_bulk import frozen_ledger
 from p2pfs.node.recovery.recovery_kit import make_kit, note_saved
+from p2pfs.node.recovery.restore_pins import live_pins, restore_pins
 from p2pfs.node.recovery.restore_rows import RestoreItem, Restorer
 from p2pfs.node.services import Services
 from p2pfs.store.meta.ledger_reader import LedgerReader
@@ -41,19 +44,20 @@ class _Kit(NamedTuple):
 
 
 def dump(services: Services, session: Session, line: Line) -> None:
-    """DUMP: stream a snapshot of the ledger's EXPORTED_KINDS in the `core.meta.ledger_dump` format."""
-    header = {"source": "export", "created": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())}
+    """DUMP: stream a snapshot of the ledger's EXPORTED_KINDS, and the pins, as `core.meta.ledger_dump` says."""
+    header = {"source": "export", "pins": "yes", "created": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())}
     try:
         services.proposer.sync()
         services.proposer.refresh()
-    except errors.Unreachable as error:  # metadata is lost, or there is no quorum: export what this node has
+        _require_all_pins(services)
+    except (errors.Unreachable, errors.Unavailable) as error:  # export what this node has
         header["warning"] = str(error)
     if gap := services.ledger.gap_reason:
         header["gap"] = gap
     session.part(ledger_dump.header_line(**header))
     digest = 0
     with frozen_ledger(services.raft_node, services.local, allow_incomplete="warning" in header) as reader:
-        for page in _pages(services, reader):
+        for page in itertools.chain(_pages(services, reader), ([*map(pin_row, it)] for it in live_pins(services))):
             digest += sum(map(ledger_dump.row_checksum, page))
             lines = b"".join(map(ledger_dump.row_line, page))
             for start in range(0, len(lines), wire.MAX_PART):
@@ -61,6 +65,15 @@ def dump(services: Services, session: Session, line: Line) -> None:
         seq = services.local.run(lambda: reader.applied.seq)
     session.part(ledger_dump.checkpoint_line(ledger_dump.DumpCheckpoint(seq, digest & ledger_dump.DIGEST_MASK)))
     session.reply()
+
+
+def _require_all_pins(services: Services) -> None:
+    catalog = services.replicated_catalog
+    services.anti_entropy.catch_up()
+    if unheard := services.anti_entropy.missing_witnesses(services.config.cluster.write_quorum):
+        raise errors.Unavailable(f"{services.cluster.names(unheard)} may have other pins, and cannot be asked")
+    if catalog.run(catalog.catalog.lacks_records):
+        raise errors.Unavailable("the catalog may have lost pins; see `p2pfs-cli status`")
 
 
 def _pages(services: Services, reader: LedgerReader) -> Iterator[list[Row]]:
@@ -78,12 +91,15 @@ def _pages(services: Services, reader: LedgerReader) -> Iterator[list[Row]]:
 
 
 def load(services: Services, session: Session, line: Line) -> None:
-    """LOAD: merge rows from a backup into the ledger, and return the outcome for each row."""
+    """LOAD: merge rows from a backup into the ledger, or pins into the catalog, and return the outcome for each row."""
     rows, history, force, is_partial = parse_load(session.body())
     services.ledger.prepare_import()
     services.master_keys.keep_foreign(rows)
     items = [RestoreItem(row) for row in rows]
-    Restorer(services, session, ledger_merge.MergePolicy(force, force), history).apply(items, is_partial)
+    if all(it.row_key.kind == PIN for it in rows):
+        restore_pins(services, session, items, is_partial)
+    else:
+        Restorer(services, session, ledger_merge.MergePolicy(force, force), history).apply(items, is_partial)
     session.reply(wire.dump_json({"rows": [item.result() for item in items]}))
 
 

@@ -1,0 +1,122 @@
+"""Reads the pins for a backup, and adds those of a backup or a mirror to the catalog."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from collections.abc import Iterator
+
+from p2pfs import errors
+from p2pfs.core.ledger_merge import DISCARDED, MISSING, RESTORED, SKIPPED, UNCHANGED
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.mirror.source_rows import pin_of
+from p2pfs.core.redundancy import Redundancy
+from p2pfs.net.handler_session import Session
+from p2pfs.node.content.redundancy_policy import requested_policy
+from p2pfs.node.meta import pin_versions
+from p2pfs.node.pins.retention import with_notes
+from p2pfs.node.recovery.restore_content import needs_map, restore_content
+from p2pfs.node.recovery.restore_rows import RestoreItem
+from p2pfs.node.services import Services
+from p2pfs.node.transfer.progress import Work, report_progress
+
+PAGE = 500
+
+
+def live_pins(services: Services) -> Iterator[list[Pin]]:
+    """Yield all pins. The versions of a name are read at one moment, so that `--keep` cannot hide them all."""
+    def read_names(start: str) -> list[Pin]:
+        pins: list[Pin] = []
+        for name in dict.fromkeys(catalog.catalog.names_from(start, PAGE)):
+            page = catalog.catalog.named(name, None, PAGE)
+            while page:
+                pins += page
+                page = catalog.catalog.named(name, page[-1], PAGE) if len(page) == PAGE else []
+        return pins
+
+    catalog, start = services.replicated_catalog, ""
+    unnamed = pin_versions.live(catalog, "")
+    while pins := list(itertools.islice(unnamed, PAGE)):
+        yield pins
+    while pins := catalog.run(read_names, start):
+        yield pins
+        start = pins[-1].name + "\0"
+
+
+def restore_pins(services: Services, session: Session, items: list[RestoreItem], is_partial: bool) -> None:
+    """Like `Restorer.apply`, for pins. The versions of a name must come newest first, also over several calls."""
+    pins = _settle_or_parse(services, items)
+    work, blocked, restored = Work(), set[str](), list[Pin]()
+    with report_progress(session, lambda: {"bytes": 0, "new_bytes": 0}, work.fail), contextlib.ExitStack() as leases:
+        for policy, batch in _batches(services, pins):
+            work.check()
+            content = leases.enter_context(restore_content(services, [item.row for item, _ in batch], policy))
+            for item, pin in batch:
+                if pin.cid in content.incomplete or (pin.name in blocked and not is_partial):
+                    item.outcome = MISSING
+                    item.reason = content.incomplete.get(pin.cid, "a newer version lacks blocks")
+                    blocked.add(pin.name)
+                elif not item.outcome:
+                    item.outcome = RESTORED
+                    restored.append(pin._replace(replicas=policy.replicas, coding=content.coding))
+        publish(services, list(_with_later_versions(services, restored)))
+
+
+def _settle_or_parse(services: Services, items: list[RestoreItem]) -> list[tuple[RestoreItem, Pin]]:
+    """Return the pins whose content is needed. For one that the catalog has, that is its own record."""
+    catalog, pins = services.replicated_catalog, []
+    for item in items:
+        try:
+            pin = pin_of(item.row).as_of(catalog.now_ms())
+        except errors.Malformed as error:
+            item.outcome, item.reason = SKIPPED, str(error)
+            continue
+        if (own := catalog.run(catalog.catalog.record, pin.key)) and not own.removed:
+            item.outcome = UNCHANGED
+            pins.append((item, own))
+        elif pin.removed:
+            item.outcome, item.reason = DISCARDED, "it has expired"
+        else:
+            pins.append((item, pin))
+    return pins
+
+
+def _batches(
+    services: Services, pins: list[tuple[RestoreItem, Pin]]
+) -> Iterator[tuple[Redundancy, list[tuple[RestoreItem, Pin]]]]:
+    """Group adjacent pins whose content can be stored together."""
+    def group(entry: tuple[RestoreItem, Pin]) -> tuple[Redundancy, object]:
+        item, pin = entry
+        own = pin.coding.policy if pin.coding else Redundancy.of_replicas(pin.replicas)
+        policy = own if item.outcome == UNCHANGED else default
+        return policy, needs_map(services, item.row, policy) and pin.key
+
+    default = requested_policy(services, {})
+    return ((policy, list(batch)) for (policy, _), batch in itertools.groupby(pins, group))
+
+
+def _with_later_versions(services: Services, restored: list[Pin]) -> Iterator[Pin]:
+    """A record is published with a new stamp, so the later versions of its name follow it, to stay later."""
+    for name, group in itertools.groupby(restored, lambda it: it.name):
+        versions = list(group)
+        oldest = min(it.stamp for it in versions)
+        if name:
+            versions += (it for it in pin_versions.live(services.replicated_catalog, name) if it.stamp > oldest)
+        yield from sorted(versions, key=lambda it: it.stamp)
+
+
+def publish(services: Services, pins: list[Pin]) -> None:
+    """Add pins to the catalog, each newer than the last. One that it has keeps its lifetime and redundancy."""
+    if not pins:
+        return
+    catalog = services.replicated_catalog
+    catalog.check_space()
+    pins = [with_notes(services, pin, pin.notes) for pin in pins]
+    existing = catalog.run(lambda: [catalog.catalog.record(pin.key) for pin in pins])
+    records = catalog.superseding([
+        (own if own and not own.removed else pin)._replace(stamp=catalog.stamp(), origin=services.cluster.id)
+        for pin, own in zip(pins, existing, strict=True)
+    ])
+    quorum = services.cluster.quorum(services.config.cluster.write_quorum)
+    if len(catalog.publish(records, quorum)) < quorum:
+        raise errors.TooFewNodes("too few nodes took the pins; try again")
