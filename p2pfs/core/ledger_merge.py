@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, Protocol
 
 from p2pfs import errors
 from p2pfs.core.auth import share_links
+from p2pfs.core.auth.revocations import LOGOUT, REVOKED, WAS_REVOKED, access_key_id, revoked_key
 from p2pfs.core.auth.rights import WRITE_ONCE_ROLES
 from p2pfs.core.buckets import event_rules, events, object_lock
 from p2pfs.core.buckets.names import SCHEME, is_bucket_name, is_utf8, split_name
@@ -21,6 +22,7 @@ from p2pfs.core.master_keys import registry, wrapping
 from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import ABSENT, GAP, INCIDENT, MAX_SEQ, MIN_VERSION, MIRROR, Row, RowKey, Txn, value_of
 from p2pfs.core.protocol import wire
+from p2pfs.core.swim.revocation import ID
 
 KEY = "key"
 LIMITED_KEY = "limited-key"
@@ -34,7 +36,7 @@ KEY_KINDS = (RESTRICTED_KEY, LIMITED_KEY, KEY)
 """The kinds of access keys. If an older version gave one name to several, the first one counts."""
 PIN = "pin"
 """The kind under which a backup or a mirror has a record of the catalog."""
-EXPORTED_KINDS = (BUCKET, *KEY_KINDS, *registry.ESCROW_KINDS, PARITY, OBJECT, VERSION)
+EXPORTED_KINDS = (BUCKET, *KEY_KINDS, REVOKED, *registry.ESCROW_KINDS, PARITY, OBJECT, VERSION)
 """The kinds of the ledger's rows in a backup."""
 PAGE_ROWS = 500
 
@@ -117,7 +119,7 @@ class Scope(NamedTuple):
 
 def is_transient(kind: str) -> bool:
     """Return whether rows of this kind are specific to one cluster, so that an import skips them."""
-    kinds = (UPLOAD, PART, INCIDENT, GAP, KEY_USE, share_links.KIND, *events.KINDS)
+    kinds = (UPLOAD, PART, INCIDENT, GAP, KEY_USE, LOGOUT, share_links.KIND, *events.KINDS)
     return kind in kinds or kind.startswith((ledger_conflicts.PREFIX, MIRROR))
 
 
@@ -161,7 +163,7 @@ def check(row: Row) -> None:
     """Raise Malformed unless the row has the fields that nodes rely on."""
     (kind, bucket, key, version), value = row.row_key, parse_value(row)
     content_cid(row)
-    numbers = [value.get(name, 0) for name in ("at", "id", "size", "blocks", "replicas", "quota")]
+    numbers = [value.get(name, 0) for name in ("at", "id", "size", "blocks", "replicas", "quota", "revision")]
     lock = value.get("lock", {})
     is_valid = all(type(it) is int and 0 <= it <= MAX_SEQ for it in numbers) and isinstance(lock, dict)
     if kind == BUCKET:
@@ -174,6 +176,8 @@ def check(row: Row) -> None:
         is_valid &= all(type(it) is int and 0 <= it < 2**45 for it in (value.get("expires", 0), value.get("used", 0)))
         is_valid &= kind != KEY or "expires" not in value
         is_valid &= (kind == RESTRICTED_KEY) == is_restricted(value)
+    elif kind == REVOKED:
+        is_valid &= not bucket and not version and bool(ID.fullmatch(key)) and not value
     elif kind == PARITY:
         is_valid &= is_bucket_name(bucket) and not key and not version and isinstance(value.get("parity"), str)
     elif kind in (OBJECT, VERSION) and is_valid:
@@ -198,6 +202,8 @@ def plan_write(table: RestoreTarget, row: Row, policy: MergePolicy) -> RestorePl
         return _write_bucket(table, row, policy)
     if kind in KEY_KINDS:
         return _write_key(table, row, policy)
+    if kind in (REVOKED, LOGOUT):
+        return _write_plain(table.row(row.row_key), row, policy)
     if kind in registry.KINDS:
         return RestorePlan(UNCHANGED, "master keys that objects use are kept; repeat a `s3 kms` command if needed")
     if kind not in (OBJECT, VERSION, UPLOAD, PART, PARITY):
@@ -221,7 +227,7 @@ def plan_removal(table: RestoreTarget, conflict: Row, seq: int) -> RestorePlan:
         target = _Versions(table, row_key).find(-row_key.version)
     elif target is not None and target.seq != seq:
         return RestorePlan(UNCHANGED, "it was written again after the removal")
-    if target is None:
+    if target is None or row_key.kind in (REVOKED, LOGOUT):
         return RestorePlan(UNCHANGED)
     if row_key.kind not in (OBJECT, VERSION):
         empty = _contents(row_key) if row_key.kind == BUCKET else ()
@@ -273,6 +279,8 @@ def _write_plain(current: Row | None, row: Row, policy: MergePolicy) -> RestoreP
 
 def _write_key(table: RestoreTarget, row: Row, policy: MergePolicy) -> RestorePlan:
     """Plan the restore of an access key. With other limits, the cluster's key of that name has another kind."""
+    if table.row(revocation := revoked_key(access_key_id(row))) is not None:
+        return RestorePlan(KEPT, WAS_REVOKED)
     found = {it: table.row(it) for it in (row.row_key._replace(kind=kind) for kind in KEY_KINDS)}
     existing = tuple(filter(None, found.values()))
     plan = _write_plain(existing[0] if existing else None, row, policy)
@@ -280,7 +288,7 @@ def _write_key(table: RestoreTarget, row: Row, policy: MergePolicy) -> RestorePl
         return plan
     removals = tuple((it.row_key, None) for it in existing if it.row_key != row.row_key)
     seen = tuple((row_key, ABSENT if it is None else it.seq) for row_key, it in found.items())
-    return plan._replace(change=Txn((*plan.change.rows, *removals), seen), displaced=existing)
+    return plan._replace(change=Txn((*plan.change.rows, *removals), (*seen, (revocation, ABSENT))), displaced=existing)
 
 
 def _contents(bucket: RowKey) -> tuple[tuple[str, str], ...]:

@@ -198,6 +198,14 @@ def test_no_import_brings_a_key_back(folder, kind):
     a.ask("export_buckets", folder / "after")
     assert "removed or changed since" in "".join(a.cli("s3", "import", "--force", folder / "before")[1:])
     assert not access.works_at(cluster)
+    for order in (("before", "after"), ("after", "before")):  # each time into a machine that has lost everything
+        stop(a)
+        a.system.wipe()
+        del a.options["node.id"]
+        a.start()
+        for name in order:
+            a.ask("import_buckets", folder / name)
+        assert not access.works_at(cluster) and a.s3("GET", "/bkt/key0").status == 200
 
 
 def test_the_promotion_of_an_earlier_state_brings_no_key_back(folder):
