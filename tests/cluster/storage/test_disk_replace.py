@@ -23,7 +23,7 @@ from p2pfs.cli.output import Output
 from p2pfs.client.reports import Impact, KnownDisk
 from p2pfs.config import load
 from p2pfs.core.disk_report import DiskReport
-from p2pfs.setup import disk_list, new_disks
+from p2pfs.setup import config_file, new_disks
 
 pytestmark = pytest.mark.trouble
 
@@ -108,7 +108,7 @@ def interrupt_each_change(monkeypatch: pytest.MonkeyPatch, command: Callable[[],
     changes: list[tuple[str, str]] = []
     with monkeypatch.context() as patch:
         interrupting(new_disks, "make_folder")
-        interrupting(disk_list, "write_disks")
+        interrupting(config_file, "write_option")
         interrupting(Client, "drain_disk")
         interrupting(Client, "forget_disk")
         while True:

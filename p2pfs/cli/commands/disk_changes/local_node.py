@@ -13,7 +13,7 @@ from p2pfs.cli.output import ProgressStep
 from p2pfs.cli.stalls import Stall
 from p2pfs.client.reports import Status
 from p2pfs.core.disk_report import DiskReport
-from p2pfs.setup import disk_list
+from p2pfs.setup import config_file
 from p2pfs.setup.service_user import is_service_config
 
 POLL_S = 1.0
@@ -71,9 +71,9 @@ class LocalNode:
             if not (name := self.settings.file):
                 raise refusal("the node takes [storage] disks from -o or its environment", "restart the node, and ")
             try:
-                with disk_list.locked(name) as file:
+                with config_file.locked(name) as file:
                     self.reload()  # another command may have changed the list meanwhile
-                    disk_list.write_disks(file, wanted())
+                    config_file.write_option(file, "storage.disks", wanted())
             except (OSError, errors.UsageError) as error:
                 reason = getattr(error, "strerror", None) or error
                 raise refusal(f"cannot change [storage] disks in {name}: {reason}", "and ") from None

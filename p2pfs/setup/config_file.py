@@ -1,4 +1,4 @@
-"""Changes `[storage] disks` in a configuration file, and leaves its comments, other options and owner as they are."""
+"""Changes one option in a configuration file, and leaves its comments, other options and owner as they are."""
 
 from __future__ import annotations
 
@@ -9,50 +9,51 @@ import re
 import stat
 import tempfile
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 from typing import BinaryIO
 
 from p2pfs import errors, ini
+from p2pfs.config import ALL_OPTIONS
 from p2pfs.config.loading import MAX_FILE_BYTES, parse_text
-from p2pfs.config.value_types import PATHS
 from p2pfs.store.datadir import sync_folder
 
-OPTION = "storage.disks"
-_HEADER = re.compile(r"\s*\[\s*storage\s*\]")
 
+def with_option(text: str, name: str, items: Sequence[str], path: str) -> str:
+    """Return the text of the file at `path` with a new value, which is one item or a list.
 
-def with_disks(text: str, disks: Sequence[str], path: str) -> str:
-    """Return the text of the file at `path` with these disks. Raises UsageError if it would then be read otherwise."""
-    before, lines = parse_text(text, path), text.split("\n")
+    Raises UsageError if it would then be read otherwise.
+    """
+    before, lines, option = parse_text(text, path), text.split("\n"), ALL_OPTIONS[name]
     if not before:  # root edits what the node names, so it must be a node's file beyond doubt
         raise errors.ConfigError("it has no settings")
     content = [number for number, line in enumerate(lines) if line.strip()[:1] not in ("", "#", ";")]
-    if setting := before.pop(OPTION, None):
+    headers = (it for it in content if re.match(rf"\s*\[\s*{option.section}\s*\]", lines[it]))
+    if setting := before.pop(name, None):
         first = content.index(int(setting.location.rpartition(" ")[2]) - 1)
-        _replace_value(lines, content[first : first + setting.text.count("\n") + 1], disks)
-    elif (header := next((it for it in content if _HEADER.match(lines[it])), None)) is not None:
+        _replace_value(lines, content[first : first + setting.text.count("\n") + 1], option.key, items)
+    elif (header := next(headers, None)) is not None:
         following = next((lines[it] for it in content if it > header), "")
-        lines.insert(header + 1, _setting(following, disks))
+        lines.insert(header + 1, _setting(following, option.key, items))
     else:
-        lines += ["[storage]", _setting("", disks), ""]
+        lines += [f"[{option.section}]", _setting("", option.key, items), ""]
     after = parse_text(text := "\n".join(lines), path)
-    is_right = set(ini.read_value(after.pop(OPTION).text, PATHS.parse)) == set(map(Path, disks))
+    value = ini.read_value(after.pop(name).text, option.kind.parse)
+    is_right = set(map(str, value if isinstance(value, tuple) else [value])) == set(items)
     if not is_right or _texts(after) != _texts(before):
-        raise errors.ConfigError("the new list would be misread")
+        raise errors.ConfigError("the new value would be misread")
     return text
 
 
-def _replace_value(lines: list[str], numbers: list[int], disks: Sequence[str]) -> None:
-    """A disk that has a line of its own keeps it, since the comment above may be about it."""
-    kept = {number: path for number in numbers[1:] if (path := lines[number].strip().rstrip(",")) in disks}
-    lines[numbers[0]] = _setting(lines[numbers[0]], [it for it in disks if it not in kept.values()])
+def _replace_value(lines: list[str], numbers: list[int], key: str, items: Sequence[str]) -> None:
+    """An item that has a line of its own keeps it, since the comment above may be about it."""
+    kept = {number: item for number in numbers[1:] if (item := lines[number].strip().rstrip(",")) in items}
+    lines[numbers[0]] = _setting(lines[numbers[0]], key, [it for it in items if it not in kept.values()])
     for number in reversed(numbers[1:]):
         if number not in kept:
             del lines[number]
 
 
-def _setting(indented_like: str, disks: Sequence[str]) -> str:
-    return f"{indented_like.removesuffix(indented_like.lstrip())}disks = {', '.join(disks)}".rstrip()
+def _setting(indented_like: str, key: str, items: Sequence[str]) -> str:
+    return f"{indented_like.removesuffix(indented_like.lstrip())}{key} = {', '.join(items)}".rstrip()
 
 
 def _texts(settings: dict[str, ini.Setting]) -> dict[str, str]:
@@ -70,12 +71,12 @@ def locked(path: str) -> Iterator[BinaryIO]:
                 return
 
 
-def write_disks(file: BinaryIO, disks: Sequence[str]) -> None:
-    """Replace a `locked` file durably, by one with these disks. Raises OSError, UsageError."""
+def write_option(file: BinaryIO, option: str, items: Sequence[str]) -> None:
+    """Replace a `locked` file durably, by one with this value. Raises OSError, UsageError."""
     info, (folder, name) = os.fstat(file.fileno()), os.path.split(file.name)
     if not stat.S_ISREG(info.st_mode) or info.st_size > MAX_FILE_BYTES:
         raise errors.ConfigError("it is no ordinary file")
-    text = with_disks(ini.decode(file.read(), "configuration file", file.name), disks, file.name)
+    text = with_option(ini.decode(file.read(), "configuration file", file.name), option, items, file.name)
     fd, temp = tempfile.mkstemp(prefix=f".{name}.", dir=folder)
     try:
         with open(fd, "wb") as new:

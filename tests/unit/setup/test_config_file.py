@@ -1,4 +1,4 @@
-"""`disk add` and `disk replace` change one option of a file that a person maintains."""
+"""`disk add`, `disk replace` and `https on` change one option of a file that a person maintains."""
 
 import os
 from pathlib import Path
@@ -7,13 +7,14 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.config import load
-from p2pfs.setup import disk_list
+from p2pfs.setup import config_file
 
+DISKS = "storage.disks"
 DEFAULT = (Path(__file__).parents[3] / "conf/node.ini").read_text()
 
 
 def test_only_the_line_of_the_disks_changes():
-    changed = disk_list.with_disks(DEFAULT, ["/mnt/a/p2pfs", "/mnt/b/p2pfs"], "node.ini")
+    changed = config_file.with_option(DEFAULT, DISKS, ["/mnt/a/p2pfs", "/mnt/b/p2pfs"], "node.ini")
     assert changed == DEFAULT.replace("\ndisks =\n", "\ndisks = /mnt/a/p2pfs, /mnt/b/p2pfs\n") != DEFAULT
 
 
@@ -27,7 +28,7 @@ def test_only_the_line_of_the_disks_changes():
     ("[log]\nlevel = info", "[log]\nlevel = info\n[storage]\ndisks = /a, /c\n"),
 ])
 def test_comments_stay_with_what_they_describe(before, after):
-    assert disk_list.with_disks(before, ["/a", "/c"], "node.ini") == after
+    assert config_file.with_option(before, DISKS, ["/a", "/c"], "node.ini") == after
 
 
 @pytest.mark.parametrize(("text", "disk"), [
@@ -35,8 +36,8 @@ def test_comments_stay_with_what_they_describe(before, after):
 ], ids=["empty", "foreign", "comma", "newline"])
 def test_nothing_is_written_that_would_be_misread(tmp_path, text, disk):
     (path := tmp_path / "node.ini").write_text(text)
-    with pytest.raises(errors.UsageError), disk_list.locked(str(path)) as file:
-        disk_list.write_disks(file, [disk])
+    with pytest.raises(errors.UsageError), config_file.locked(str(path)) as file:
+        config_file.write_option(file, DISKS, [disk])
     assert path.read_text() == text and os.listdir(tmp_path) == ["node.ini"]
 
 
@@ -47,8 +48,8 @@ def test_the_file_keeps_its_link_owner_and_mode(tmp_path):
     if os.geteuid() == 0:
         os.chown(real, 1234, 5678)
     before = real.stat()
-    with disk_list.locked(str(link)) as file:
-        disk_list.write_disks(file, ["/a"])
+    with config_file.locked(str(link)) as file:
+        config_file.write_option(file, DISKS, ["/a"])
     after = real.stat()
     assert link.is_symlink() and load(link, environ={}).storage.disks == (Path("/a"),)
     assert (after.st_mode, after.st_uid, after.st_gid) == (before.st_mode, before.st_uid, before.st_gid)
