@@ -439,7 +439,8 @@ TARGETS: dict[str, Target] = {
         Target(
             "credentials", lambda data: credentials_file.parse(data, "-"), (UsageError,), files.check_credentials,
             ("AWS_ACCESS_KEY_ID=", "aws_secret_access_key = ", "export ", "[default]\n", '"accessKey":', '"secretKey":',
-             '"expiration":"', "2030-01-31T12:00:00Z", "'", "\r\n", "\xff\xfe", "Access key ID", ";", *_JSON),
+             '"expiration":"', "2030-01-31T12:00:00Z", "'", "\r\n", "\xff\xfe", "Access key ID", ";", *_JSON,
+             "services:\n a:\n  environment:\n", "   MINIO_ROOT_USER: ", "&a ", "*a", "<<: ", "   - "),
         ),
         Target(
             "apply-file", declarations.parse_file, (errors.ConfigError,), declarations.check_file,
