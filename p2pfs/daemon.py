@@ -54,8 +54,8 @@ Usage:
   p2pfs-node [-c FILE] [-o OPTION]... --print-config
   p2pfs-node --new-secret
   p2pfs-node setup [--parity=CODE | --replicas=N] [--host=ADDR] [--yes | --dry-run] [-o OPTION]... DISK...
-  p2pfs-node init [-c FILE] [--listen=ADDR] [-o OPTION]...
-  p2pfs-node join [-c FILE] [--listen=ADDR] [--yes] [-o OPTION]... [--] TOKEN
+  p2pfs-node init [-c FILE] [--listen=ADDR] [--yes] [-o OPTION]...
+  p2pfs-node join [-c FILE] [--listen=ADDR] [--yes] [-o OPTION]... [--] [TOKEN]
   p2pfs-node s3 --data=DIR [--listen=ADDR] [-o OPTION]...
   p2pfs-node restore [--data=DIR] [--kit=FILE] [--passphrase-file=FILE] [--host=ADDR] [--listen=ADDR] [--yes]
       [-o OPTION]... [DISK...]
@@ -66,10 +66,11 @@ Usage:
   p2pfs-node --version
 
   setup  make this machine a server with these disks, from the redundancy to the S3 key; see setup --help
-  init   create the secret, identity and configuration of a cluster's first node; prints what to do next
-  join   add a node to an existing cluster: TOKEN is what `p2pfs-cli invite` printed on one of its nodes, or `-`
-         for standard input, which keeps it out of the process list (ps); proposes to serve S3 and the console
-         as that node does, and prints what to do next
+  init   create the secret, identity and configuration of a cluster's first node; proposes to serve S3 and share
+         links with HTTPS, and prints what to do next. For plain HTTP, give -o gateway.auto_https=off
+  join   add a node to an existing cluster. It reads the token of `p2pfs-cli invite` from the terminal or standard
+         input; as TOKEN, all users of the machine would see it (ps). It proposes to open the ports that the
+         inviting node has, with HTTPS, and prints what to do next
   s3     start the node in DIR, and create it first if there is none; prints endpoint, access key and secret for S3
          clients (p2pfs-cli manual s3). Variables can set them: P2PFS_S3_ACCESS_KEY, P2PFS_S3_SECRET_KEY (or MinIO's
          MINIO_ROOT_USER, MINIO_ROOT_PASSWORD), and P2PFS_S3_BUCKETS, a comma-separated list of buckets to create.
@@ -115,8 +116,8 @@ One node, for a try:
 
 Several machines:
   p2pfs-node init --listen=10.0.0.1:4801 && p2pfs-node -c node.ini       on the first one
-  p2pfs-cli invite                                                       there; prints TOKEN
-  p2pfs-node join TOKEN && p2pfs-node -c node.ini                        on each of the others
+  p2pfs-cli invite                                                       there; prints a token
+  p2pfs-node join && p2pfs-node -c node.ini                              on each of the others; asks for it
 
 Each option is taken from the first of these that sets it: -o, the environment (P2PFS_NODE_DATA_DIR for
 node.data_dir), the file, the default. A secret in -o is visible to all users of the machine (ps): use
@@ -264,11 +265,13 @@ def _create_node(arguments: dict[str, Any], path: str, options: list[str]) -> li
     if arguments["init"]:
         from p2pfs.setup.init import init
 
-        return init(path, options)
+        return init(path, options, arguments["--yes"])
     from p2pfs.setup.join import join
+    from p2pfs.setup.questions import ask_secret
 
-    token = arguments["TOKEN"]
-    return join(sys.stdin.read(MAX_TEXT) if token == "-" else token, path, options, is_confirmed=arguments["--yes"])
+    if (token := arguments["TOKEN"]) in (None, "-"):
+        token = ask_secret("The token of `p2pfs-cli invite` (not shown): ", MAX_TEXT)
+    return join(token, path, options, is_confirmed=arguments["--yes"])
 
 
 def _run_for_s3(folder: str, overrides: list[str]) -> None:

@@ -27,6 +27,10 @@ NO_MKFS = "mkfs.ext4() { :; }\n"
 NO_SUDO = 'sudo() { "$@"; }\n'
 NO_CERTBOT = 'certbot() { RENEWED_LINEAGE=~/issued sh -ec "${@: -1}"; }\n'
 """Runs only the hook, which is the last argument."""
+SIGN = """openssl req -x509 -newkey rsa:3072 -nodes -days 825 -subj /CN=nas.example.org \\
+    -addext subjectAltName=IP:10.0.0.1 -keyout /etc/p2pfs/privkey.pem -out /etc/p2pfs/fullchain.pem
+chown p2pfs:p2pfs /etc/p2pfs/privkey.pem /etc/p2pfs/fullchain.pem
+"""
 PASSWORDS = "export P2PFS_PASSPHRASE=words RESTIC_PASSWORD=words\n"
 RESTORE_ANSWERS = "printf 'node.kit\\ny\\n' | "
 ALERT_S = 300
@@ -49,12 +53,15 @@ def walk(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
     a.root(PASSWORDS + page("p2pfs-cli recovery-kit"))
 
     a.root(page("p2pfs-cli s3 mb backups"))
-    b.root(write_command("restic.env", a.root("cat restic.env")))
+    for name in ("restic.env", "p2pfs-ca.pem"):
+        b.root(write_command(name, a.root(f"cat {name}")))
     b.root("head -c 20M /dev/urandom > /etc/large")  # only large objects get parity
     b.root(PASSWORDS + page("export $(cat restic.env)"))
     _restore_backup(page, b)
-    b.root("mkdir /etc/restic; cp restic.env /etc/restic; echo words > /etc/restic/password\n" + page("#!/bin/sh -e"))
-    b.root(PASSWORDS + a.root("grep 'export AWS_' said") + "\n" + page("restic -r"))
+    b.root("mkdir /etc/restic; cp restic.env p2pfs-ca.pem /etc/restic; echo words > /etc/restic/password")
+    b.root(page("#!/bin/sh -e"))
+    printed = a.root("grep -E '^  (export AWS_|printf )' said")
+    b.root(f"{PASSWORDS}{printed}\naws s3 ls | grep backups\n{page('restic -r')}")
 
 
 def data_disk(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
@@ -80,15 +87,18 @@ def system_disk(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
 
 
 def https(page: Pages, a: Machine, *_: Machine) -> None:
-    """SECURITY: turn on HTTPS, and let certbot's hook replace the certificate without a reload."""
+    """SECURITY: turn on HTTPS, give it a certificate, and let certbot's hook replace that without a reload."""
     fetch = f"curl --cacert /etc/p2pfs/fullchain.pem https://{a.ip}:4881/minio/health/live"
-    sign = page("openssl req -x509 -newkey rsa")
-    a.root(sign)
+    a.configure("gateway", "auto_https", "off")
+    a.root(page("systemctl reload p2pfs-node"))
+    a.until(f"curl http://{a.ip}:4881/minio/health/live")
+    a.root(page("p2pfs-cli https on") + "; " + fetch.replace("/etc/p2pfs/fullchain.pem", "p2pfs-ca.pem"))
+    a.root(SIGN)
     for line in page("[gateway]\ntls_cert").splitlines()[1:]:
         a.configure("gateway", *line.split(" = "))
     a.root(page("systemctl reload p2pfs-node"))
     a.until(fetch)
-    a.root("mkdir issued\n" + sign.replace("/etc/p2pfs", "issued") + NO_CERTBOT + page("certbot"))
+    a.root("mkdir issued\n" + SIGN.replace("/etc/p2pfs", "issued") + NO_CERTBOT + page("certbot"))
     a.until(f"cmp issued/fullchain.pem /etc/p2pfs/fullchain.pem && {fetch}")
 
 

@@ -29,7 +29,7 @@ def install(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None
         machine.root(page("apt install ./"))
     (token,) = re.findall(r"p2pfs-join-\w+", a.root(page("p2pfs-node init -c")))
     for machine in (b, c):
-        machine.root(page("p2pfs-node join -c", TOKEN=token))
+        machine.root(f"echo {token} | " + page("p2pfs-node join -c"))
     for machine in (a, b, c, d):
         machine.root("useradd --create-home --shell=/bin/bash alice; " + page("usermod", ALICE="alice"))
     settle(a, b, c)
@@ -127,6 +127,7 @@ def alert(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
     d.root(write_command("p2pfs-token", a.root(page("p2pfs-cli token --role=read") + "; cat p2pfs-token")))
     d.root(page("install -o prometheus"))
     d.root(page("cp /usr/share/doc"))
+    d.root(write_command("/etc/prometheus/p2pfs-ca.pem", a.root(page("p2pfs-cli https ca"))))
     d.root(write_command("/etc/prometheus/prometheus.yml", page("rule_files")))
     d.root(page("promtool check config") + "; systemctl start prometheus")
     query = "curl 127.0.0.1:9090/api/v1/query --data-urlencode 'query={}' | jq -e '.data.result | length == {}'"

@@ -13,6 +13,7 @@ COMMANDS = {
     "ledger": "commands.backup:ledger",
     "mirror": "commands.mirror:mirror",
     "disk": "commands.disk:disk",
+    "https": "commands.https:https",
     "share": "commands.share:share",
     "store": "commands.upload:store",
     "get": "commands.download:get",

@@ -130,6 +130,10 @@ EXAMPLES = {
     "grant": """\
   p2pfs-cli grant --role=store -o alice alice         let alice store from her own machine
 """,
+    "https": """\
+  p2pfs-cli https ca                                  save it for browsers and other clients
+  p2pfs-cli https on                                  as root, on the node
+""",
     "invite": """\
   p2pfs-cli invite --once | ssh host p2pfs-node join -
 """,

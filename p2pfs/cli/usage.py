@@ -12,7 +12,7 @@ Usage: p2pfs-cli [options] VERB ...
   Health       status  df  top  doctor  explain  test-alert
   Machines     peers  invite  disk  can-stop  drain  forget
   Backups      recovery-kit  mirror  export  import
-  Access       web  token  grant
+  Access       web  token  grant  https
   Maintenance  audit  scrub  gc  raise  convert  ledger
   Others       id  completion  manual  help
 
@@ -81,6 +81,8 @@ Usage:
   p2pfs-cli [options] invite [--expires=TIME] [--once]
   p2pfs-cli [options] token --role=ROLE [--expires=TIME]
   p2pfs-cli [options] web [--role=ROLE] [--expires=TIME]
+  p2pfs-cli [options] https ca
+  p2pfs-cli [options] https on
   p2pfs-cli [options] snapshot [--] BUCKET
   p2pfs-cli [options] apply [--dry-run] [--] FILE
   p2pfs-cli [options] s3 mb [--] BUCKET
@@ -193,11 +195,13 @@ Verbs for the cluster (work that they start continues on the node if you do not 
             replaces only an earlier kit that has nothing more
   grant     create a directory for --tls-dir that lets NAME use the cluster from a machine without
             a node; prints the id needed to revoke it
-  invite    print a token that lets a new machine join with p2pfs-node join TOKEN; anyone who has
+  invite    print a token that lets a new machine join with p2pfs-node join; anyone who has
             the token can join while it is valid
   token     print a token for the HTTP API: curl -H "Authorization: Bearer TOKEN"; it is valid on
             every node of the cluster, and forget --revoke revokes it by its id
   web       print a link that opens the console and logs your browser in; the link contains a token
+  https     `ca` prints the authority that clients must trust for the node's own certificates. `on` sets
+            [gateway] auto_https in its configuration and reloads it; other machines then need https://
   apply     create the buckets and access keys that FILE describes, and give them its settings. It can be
             repeated, and leaves alone what FILE does not name
   s3 mb     create a bucket

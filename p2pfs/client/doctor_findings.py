@@ -159,6 +159,10 @@ def _check_node(node: Facts) -> Iterator[Finding]:
     yield from _check_devices(node)
     yield from _check_limits(node)
     yield from (Finding(*warning, is_wrong=False) for warning in node.key_warnings or [])
+    if node.plain_addresses:
+        yield Finding(node.name, f"it serves plain HTTP at {', '.join(node.plain_addresses)}, so data is unencrypted",
+                      "unless a VPN or a proxy encrypts it, run `p2pfs-cli https on` there, as root; its clients then "
+                      "need https:// and `p2pfs-cli https ca`", False)
     if node.kit_remark:
         yield Finding(node.name, node.kit_remark, KIT_ADVICE, False)
 

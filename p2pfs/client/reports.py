@@ -315,6 +315,8 @@ class AccessToken(ExtraFields, _AccessToken):
 
     why_closed: str = ""
     """Why the node's HTTP gateway is not running."""
+    ca: str = ""
+    """The authorities that its clients must trust (PEM), if it makes its own certificates."""
 
 
 class BucketParity(NamedTuple):
@@ -379,6 +381,8 @@ class NewAccessKey(ExtraFields, _NewAccessKey):
     region: str = ""
     """The region to give to clients, or empty if the node does not tell."""
     prefix: str = ""
+    ca: str = ""
+    """The authorities that clients of the endpoint must trust (PEM), if it makes its own certificates."""
 
     def __repr__(self) -> str:
         return f"NewAccessKey({self.access_key!r}, role={self.role!r}, bucket={self.bucket!r})"
@@ -609,6 +613,10 @@ class Facts(ExtraFields, _Facts):
     """Whether it names new blocks by SHA-256, for which its processor has no instructions."""
     is_s3_local: bool | None = None
     """Whether it serves S3 only to its own machine. Also None if it does not serve S3."""
+    plain_addresses: list[str] | None = None
+    """Where it serves plain HTTP to other machines, unless it has `[gateway] trusted_proxies`."""
+    https_ca: str | None = None
+    """The authorities of `[gateway] auto_https` (PEM), also before that is on. Empty with `tls_cert`."""
 
 
 class DiskUpgrade(NamedTuple):

@@ -342,8 +342,8 @@ class GatewaySection:
 
     listen: str = _option(
         value_types.OPTIONAL_LISTEN, "127.0.0.1:4880",
-        """The address of the HTTP gateway. Empty: disabled. Beyond loopback, set tls_cert, because requests carry
-        tokens.""",
+        """The address of the HTTP gateway. Empty: disabled. Beyond loopback, set auto_https or tls_cert, because
+        requests carry tokens.""",
         reloadable=True,
     )
     anonymous: str = _option(
@@ -360,13 +360,13 @@ class GatewaySection:
     names: str = _option(
         value_types.host_names("files.example.org"), "",
         """Host names accepted for requests without a token, besides IP addresses and local network names. Other names
-        are refused to prevent DNS rebinding.""",
+        are refused to prevent DNS rebinding. auto_https makes certificates for them.""",
         reloadable=True,
     )
     share_listen: str = _option(
         value_types.OPTIONAL_LISTEN, "",
-        """An address that serves only share links, without login, API or metrics, such as 0.0.0.0:4883; HTTPS with
-        tls_cert. Links then use it. Empty: disabled.""",
+        """An address that serves only share links, without login, API or metrics, such as 0.0.0.0:4883. Links then
+        use it. Empty: disabled.""",
         reloadable=True,
     )
     share_url: str = _option(
@@ -375,10 +375,16 @@ class GatewaySection:
         Empty: the address of share_listen, or else of the gateway.""",
         reloadable=True,
     )
+    auto_https: str = _option(
+        value_types.choice("on", "off"), "off",
+        """Whether these ports and those of [s3] serve other machines only by HTTPS, with certificates that the node
+        makes and renews. setup, init and join turn it on. Clients must trust `p2pfs-cli https ca`.""",
+        reloadable=True,
+    )
     tls_cert: Path | None = _option(
         value_types.OPTIONAL_PATH, "",
-        """A certificate (PEM, followed by its chain) that browsers accept. If set, the gateway serves only HTTPS.
-        Requires tls_key.""",
+        """A certificate (PEM, followed by its chain) that browsers accept. If set, these ports and those of [s3] serve
+        only HTTPS, whatever auto_https says. Requires tls_key.""",
         reloadable=True,
     )
     tls_key: Path | None = _option(
@@ -400,8 +406,7 @@ class S3Section:
 
     listen: str = _option(
         value_types.OPTIONAL_LISTEN, "127.0.0.1:4881",
-        """The address of the S3 gateway; HTTPS if [gateway] has a certificate. Empty: disabled. To create an access
-        key: p2pfs-cli s3 key new.""",
+        "The address of the S3 gateway. Empty: disabled. To create an access key: p2pfs-cli s3 key new.",
         reloadable=True,
     )
     domains: str = _option(
@@ -411,8 +416,8 @@ class S3Section:
     )
     website_listen: str = _option(
         value_types.OPTIONAL_LISTEN, "",
-        """The address that serves buckets as static websites, such as 127.0.0.1:4882; HTTPS if [gateway] has a
-        certificate. Empty: disabled. See p2pfs-cli manual websites.""",
+        """The address that serves buckets as static websites, such as 127.0.0.1:4882. Empty: disabled. See
+        p2pfs-cli manual websites.""",
         reloadable=True,
     )
     website_domains: str = _option(
@@ -544,6 +549,21 @@ class Config:
     def control_path(self) -> Path:
         """The control socket's path: `node.control`, or control.sock in the data directory."""
         return self.node.control or self.node.data_dir / "control.sock"
+
+    @property
+    def http_addresses(self) -> list[str]:
+        """Where the node listens for the console, S3, share links and websites."""
+        addresses = self.gateway.listen, self.s3.listen, self.gateway.share_listen, self.s3.website_listen
+        return [it for it in addresses if it]
+
+    def has_auto_https(self, address: str) -> bool:
+        """Return whether a gateway at this address serves certificates that the node makes."""
+        is_wanted = self.gateway.auto_https == "on" and self.gateway.tls_cert is None
+        return is_wanted and bool(address) and not value_types.is_loopback(address)
+
+    def scheme(self, address: str) -> str:
+        """Return `https` or `http`, for a gateway at this address."""
+        return "https" if self.gateway.tls_cert or self.has_auto_https(address) else "http"
 
     def token_of(self, webhook: Webhook) -> str:
         """Return the content of a webhook's `token_file`, or an empty string."""

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import functools
 import gc
 import json
 import logging
 import os
 import signal
 import socket
+import ssl
 import sys
 from typing import TYPE_CHECKING, Any
 
@@ -43,7 +45,7 @@ def main() -> None:
         sys.exit(0)  # the node exited before sending the configuration
     if "siblings" in config:
         SIBLINGS.join(*config["siblings"])
-    tls = tls_context() if config["tls_cert"] else None
+    tls = tls_context() if config["tls_cert"] or config.get("auto_https") else None
     node = NodeClient(config["control"], BODY_THREADS)
     app = _create_app(config["section"], node)
     server = HttpServer(socket.socket(fileno=LISTENER_FD), app, tls, config.get("requests", MAX_REQUESTS))
@@ -54,14 +56,10 @@ def main() -> None:
         app.configure(config)
         SPOOL.limits = SpoolLimits(**config.get("spool", {}))
         server.proxies = Proxies(config.get("trusted_proxies", ()))  # an older node may start a newer process
+        server.is_plain_on_loopback = bool(config.get("auto_https"))
         if tls is not None:
             try:
-                renewed = tls_context()  # the old one would go on serving a certificate with another type of key
-                if pem := config.get("tls_pem"):  # the last pair that worked; it applies to new handshakes
-                    load_pem(renewed, pem.encode())
-                else:
-                    load_chain(renewed, config["tls_cert"], config["tls_key"])
-                server.tls = renewed
+                server.tls = _load_certificates(config) or server.tls  # it applies to new handshakes
             except OSError as error:
                 log.error("[gateway] tls_cert and tls_key cannot be used: %s", error)
 
@@ -94,6 +92,28 @@ def main() -> None:
         configure(changed)
     drain()
     sys.exit(0)
+
+
+def _load_certificates(config: dict[str, Any]) -> ssl.SSLContext | None:
+    """Return a new context, since the old one would go on serving a certificate with another type of key."""
+    context = tls_context()
+    if pem := config.get("tls_pem"):  # the last pair that worked
+        load_pem(context, pem.encode())
+    elif config["tls_cert"]:
+        load_chain(context, config["tls_cert"], config["tls_key"])
+    else:
+        return None  # HTTPS is being turned off, and this process is about to end
+    if by_name := {name: tls_context() for name in config.get("auto_https", ()) if name}:
+        for name, named in by_name.items():
+            load_pem(named, config["auto_https"][name].encode())
+        context.sni_callback = functools.partial(_select_by_name, by_name)
+    return context
+
+
+def _select_by_name(by_name: dict[str, ssl.SSLContext], sock: ssl.SSLObject, name: str | None, _: object) -> None:
+    name = (name or "").lower().rstrip(".")
+    if chosen := by_name.get(name) or by_name.get(f"*.{name.partition('.')[2]}"):
+        sock.context = chosen
 
 
 def _create_app(section: str, node: NodeClient) -> Router | S3Application | WebsiteApplication:

@@ -33,13 +33,13 @@ MAX_CSR_BYTES = 4096
 """The largest certificate signing request, in bytes."""
 LIFETIME_DAYS = 3650
 """A certificate's lifetime. It is reissued at each start, and a new secret is what ends a membership."""
-_CA_NOT_BEFORE = datetime.datetime(2025, 1, 1, tzinfo=datetime.UTC)
+CA_NOT_BEFORE = datetime.datetime(2025, 1, 1, tzinfo=datetime.UTC)
 _PARSE_ERRORS = (
     InternalError, TypeError, UnsupportedAlgorithm, x509.DuplicateExtension, x509.InvalidVersion,
     x509.UnsupportedGeneralNameType,
 )
 """What `cryptography` raises for unusable input, besides ValueError. TypeError also means a missing password."""
-_CA_NOT_AFTER = datetime.datetime(2125, 1, 1, tzinfo=datetime.UTC)
+CA_NOT_AFTER = datetime.datetime(2125, 1, 1, tzinfo=datetime.UTC)
 
 
 class Purpose(NamedTuple):
@@ -97,9 +97,9 @@ def derive_authority(secret: str, purpose: Purpose = CLUSTER) -> Authority:
     certificate = (
         x509.CertificateBuilder()
         .subject_name(name).issuer_name(name).public_key(key.public_key()).serial_number(1)
-        .not_valid_before(_CA_NOT_BEFORE).not_valid_after(_CA_NOT_AFTER)
+        .not_valid_before(CA_NOT_BEFORE).not_valid_after(CA_NOT_AFTER)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(_usage(signs_certificates=True), critical=True)
+        .add_extension(key_usage(signs_certificates=True), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         .sign(key, None)
     )
@@ -113,7 +113,8 @@ def derive_key(authority: Authority, purpose: bytes) -> bytes:
     )
 
 
-def _usage(signs_certificates: bool) -> x509.KeyUsage:
+def key_usage(signs_certificates: bool) -> x509.KeyUsage:
+    """Return the extension for a CA's key, or for one that signs handshakes."""
     return x509.KeyUsage(
         digital_signature=not signs_certificates, key_cert_sign=signs_certificates, crl_sign=False,
         content_commitment=False, key_encipherment=False, data_encipherment=False, key_agreement=False,
@@ -177,7 +178,7 @@ def _issue(
         .public_key(key).serial_number(x509.random_serial_number())
         .not_valid_before(now - datetime.timedelta(days=1)).not_valid_after(end)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_usage(signs_certificates=False), critical=True)
+        .add_extension(key_usage(signs_certificates=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         .add_extension(
             x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.key.public_key()), critical=False

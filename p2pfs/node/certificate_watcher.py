@@ -1,4 +1,7 @@
-"""Picks up renewed certificates, and reports those that expire. certbot and cert-manager send no signal."""
+"""Renews the certificates of `auto_https`, picks up others' renewals, and reports certificates that expire.
+
+certbot and cert-manager send no signal.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +20,7 @@ from p2pfs.core.advice import Advice
 from p2pfs.core.problems import Problem
 from p2pfs.net.pem import read_file
 from p2pfs.net.tls import load_pem
+from p2pfs.node import auto_https
 from p2pfs.node.gateway_process import GatewaySupervisor
 from p2pfs.node.members.identity import Identity
 from p2pfs.node.worker import Worker
@@ -79,7 +83,7 @@ class _Files:
 
 
 class CertificateWatcher(Worker):
-    """Polls the files of `[gateway]` and `[cluster]`."""
+    """Polls the files of `[gateway]` and `[cluster]`, and keeps the gateways' certificates current."""
 
     def __init__(self, config: Callable[[], Config], identity: Identity, gateways: list[GatewaySupervisor]) -> None:
         """The gateways have their certificate when this returns."""
@@ -94,12 +98,20 @@ class CertificateWatcher(Worker):
         with self._refreshing:
             gateway, cluster = self._config().gateway, self._config().cluster
             self._https.read([it for it in (gateway.tls_cert, gateway.tls_key) if it], lambda: None)
+            pems = self._own_certificates() or {"": _joined(self._https.contents).decode("ascii", "ignore")}
             for it in self._gateways:
-                it.use_certificate(_joined(self._https.contents).decode("ascii", "ignore"), self._https.is_valid)
+                it.use_certificates(pems, self._https.is_valid)
             self._cluster.read([it for it in (cluster.tls_cert, cluster.tls_key, cluster.tls_ca) if it], self._renew)
             for _, end in self._https.validity.values():
                 self._identity.expiries["https"] = end
         return INTERVAL_S
+
+    def _own_certificates(self) -> dict[str, str]:
+        """They change with the date, the secret, the options and the machine's addresses."""
+        config, root, now = self._config(), self._identity.https_roots[0], time.time()
+        if not any(map(config.has_auto_https, config.http_addresses)):
+            return {}
+        return green.run_once("certificates", lambda: auto_https.certificates(config, root, now))
 
     def _renew(self) -> None:
         config = self._config()

@@ -73,13 +73,21 @@ class GatewaySupervisor(Worker):
         self._children: dict[int, GatewayChild] = {}
         self._faults: dict[int, str] = {}
         """Why a process does not serve, by its number. Only a heartbeat, its own or a successor's, clears that."""
-        self._tls_pem = ""
+        self._pems = {"": ""}
         self._is_certificate_valid = True
         self._changing = green.Semaphore(1)
         """Each signal has its own greenlet, and ending the processes takes seconds."""
 
     def _address(self, config: Config) -> str:
         return _addresses(config)[self._section]
+
+    def _tls_mode(self, config: Config) -> tuple[str, bool]:
+        return config.scheme(self._address(config)), config.has_auto_https(self._address(config))
+
+    @property
+    def has_auto_https(self) -> bool:
+        """Whether it serves certificates that the node makes, and plain HTTP to loopback."""
+        return self._config.has_auto_https(self._address(self._config))
 
     @property
     def is_down(self) -> bool:
@@ -171,7 +179,7 @@ class GatewaySupervisor(Worker):
             self.closed_reason = str(error)
             return
         self.closed_reason = ""
-        self.url = f"{'https' if self._config.gateway.tls_cert else 'http'}://{address}/"
+        self.url = f"{self._config.scheme(address)}://{address}/"
         log.info("%s are served", AUDIENCES[self._section], extra={"url": self.url})
 
     def _settings(self) -> bytes:
@@ -186,7 +194,8 @@ class GatewaySupervisor(Worker):
             },
             "tls_cert": str(config.gateway.tls_cert or ""), "tls_key": str(config.gateway.tls_key or ""),
             "log_level": config.log.level, "log_format": config.log.format, "access_log": config.log.access,
-            "spool": spool_limits(config)._asdict(), "tls_pem": self._tls_pem,
+            "spool": spool_limits(config)._asdict(), "tls_pem": self._pems[""],
+            "auto_https": self._pems if self.has_auto_https else {},
             "requests": max(1, _max_requests(config) // self._processes), "siblings": [STAMP_FD, COUNTS_FD],
             "heartbeat": True,
         }).encode()
@@ -196,17 +205,20 @@ class GatewaySupervisor(Worker):
         with self._changing:
             old, self._config = self._config, config
             is_moved = self._address(old) != self._address(config)
-            if is_moved or (old.gateway.tls_cert is None) != (config.gateway.tls_cert is None):
+            if is_moved or self._tls_mode(old) != self._tls_mode(config):
                 self._stop()
                 self.start()
             for child in self._children.values():
                 child.send_settings(self._settings())
 
-    def use_certificate(self, pem: str, is_valid: bool = True) -> None:
-        """Serve new connections with this certificate and key. `is_valid` says whether clients accept it now."""
+    def use_certificates(self, pems: dict[str, str], is_valid: bool = True) -> None:
+        """Serve new connections with these chains and keys, by host name; with that of "" for all other names.
+
+        `is_valid` says whether clients accept them now.
+        """
         self._is_certificate_valid = is_valid
-        if pem != self._tls_pem:
-            self._tls_pem = pem
+        if pems != self._pems:
+            self._pems = pems
             for child in self._children.values():
                 child.send_settings(self._settings())
 

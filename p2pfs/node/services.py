@@ -15,6 +15,7 @@ from p2pfs.core.status.history import History
 from p2pfs.net.bulk_tls import BodyThreads
 from p2pfs.net.client_connection import split_address
 from p2pfs.net.handler_session import Session
+from p2pfs.node import auto_https
 from p2pfs.node.buckets.bucket_objects import Objects
 from p2pfs.node.buckets.notifier import Notifier
 from p2pfs.node.disks.disk_manager import DiskManager
@@ -136,5 +137,12 @@ def gateway_url(services: Services, gateway: GatewaySupervisor, is_local: bool =
     scheme, _, address = gateway.url.rstrip("/").partition("://")
     if not address or not is_wildcard(address):
         return gateway.url
+    if is_local and gateway.has_auto_https:
+        scheme = "http"  # so that a browser on this machine needs no authority
     host = "127.0.0.1" if is_local else services.cluster.membership.me.addresses[0].rpartition(":")[0]
     return f"{scheme}://{host}:{split_address(address)[1]}/"
+
+
+def authorities_for(services: Services, gateway: GatewaySupervisor) -> str:
+    """Return the certificates that a gateway's clients must trust, or "" if they are not the node's own."""
+    return auto_https.authorities(services.config, services.identity.https_roots) if gateway.has_auto_https else ""

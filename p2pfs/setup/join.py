@@ -8,13 +8,11 @@ import time
 from collections.abc import Callable
 
 from p2pfs import errors, units
-from p2pfs.config import ALL_OPTIONS, Config, is_loopback, split_address
-from p2pfs.config.value_types import is_wildcard
+from p2pfs.config import ALL_OPTIONS, is_loopback, split_address
 from p2pfs.core.auth.invitation import InvitationToken, parse_token
-from p2pfs.setup.addresses import with_port
-from p2pfs.setup.join_request import LISTENERS, JoinResponse, request_join
+from p2pfs.setup import client_ports
+from p2pfs.setup.join_request import JoinResponse, request_join
 from p2pfs.setup.node_files import LISTEN, NodeFiles, path_exists
-from p2pfs.setup.questions import ask, is_terminal
 
 
 def join(
@@ -34,7 +32,7 @@ def join(
             f"the invitation has expired, {units.format_duration(expired_s)} ago by this machine's clock; "
             "p2pfs-cli invite prints another one"
         )
-    files = NodeFiles(path, [f"{LISTEN}={_listen_address(token)}", *options])
+    files = NodeFiles(path, [f"{LISTEN}={_listen_address(token)}", *client_ports.with_https(options)])
     if path_exists(files.secret_file):
         raise errors.Refused(
             f"{files.secret_file} already exists: is this machine a member? Move it away, or name a file in another "
@@ -44,18 +42,18 @@ def join(
         response = request_join(token, files.draft().node.name)
         seeds = f"cluster.seeds={','.join(response.seeds)}"
         shared = [f"{name}={ALL_OPTIONS[name].kind.show(value)}" for name, value in response.options.items()]
-        proposed = proposed_listeners(response, files.draft(), options)
-        is_taken = bool(proposed) and not response.has_https and (is_confirmed or _agrees(proposed))
-        listeners = [f"{name}={address}" for name, address in proposed.items() if is_taken]
+        draft = files.draft()
+        is_serving = not all(map(is_loopback, response.listeners.values()))
+        proposed = client_ports.like(response.listeners, draft, options) if is_serving else client_ports.usual(
+            draft, options
+        )
+        # --yes follows the inviting node, which may have been kept closed on purpose.
+        listeners = client_ports.offer(proposed, draft, is_confirmed) if is_serving or not is_confirmed else []
         config, identity = files.write(response.secrets, [seeds, *shared, *listeners])
     lines = [f"{config.node.name} {identity.id[:12]} is a node of the cluster {identity.clusters[0][:16]}:"]
-    lines += files.summary(config)
-    if is_taken:
-        lines += ["", f"Like the inviting node, it serves {_describe(proposed)}, with plain HTTP."]
-    elif proposed:
-        lines += ["", f"The inviting node serves clients on other machines. For the same here, set in {files.file}:"]
-        lines += [f"  [{name.replace('.', '] ')} = {address}" for name, address in proposed.items()]
-        lines += ["  [gateway] tls_cert and tls_key, since it uses HTTPS"] * response.has_https
+    lines += [*files.summary(config), *client_ports.summary(config, proposed)]
+    if is_serving and any(map(config.has_auto_https, config.http_addresses)):
+        lines += _differences(response)
     if response.is_name_taken:
         lines += [
             "", f"Another member is called {config.node.name} too. Before you start this node, change [node] name in "
@@ -64,25 +62,16 @@ def join(
     return lines
 
 
-def proposed_listeners(response: JoinResponse, draft: Config, options: list[str]) -> dict[str, str]:
-    """Return the addresses at which the node would serve like its inviter, by option, unless the operator chose any."""
-    given = {it.partition("=")[0].strip() for it in options}
-    own_host = split_address(draft.node.listen)[0]
-    return {
-        name: address if is_wildcard(address) else with_port(own_host, split_address(address)[1])
-        for name, address in response.listeners.items()
-        if not is_loopback(address) and name not in given and ALL_OPTIONS[name].variable not in os.environ
-    }
-
-
-def _agrees(proposed: dict[str, str]) -> bool:
-    """A script gets no open port that it has not asked for."""
-    question = f"The inviting node serves other machines. Serve {_describe(proposed)}, with plain HTTP? [Y/n] "
-    return is_terminal() and (answer := ask(question)) is not None and answer.lower() in ("", "y", "yes")
-
-
-def _describe(proposed: dict[str, str]) -> str:
-    return " and ".join(f"{LISTENERS[name]} at {address}" for name, address in proposed.items())
+def _differences(response: JoinResponse) -> list[str]:
+    """Clients of a load balancer would fail on one of the two nodes."""
+    if response.has_https:
+        return ["The inviting node has a certificate of yours. For the same here, set [gateway] tls_cert and tls_key."]
+    if not response.has_auto_https:
+        return [
+            "The inviting node serves plain HTTP. Run `p2pfs-cli https on` there or, behind a proxy or in a VPN, set "
+            "[gateway] auto_https = off here."
+        ]
+    return []
 
 
 def _listen_address(token: InvitationToken) -> str:

@@ -17,11 +17,11 @@ from p2pfs.core.protocol import wire
 from p2pfs.net import certificates, tls
 from p2pfs.net.certificates import Authority
 from p2pfs.net.client_connection import connect
+from p2pfs.setup.client_ports import LISTENERS
 
 CONNECT_TIMEOUT_S = 10.0
 GUEST = "guest"
 """Common name of a guest's certificate."""
-LISTENERS = {"s3.listen": "S3", "gateway.listen": "the console"}
 
 
 class JoinResponse(NamedTuple):
@@ -37,6 +37,8 @@ class JoinResponse(NamedTuple):
     listeners: dict[str, str] = {}  # noqa: RUF012 - never changed
     """Where the inviting node serves clients, by the options in LISTENERS. Older nodes do not say."""
     has_https: bool = False
+    """Whether it has `[gateway] tls_cert`."""
+    has_auto_https: bool = False
 
     def __repr__(self) -> str:
         return f"Welcome(from {self.seeds})"
@@ -89,7 +91,7 @@ def parse_join_response(body: bytes) -> JoinResponse:
             {it: ALL_OPTIONS[it].kind.parse(str(sent.options[it])) for it in CLUSTER_WIDE if it in sent.options},
             sent.is_name_taken,
             {it: address for it in LISTENERS if (address := ALL_OPTIONS[it].kind.parse(sent.listeners.get(it, "")))},
-            sent.has_https,
+            sent.has_https, sent.has_auto_https,
         )
     except errors.UsageError as error:
         raise errors.ProtocolError(f"invalid JOIN response: {error}") from None

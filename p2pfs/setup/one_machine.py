@@ -5,6 +5,7 @@ Each step can be repeated, so the same command finishes a run that was interrupt
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shlex
 import sys
@@ -14,8 +15,10 @@ from typing import Any
 import docopt
 
 from p2pfs import errors, linux
+from p2pfs.client.client import Client
 from p2pfs.client.rpc.connection_pool import SYSTEM_SOCKET
-from p2pfs.config import ALL_OPTIONS, Config, is_loopback, load, value_types
+from p2pfs.config import ALL_OPTIONS, Config, is_loopback, load, split_address, value_types
+from p2pfs.core.auth import https_trust
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.status.redundancy_choices import Choice, choices
 from p2pfs.net.listen import listen_tcp
@@ -42,7 +45,8 @@ DISK is the mount point of a disk. It gets a folder p2pfs; nothing is formatted 
 Options:
   --parity=CODE  use this erasure code: 3+1 needs four disks, and survives the loss of one
   --replicas=N   keep N copies, each on another disk
-  --host=ADDR    this machine's address in your network; without it, only this machine can connect
+  --host=ADDR    this machine's address in your network; without it, only this machine can connect. Others get
+                 HTTPS; for plain HTTP, behind a proxy or in a VPN, give -o gateway.auto_https=off
   --yes          ask nothing
   --dry-run      only show the choices
   -o OPTION      section.key=value: set another option of node.ini; may be repeated
@@ -128,12 +132,21 @@ def _create(arguments: dict[str, Any], options: list[str]) -> Iterator[str]:
         yield BLAKE3_HINT
     policy = yield from _choose(arguments, disks)
     chosen = [f"storage.disks={value_types.PATHS.show(tuple(it.folder for it in disks))}", *_policy_options(policy)]
+    if any(map(value_types.is_wildcard, draft.http_addresses)) and (name := _host_name()):
+        chosen.append(f"gateway.names={name}")  # for its certificate
     if arguments["--dry-run"]:
         yield f"Nothing was changed. Choice 1 means: {' '.join(f'-o {shlex.quote(it)}' for it in chosen)}"
         return
     for step in (*steps, *_node_steps(disks, [*chosen, *options])):
         step.action()
     yield f"Wrote {CONFIG}, with {policy.title}."
+
+
+def _host_name() -> str:
+    """Return the machine's name, or "" if no URL can have it."""
+    with contextlib.suppress(errors.UsageError):
+        return str(ALL_OPTIONS["gateway.names"].kind.parse(os.uname().nodename))
+    return ""
 
 
 def _node_steps(disks: list[NewDisk], options: list[str]) -> Iterator[InstallStep]:
@@ -179,9 +192,9 @@ def _start(config: Config) -> Iterator[str]:
 
 def _summary(config: Config, key: s3_quickstart.S3Credentials | None) -> Iterator[str]:
     def url(address: str) -> str:
-        if value_types.is_wildcard(address):
-            address = f"{os.uname().nodename}:{value_types.split_address(address)[1]}"
-        return f"{'https' if config.gateway.tls_cert else 'http'}://{address}"
+        host = next(iter(config.gateway.names.split()), os.uname().nodename)
+        reachable = with_port(host, split_address(address)[1]) if value_types.is_wildcard(address) else address
+        return f"{config.scheme(address)}://{reachable}"
 
     if address := config.s3.listen:
         if key is None:
@@ -191,12 +204,19 @@ def _summary(config: Config, key: s3_quickstart.S3Credentials | None) -> Iterato
             yield "\nFor S3 clients; this key may do everything:"
             lines = s3_quickstart.format_credentials(url(address), key, is_terminal=True).splitlines()
             yield from (f"  export {it}" for it in lines)
+            if config.has_auto_https(address):
+                with Client(str(config.control_path)) as client:
+                    ca = client.own_facts().https_ca or ""
+                yield from (f"  {it}" for it in https_trust.shell_lines(ca, https_trust.MOST))
+                yield "The last two lines make a client trust this server. For rclone, then `unset AWS_CA_BUNDLE`."
         if is_loopback(address):
             yield f"Only this machine can connect. For others, change `listen` under [gateway] and [s3] in {CONFIG}."
-        elif not config.gateway.tls_cert:
-            yield "This is plain HTTP, for a network that you trust. For HTTPS: p2pfs-cli manual security"
+        elif config.scheme(address) == "http":
+            yield "This is plain HTTP, for a proxy or a VPN. For HTTPS: p2pfs-cli https on"
     if config.gateway.listen:
         yield f"\nThe console is at {url(config.gateway.listen)}/; log in with that key, or run `p2pfs-cli web`."
+        if config.has_auto_https(config.gateway.listen):
+            yield "A browser warns until you import the authority that `p2pfs-cli https ca` prints."
     reload = f"systemctl reload {UNIT}" if has_systemd() else f"kill -HUP $(cat {config.node.data_dir / LOCK_FILE})"
     yield f"""
 Next, as root (`p2pfs-cli manual start` has the details):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import getpass
 import sys
 
 
@@ -17,6 +18,16 @@ def ask(question: str) -> str | None:
     except (EOFError, OSError):
         sys.stderr.write("\n")  # in place of the Enter that was not typed
         return None
+
+
+def ask_secret(question: str, max_chars: int) -> str:
+    """Return what is typed without showing it, or all that a pipe or file has. It is empty if the input has ended."""
+    if sys.stdin is None or not sys.stdin.isatty():
+        return sys.stdin.read(max_chars) if sys.stdin is not None else ""
+    try:
+        return getpass.getpass(question)[:max_chars]
+    except (EOFError, UnicodeError):
+        return ""
 
 
 def confirm(question: str) -> bool:

@@ -255,6 +255,8 @@ class RestoredConfig:
         if self._cluster and config.secrets and not any(self._is_cluster_secret(it.reveal()) for it in config.secrets):
             self.has_secret = False
             self.remarks.append("Not recovered: the cluster secret. The node has another, which all members need.")
+            if any(map(config.has_auto_https, config.http_addresses)):
+                self.remarks.append("Its clients must now trust what `p2pfs-cli https ca` prints.")
         return config
 
     def _replace(self, path: Path, data: bytes) -> None:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from p2pfs import errors
 from p2pfs.cli.commands import forget_warnings
 from p2pfs.cli.invocation import Invocation, format_seconds, jsonable
+from p2pfs.core.auth import https_trust
 
 if TYPE_CHECKING:
     from p2pfs.client.reports import AccessToken
@@ -76,7 +77,7 @@ def invite(call: Invocation) -> int:
     call.output.result(jsonable(invited), invited.token)
     remaining = format_seconds(invited.expires - time.time())
     audience = "one machine" if invited.once else "any machine that has it"
-    call.output.remark(f"lets {audience} join for {remaining}; run there: p2pfs-node join TOKEN --listen=HOST:PORT")
+    call.output.remark(f"lets {audience} join for {remaining}; run `p2pfs-node join` there, and paste it")
     if is_loopback(invited.address):
         call.output.remark(f"only on this machine: the node is at {invited.address} ([node] listen, advertise)")
     return 0
@@ -90,6 +91,9 @@ def token(call: Invocation) -> int:
     call.output.remark(f"for the header `Authorization: Bearer TOKEN`; {_describe_token(issued)}")
     if issued.url:
         call.output.remark(f"this node serves HTTP at {issued.url}")
+        if issued.ca and issued.url.startswith("https:"):
+            for line in ("curl and Python trust it after:", *https_trust.shell_lines(issued.ca, https_trust.CURL)):
+                call.output.remark(line)
     else:
         call.output.remark(f"this node has no HTTP gateway: {issued.why_closed}; other nodes accept the token")
     return 0
@@ -108,6 +112,8 @@ def web(call: Invocation) -> int:
     call.output.remark(f"open it in a browser, and keep it secret; {_describe_token(issued)}")
     if is_loopback(issued.url.rstrip("/").partition("://")[2]):
         call.output.remark("only browsers on the node's machine can reach it ([gateway] listen)")
+    elif issued.ca:
+        call.output.remark("the browser warns until you import the authority that `p2pfs-cli https ca` prints")
     return 0
 
 

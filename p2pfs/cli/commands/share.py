@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from p2pfs import errors
 from p2pfs.cli.invocation import Invocation, jsonable
 from p2pfs.cli.output import print_stderr
+from p2pfs.core.auth.https_trust import FRAGMENT
 
 if TYPE_CHECKING:
     from p2pfs.client.api.shares import Share
@@ -45,8 +46,10 @@ def _create(call: Invocation) -> None:
         _warn(
             call,
             "this link works only on the node's machine. For others, set [gateway] share_listen = 0.0.0.0:4883, which "
-            "serves nothing but links, and share_url = http://HOST:4883 with a name that they reach",
+            "serves nothing but links, auto_https = on, and share_url = https://HOST:4883 with a name that they reach",
         )
+    elif FRAGMENT in made.url:
+        call.output.remark("p2pfs-cli get checks the server by the link; browsers must trust `p2pfs-cli https ca`")
 
 
 def _warn(call: Invocation, text: str) -> None:

@@ -76,6 +76,10 @@ class AdminApi(ClientBase):
         others = [read_facts(line) for part in parts for line in part.splitlines()]
         return [wire.decode_body(Facts, parts.end), *others]
 
+    def own_facts(self) -> Facts:
+        """Like `facts`, for the connected node alone."""
+        return wire.decode_body(Facts, self._calls.request(self._deadline(), "FACTS", body=b"{}"))
+
     # Maintenance runs on the node, and continues if the client stops waiting.
 
     def audit(self, *, wait: bool = False, progress: Callable[[AuditStep], None] | None = None) -> Audited:

@@ -16,7 +16,8 @@ from urllib.parse import quote, unquote, urlencode, urlsplit
 from p2pfs import errors
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.share import URL_PATTERN
-from p2pfs.core.auth import share_links
+from p2pfs.client.share.connection import LinkConnection
+from p2pfs.core.auth import https_trust, share_links
 from p2pfs.core.protocol import share_transfer
 from p2pfs.core.protocol.share_transfer import Head
 
@@ -67,7 +68,7 @@ class Remote:
         self._failures = 0
         self._failing_since = 0.0
         self._connection = (
-            http.client.HTTPSConnection(url.host, url.port, context=ssl.create_default_context())
+            LinkConnection(url.host, url.port, link.strip().partition(https_trust.FRAGMENT)[2])
             if url.is_tls else http.client.HTTPConnection(url.host, url.port)
         )
 

@@ -112,7 +112,7 @@ def _invite(call: ApiCall) -> Invitation:
     invited = call.ctx.node.invite(lasts_s=call.body.expires_s, once=call.body.once)
     note = f"Only this machine can reach the node at {invited.address}; see [node] listen and advertise."
     return Invitation(
-        invited.token, f"p2pfs-node join {shlex.quote(invited.token)} --listen=HOST:PORT", invited.expires,
+        invited.token, f"echo {shlex.quote(invited.token)} | p2pfs-node join --listen=HOST:PORT", invited.expires,
         invited.once, invited.address, note if is_loopback(invited.address) else "",
     )
 

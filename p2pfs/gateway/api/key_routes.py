@@ -8,6 +8,7 @@ from typing import Literal, NamedTuple
 from p2pfs import errors
 from p2pfs.client.reports import AccessKey, NewAccessKey
 from p2pfs.config import is_loopback
+from p2pfs.core.auth import https_trust
 from p2pfs.core.auth.key_format import REGION
 from p2pfs.core.auth.rights import BACKUP, Right
 from p2pfs.core.buckets.names import is_bucket_name
@@ -125,6 +126,9 @@ def _create(call: ApiCall) -> CreatedKey:
 
 
 def _snippets(new: NewAccessKey, buckets: list[str]) -> Snippets:
+    def trust(variables: tuple[str, ...]) -> str:
+        return "".join(f"{it}\n" for it in https_trust.shell_lines(new.ca, variables))
+
     key, secret, endpoint = map(shlex.quote, (new.access_key, new.secret_key, new.endpoint or "ENDPOINT"))
     bucket = buckets[0] if buckets else ""
     folder = f"{bucket}/{new.prefix}" if new.prefix else bucket
@@ -134,11 +138,13 @@ def _snippets(new: NewAccessKey, buckets: list[str]) -> Snippets:
     repository = shlex.quote(f"s3:{new.endpoint or 'ENDPOINT'}/{path}")
     locks = f"# restic must delete {path}/locks/* and this key cannot: use a key with the role restic\n"
     return Snippets(
-        f"{exports}export AWS_ENDPOINT_URL={endpoint}\n"  # older versions of aws ignore it, and would contact Amazon
+        f"{trust(https_trust.AWS)}{exports}"
+        f"export AWS_ENDPOINT_URL={endpoint}\n"  # older versions of aws ignore it, and would contact Amazon
         f'aws --endpoint-url "$AWS_ENDPOINT_URL" s3 ls{folder and " " + shlex.quote("s3://" + folder)}',
+        f"{trust(https_trust.RCLONE)}"
         f"rclone config create p2pfs s3 provider=Other region={REGION} endpoint={endpoint} \\\n"
         f"  access_key_id={key} secret_access_key={secret}\nrclone lsf {shlex.quote('p2pfs:' + folder)}",
-        f"{exports}export RESTIC_REPOSITORY={repository}\n"
+        f"{trust(https_trust.RESTIC)}{exports}export RESTIC_REPOSITORY={repository}\n"
         f"{locks if new.role == BACKUP else ''}"
         f"restic {'--no-lock snapshots' if new.role == 'read' else 'init'}",
     )

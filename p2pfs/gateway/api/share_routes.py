@@ -40,7 +40,8 @@ def _token(call: ApiCall) -> str | None:
 
 def _at_this_host(call: ApiCall, share: Share) -> Share:
     """By default, use the address at which the caller reached the gateway, which may be that of a proxy."""
-    return share if share.has_own_address else share._replace(url=call.ctx.request.host_url.rstrip("/") + share.path)
+    url = call.ctx.request.host_url.rstrip("/") + share.path
+    return share if share.has_own_address or share.url.startswith(url) else share._replace(url=url)
 
 
 ROUTES = (

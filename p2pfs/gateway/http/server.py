@@ -19,6 +19,7 @@ import struct
 import sys
 import time
 from collections.abc import Callable, Iterable
+from ipaddress import ip_address
 from typing import Any
 from urllib.parse import quote, unquote_to_bytes
 
@@ -64,6 +65,8 @@ ACCEPT_PAUSE_S = 0.1
 FIELDS = "p2pfs.fields"
 """The WSGI environ key for all request headers. The standard keys omit headers with an underscore in their name."""
 _ERROR_TEMPLATE = "HTTP/1.1 {}\r\nContent-Type: text/plain\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{}\n"
+_ONLY_HTTPS = "This port serves only HTTPS: put https:// before its address."
+_TLS_HANDSHAKE = b"\x16"
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 _IPV4_MAPPED = re.compile(r"^::ffff:(?=\d+\.)")  # how a listener on [::] sees clients with IPv4
 _NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
@@ -100,6 +103,8 @@ class HttpServer:
         self._listener = listener
         self.tls = tls
         """It may be replaced, for the connections that follow."""
+        self.is_plain_on_loopback = False
+        """Whether programs on this machine may do without TLS, as health checks and proxies do."""
         self._group = green.Group("http")
         self._slots = green.Semaphore(MAX_CONNECTIONS)
         limit_unsent(listener)
@@ -109,7 +114,7 @@ class HttpServer:
         host, port = listener.getsockname()[:2]
         self.environ = {
             "SERVER_NAME": host, "SERVER_PORT": str(port), "SCRIPT_NAME": "", "wsgi.version": (1, 0),
-            "wsgi.url_scheme": "http" if tls is None else "https", "wsgi.errors": sys.stderr,
+            "wsgi.errors": sys.stderr,
             "wsgi.multithread": False, "wsgi.multiprocess": False, "wsgi.run_once": False,
             "wsgi.input_terminated": True,
         }
@@ -148,8 +153,11 @@ class HttpServer:
             tls_version = ""
             if self.tls is not None:
                 sock.settimeout(HANDSHAKE_S)
-                sock = self.tls.wrap_socket(sock, server_side=True)
-                tls_version = (sock.version() or "").removeprefix("TLSv")
+                if sock.recv(1, socket.MSG_PEEK) == _TLS_HANDSHAKE:
+                    sock = self.tls.wrap_socket(sock, server_side=True)
+                    tls_version = (sock.version() or "").removeprefix("TLSv")
+                elif not (self.is_plain_on_loopback and ip_address(_IPV4_MAPPED.sub("", address[0])).is_loopback):
+                    return HttpConnection(self, sock, address).refuse("400 Bad Request", _ONLY_HTTPS)
             HttpConnection(self, sock, address, tls_version).run()
         except OSError as error:
             log.debug("%s disconnected: %s", address, error)
@@ -188,6 +196,11 @@ class HttpConnection:
         if not self._is_cut_off and SocketSink(self._sock).unsent_bytes():
             self._while_idle(self._linger, sending.STALL_S)
 
+    def refuse(self, status: str, reason: str) -> None:
+        """Send an error as the last response. Raises OSError."""
+        send(self._sock, _ERROR_TEMPLATE.format(status, len(reason) + 1, reason).encode("ascii", "replace"))
+        self._linger(LINGER_S)
+
     def _while_idle(self, wait: Callable[[float], object], seconds: float) -> bool:
         idle = self._server.idle
         idle[self._sock] = None
@@ -211,8 +224,7 @@ class HttpConnection:
             ACCESS_LOG.record(
                 self._server.environ, self._client, started, status=int(status[:3]), error="MalformedRequest"
             )
-            send(self._sock, _ERROR_TEMPLATE.format(status, len(str(error)) + 1, error).encode("ascii", "replace"))
-            self._linger(LINGER_S)
+            self.refuse(status, str(error))
             return False
         environ = self._environ(head, body)
         writer = ResponseWriter(self._sock, head, body, functools.partial(turns.release, environ))
@@ -271,6 +283,7 @@ class HttpConnection:
             **self._server.environ, "REQUEST_METHOD": head.method, "SERVER_PROTOCOL": f"HTTP/{head.version}",
             "PATH_INFO": unquote_to_bytes(path).decode("latin-1") if "%" in path else path, "QUERY_STRING": query,
             "RAW_URI": head.target, FIELDS: head.fields, "wsgi.input": body, TLS_VERSION: self._tls_version,
+            "wsgi.url_scheme": "https" if self._tls_version else "http",
             **self._server.proxies.origin(self._client, head.fields),
         }
         for name, value in head.fields.items():

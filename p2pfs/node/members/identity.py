@@ -20,7 +20,7 @@ from p2pfs import errors
 from p2pfs.config import Config, spellings
 from p2pfs.config.value_types import Secret
 from p2pfs.core.auth import rights, tokens
-from p2pfs.net import certificates, tls
+from p2pfs.net import certificates, https_certificates, tls
 from p2pfs.net.certificates import Authority, Key, PublicKey
 from p2pfs.net.pem import read_file
 from p2pfs.node.members.fallback_secret import load_own_secret
@@ -134,6 +134,7 @@ class Identity:
         # With an operator's own CA the members share no secret, so a token is valid only on this node.
         token_cas = authorities or [certificates.derive_authority(load_own_secret(self._data_dir))]
         token_keys = tuple(certificates.derive_key(authority, tokens.KEY_CONTEXT) for authority in token_cas)
+        https_roots = tuple(certificates.derive_key(it, https_certificates.KEY_CONTEXT) for it in token_cas)
         encryption_keys = tuple(certificates.derive_key(authority, ENCRYPTION_CONTEXT) for authority in authorities)
         if config.secrets:
             self._record_cluster(authorities[0])
@@ -146,6 +147,8 @@ class Identity:
             """Expiry of the certificates in use, as Unix time: `cluster`, and `https` from `CertificateWatcher`."""
             self.token_keys = token_keys
             """Keys that verify tokens (`core/auth/tokens.py`). The first one signs new tokens."""
+            self.https_roots = https_roots
+            """Keys from which the authorities of `auto_https` are derived. The first one is in use."""
             self.encryption_keys = encryption_keys
             """Keys for data that only members may read. The first one encrypts. Empty with an operator's CA."""
             self._issuers = frozenset(authority.name for authority in authorities) if authorities else None

@@ -15,6 +15,7 @@ from typing import Any
 from p2pfs import errors, green, linux, metrics
 from p2pfs.config import ALL_OPTIONS, CLUSTER_WIDE, is_loopback
 from p2pfs.core.protocol import wire
+from p2pfs.node import auto_https
 from p2pfs.node.keys.master_key_status import cluster_warnings
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.recovery.recovery_kit import kit_remark
@@ -94,7 +95,17 @@ def own_facts(services: Services) -> dict[str, Any]:
         if time.monotonic() - _cache[0] > CACHE_TTL_S:
             row = _collect_facts(services)
             _cache = time.monotonic(), row
-        return {**_cache[1], "time_ms": int(time.time() * 1000)}
+        return {**_cache[1], **_https_facts(services), "time_ms": int(time.time() * 1000)}
+
+
+def _https_facts(services: Services) -> dict[str, Any]:
+    """These are not cached, since `p2pfs-cli https on` checks its result with them."""
+    config = services.config
+    plain = [it for it in config.http_addresses if config.scheme(it) == "http" and not is_loopback(it)]
+    return {
+        "plain_addresses": [] if config.gateway.trusted_proxies else plain,
+        "https_ca": "" if config.gateway.tls_cert else auto_https.authorities(config, services.identity.https_roots),
+    }
 
 
 def _collect_facts(services: Services) -> dict[str, Any]:

@@ -65,11 +65,11 @@ def test_a_cluster_in_five_minutes(tmp_path: Path) -> None:
     for workdir in workdirs:
         workdir.mkdir()
     init, start = localize(first).strip().splitlines()
-    (token,) = re.findall(r"join (p2pfs-join-\w+)", shell(init, workdirs[0], **homes["1"]))
-    join, start_next = localize(second).replace("TOKEN", token).strip().splitlines()
+    (token,) = re.findall(r"p2pfs-join-\w+", shell(init, workdirs[0], **homes["1"]))
+    join, start_next = localize(second).strip().splitlines()
     with started(start, workdirs[0], **homes["1"]):
         wait_until(sockets[0].exists, 60, "the first one listens")
-        shell(join, workdirs[1], **homes["2"])
+        shell(f"echo {token} | {join}", workdirs[1], **homes["2"])
         with started(start_next, workdirs[1], **homes["2"]):
             run_user_commands(anywhere, tmp_path, homes, sockets)
 
@@ -304,5 +304,5 @@ def test_every_file_of_a_data_directory_is_explained(tmp_path: Path) -> None:
         "catalog-dropped-1750000000000.jsonl", "ledger.jsonl", "ledger.sqlite.reserve", "ledger.sqlite.new",
         "superseded", "disks.json", "starts.jsonl", "settings.json", "master-keys", "master-keys.copy",
         "webhook-NAME.token", "capacity.jsonl", "history.jsonl", "packs", "recent", "drives.json", "failing.json",
-        "recovery-secret", "restored-kit",
+        "recovery-secret", "restored-kit", "root-key",
     }

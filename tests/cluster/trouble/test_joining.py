@@ -75,7 +75,7 @@ def test_a_cluster_from_nothing(tmp_path: Path) -> None:
     a.options |= {"cluster.replicas": "2", "storage.chunker": "fixed-256KiB"}
     file = tmp_path / "f.bin"
     file.write_bytes(random.randbytes(12 * 1024 * 1024))
-    (token,) = re.findall(rf"^  p2pfs-node join ({PREFIX}\w+)$", succeeded(a.make("init")), re.MULTILINE)
+    (token,) = re.findall(rf"^  ({PREFIX}\w+)$", succeeded(a.make("init")), re.MULTILINE)
     try:
         a.start()
         cid = a.json("store", "--replicas=1", str(file))[0]["cid"]

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from p2pfs import errors
 from p2pfs.cli.commands.s3_keys.key_summary import describe_rights
 from p2pfs.cli.invocation import Invocation, jsonable
+from p2pfs.core.auth import https_trust
 from p2pfs.core.auth.rights import BACKUP, RESTIC
 
 if TYPE_CHECKING:
@@ -61,6 +62,8 @@ def _print_endpoint(call: Invocation, new: NewAccessKey) -> None:
         return
     region = f" AWS_DEFAULT_REGION={new.region}" if new.region else ""  # an older node names none
     call.output.remark(f"clients also need: export AWS_ENDPOINT_URL={new.endpoint}{region}")
+    for line in https_trust.shell_lines(new.ca, https_trust.RESTIC if new.role == RESTIC else https_trust.MOST):
+        call.output.remark(line)
     if new.role == RESTIC:
         folder = f"{new.bucket.partition(',')[0] or 'BUCKET'}/{new.prefix}".rstrip("/")
         call.output.remark(f"restic needs: export RESTIC_REPOSITORY={shlex.quote(f's3:{new.endpoint}/{folder}')}")

@@ -22,7 +22,7 @@ from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.requests import check_role
 from p2pfs.node.keys.access_keys import PAGE_ROWS, last_use_ms, replacement
 from p2pfs.node.keys.key_rows import check_credentials, checked_fields, key_row
-from p2pfs.node.services import Services, gateway_url
+from p2pfs.node.services import Services, authorities_for, gateway_url
 
 _MAX_LIFETIME_S = 36500 * 24 * 3600
 
@@ -84,7 +84,10 @@ def _create(services: Services, request: dict[str, Any]) -> dict[str, Any]:
     is_taken = old is not None and services.access_keys.unrevoked([old])
     if is_taken or isinstance(services.proposer.commit(replacement(name, old, row)), RowKey):
         raise errors.Refused(f"there is an access key {name} already; to replace it, remove it first")
-    return {**_describe(row, None), "secret_key": secret, "endpoint": _endpoint(services), "region": REGION}
+    return {
+        **_describe(row, None), "secret_key": secret, "endpoint": _endpoint(services), "region": REGION,
+        "ca": authorities_for(services, services.s3_gateway),
+    }
 
 
 def _list(services: Services, request: dict[str, Any]) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.requests import check_role, checked_token
-from p2pfs.node.services import Services, gateway_url
+from p2pfs.node.services import Services, authorities_for, gateway_url
 
 log = logging.getLogger(__name__)
 
@@ -57,7 +57,7 @@ def issue_token(services: Services, session: Session, line: Line) -> None:
     session.reply(wire.dump_json({
         "token": text, **claims._asdict(),
         "url": gateway_url(services, services.http_gateway, session.peer.kind == "local"),
-        "why_closed": services.http_gateway.closed_reason,
+        "why_closed": services.http_gateway.closed_reason, "ca": authorities_for(services, services.http_gateway),
     }))
 
 

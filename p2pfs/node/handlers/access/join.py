@@ -78,6 +78,9 @@ def join_config(services: Services) -> dict[str, object]:
         "secrets": [secret.reveal() for secret in config.secrets],
         "seeds": [membership.me.addresses[0], *others][:MAX_SEEDS],
         "options": {name: ALL_OPTIONS[name].kind.show(config.value(ALL_OPTIONS[name])) for name in CLUSTER_WIDE},
-        "listeners": {"s3.listen": config.s3.listen or "", "gateway.listen": config.gateway.listen or ""},
-        "has_https": config.gateway.tls_cert is not None,
+        "listeners": {
+            "s3.listen": config.s3.listen, "gateway.listen": config.gateway.listen,
+            "gateway.share_listen": config.gateway.share_listen, "s3.website_listen": config.s3.website_listen,
+        },
+        "has_https": config.gateway.tls_cert is not None, "has_auto_https": config.gateway.auto_https == "on",
     }

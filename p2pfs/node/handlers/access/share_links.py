@@ -18,6 +18,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.swim.revocation import ID
 from p2pfs.net.server import Session
+from p2pfs.node import auto_https
 from p2pfs.node.handlers.requests import checked_token
 from p2pfs.node.handlers.responses import send_rows
 from p2pfs.node.meta.ledger_bulk import row_pages
@@ -68,8 +69,13 @@ def shares(services: Services, session: Session, line: Line) -> None:
         raise errors.ProtocolError("the SHARES action must be new, list or revoke")
     own = services.config.gateway.share_url or gateway_url(services, services.share_gateway)
     url = (own or gateway_url(services, services.http_gateway)).rstrip("/")
+    gateway, fragment = services.share_gateway if services.share_gateway.url else services.http_gateway, ""
+    if gateway.has_auto_https and url.startswith("https:"):
+        fragment = auto_https.link_fragment(services.config, services.identity.https_roots[0], url)
     rows = action(services, _caller(services, session, request.token), request)
-    send_rows(session, ({**row, "url": url and url + row["path"], "has_own_address": bool(own)} for row in rows))
+    send_rows(session, (
+        {**row, "url": url and url + row["path"] + fragment, "has_own_address": bool(own)} for row in rows
+    ))
     session.reply()
 
 
