@@ -279,7 +279,7 @@ def _run_for_s3(folder: str, overrides: list[str]) -> None:
 
     webhooks = minio_webhooks.pop_webhooks(os.environ)
     requested = s3_quickstart.pop_settings(os.environ)
-    path = s3_quickstart.ensure_node(folder, overrides)
+    path = s3_quickstart.ensure_node(folder, overrides, requested.ignored)
     minio_webhooks.configure(webhooks, os.path.dirname(path), os.environ)
 
     def on_ready(node: Node) -> None:

@@ -1,4 +1,7 @@
-"""Translates the environment variables of a MinIO container, and says which of them have no effect."""
+"""Translates the environment variables of a MinIO container, and says which of them have no effect.
+
+The node does not start while one of those asks for a protection that it would not give.
+"""
 
 from __future__ import annotations
 
@@ -7,16 +10,19 @@ import contextlib
 import hmac
 import json
 import re
-from collections.abc import MutableMapping
+from collections.abc import Callable, Mapping, MutableMapping
+from typing import NamedTuple
 
 from p2pfs import errors, ini
-from p2pfs.config import list_syntax
+from p2pfs.config import Config, list_syntax
+from p2pfs.config.value_types import is_wildcard
 from p2pfs.core.master_keys import wrapping
 from p2pfs.core.master_keys.key_text import Key
 
 PREFIX = "MINIO_"
 KMS_KEY = "MINIO_KMS_SECRET_KEY"
 DOMAINS = "P2PFS_S3_DOMAINS"
+KEY_LOGIN = "P2PFS_GATEWAY_KEY_LOGIN"
 _DOWNLOAD = ({"GetBucketLocation", "ListBucket"}, {"GetObject"})
 _UPLOAD = (
     {"GetBucketLocation", "ListBucketMultipartUploads"},
@@ -27,22 +33,63 @@ _POLICIES: dict[str, tuple[set[str], set[str]]] = {
     "public": (_DOWNLOAD[0] | _UPLOAD[0], _DOWNLOAD[1] | _UPLOAD[1]),
 }
 """What `mc anonymous set` allows everyone to do with the bucket, and with its objects."""
-_TLS = "UNSAFE: requests are not encrypted unless [gateway] tls_cert and tls_key are set"
+_OFF = "(off|false|f|0|no|disabled)"
+_ON = f"(?!{_OFF}$).+"
+
+
+class _Protection(NamedTuple):
+    """What some variables ask for."""
+
+    names: str
+    """A pattern for the start of a name, after PREFIX."""
+    values: str
+    """A pattern for the values that ask for it."""
+    loss: str
+    is_given: Callable[[Config], bool] = lambda config: False
+
+
+def _has_https(config: Config) -> bool:
+    return config.scheme(config.s3.listen) == "https"
+
+
+def _is_redundant(config: Config) -> bool:
+    return len(config.storage.disks) > 1 or bool(config.cluster.seeds)
+
+
+_NO_TLS = "requests would not be encrypted; set P2PFS_GATEWAY_AUTO_HTTPS=on, or [gateway] tls_cert and tls_key"
+_ONE_DISK = "there would be one copy, in --data; set P2PFS_STORAGE_DISKS, or P2PFS_CLUSTER_SEEDS"
+_HOST = r"(?!(0\.0\.0\.0|\[::\])?:\d+$).+"
+_PROTECTIONS = (
+    _Protection("KMS_AUTO_ENCRYPTION", _ON, "objects would be stored unencrypted; give each bucket a default "
+                "encryption instead (P2PFS_S3_APPLY, or mc encrypt set)"),
+    _Protection("KMS_|SSE_", _ON, "no key server is used; the cluster has its own master keys (p2pfs-cli s3 kms)"),
+    _Protection("SCHEME", "https", _NO_TLS, _has_https),
+    _Protection("CERT", ".+", _NO_TLS, _has_https),
+    _Protection("OPTS", r"(.*\s)?(--certs-dir|-S)\b.*", _NO_TLS, _has_https),
+    _Protection("ADDRESS", _HOST, "S3 would listen on every interface; set P2PFS_S3_LISTEN",
+                lambda config: not config.s3.listen or not is_wildcard(config.s3.listen)),
+    _Protection("CONSOLE_ADDRESS", _HOST, "the console would listen on every interface; set P2PFS_GATEWAY_LISTEN",
+                lambda config: not config.gateway.listen or not is_wildcard(config.gateway.listen)),
+    _Protection("API_ROOT_ACCESS", _OFF, "the root key would be valid; leave it out, then p2pfs-cli s3 key rm"),
+    _Protection("POLICY_|ACCESS_MANAGEMENT", _ON, "no external service is asked; roles and bucket policies decide"),
+    _Protection("STS_DURATION|BROWSER_SESSION_DURATION", ".+", "sessions would have their usual lifetimes"),
+    _Protection("WORM", _ON, "objects could be overwritten; use object lock, or keys with the role backup"),
+    _Protection("AUDIT_.*ENABLE", _ON, "requests would not be recorded; set P2PFS_LOG_ACCESS",
+                lambda config: bool(config.log.access)),
+    _Protection("CONFIG(_ENV_FILE)?$", ".+", "nothing in that file would apply; put its settings into the environment"),
+    _Protection("STORAGE_CLASS_(STANDARD|RRS)|ERASURE_", "(?!EC:0$).+", _ONE_DISK, _is_redundant),
+    _Protection("DISTRIBUTED_", _ON, _ONE_DISK, _is_redundant),
+    _Protection("VOLUMES", r".*(\.\.\.|\s|://).*", _ONE_DISK, _is_redundant),
+)
 _ADVICE = {
-    "KMS_AUTO_ENCRYPTION": "UNSAFE: objects are stored unencrypted until their bucket has a default (mc encrypt set)",
-    "KMS_": "UNSAFE: no key server is used; back up the cluster's own master keys (p2pfs-cli s3 kms)",
-    "SCHEME|CERT|OPTS": f"{_TLS}; the address is P2PFS_S3_LISTEN",
-    "API_ROOT_ACCESS": "UNSAFE: the root key stays valid; leave it out of the environment, then p2pfs-cli s3 key rm",
-    "POLICY_|ACCESS_MANAGEMENT": "UNSAFE: no external service is asked; only roles and bucket policies decide",
+    "AUDIT_": "requests are recorded in P2PFS_LOG_ACCESS",
+    "STORAGE_CLASS_|ERASURE_": "redundancy is set by P2PFS_CLUSTER_REPLICAS and P2PFS_CLUSTER_PARITY",
+    "VOLUMES|DISTRIBUTED_|DATA_DIR": "data is only in --data and P2PFS_STORAGE_DISKS, and on nodes that joined",
     "IDENTITY_OPENID_":
         "set P2PFS_OIDC_PROVIDERS, and P2PFS_OIDC_CONSOLE_RULES or P2PFS_OIDC_S3_RULES (p2pfs-cli manual login)",
     "IDENTITY_":
         "there is no login by LDAP, certificate or plugin; use OpenID Connect or access keys (p2pfs-cli manual login)",
     "BROWSER_REDIRECT_URL": "identity providers redirect to P2PFS_OIDC_CONSOLE_URL",
-    "AUDIT_": "UNSAFE: requests are not recorded unless P2PFS_LOG_ACCESS is set",
-    "CONFIG_ENV_FILE": "UNSAFE: nothing in that file applies, not even its key; put its variables into the environment",
-    "STORAGE_CLASS_|ERASURE_": "UNSAFE: redundancy is set by P2PFS_CLUSTER_REPLICAS and P2PFS_CLUSTER_PARITY",
-    "VOLUMES|DISTRIBUTED_|DATA_DIR": "UNSAFE: data is only in --data and P2PFS_STORAGE_DISKS, and on nodes that joined",
     "API_CORS_": "no origin is allowed until a bucket has CORS rules (mc cors set)",
     "NOTIFY_WEBHOOK_QUEUE_": "events wait in the ledger, up to P2PFS_S3_WEBHOOK_BACKLOG for each webhook",
     "NOTIFY_WEBHOOK_CLIENT_": "webhooks get a token, but no client certificate",
@@ -98,11 +145,35 @@ def translate_domain(environ: MutableMapping[str, str]) -> None:
         environ[DOMAINS] = " ".join(domains)
 
 
-def pop_ignored(environ: MutableMapping[str, str]) -> list[str]:
-    """Remove MinIO's remaining variables, and return a warning for each. Values may be secret, and are never shown."""
-    warnings = []
-    for name in sorted(it for it in environ if it.startswith(PREFIX)):
-        del environ[name]
-        advice = next((f": {text}" for start, text in _ADVICE.items() if re.match(start, name[len(PREFIX):])), "")
-        warnings.append(f"{name[:80]} is ignored{advice}")
-    return warnings
+def translate_browser(environ: MutableMapping[str, str]) -> None:
+    """With MINIO_BROWSER=off, no access key opens the console. Its port stays, for metrics and tokens."""
+    if KEY_LOGIN not in environ and re.fullmatch(_OFF, _plain(environ.get("MINIO_BROWSER", "")), re.IGNORECASE):
+        del environ["MINIO_BROWSER"]
+        environ[KEY_LOGIN] = "off"
+
+
+def pop_ignored(environ: MutableMapping[str, str]) -> dict[str, str]:
+    """Remove MinIO's remaining variables, and return them. Values may be secret, and must never be shown."""
+    return {name: _plain(environ.pop(name)) for name in sorted(environ) if name.startswith(PREFIX)}
+
+
+def check_ignored(ignored: Mapping[str, str], config: Config) -> None:
+    """Raise ConfigError if a variable asks for a protection that this configuration does not give."""
+    losses: dict[str, str] = {}
+    for name, value in ignored.items():
+        it = next((it for it in _PROTECTIONS if re.match(it.names, name.removeprefix(PREFIX))), None)
+        if it and re.fullmatch(it.values, value, re.IGNORECASE | re.DOTALL) and not it.is_given(config):
+            losses.setdefault(it.loss, name[:80])
+    if losses:
+        listed = " ".join(f"{name}: {loss}." for loss, name in losses.items())
+        raise errors.ConfigError(f"{listed} To start without that protection, remove the variable")
+
+
+def warning(name: str) -> str:
+    """Return the log line about an ignored variable."""
+    advice = next((f": {text}" for start, text in _ADVICE.items() if re.match(start, name.removeprefix(PREFIX))), "")
+    return f"{name[:80]} is ignored{advice}"
+
+
+def _plain(value: str) -> str:
+    return ini.unquote(value.strip(ini.PADDING))

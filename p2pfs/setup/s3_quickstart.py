@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors, ini
 from p2pfs.client.apply_file import read_declarations
-from p2pfs.config import ALL_OPTIONS, Config, list_syntax, new_secret
+from p2pfs.config import ALL_OPTIONS, Config, list_syntax, load, new_secret
 from p2pfs.core.auth import key_format
 from p2pfs.core.buckets.names import is_bucket_name
 from p2pfs.core.buckets.rows import BucketInfo
@@ -25,6 +25,7 @@ from p2pfs.core.protocol.key_listing import list_keys
 from p2pfs.net.client_connection import Connection, connect
 from p2pfs.setup import minio_variables
 from p2pfs.setup.node_files import AUTHENTICATION_OPTIONS, NodeFiles, path_exists
+from p2pfs.store.datadir import disk_errors, write_atomically
 
 log = logging.getLogger(__name__)
 
@@ -36,6 +37,9 @@ KEY_VARIABLES = (
     ("MINIO_ACCESS_KEY", "MINIO_SECRET_KEY"),
 )
 """The first pair that is set counts."""
+ROOT_KEY_FILE = "root-key"
+"""In the data directory: the access key that the variables named last."""
+MINIO_DEFAULT = "minioadmin"
 SECRETS_DIR = "/run/secrets"
 """Where a relative NAME_FILE is, as in MinIO. Docker and Podman mount secrets there."""
 MAX_SECRET_FILE_CHARS = 4096
@@ -51,9 +55,15 @@ class S3Settings(NamedTuple):
     secret_key: str = ""
     buckets: Mapping[str, str] = {}
     """The policy that each bucket is created with, or an empty string."""
-    warnings: Sequence[str] = ()
+    ignored: Mapping[str, str] = {}
+    """MinIO's other variables."""
     master_keys: Sequence[key_text.Key] = ()
     apply_file: str = ""
+
+    @property
+    def warnings(self) -> list[str]:
+        """A line for each ignored variable."""
+        return [minio_variables.warning(it) for it in self.ignored]
 
     def __repr__(self) -> str:
         return f"Wanted({self.access_key!r}, buckets={tuple(self.buckets)})"
@@ -81,6 +91,7 @@ def pop_settings(environ: MutableMapping[str, str]) -> S3Settings:
     buckets = _pop_buckets(environ, "MINIO_DEFAULT_BUCKETS")
     buckets |= {name: "" for name in _pop_buckets(environ, "P2PFS_S3_BUCKETS") if name not in buckets}
     minio_variables.translate_domain(environ)
+    minio_variables.translate_browser(environ)
     master_keys = minio_variables.master_keys(ini.unquote(_pop_value(environ, minio_variables.KMS_KEY)))
     if apply_file := ini.unquote(environ.pop("P2PFS_S3_APPLY", "").strip(ini.PADDING)):
         read_declarations(apply_file)
@@ -131,16 +142,22 @@ def _read_key(values: dict[str, str], access_name: str, secret_name: str) -> tup
     return access_key, secret_key
 
 
-def ensure_node(folder: str, options: list[str]) -> str:
-    """Create a node in `folder` unless one exists, and return its configuration path. Raises Refused, ConfigError."""
+def ensure_node(folder: str, options: list[str], ignored: Mapping[str, str] | None = None) -> str:
+    """Create a node in `folder` unless one exists, and return its configuration path. Raises Refused, ConfigError.
+
+    `ignored` are MinIO's variables. They are checked first, so that a refused start saves no options.
+    """
     path = str(Path(folder).expanduser() / CONFIG)
-    if not path_exists(Path(path)):
+    if path_exists(Path(path)):
+        minio_variables.check_ignored(ignored or {}, load(path, options))
+    else:
         if path_exists(Path(path).with_name(".minio.sys")):
             raise errors.Refused(
                 f"{folder} holds MinIO's data, which p2pfs cannot read: start p2pfs on an empty directory, and copy "
                 "the buckets (p2pfs-cli manual migration)"
             )
         files = NodeFiles(path, [f"node.data_dir={folder}", *options], unsaved_options())
+        minio_variables.check_ignored(ignored or {}, files.draft())
         with files.locked():
             files.write([new_secret()])
     return path
@@ -159,7 +176,9 @@ def provision(config: Config, settings: S3Settings) -> S3Credentials:
     if ini.unquote(settings.secret_key) != settings.secret_key:
         log.warning("the S3 secret key in the environment is in quotes, which count as part of it")
     with contextlib.closing(connect(str(config.control_path), None, CONNECT_TIMEOUT_S, None)) as connection:
-        for master_key in settings.master_keys:  # first, before a client can cause a random default key
+        if settings.access_key:
+            _remove_previous_key(connection, config.node.data_dir / ROOT_KEY_FILE, settings.access_key)
+        for master_key in settings.master_keys:  # before a client can cause a random default key
             _ensure_master_key(connection, master_key)
         key = _ensure_key(connection, settings) if settings.access_key else None  # a policy in the file may name it
         for name, policy in settings.buckets.items():
@@ -172,7 +191,7 @@ def provision(config: Config, settings: S3Settings) -> S3Credentials:
     if config.gateway.listen and config.gateway.key_login == "on":  # standard output is for a shell's variables
         log.info(
             "log in to the console at %s://%s/ with the access key %s and its secret",
-            "https" if config.gateway.tls_cert else "http", config.gateway.listen, key.access_key,
+            config.scheme(config.gateway.listen), config.gateway.listen, key.access_key,
         )
     return key
 
@@ -190,6 +209,21 @@ def _apply(config: Config, path: str) -> None:
             client.apply(path, on_result=show)
     except errors.ConfigError as error:
         raise errors.ConfigError(f"{path}: {error}; health checks fail until you correct it and restart") from None
+
+
+def _remove_previous_key(connection: Connection, record: Path, name: str) -> None:
+    """Revoke the key that the variables named before. `name` is recorded before its key exists, so none is missed."""
+    with disk_errors(f"cannot read {record}"):
+        previous = record.read_text(encoding="ascii", errors="replace").strip() if record.exists() else None
+    if previous == name:
+        return
+    keys = {it["access_key"] for it in list_keys(lambda body: connection.request("KEYS", body=body))["keys"]}
+    if previous is None and MINIO_DEFAULT in keys - {name} and _secret_of(connection, MINIO_DEFAULT) == MINIO_DEFAULT:
+        previous = MINIO_DEFAULT  # 0.9 kept no record, and everybody knows this secret
+    if previous in keys:
+        _request(connection, "KEYS", do="remove", access_key=previous)
+        log.info("removed the access key %s, which the variables named before", previous)
+    write_atomically(record, f"{name}\n".encode())
 
 
 def _ensure_key(connection: Connection, settings: S3Settings) -> S3Credentials:

@@ -276,7 +276,7 @@ def test_key_new_says_what_a_pipe_does_not_get(node: Node, tmp_path: Path) -> No
 
 def test_the_quick_start_keeps_a_restricted_key(node: Node) -> None:
     new_key(node, role="backup", access_key="root", secret_key="the-secret")
-    config: Any = SimpleNamespace(control_path=node.control, gateway=SimpleNamespace(listen=""))
+    config: Any = SimpleNamespace(control_path=node.control, node=node, gateway=SimpleNamespace(listen=""))
     assert s3_quickstart.provision(config, s3_quickstart.S3Settings("root", "the-secret")).access_key == "root"
     assert code(boto(node, "root", "the-secret").delete_bucket, Bucket="absent") == DENIED
 

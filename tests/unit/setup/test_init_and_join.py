@@ -51,15 +51,23 @@ def test_init_writes_a_configuration_that_can_be_used(tmp_path: Path) -> None:
     for path in (file, tmp_path / "new" / "secret", tmp_path / "data" / "identity.pem"):
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert loaded.secrets[0].reveal() not in "\n".join(lines)
-    assert sum("p2pfs-node join p2pfs-join-" in line for line in lines) == 1
+    assert "  p2pfs-node join" in lines and sum(line.startswith("  p2pfs-join-") for line in lines) == 1
 
 
-@pytest.mark.parametrize(("listen", "flag"), [
-    ("0.0.0.0:4881", "-o s3.listen=0.0.0.0:4881 "), ("[::]:4881", "-o 's3.listen=[::]:4881' "), ("10.0.0.1:4881", ""),
+@pytest.mark.parametrize(("options", "answer", "served"), [
+    ([], "", "S3 at 10.0.0.1:4881 and share links at 10.0.0.1:4883, with HTTPS"),
+    (["gateway.auto_https=off"], "y", "S3 at 10.0.0.1:4881 and share links at 10.0.0.1:4883, with plain HTTP"),
+    (["s3.listen=:9000"], "n", "S3 at 0.0.0.0:9000, with HTTPS"),
+    ([], None, ""),
+    (["node.listen=127.0.0.1:4801"], "y", ""),
 ])
-def test_printed_join_serves_s3_too_if_the_address_fits_any_machine(tmp_path: Path, listen: str, flag: str) -> None:
-    options = [f"node.data_dir={tmp_path / 'data'}", "node.listen=10.0.0.1:4801", f"s3.listen={listen}"]
-    assert f"p2pfs-node join {flag}p2pfs-join-" in "\n".join(init(str(tmp_path / "node.ini"), options))
+def test_init_offers_s3_and_links(tmp_path: Path, monkeypatch, options: list[str], answer: str, served: str) -> None:
+    monkeypatch.setattr("p2pfs.setup.client_ports.is_terminal", lambda: answer is not None)
+    monkeypatch.setattr("builtins.input", lambda _: answer)
+    lines = init(str(tmp_path / "node.ini"), [f"node.data_dir={tmp_path}/data", "node.listen=10.0.0.1:4801", *options])
+    assert [it for it in lines if it.startswith("It serves")] == [f"It serves {served}."] * bool(served)
+    loaded = config.load(tmp_path / "node.ini", environ={})
+    assert (loaded.scheme(loaded.s3.listen) == "https") == served.endswith("HTTPS")
 
 
 def test_init_without_a_current_folder_says_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -241,6 +249,7 @@ def test_a_folder_becomes_a_node_once(tmp_path: Path) -> None:
     path = s3_quickstart.ensure_node(folder, ["node.listen=127.0.0.1:4901"])
     loaded = config.load(path, [], {})
     assert (str(loaded.node.data_dir), loaded.node.listen) == (folder, "127.0.0.1:4901")
+    assert loaded.gateway.auto_https == "off"
     before = Path(path).read_text()
     assert s3_quickstart.ensure_node(folder, ["node.listen=127.0.0.1:1"]) == path
     assert Path(path).read_text() == before
@@ -250,7 +259,7 @@ def test_s3_settings_are_consumed_from_environment() -> None:
     minio = {"MINIO_ROOT_USER": "root", "MINIO_ROOT_PASSWORD": "password"}
     environ = {**minio, "P2PFS_S3_BUCKETS": "one, two-2", "HOME": "/"}
     settings = s3_quickstart.pop_settings(environ)
-    assert settings == ("root", "password", {"one": "", "two-2": ""}, [], [], "") and "password" not in repr(settings)
+    assert settings == ("root", "password", {"one": "", "two-2": ""}, {}, [], "") and "password" not in repr(settings)
     assert environ == {"HOME": "/"}
     ours = {"P2PFS_S3_ACCESS_KEY": "mine", "P2PFS_S3_SECRET_KEY": "my-secret", "MINIO_ROOT_USER": "root"}
     assert s3_quickstart.pop_settings(ours).access_key == "mine"
@@ -264,7 +273,7 @@ def test_s3_settings_are_read_as_env_files_give_them(line: str) -> None:
     values = {"MINIO_ROOT_USER": "root", "MINIO_ROOT_PASSWORD": "password", "P2PFS_S3_BUCKETS": "one,two"}
     environ = dict(line.format(*item).split("=") for item in values.items())
     ini.trim_variable_names(environ)
-    assert s3_quickstart.pop_settings(environ) == ("root", "password", {"one": "", "two": ""}, [], [], "")
+    assert s3_quickstart.pop_settings(environ) == ("root", "password", {"one": "", "two": ""}, {}, [], "")
     assert not environ
 
 
@@ -285,10 +294,10 @@ def test_secret_is_shown_only_if_new_or_on_terminal() -> None:
 
 
 @pytest.mark.parametrize(("theirs", "options", "has_https", "is_confirmed", "expected", "said"), [
-    ("10.0.0.1:9000", [], False, True, "10.0.0.2:9000", "it serves S3 at 10.0.0.2:9000"),
-    ("0.0.0.0:9000", [], False, True, "0.0.0.0:9000", "it serves S3 at 0.0.0.0:9000"),
+    ("10.0.0.1:9000", [], False, True, "10.0.0.2:9000", "It serves S3 at 10.0.0.2:9000, with HTTPS"),
+    ("0.0.0.0:9000", [], False, True, "0.0.0.0:9000", "The inviting node serves plain HTTP"),
     ("10.0.0.1:9000", [], False, False, None, "[s3] listen = 10.0.0.2:9000"),
-    ("10.0.0.1:9000", [], True, True, None, "tls_cert and tls_key"),
+    ("10.0.0.1:9000", [], True, True, "10.0.0.2:9000", "tls_cert and tls_key"),
     ("10.0.0.1:9000", ["s3.listen=127.0.0.1:1"], False, True, "127.0.0.1:1", ""),
     ("127.0.0.1:0", [], False, True, None, ""),
 ])
@@ -298,9 +307,9 @@ def test_join_proposes_to_serve_like_the_inviter(
 ) -> None:
     sent = json.dumps(GOOD | {"listeners": {"s3.listen": theirs, "gateway.listen": ""}, "has_https": has_https})
     monkeypatch.setattr("p2pfs.setup.join.request_join", lambda *_: parse_join_response(sent.encode()))
-    monkeypatch.setattr("p2pfs.setup.join.is_terminal", lambda: False)
+    monkeypatch.setattr("p2pfs.setup.client_ports.is_terminal", lambda: False)
     monkeypatch.setenv("P2PFS_NODE_LISTEN", "10.0.0.2:4801")
     path, options = str(tmp_path / "node.ini"), [f"node.data_dir={tmp_path / 'data'}", *options]
     text = "\n".join(join(format_token(TOKEN), path, options, lambda: 0.0, is_confirmed))
-    assert said in text and ("inviting node" in text) == bool(said)
+    assert said in text and ("It serves" in text) == (expected is not None and not config.is_loopback(expected))
     assert config.load(path, environ={}).s3.listen == (expected or config.load(None, environ={}).s3.listen)
