@@ -43,12 +43,12 @@ For a single machine, name the mount points of its disks:
 If they hold a node whose system disk was lost:
   p2pfs-node restore /mnt/a /mnt/b
 For a cluster, create the node, and start it:
-  p2pfs-node init -c {CONFIG_DIR}/node.ini --listen=HOST:4801       or: join -c {CONFIG_DIR}/node.ini TOKEN
+  p2pfs-node init -c {CONFIG_DIR}/node.ini --listen=HOST:4801       or: join -c {CONFIG_DIR}/node.ini
   systemctl enable --now {UNIT}
 To give a user access: usermod --append --groups {USER} NAME""",
     True: f"""
 Create the node, and start it:
-  p2pfs-node init -c ~/.config/p2pfs/node.ini       or: join -c ~/.config/p2pfs/node.ini TOKEN
+  p2pfs-node init -c ~/.config/p2pfs/node.ini       or: join -c ~/.config/p2pfs/node.ini
   systemctl --user enable --now {UNIT}
 It stops when you log out, unless you run: loginctl enable-linger""",
 }

@@ -338,5 +338,5 @@ def test_a_token_of_a_node_that_is_gone_is_unreachable() -> None:
 def test_the_answer_is_json_with_these_fields(host: InvitingNode) -> None:
     with contextlib.closing(connect_guest(host.invite())) as connection:
         assert sorted(json.loads(connection.request("JOIN", wire.VERSION, "b"))) == [
-            "has_https", "is_name_taken", "listeners", "options", "secrets", "seeds",
+            "has_auto_https", "has_https", "is_name_taken", "listeners", "options", "secrets", "seeds",
         ]

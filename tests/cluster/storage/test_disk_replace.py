@@ -94,10 +94,10 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Machine
 
 def interrupt_each_change(monkeypatch: pytest.MonkeyPatch, command: Callable[[], int]) -> list[str]:
     """Press Ctrl-C after each change that is new, and run the command again until it ends. Returns the changes."""
-    def interrupting(owner: Any, name: str) -> None:
+    def interrupting(owner: Any, name: str, subject: int = 1) -> None:
         def call(*args: Any) -> Any:
             result = real(*args)
-            if (change := (name, str(args[1]))) in changes:
+            if (change := (name, str(args[subject]))) in changes:
                 return result
             changes.append(change)
             raise KeyboardInterrupt
@@ -108,7 +108,7 @@ def interrupt_each_change(monkeypatch: pytest.MonkeyPatch, command: Callable[[],
     changes: list[tuple[str, str]] = []
     with monkeypatch.context() as patch:
         interrupting(new_disks, "make_folder")
-        interrupting(config_file, "write_option")
+        interrupting(config_file, "write_option", subject=2)
         interrupting(Client, "drain_disk")
         interrupting(Client, "forget_disk")
         while True:
@@ -137,7 +137,7 @@ def test_a_dead_disk_is_replaced_in_its_place_and_elsewhere(machine: Machine, mo
 
     machine.unmount("c")
     changes = interrupt_each_change(monkeypatch, lambda: machine.disk("replace", before["c"], machine.mount("e")))
-    assert changes == ["make_folder", "write_disks", "forget_disk", "write_disks"]
+    assert changes == ["make_folder", "write_option", "forget_disk", "write_option"]
     machine.check("abde")
     assert len(set(machine.node.config.read_text().splitlines()) - set(text.splitlines())) == 1
     machine.unmount("a")
@@ -153,7 +153,7 @@ def test_a_working_disk_is_copied_before_it_is_forgotten(machine: Machine, monke
     with pytest.raises(errors.Refused, match="mount the new disk at another path"):
         machine.disk("replace", a, a)
     changes = interrupt_each_change(monkeypatch, lambda: machine.disk("replace", a, machine.mount("c")))
-    assert changes == ["make_folder", "write_disks", "drain_disk", "forget_disk", "write_disks"]
+    assert changes == ["make_folder", "write_option", "drain_disk", "forget_disk", "write_option"]
     assert not block_copies(a / "p2pfs")
     machine.check("bc")
     with pytest.raises(errors.Refused, match="this node's forgotten disk"):
