@@ -10,7 +10,6 @@ import json
 import os
 import random
 import shutil
-import socket
 import ssl
 import subprocess
 from collections.abc import Iterator, Mapping
@@ -23,8 +22,8 @@ import pytest
 from devtools.harness.cluster import Node, free_port, wait_until
 from devtools.harness.s3 import ACCESS, SECRET, S3Response
 from tests.cluster.buckets import boto, serving
+from tests.cluster.http.proxy_servers import CONF, is_open, nginx
 
-CONF = Path(__file__).parents[3] / "conf"
 INSIDE, OUTSIDE = "127.0.0.2", "127.0.1.2"
 LAN = {"aws:SourceIp": "127.0.0.0/24"}
 """This network includes the proxy's own address."""
@@ -57,20 +56,6 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
             s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [
                 it | {"Resource": f"arn:aws:s3:::{bucket}/*"} for it in statements]}))
         yield cluster[0]
-
-
-def nginx(text: str, folder: Path, https: int, plain: int, gateway: int, website: int) -> list[str]:
-    text = text.replace("listen 443 ssl;", f"listen 127.0.0.1:{https} ssl; listen 127.0.0.1:{plain};", 1)
-    text = text.replace("listen 443 ssl;", f"listen 127.0.0.1:{gateway} ssl;", 1)
-    text = text.replace("listen 443 ssl;", f"listen 127.0.0.1:{website} ssl;").replace("/etc/ssl/p2pfs", str(folder))
-    kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-    temporary = "".join(f"{kind}_temp_path {folder}/{kind};" for kind in kinds)
-    user = "user root;" * (os.geteuid() == 0)  # the default group may not exist
-    (folder / "nginx.conf").write_text(
-        f"{user} daemon off; master_process off; pid {folder}/pid; error_log stderr; events {{}}\n"
-        f"http {{ access_log off; {temporary}\n{text}}}"
-    )
-    return ["nginx", "-e", "stderr", "-p", str(folder), "-c", str(folder / "nginx.conf")]
 
 
 def caddy(text: str, folder: Path, https: int, plain: int, gateway: int, website: int) -> list[str]:
@@ -111,11 +96,6 @@ def proxy(node: Node, request: pytest.FixtureRequest, tmp_path_factory: pytest.T
             )
         finally:
             process.kill()
-
-
-def is_open(port: int) -> bool:
-    with socket.socket() as sock:
-        return sock.connect_ex(("127.0.0.1", port)) == 0
 
 
 def fetch(
