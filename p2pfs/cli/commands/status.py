@@ -116,8 +116,13 @@ def _mirror_topics(report: Status) -> Iterator[tuple[str, str]]:
 
         for it in report.mirrors or ():
             yield "mirror", f"{it.name}: {completeness(it.complete) if it.state == 'following' else it.state}"
-        for name, complete in report.mirrored_by or ():
-            yield "mirrored", f"by {name}: {completeness(complete)}"
+        for other in report.mirrored_by or ():
+            facts = [
+                *([f"only {', '.join(other.only)}"] if other.only else []),
+                *([other.condition] if other.condition and other.condition != "complete" else []),
+                *([completeness(other.complete or None)] if other.condition != "removed" else []),
+            ]
+            yield "mirrored", f"by {other.name}: {'; '.join(facts)}"
 
 
 def _worker_lines(report: Status) -> Iterator[str]:

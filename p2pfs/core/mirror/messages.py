@@ -12,6 +12,7 @@ PAGE_ROWS = 1000
 PAGE_BYTES = 512 * 1024
 MAX_LOOKUPS = 40
 """This many rows fit into a response, whatever their size."""
+MAX_ONLY, MAX_ONLY_CHARS = 10, 100
 MAX_PULLED = 1024
 FRAME = struct.Struct(">I")
 """Precedes each block in the response to PULL, with its length."""
@@ -20,6 +21,13 @@ Number = Annotated[int, between(0, MAX_SEQ)]
 Cursor = tuple[Number, Annotated[int, between(-(2**63), 2**64)]]
 """A change's number, and the hash that began its Raft term. A restored source reuses the first, but not the second."""
 WireRow = Annotated[Any, Row.from_wire]
+
+
+class Coverage(NamedTuple):
+    """What a mirror tells its source about the copy. See `MirroredBy`."""
+
+    condition: Annotated[str, at_most(16), PRINTABLE]
+    only: Annotated[tuple[Annotated[str, at_most(MAX_ONLY_CHARS), PRINTABLE], ...], at_most(MAX_ONLY)] = ()
 
 
 class Follow(NamedTuple):
@@ -32,6 +40,7 @@ class Follow(NamedTuple):
     lag_ms: Number = 0
     knows_notes: bool = False
     """An older mirror rejects a pin that has notes."""
+    coverage: Coverage | None = None
 
 
 class Page(NamedTuple):

@@ -160,6 +160,9 @@ class Follower(NamedTuple):
 
     name: str
     complete_ms: int
+    condition: str = ""
+    """Empty from a mirror older than 0.10."""
+    only: tuple[str, ...] = ()
 
 
 def group_of(row_key: RowKey) -> str:

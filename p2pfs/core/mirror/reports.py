@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from p2pfs.core.extra_fields import ExtraFields
+
 
 class MirrorState(NamedTuple):
     """A mirror in this cluster."""
@@ -63,10 +65,17 @@ class MirrorResult(NamedTuple):
     """The number of reported entries that failed, are missing or were skipped."""
 
 
-class MirroredBy(NamedTuple):
-    """Another cluster that mirrors this one."""
-
+class _MirroredBy(NamedTuple):
     name: str
     """The name in its certificate."""
     complete: float
-    """Up to when its copy is complete, as it last reported."""
+    """Up to when its copy is complete, as it last reported; 0 if it never was."""
+
+
+class MirroredBy(ExtraFields, _MirroredBy):
+    """Another cluster that mirrors this one."""
+
+    condition: str | None = None
+    """`complete`, `empty`, `incomplete`, `full`, `stopped` or `removed`. None from a mirror older than 0.10."""
+    only: tuple[str, ...] = ()
+    """The first of the buckets, prefixes and pins to which it is limited; none if it copies everything."""

@@ -17,7 +17,7 @@ from p2pfs.core.master_keys.registry import ESCROW_KINDS, with_wrapped_keys
 from p2pfs.core.master_keys.wrapping import FINGERPRINT
 from p2pfs.core.meta.ledger import Row, RowKey, value_of
 from p2pfs.core.mirror import history
-from p2pfs.core.mirror.messages import PAGE_ROWS
+from p2pfs.core.mirror.messages import PAGE_ROWS, Coverage
 from p2pfs.core.mirror.records import PIN, PIN_GROUPS
 from p2pfs.core.mirror.source_rows import LEDGER_KINDS, checked, is_same
 from p2pfs.core.redundancy import Coding, Redundancy
@@ -58,10 +58,10 @@ class ClusterSource:
                 break
         return Period(start_ms, this_round.copy_ledger())
 
-    def report(self, lag_ms: int) -> None:
+    def report(self, lag_ms: int, coverage: Coverage) -> None:
         """See `Source.report`."""
         with contextlib.suppress(errors.P2pfsError):  # a source that cannot write can still be copied
-            self._link.ask("report", lag_ms=lag_ms)
+            self._link.ask("report", lag_ms=lag_ms, coverage=coverage._asdict())
 
     def close(self) -> None:
         """See `Source.close`."""

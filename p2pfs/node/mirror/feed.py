@@ -10,7 +10,7 @@ from p2pfs.core.buckets.rows import dump_value
 from p2pfs.core.ledger_merge import KEY_KINDS
 from p2pfs.core.master_keys.registry import ESCROW_KINDS
 from p2pfs.core.meta.ledger import MIRROR, Row, RowKey, Txn, value_of, weight
-from p2pfs.core.mirror.messages import PAGE_BYTES, PAGE_ROWS, Cursor, Page
+from p2pfs.core.mirror.messages import PAGE_BYTES, PAGE_ROWS, Coverage, Cursor, Page
 from p2pfs.core.mirror.records import FOLLOWER, PIN, PIN_GROUPS, Follower, dump_record, load_record
 from p2pfs.core.mirror.source_rows import LEDGER_KINDS, pin_row
 from p2pfs.core.raft.log import AppliedState
@@ -77,13 +77,19 @@ def lookup(services: Services, row_keys: Sequence[RowKey]) -> Page:
     return Page(_shown(services.raft_node.read(lambda it: it.rows_at(row_keys)).values()))
 
 
-def record_report(services: Services, name: str, id: str, lag_ms: int) -> None:
-    """Record that the copy of the mirror with this certificate was complete `lag_ms` ago."""
-    row_key, complete_ms = RowKey(FOLLOWER, "", id), max(0, services.clock.now_ms() - lag_ms)
+def record_report(services: Services, name: str, id: str, lag_ms: int, coverage: Coverage | None) -> None:
+    """Record that the copy of the mirror with this certificate was complete `lag_ms` ago, and what it is now."""
+    row_key = RowKey(FOLLOWER, "", id)
+    new = Follower(name, max(0, services.clock.now_ms() - lag_ms), *coverage or ())
     row = services.raft_node.cached_rows([row_key])[row_key]
-    if row is None or complete_ms >= load_record(Follower, row).complete_ms + REPORT_STEP_MS:
+    old = row and load_record(Follower, row)
+    if not old or new.complete_ms >= old.complete_ms + REPORT_STEP_MS or _coverage(new) != _coverage(old):
         services.raft_cluster.ensure_ledger()
-        services.proposer.commit(Txn(((row_key, dump_record(Follower(name, complete_ms))),)))
+        services.proposer.commit(Txn(((row_key, dump_record(new)),)))
+
+
+def _coverage(follower: Follower) -> Coverage:
+    return Coverage(follower.condition, follower.only)
 
 
 def _check_catalog(services: Services) -> None:

@@ -11,12 +11,15 @@ from p2pfs.core import ledger_merge
 from p2pfs.core.advice import Advice
 from p2pfs.core.buckets.names import SCHEME, split_name
 from p2pfs.core.buckets.rows import BUCKET
-from p2pfs.core.meta.ledger import MIRROR, Row, value_of
+from p2pfs.core.disk_report import printable_text
+from p2pfs.core.meta.ledger import MAX_SEQ, MIRROR, Row, value_of
 from p2pfs.core.mirror import history
+from p2pfs.core.mirror.messages import MAX_ONLY, MAX_ONLY_CHARS, Coverage
 from p2pfs.core.mirror.records import FOLLOWER, PIN, RETAINED, Follower, load_record
 from p2pfs.core.mirror.reports import MirroredBy, MirrorEntry, MirrorState
 from p2pfs.core.problems import Problem
 from p2pfs.node.meta.ledger_bulk import all_rows
+from p2pfs.node.mirror.source import Source
 from p2pfs.node.mirror.view import MirrorView, as_of_text
 from p2pfs.node.services import Services
 from p2pfs.store.meta.ledger_reader import LedgerReader
@@ -59,8 +62,20 @@ def mirrored_by(services: Services) -> list[MirroredBy]:
         rows = services.raft_node.read(lambda it: list(all_rows(it, FOLLOWER)))
         revoked = services.cluster.membership.revoked
         reports = sorted(load_record(Follower, it) for it in rows if it.row_key.key not in revoked)
-        return [MirroredBy(name, at_ms / 1000) for name, at_ms in dict(reports).items()]
+        return [
+            MirroredBy(it.name, it.complete_ms / 1000, condition=it.condition or None, only=it.only)
+            for it in {it.name: it for it in reports}.values()
+        ]
     return []
+
+
+def tell_source(source: Source, view: MirrorView, now_ms: int, fault: str = "") -> None:
+    """Report a copy to its source, which would otherwise take every mirror for a whole and current one."""
+    totals, complete_ms = view.totals(), view.progress.complete_ms
+    is_short = not complete_ms or any(totals.failed.values())
+    condition = fault or ("incomplete" if is_short else "complete" if totals.objects or totals.pins else "empty")
+    only = tuple(printable_text(it)[:MAX_ONLY_CHARS] for it in view.mirror.only[:MAX_ONLY])
+    source.report(max(0, now_ms - complete_ms) if complete_ms else MAX_SEQ, Coverage(condition, only))
 
 
 def mirror_problems(services: Services, stopped: Mapping[str, str]) -> list[Problem]:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple, Protocol, TypeVar
 
 from p2pfs import green
+from p2pfs.core.mirror.messages import Coverage
 from p2pfs.core.mirror.source_rows import MAX_SIZE
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.node.members.own_disks import current_members
@@ -48,8 +49,8 @@ class Source(Protocol):
     def sync(self, copy: Copy, depth: Depth) -> Period:
         """Make the copy equal to the source, and record the rows for which that fails. Note `compared_ms`."""
 
-    def report(self, lag_ms: int) -> None:
-        """Tell the source how long ago the copy was complete."""
+    def report(self, lag_ms: int, coverage: Coverage) -> None:
+        """Tell the source how long ago the copy was complete, and what it is now. It raises nothing."""
 
     def close(self) -> None:
         """Close the connections."""

@@ -16,7 +16,7 @@ from p2pfs.core.problems import Problem
 from p2pfs.node.meta.ledger_bulk import all_rows
 from p2pfs.node.mirror import expiry
 from p2pfs.node.mirror.copy import Copy, Superseded
-from p2pfs.node.mirror.report import mirror_problems
+from p2pfs.node.mirror.report import mirror_problems, tell_source
 from p2pfs.node.mirror.settings import open_source
 from p2pfs.node.mirror.source import Depth, Source
 from p2pfs.node.services import Services
@@ -136,9 +136,9 @@ class _Runner:
         copy.end_round(period.end_ms, period.start_ms)
         self._served, self._pause_s = copy.requests.last, TICK_S
         self._round_at = time.monotonic() + self._mirror.interval_s
+        tell_source(self._source, copy, self._services.clock.now_ms())
         if copy.progress.complete_ms == period.start_ms:
             self._retry_at, self._retry_s = -math.inf, TICK_S
-            self._source.report(max(0, self._services.clock.now_ms() - period.start_ms))
         elif depth >= Depth.RETRY:
             self._retry_at, self._retry_s = time.monotonic() + self._retry_s, min(MAX_RETRY_S, 2 * self._retry_s)
 
@@ -149,6 +149,8 @@ class _Runner:
         self._pause_s = min(MAX_RETRY_S if is_full else MAX_RECONNECT_S, 2 * self._pause_s)
         self._served, self._round_at = failed.requests.last, time.monotonic() + self._pause_s
         copy = self._open()
+        if self._source and not isinstance(error, errors.Unreachable):
+            tell_source(self._source, copy, self._services.clock.now_ms(), "full" if is_full else "stopped")
         if not copy.progress.error:
             log.warning("the mirror %s has stopped: %s", self._mirror.name, text)
         copy.note(error=text, served=self._served, received_bytes=failed.progress.received_bytes)

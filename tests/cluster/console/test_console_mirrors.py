@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Iterator
 from datetime import datetime
 from pathlib import Path
@@ -75,7 +76,7 @@ def test_the_api_describes_mirrors_and_refuses_writes(sites: tuple[Site, Site]) 
 def test_the_console_follows_a_mirror(sites: tuple[Site, Site]) -> None:
     source, mirror = sites
     with Browser() as driver:
-        for site, field, text in ((source, "mirrored_by", "Last mirrored"), (mirror, "mirrors", "Complete up to")):
+        for site, field, text in ((source, "mirrored_by", "Complete up to"), (mirror, "mirrors", "Complete up to")):
             page = Page(site.node, driver)
             page.open("cluster", "read")
             page.wait_text("#mirrors", text)
@@ -88,6 +89,13 @@ def test_the_console_follows_a_mirror(sites: tuple[Site, Site]) -> None:
         text = driver.execute_async_script(RENDER, status)
         assert text.count(MARKUP) == 5 and "No complete copy yet" in text and "2 not copied" in text
         assert not driver.execute_async_script(RENDER, {})
+
+        for changes, text in (
+            ({"only": ["s3://a"]}, "copies only s3://a of"), ({"objects": 0}, "Empty"), ({"omitted": ["ACLs"]}, "ACLs"),
+            ({"error": "this cluster is full"}, "Last complete on"), ({"state": "removing"}, "being deleted"),
+        ):
+            shown = driver.execute_async_script(RENDER, {"mirrors": [state | changes]})
+            assert text in shown and ("Complete up to" in shown) == bool(changes.keys() & {"only", "omitted"})
 
         page.open("files")
         page.press("photos")
@@ -106,3 +114,28 @@ def test_the_console_follows_a_mirror(sites: tuple[Site, Site]) -> None:
         source.node.stop()
         mirror.client.sync_mirror(NAME)
         page.wait_text("#mirrors .badge", "Stopped")
+
+
+@pytest.mark.skipif(not (browser.CHROMIUM and browser.DRIVER), reason="apt-get install chromium chromium-driver")
+def test_the_source_says_what_its_mirror_lacks(tmp_path: Path) -> None:
+    source = Site(tmp_path / "source", gateway__listen="127.0.0.1:0")
+    with source, Site(tmp_path / "mirror", storage__max_size="20MiB") as mirror, Browser() as driver:
+        for bucket in ("photos", "other"):
+            source.do("PUT", f"/{bucket}")
+        source.do("PUT", "/other/a", b"content")
+        mirror.follow(source, only=["s3://photos"])
+        (page := Page(source.node, driver)).open("cluster")
+        page.wait_text("#mirrors", "mirrors only s3://photos Empty")
+        source.do("PUT", "/photos/a", b"content")
+        mirror.sync()
+        page.wait_text("#mirrors", "mirrors only s3://photos Complete up to")
+        source.do("PUT", "/photos/large", os.urandom(30 * 1024 * 1024))
+        mirror.client.sync_mirror(NAME)
+        page.wait_text("#mirrors", "Incomplete")
+        for number in range(4):
+            source.do("PUT", f"/photos/{number}", os.urandom(8 * 1024 * 1024))
+        mirror.client.sync_mirror(NAME)
+        page.wait_text("#mirrors", "Full It has no space left")
+        assert "Complete up to" not in page.text("#mirrors") and "full" in source.node.cli("status").stdout
+        mirror.node.cli("mirror", "rm", "--discard-copy", NAME)
+        page.wait_text("#mirrors", "no longer mirrors only s3://photos Removed")

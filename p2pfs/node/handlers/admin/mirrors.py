@@ -7,6 +7,7 @@ import logging
 import os
 import time
 from collections.abc import Callable
+from contextlib import closing, suppress
 
 from p2pfs import errors, green
 from p2pfs.config.value_types import Secret, spellings
@@ -283,6 +284,9 @@ class _Call:
         self._send(expiry.check_unlocked(copy))
         copy.stop(state="removing")
         log.warning("removing the mirror %s", state.name)
+        if state.state == "following" and not copy.mirror.is_s3:
+            with suppress(errors.Refused), closing(settings.open_source(self._services, copy.mirror)) as source:
+                report.tell_source(source, copy, self._services.clock.now_ms(), "removed")
         self._send(expiry.remove(self._open()))
 
 

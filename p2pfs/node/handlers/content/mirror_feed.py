@@ -28,7 +28,7 @@ def follow(services: Services, session: Session, line: Line) -> None:
     elif request.do == "lookup":
         page = feed.lookup(services, row_keys)
     elif request.do == "report":
-        feed.record_report(services, session.peer.name, session.peer.id or "", request.lag_ms)
+        feed.record_report(services, session.peer.name, session.peer.id or "", request.lag_ms, request.coverage)
     elif len(row_keys) == 1:
         page = feed.scan(services, row_keys[0], request.knows_notes)
     else:

@@ -12,6 +12,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ledger_merge import Scope
 from p2pfs.core.meta.ledger import MAX_KEY_BYTES, Row, RowKey, value_of
 from p2pfs.core.mirror import history
+from p2pfs.core.mirror.messages import Coverage
 from p2pfs.core.mirror.omissions import BUCKET_KEYS, Omissions
 from p2pfs.core.mirror.source_rows import checked
 from p2pfs.node.content.replicate_and_pin import find_incomplete
@@ -80,7 +81,7 @@ class S3Source:
             copy.note(compared_ms=clock.now_ms())
         return Period(start_ms, clock.now_ms())
 
-    def report(self, lag_ms: int) -> None:
+    def report(self, lag_ms: int, coverage: Coverage) -> None:
         """Do nothing: an S3 server is only read."""
 
     def close(self) -> None:
