@@ -35,12 +35,11 @@ _LIMITS = TimeLimits()._replace(linger_s=0.0)
 
 def check_line(line: Line) -> None:
     """Check that the line round-trips."""
-    table = wire.RECORDS if line.verb.name in wire.RECORDS else wire.VERBS
     try:
         text = wire.format_line(line.verb, *line.args, length=line.length)
     except errors.UsageError:
         return  # too long once it is percent-encoded again
-    parse = wire.parse_record if table is wire.RECORDS else wire.parse_request
+    parse = wire.parse_record if line.verb is wire.RECORDS.get(line.verb.name) else wire.parse_request
     assert parse(text) == line
     assert len(text) <= wire.MAX_LINE and text.count(b"\n") == 1
 
