@@ -34,8 +34,8 @@ READ_TIMEOUT_S = 90.0
 """Time limit for reading a kept key, whatever faults are active."""
 MAX_KEPT = 60
 """Maximum number of kept keys per thread."""
-EXIT_CODES = {0, 1, 3, 4, 5, 6, 7, 8, 9}
-"""The allowed exit codes: all documented ones except 2 and 130, which this workload cannot cause."""
+EXIT_CODES = {0, 1, 3, 4, 5, 6, 7, 8, 9, 11}
+"""The allowed exit codes: all documented ones except 2, 10 and 130, which this workload cannot cause."""
 
 Fail = Callable[[str, str], None]
 """Called with the violated invariant and the evidence."""
