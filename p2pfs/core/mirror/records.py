@@ -15,8 +15,7 @@ from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, dump_value
 from p2pfs.core.json_records import decode, encode
-from p2pfs.core.ledger_merge import PIN as PIN
-from p2pfs.core.ledger_merge import Scope
+from p2pfs.core.ledger_merge import PIN, Scope
 from p2pfs.core.meta.ledger import MIRROR, Row, RowKey, value_of
 from p2pfs.core.meta.pins import PARTITIONS
 from p2pfs.core.mirror.mass_deletion import LossWindow

@@ -12,13 +12,13 @@ from p2pfs import errors
 from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_value
 from p2pfs.core.content_coding import redundancy_fields
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ledger_merge import KEY_KINDS, content_cid
+from p2pfs.core.ledger_merge import KEY_KINDS, PIN, content_cid
 from p2pfs.core.master_keys.registry import ESCROW_KINDS, with_wrapped_keys
 from p2pfs.core.master_keys.wrapping import FINGERPRINT
 from p2pfs.core.meta.ledger import Row, RowKey, value_of
 from p2pfs.core.mirror import history
 from p2pfs.core.mirror.messages import PAGE_ROWS, Coverage
-from p2pfs.core.mirror.records import PIN, PIN_GROUPS
+from p2pfs.core.mirror.records import PIN_GROUPS
 from p2pfs.core.mirror.source_rows import LEDGER_KINDS, checked, is_same
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.node.content.bucket_parity import bucket_policies

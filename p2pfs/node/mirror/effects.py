@@ -19,11 +19,11 @@ from p2pfs.core.buckets.lifecycle import Rule, active_rules, due_versions, is_fi
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, dump_value, object_of
 from p2pfs.core.disk_report import printable_text
-from p2pfs.core.ledger_merge import KEY, KEY_KINDS
+from p2pfs.core.ledger_merge import KEY, KEY_KINDS, PIN
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.mirror import history
 from p2pfs.core.mirror.history import Span
-from p2pfs.core.mirror.records import PIN, PIN_GROUPS
+from p2pfs.core.mirror.records import PIN_GROUPS
 from p2pfs.core.mirror.reports import MirrorEntry
 from p2pfs.core.mirror.source_rows import MAX_DATE_MS, pin_of, source_fields
 from p2pfs.node.mirror.copy import Copy

@@ -7,11 +7,11 @@ from collections.abc import Iterable, Sequence
 
 from p2pfs import errors
 from p2pfs.core.buckets.rows import dump_value
-from p2pfs.core.ledger_merge import KEY_KINDS
+from p2pfs.core.ledger_merge import KEY_KINDS, PIN
 from p2pfs.core.master_keys.registry import ESCROW_KINDS
 from p2pfs.core.meta.ledger import MIRROR, Row, RowKey, Txn, value_of, weight
 from p2pfs.core.mirror.messages import PAGE_BYTES, PAGE_ROWS, Coverage, Cursor, Page
-from p2pfs.core.mirror.records import FOLLOWER, PIN, PIN_GROUPS, Follower, dump_record, load_record
+from p2pfs.core.mirror.records import FOLLOWER, PIN_GROUPS, Follower, dump_record, load_record
 from p2pfs.core.mirror.source_rows import LEDGER_KINDS, pin_row
 from p2pfs.core.raft.log import AppliedState
 from p2pfs.node.keys.access_keys import PLAINTEXT_PREFIX

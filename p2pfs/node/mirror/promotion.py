@@ -10,17 +10,18 @@ from p2pfs.core.auth.revocations import access_key_id
 from p2pfs.core.buckets.read_only import claim_key
 from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_value
 from p2pfs.core.disk_report import printable_text
-from p2pfs.core.ledger_merge import KEY_KINDS, NOT_APPLIED, UNCHANGED
+from p2pfs.core.ledger_merge import KEY_KINDS, NOT_APPLIED, PIN, UNCHANGED
 from p2pfs.core.master_keys.registry import bucket_key_name, with_wrapped_keys
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY, FINGERPRINT
 from p2pfs.core.meta.ledger import MAX_SEQ, Row, value_of
 from p2pfs.core.mirror import history
-from p2pfs.core.mirror.records import FAILED, PIN, PIN_GROUPS, RETAINED
+from p2pfs.core.mirror.records import FAILED, PIN_GROUPS, RETAINED
 from p2pfs.core.mirror.reports import MirrorEntry
 from p2pfs.core.mirror.source_rows import pin_of, source_fields
 from p2pfs.node.mirror.copy import BATCH_ROWS, Copy, batched
 from p2pfs.node.mirror.report import entry
-from p2pfs.node.mirror.restore import Entries, import_rows, publish
+from p2pfs.node.mirror.restore import Entries, import_rows
+from p2pfs.node.recovery.restore_pins import publish
 from p2pfs.node.recovery.restore_rows import Restorer
 
 MAX_MASTER_KEYS = 1000

@@ -12,10 +12,11 @@ from p2pfs.core.advice import Advice
 from p2pfs.core.buckets.names import SCHEME, split_name
 from p2pfs.core.buckets.rows import BUCKET
 from p2pfs.core.disk_report import printable_text
+from p2pfs.core.ledger_merge import PIN
 from p2pfs.core.meta.ledger import MAX_SEQ, MIRROR, Row, value_of
 from p2pfs.core.mirror import history
 from p2pfs.core.mirror.messages import MAX_ONLY, MAX_ONLY_CHARS, Coverage
-from p2pfs.core.mirror.records import FOLLOWER, PIN, RETAINED, Follower, load_record
+from p2pfs.core.mirror.records import FOLLOWER, RETAINED, Follower, load_record
 from p2pfs.core.mirror.reports import MirroredBy, MirrorEntry, MirrorState
 from p2pfs.core.problems import Problem
 from p2pfs.node.meta.ledger_bulk import all_rows

@@ -6,15 +6,15 @@ from collections.abc import Iterable, Iterator
 
 from p2pfs import errors
 from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_of, bucket_row_key, dump_value
-from p2pfs.core.ledger_merge import MAX_LOAD_ROWS, Scope
+from p2pfs.core.ledger_merge import MAX_LOAD_ROWS, PIN, Scope
 from p2pfs.core.meta.ledger import Row, value_of
-from p2pfs.core.mirror.records import PIN, PIN_GROUPS
+from p2pfs.core.mirror.records import PIN_GROUPS
 from p2pfs.core.mirror.reports import MirrorEntry
 from p2pfs.core.mirror.source_rows import pin_of
 from p2pfs.node.mirror.copy import batched
 from p2pfs.node.mirror.report import entry
 from p2pfs.node.mirror.view import MirrorView
-from p2pfs.node.recovery.restore_pins import publish as publish
+from p2pfs.node.recovery.restore_pins import publish
 from p2pfs.node.recovery.restore_rows import RestoreItem, Restorer
 from p2pfs.node.services import Services
 

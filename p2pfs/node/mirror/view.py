@@ -11,13 +11,13 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS
+from p2pfs.core.ledger_merge import PIN
 from p2pfs.core.meta.ledger import MAX_SEQ, MIN_VERSION, MIRROR, MIRRORED, Row, RowKey, prefix_end, value_of
 from p2pfs.core.mirror import history
 from p2pfs.core.mirror.records import (
     CHECKPOINT,
     EVERYWHERE,
     FAILED,
-    PIN,
     PROGRESS,
     PROMOTED,
     REQUESTS,
