@@ -66,6 +66,13 @@ class NodeProcess(Process):
         self.changed.notify()
 
 
+class _Server(HttpServer):
+    """Takes every connection for TLS, so that it passes no simulated socket to the node."""
+
+    def _begins_tls(self, sock: object) -> bool:
+        return True
+
+
 class Gateway:
     """Takes the place of `GatewayChild`: the real server, in a process that the node supervises."""
 
@@ -83,7 +90,7 @@ class Gateway:
         node = NodeClient(settings["control"], BODY_THREADS)
         application = S3Application(node) if settings["section"] == "s3" else Router(node)
         application.configure(settings)
-        server = HttpServer(listener, application, TlsContext())
+        server = _Server(listener, application, TlsContext())
         server.start()
         wait_for([self._changed], lambda: self._is_ending)
         server.drain()

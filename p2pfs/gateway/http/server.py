@@ -148,12 +148,15 @@ class HttpServer:
             with contextlib.suppress(OSError):
                 socket.socket.shutdown(sock, socket.SHUT_RDWR)  # SSLSocket's own would drop TLS under its reader
 
+    def _begins_tls(self, sock: socket.socket) -> bool:
+        return sock.recv(1, socket.MSG_PEEK) == _TLS_HANDSHAKE
+
     def _serve(self, sock: socket.socket, address: Any) -> None:
         try:
             tls_version = ""
             if self.tls is not None:
                 sock.settimeout(HANDSHAKE_S)
-                if sock.recv(1, socket.MSG_PEEK) == _TLS_HANDSHAKE:
+                if self._begins_tls(sock):
                     sock = self.tls.wrap_socket(sock, server_side=True)
                     tls_version = (sock.version() or "").removeprefix("TLSv")
                 elif not (self.is_plain_on_loopback and ip_address(_IPV4_MAPPED.sub("", address[0])).is_loopback):
