@@ -32,7 +32,7 @@ class _Share(NamedTuple):
     follows: bool
     """Whether the link shows new versions. A link to a CID does not."""
     issuer: str
-    """The id of the token or certificate that made the link, if any. Revoking it ends the link."""
+    """The id of the token, certificate or access key that made the link, if any. Revoking it ends the link."""
 
 
 class Share(ExtraFields, _Share):

@@ -66,7 +66,7 @@ class Link(NamedTuple):
     expires: int
     """Unix time in seconds."""
     issuer: str
-    """The id of the token or certificate that made the link, if any."""
+    """The id of the token, certificate or access key that made the link, if any."""
     key_id: str
     """Identifies the cluster secret under which the link was made."""
     salt: str

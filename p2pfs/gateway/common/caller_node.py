@@ -94,6 +94,10 @@ class CallerNode(NodeClient):
             address = (request.remote_addr or "")[:MAX_ORIGIN_CHARS]
             self.origin = Origin("", principal.access_key, address, user=principal.user)
 
+    def _ask_shares(self, **request: Any) -> list[dict[str, Any]]:
+        """Name the caller's access key, so that its links end with it."""
+        return super()._ask_shares(**request, key_id=self.principal.key_id)
+
     def browse(self, scan: Scan, bucket: str = "", state: str = "live") -> tuple[list[dict[str, Any]], str | None]:
         """Return what the caller may list of a page of pins or of a bucket's objects, and the start of the next page.
         """

@@ -1,6 +1,7 @@
 """Every kind of access, each with a way to use it at a machine and a way to end it."""
 
 import itertools
+import json
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -22,6 +23,7 @@ from tests.sim.nodes.clusters import store
 HTTP_PORT = 4880
 SECRET = "a-secret-of-twenty-chars"
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}
+JSON = {"Content-Type": "application/json"}
 _numbers = itertools.count()
 
 
@@ -176,6 +178,13 @@ def revoked_link(machine):
     return Access(link.id, _visiting(link), lambda machine: machine.ask("revoke_share", link.id))
 
 
+def link_of_removed_key(machine):
+    cookie = log_in(machine, access_key=(key := new_key(machine)), secret_key=SECRET)
+    made = http(machine, "POST", "/api/v1/shares", b'{"ref": "file"}', Cookie=cookie, **JSON)
+    path = json.loads(expect(made, 201).body)["path"]
+    return Access(key, lambda machine: http(machine, "GET", path), _removing(key))
+
+
 def link_to_object(machine, is_folder=False):
     put(machine, key := f"folder-{next(_numbers)}/report.pdf")
     link = machine.ask("share", f"s3://bkt/{key.removesuffix('report.pdf' * is_folder)}")
@@ -202,5 +211,5 @@ def link_to_pin(machine):
 
 KINDS = {it.__name__: it for it in (
     removed_key, narrowed_key, presigned_url, s3_session, bucket_policy, token, login_of_revoked_token, login_by_token,
-    login_by_key, login_of_removed_key, revoked_link, link_to_object, link_to_folder, link_to_pin,
+    login_by_key, login_of_removed_key, revoked_link, link_of_removed_key, link_to_object, link_to_folder, link_to_pin,
 )}

@@ -42,6 +42,7 @@ class _Request(NamedTuple):
     seconds: int = 0
     id: _Text = ""
     dry_run: bool = False
+    key_id: _Text = ""
 
 
 class _Visit(NamedTuple):
@@ -50,7 +51,7 @@ class _Visit(NamedTuple):
 
 
 class Caller(NamedTuple):
-    """Who manages links: the holder of the token that a gateway passes on, or else the connection's client."""
+    """Who manages links: the holder of the token or admin key that a gateway names, or else the connection's client."""
 
     id: str
     is_admin: bool
@@ -72,7 +73,7 @@ def shares(services: Services, session: Session, line: Line) -> None:
     gateway, fragment = services.share_gateway if services.share_gateway.url else services.http_gateway, ""
     if gateway.has_auto_https and url.startswith("https:"):
         fragment = auto_https.link_fragment(services.config, services.identity.https_roots[0], url)
-    rows = action(services, _caller(services, session, request.token), request)
+    rows = action(services, _caller(services, session, request), request)
     send_rows(session, (
         {**row, "url": url and url + row["path"] + fragment, "has_own_address": bool(own)} for row in rows
     ))
@@ -92,12 +93,14 @@ def shared(services: Services, session: Session, line: Line) -> None:
     session.reply(wire.dump_json({"name": link.target.name, "expires": link.expires, **found}))
 
 
-def _caller(services: Services, session: Session, token: str | None) -> Caller:
+def _caller(services: Services, session: Session, request: _Request) -> Caller:
     peer = session.peer
-    if token is None:
+    if request.token is None:
         is_admin = Right.ADMINISTER in peer.rights
+        if (Right.ADMINISTER | Right.LOCAL) in peer.rights and ID.fullmatch(request.key_id):
+            return Caller(request.key_id, is_admin, peer.expires)
         return Caller(peer.id or ("" if is_admin else LOCAL_USER), is_admin, peer.expires)
-    claims, doubt = checked_token(services, token)
+    claims, doubt = checked_token(services, request.token)
     if doubt:
         raise errors.Unready(doubt)
     rights = ROLES[claims.role] & peer.rights
