@@ -241,6 +241,10 @@ class Raft:
         is_follower = bool(self.leader) and not self._leader_state and self.id in self.voters
         return is_follower and now_s < self._last_contact_s + self._timing.election_timeout_s / 2
 
+    def has_heard_leader(self, since_s: float) -> bool:
+        """Return whether a leader's message has arrived after this time."""
+        return self._last_contact_s > since_s
+
     def is_handing_over(self, now_s: float) -> bool:
         """Return whether a stopping node should wait, because leadership is about to pass from it or to it."""
         if self._leader_state:

@@ -21,6 +21,7 @@ from p2pfs.node.keys.leases import Leases
 from p2pfs.node.members.gossip import Gossip
 from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
 from p2pfs.node.meta.proposer import check_outcome
+from p2pfs.store.age_clock import since_boot_s
 
 MAX_LISTED_IDS = MAX_IDS // 2
 """Links and keys use the revocation list only up to this length, which leaves room for stolen nodes and certificates.
@@ -48,7 +49,8 @@ class Revoker:
         self._confirmed_ms, self._await_disks = confirmed_ms, await_disks
         self._listed = gossip.cluster.membership.revoked
         self.leases = Leases(gossip.cluster)
-        self._born_in_outage: set[str] = set()
+        self._born_in_outage: dict[str, tuple[int, float]] = {}
+        """The Raft term and the time at which each such token was made."""
 
     # --- checks --------------------------------------------------------------------------------------
 
@@ -80,11 +82,14 @@ class Revoker:
     def note_new_token(self, id: str) -> None:
         """Vouch for a token with a new ID until this node is back in touch: the others have not seen it either."""
         if self.catch_up():
-            self._born_in_outage.add(id)
+            self._born_in_outage[id] = self._raft_node.raft.term, since_boot_s()
 
     def vouches_for(self, token_id: str) -> bool:
         """Return whether a token needs no majority. See `note_new_token`."""
-        return token_id in self._born_in_outage
+        if token_id not in self._born_in_outage:
+            return False
+        raft, (term, born_s) = self._raft_node.raft, self._born_in_outage[token_id]
+        return raft.term == term and not raft.has_heard_leader(born_s)  # it may have been back without a check
 
     # --- revocations ---------------------------------------------------------------------------------
 

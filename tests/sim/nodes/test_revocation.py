@@ -179,6 +179,19 @@ def test_a_minority_shows_its_status_and_accepts_its_own_new_tokens(folder):
         assert http(c, "GET", "/pins/file", Cookie=new).status == 200
 
 
+def test_a_token_made_in_one_outage_has_no_privilege_in_the_next(folder):
+    a, _, c = cluster = three_nodes(folder)
+    with cluster.partition([c]):
+        gevent.sleep(20)
+        access = KINDS["token"](c)
+        assert access.works_at([c])
+    await_healthy(*cluster)
+    with cluster.partition([c]):
+        gevent.sleep(20)
+        access.end(a)
+        assert not access.works_at(cluster)
+
+
 def test_a_logout_leaves_the_token_and_its_other_logins(folder):
     (a,) = three_nodes(folder, 1)
     token = a.ask("token", role="admin", expires_s=3600).token
