@@ -35,6 +35,7 @@ def token_of(request: Request) -> str | None:
             f"{scheme[:20]!r} is not supported; send `Authorization: Bearer TOKEN`; p2pfs-cli token prints one"
         )
     return token.strip()
+_PROXY_HEADERS = ("Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Real-IP", "Via")
 
 
 class Authenticator:
@@ -91,7 +92,7 @@ class Authenticator:
 
 def is_from_this_machine(request: Request) -> bool:
     """Return whether a program on this machine asks for itself: not a proxy, nor a page under a rebound name."""
-    is_forwarded = any(name in request.headers for name in ("Forwarded", "X-Forwarded-For", "X-Real-IP", "Via"))
+    is_forwarded = any(name in request.headers for name in _PROXY_HEADERS)
     with contextlib.suppress(ValueError):
         address = ipaddress.ip_address(request.remote_addr or "")
         is_loopback = (getattr(address, "ipv4_mapped", None) or address).is_loopback

@@ -5,10 +5,12 @@ import json
 
 import gevent
 import pytest
+from werkzeug.wrappers import Request
 
 from devtools.harness.s3 import send
 from devtools.harness.sessions import Caller
 from devtools.sim.machines import S3_PORT
+from p2pfs.gateway.common.authentication import is_from_this_machine
 from tests.sim.nodes.access import HTTP_PORT, SECRET, http, log_in, new_key, three_nodes
 from tests.sim.nodes.buckets import get, put
 
@@ -45,6 +47,14 @@ def test_metrics_are_for_this_machine_and_for_those_who_may_read_everything(fold
     assert remote.getresponse().status == 401
     assert http(a, "GET", "/metrics", Cookie=log_in(a, access_key="limited", secret_key=SECRET)).status == 403
     assert http(a, "GET", "/metrics", **bearer(a)[1]).status == 200
+
+
+@pytest.mark.parametrize("header", ["X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host"])
+def test_metrics_are_not_for_the_clients_of_a_proxy_on_this_machine(header):
+    def is_local(headers):
+        return is_from_this_machine(Request.from_values(headers=headers, environ_base={"REMOTE_ADDR": "127.0.0.1"}))
+
+    assert is_local({}) and not is_local({header: "x"})
 
 
 def held(port, method, path, headers, body, meanwhile):
