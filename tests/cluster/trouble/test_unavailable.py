@@ -7,7 +7,6 @@ import itertools
 import json
 import os
 import random
-import re
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -34,7 +33,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace]:
     for name, size in zip(NAMES, (2000, 3 * MIB, 4 * MIB, 2000), strict=True):
         (folder / name).write_bytes(random.randbytes(size))
     cluster = Cluster(folder, 5)
-    node, other, *absent = cluster
+    node, *others = cluster
     node.options |= {it: f"127.0.0.1:{free_port()}" for it in ("s3.listen", "s3.website_listen")}
     node.options |= {"gateway.listen": f"127.0.0.1:{port}", "s3.website_domains": "sites.test"}
     with cluster, Client(str(node.control)) as client:
@@ -44,6 +43,8 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace]:
         (sites := Sites(node)).make("docs", INDEX, "index.html")
         links = {it: urlsplit(node.json("share", it)[0]["url"]).path for it in ("small.bin", "tree", OBJECTS[0])}
         auth = {"Authorization": f"Bearer {client.token(role='read', expires_s=600).token}"}
+        voters = wait_until(lambda: len(it := client.status().ledger.voters) == 3 and it, 60, "three vote")
+        other, *absent = sorted(others, key=lambda it: it.name in voters)  # so that buckets have no majority
         for it in (node, other):
             it.stop()
             for copy in block_copies(it.data_dir):
@@ -54,15 +55,16 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace]:
         node.start()
         other.start()
         wait_until(lambda: [*node.states().values()].count("dead") == len(absent), 60, "the others count as dead")
-        yield SimpleNamespace(node=node, client=client, port=port, cids=cids, links=links, auth=auth, sites=sites)
+        yield SimpleNamespace(
+            node=node, client=client, port=port, cids=cids, links=links, auth=auth, sites=sites, voter=absent[-1].name
+        )
 
 
 @pytest.mark.parametrize("name", [*NAMES, "Late.bin", OBJECTS[0]])
 def test_the_commands_exit_with_11_and_name_the_file(site: SimpleNamespace, name: str, tmp_path: Path) -> None:
-    wanted = "node-[cde]" if name in OBJECTS else "node-e"  # for a bucket, only the absent voters are named
     for command in (("get", name, str(tmp_path / "copy")), ("cat", name)):
         done = site.node.cli(*command, check=False)
-        assert done.returncode == 11 and f"{name!r} is unavailable" in done.stderr and re.search(wanted, done.stderr)
+        assert done.returncode == 11 and f"{name!r} is unavailable" in done.stderr and site.voter in done.stderr
     assert not (tmp_path / "copy").exists()
 
 

@@ -27,5 +27,5 @@ def test_a_seed_gives_the_same_trace_twice():
 
 @pytest.mark.trouble
 def test_a_failure_prints_the_command_that_replays_it():
-    done = simulate("--theme=garbage", "--seeds=2", "--without=grace")
+    done = simulate("--theme=garbage", "--seeds=8", "--without=grace")  # about every second seed shows it
     assert done.returncode == 1 and "make sim ARGS='--seed=" in done.stdout, done.stdout + done.stderr
