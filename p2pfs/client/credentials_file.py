@@ -32,7 +32,11 @@ _NAMES = frozenset((*_KEYS, *(f"{it}_file" for it in _KEYS), *_TOKENS))
 _START = re.compile(r"(?:(?:export|set|declare -x)\s+|\$env:)?", re.IGNORECASE)
 _QUOTED = "|".join(f"{pair[0]}[^{pair}]*{pair[1]}" for pair in ini.QUOTES)
 _SETTING = re.compile(rf"([\w.]+)\s*=\s*({_QUOTED}|\S*)(?:\s+|$)")
-_PLACEHOLDER = re.compile(r"<.*>|\{\{.*\}\}|\$\{.*\}|\$\(.*\)|%\w+%|\*+|\W?REDACTED\W?", re.IGNORECASE)
+_PLACEHOLDER = re.compile(
+    r"<.*>|\{\{.*\}\}|\$\{.*\}|\$\(.*\)|%\w+%|\*+[a-z_-]*|\[[a-z_-]+\]|your[_-][a-z_-]+|\W?REDACTED\W?"
+    r"|[a-z+]+://.+|ENC\[.*\]", re.IGNORECASE,
+)
+"""Also what a secret manager replaces: a URL such as 1Password's op://, and the ciphertext of SOPS."""
 _CSV_HEADER = re.compile(
     r"""access[ _]key[ _]id["' \xa0]*([,;\t|])|([,;\t|])["' \xa0]*access[ _]key[ _]id["' \xa0]*$""", re.IGNORECASE
 )
@@ -216,6 +220,8 @@ def _settings(line: str) -> Iterator[tuple[str, str]]:
         if ini.unquote(match[2]) == match[2] and match[2].startswith(tuple(pair[0] for pair in ini.QUOTES)):
             raise errors.UsageError("the quotes of a value do not match")
         if name in _NAMES:
+            if re.match(r"=\s|\s+=\s+#", line[match.end(1) :]):  # to a shell or to compose, the value is empty
+                raise errors.UsageError(f"the value of {name.upper()} starts with a space")
             yield name, _value(name, match[2])
     if line[position : position + 1] not in ("", "#", ";", "\\"):
         if not name:

@@ -72,6 +72,11 @@ def test_merges_of_merges_do_not_multiply() -> None:
     (f'NOTE="as in\n{ENV}"', "line 1: .* quotes"),
     (ENV.replace(SECRET, f"{SECRET};"), "single quotes"),
     (f"[default]\n{ENV.replace(SECRET, '<your-secret>')}", "placeholder"),
+    *((ENV.replace(SECRET, it), "placeholder") for it in (
+        "*password", "[your-password]", "YOUR_SECRET_KEY", "op://vault/minio/password", "ENC[AES256_GCM,data:a,iv:b]",
+    )),
+    (ENV.replace(SECRET, " #fill-in-later"), "space"),
+    (ENV.replace(SECRET, " MINIO_BROWSER=off"), "space"),
     (f"[default]\n{ENV.replace(SECRET, repr(SECRET))}", "quotes"),
     (f"[default]\n{ENV}{SECRET[:-1]}\n", "line 4"),
     pytest.param(" " * MAX_BYTES + ENV, "right file", id="long"),
