@@ -52,34 +52,47 @@ def _has_https(config: Config) -> bool:
     return config.scheme(config.s3.listen) == "https"
 
 
+def _has_one_interface(config: Config) -> bool:
+    return not config.s3.listen or not is_wildcard(config.s3.listen)
+
+
+def _has_one_console_interface(config: Config) -> bool:
+    return not config.gateway.listen or not is_wildcard(config.gateway.listen)
+
+
 def _is_redundant(config: Config) -> bool:
     return len(config.storage.disks) > 1 or bool(config.cluster.seeds)
 
 
 _NO_TLS = "requests would not be encrypted; set P2PFS_GATEWAY_AUTO_HTTPS=on, or [gateway] tls_cert and tls_key"
 _ONE_DISK = "there would be one copy, in --data; set P2PFS_STORAGE_DISKS, or P2PFS_CLUSTER_SEEDS"
-_HOST = r"(?!(0\.0\.0\.0|\[::\])?:\d+$).+"
+_S3_EVERYWHERE = "S3 would listen on every interface; set P2PFS_S3_LISTEN"
+_CONSOLE_EVERYWHERE = "the console would listen on every interface; set P2PFS_GATEWAY_LISTEN"
+_NO_FILE = "nothing in that file would apply; put its settings into the environment"
+_HOST = r"""(?![\s"']*(0\.0\.0\.0|\[::\])?:\d).+"""
 _PROTECTIONS = (
     _Protection("KMS_AUTO_ENCRYPTION", _ON, "objects would be stored unencrypted; give each bucket a default "
                 "encryption instead (P2PFS_S3_APPLY, or mc encrypt set)"),
-    _Protection("KMS_|SSE_", _ON, "no key server is used; the cluster has its own master keys (p2pfs-cli s3 kms)"),
+    _Protection("KMS_(?!AUTO_)|SSE_", _ON, "no key server is used; p2pfs has its own master keys (p2pfs-cli s3 kms)"),
     _Protection("SCHEME", "https", _NO_TLS, _has_https),
     _Protection("CERT", ".+", _NO_TLS, _has_https),
     _Protection("OPTS", r"(.*\s)?(--certs-dir|-S)\b.*", _NO_TLS, _has_https),
-    _Protection("ADDRESS", _HOST, "S3 would listen on every interface; set P2PFS_S3_LISTEN",
-                lambda config: not config.s3.listen or not is_wildcard(config.s3.listen)),
-    _Protection("CONSOLE_ADDRESS", _HOST, "the console would listen on every interface; set P2PFS_GATEWAY_LISTEN",
-                lambda config: not config.gateway.listen or not is_wildcard(config.gateway.listen)),
+    _Protection("ADDRESS", _HOST, _S3_EVERYWHERE, _has_one_interface),
+    _Protection("INTERFACE", ".+", _S3_EVERYWHERE, _has_one_interface),
+    _Protection("OPTS", rf".*--address[=\s]{_HOST}", _S3_EVERYWHERE, _has_one_interface),
+    _Protection("CONSOLE_ADDRESS", _HOST, _CONSOLE_EVERYWHERE, _has_one_console_interface),
+    _Protection("OPTS", rf".*--console-address[=\s]{_HOST}", _CONSOLE_EVERYWHERE, _has_one_console_interface),
     _Protection("API_ROOT_ACCESS", _OFF, "the root key would be valid; leave it out, then p2pfs-cli s3 key rm"),
-    _Protection("POLICY_|ACCESS_MANAGEMENT", _ON, "no external service is asked; roles and bucket policies decide"),
+    _Protection("POLICY_|IAM_OPA_|ACCESS_MANAGEMENT", _ON, "no other service is asked; roles and policies decide"),
     _Protection("STS_DURATION|BROWSER_SESSION_DURATION", ".+", "sessions would have their usual lifetimes"),
     _Protection("WORM", _ON, "objects could be overwritten; use object lock, or keys with the role backup"),
-    _Protection("AUDIT_.*ENABLE", _ON, "requests would not be recorded; set P2PFS_LOG_ACCESS",
+    _Protection("AUDIT_(.*ENABLE|LOGGER_HTTP_)", _ON, "requests would not be recorded; set P2PFS_LOG_ACCESS",
                 lambda config: bool(config.log.access)),
-    _Protection("CONFIG(_ENV_FILE)?$", ".+", "nothing in that file would apply; put its settings into the environment"),
+    _Protection("CONFIG(_ENV_FILE)?$", ".+", _NO_FILE),
+    _Protection("OPTS", r".*--config[=\s].*", _NO_FILE),
     _Protection("STORAGE_CLASS_(STANDARD|RRS)|ERASURE_", "(?!EC:0$).+", _ONE_DISK, _is_redundant),
     _Protection("DISTRIBUTED_", _ON, _ONE_DISK, _is_redundant),
-    _Protection("VOLUMES", r".*(\.\.\.|\s|://).*", _ONE_DISK, _is_redundant),
+    _Protection("VOLUMES|ARGS|ENDPOINTS", r".*(\.\.\.|\s|://).*", _ONE_DISK, _is_redundant),
 )
 _ADVICE = {
     "AUDIT_": "requests are recorded in P2PFS_LOG_ACCESS",
@@ -161,9 +174,9 @@ def check_ignored(ignored: Mapping[str, str], config: Config) -> None:
     """Raise ConfigError if a variable asks for a protection that this configuration does not give."""
     losses: dict[str, str] = {}
     for name, value in ignored.items():
-        it = next((it for it in _PROTECTIONS if re.match(it.names, name.removeprefix(PREFIX))), None)
-        if it and re.fullmatch(it.values, value, re.IGNORECASE | re.DOTALL) and not it.is_given(config):
-            losses.setdefault(it.loss, name[:80])
+        for it in (it for it in _PROTECTIONS if re.match(it.names, name.removeprefix(PREFIX))):
+            if re.fullmatch(it.values, value, re.IGNORECASE | re.DOTALL) and not it.is_given(config):
+                losses.setdefault(it.loss, name[:80])
     if losses:
         listed = " ".join(f"{name}: {loss}." for loss, name in losses.items())
         raise errors.ConfigError(f"{listed} To start without that protection, remove the variable")

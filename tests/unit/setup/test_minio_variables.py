@@ -61,6 +61,10 @@ def test_other_variables_are_named_without_their_values() -> None:
     ("SCHEME", "https", "gateway.auto_https=on"), ("OPTS", "--quiet --certs-dir /certs", "gateway.auto_https=on"),
     ("ADDRESS", "127.0.0.1:9000", "s3.listen=127.0.0.1:9000"), ("AUDIT_KAFKA_ENABLE_a", "on", "log.access=-"),
     ("STORAGE_CLASS_STANDARD", "EC:2", "storage.disks=/a,/b"), ("VOLUMES", "/mnt/{1...4}", "storage.disks=/a,/b"),
+    ("IAM_OPA_URL", "https://opa", ""), ("AUDIT_LOGGER_HTTP_ENDPOINT_a", "https://log", "log.access=-"),
+    ("ARGS", "/mnt/{1...4}", "storage.disks=/a,/b"), ("ENDPOINTS", "/mnt/1 /mnt/2", "storage.disks=/a,/b"),
+    ("INTERFACE", "wg0", "s3.listen=10.0.0.1:9000"), ("OPTS", "--address 127.0.0.1:9000", "s3.listen=127.0.0.1:9000"),
+    ("OPTS", "--quiet --config=/etc/minio.yaml", ""),
 ])
 def test_no_node_starts_without_a_protection(tmp_path: Path, capsys, monkeypatch, name, value, remedy) -> None:
     started, argv = [], ["s3", f"--data={tmp_path}/d", "-os3.listen=:4881"]
@@ -79,7 +83,8 @@ def test_no_node_starts_without_a_protection(tmp_path: Path, capsys, monkeypatch
 def test_variables_that_ask_for_no_protection_do_not_prevent_a_start(tmp_path: Path) -> None:
     environ = {f"MINIO_{name}": value for name, value in {
         "KMS_AUTO_ENCRYPTION": "off", "KMS_KES_ENDPOINT": "", "API_ROOT_ACCESS": "on", "SCHEME": "http",
-        "OPTS": "--console-address :9001", "ADDRESS": ":9000", "VOLUMES": "/data", "STORAGE_CLASS_STANDARD": "EC:0",
+        "OPTS": "--console-address :9001 --address=':9000'",
+        "ADDRESS": ":9000", "VOLUMES": "/data", "STORAGE_CLASS_STANDARD": "EC:0",
         "AUDIT_WEBHOOK_ENABLE": "off", "AUDIT_WEBHOOK_ENDPOINT": "http://a", "BROWSER": "off",
     }.items()}
     s3_quickstart.ensure_node(f"{tmp_path}/d", ["s3.listen=:4881"], pop_settings(environ).ignored)
