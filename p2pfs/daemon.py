@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import faulthandler
+import functools
 import gc
 import io
 import logging
@@ -298,7 +299,7 @@ def _run_for_s3(folder: str, overrides: list[str]) -> None:
             except errors.P2pfsError as error:
                 log.error("cannot set up the S3 access key and buckets: %s", error)
                 return
-        node.services.is_provisioning = False
+        node.services.is_provisioning, node.services.is_key_replaced = False, None
         gateway = node.services.s3_gateway
         if not gateway.url:
             log.error("S3 clients are not served: %s", gateway.closed_reason)
@@ -308,10 +309,13 @@ def _run_for_s3(folder: str, overrides: list[str]) -> None:
                 s3_quickstart.format_credentials(gateway.url, key, sys.stdout is not None and sys.stdout.isatty())
             )
 
-    _run(path, overrides, on_ready)
+    _run(path, overrides, on_ready, functools.partial(s3_quickstart.is_replaced, requested))
 
 
-def _run(path: str, overrides: list[str], on_ready: Callable[[Node], None] = lambda node: None) -> None:
+def _run(
+    path: str, overrides: list[str], on_ready: Callable[[Node], None] = lambda node: None,
+    is_key_replaced: Callable[[Config, str, str], bool] | None = None,
+) -> None:
     config = load(path, overrides)
     logs.set_up(config.log.level, config.log.format)
     for line in override_warnings(path, overrides):
@@ -322,7 +326,7 @@ def _run(path: str, overrides: list[str], on_ready: Callable[[Node], None] = lam
     _raise_fd_limit(config.node.max_connections)
     from p2pfs.node.node import Node  # imported late: other modes start faster and need no patching
 
-    Daemon(Node(config), config, lambda: load(path, overrides), Notifier(), on_ready).run()
+    Daemon(Node(config, is_key_replaced), config, lambda: load(path, overrides), Notifier(), on_ready).run()
 
 
 def _check_sqlite() -> None:

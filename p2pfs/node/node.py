@@ -106,9 +106,10 @@ LEAVE_TIMEOUT_S = 4.0
 class Node:
     """A running node. `start` returns once it is listening, and `wait` returns once it has stopped."""
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, is_key_replaced: Callable[[Config, str, str], bool] | None = None) -> None:
         green.check_patched()
         self.config = config
+        self._is_key_replaced = is_key_replaced
         self._data_dir = config.node.data_dir
         self._connections = green.Group("connections")
         self._stopped = green.Event()
@@ -329,6 +330,7 @@ class Node:
             http_gateway=self._gateways[0],
             s3_gateway=self._gateways[1],
             share_gateway=self._gateways[2],
+            is_key_replaced=self._is_key_replaced,
         )
 
     def _scale_to_disks(self) -> None:

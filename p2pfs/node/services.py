@@ -130,6 +130,8 @@ class Services:
     mirror_added: green.Event = field(default_factory=green.Event)
     is_provisioning: bool = False
     """Whether `p2pfs-node s3` has yet to create its key and buckets. Health checks fail until it has."""
+    is_key_replaced: Callable[[Config, str, str], bool] | None = None
+    """Until then, whether it is going to remove an access key with this name and secret."""
 
 
 def gateway_url(services: Services, gateway: GatewaySupervisor, is_local: bool = False) -> str:

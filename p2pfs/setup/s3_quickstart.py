@@ -177,7 +177,7 @@ def provision(config: Config, settings: S3Settings) -> S3Credentials:
         log.warning("the S3 secret key in the environment is in quotes, which count as part of it")
     with contextlib.closing(connect(str(config.control_path), None, CONNECT_TIMEOUT_S, None)) as connection:
         if settings.access_key:
-            _remove_previous_key(connection, config.node.data_dir / ROOT_KEY_FILE, settings.access_key)
+            _remove_previous_key(connection, config, settings.access_key)
         for master_key in settings.master_keys:  # before a client can cause a random default key
             _ensure_master_key(connection, master_key)
         key = _ensure_key(connection, settings) if settings.access_key else None  # a policy in the file may name it
@@ -211,19 +211,33 @@ def _apply(config: Config, path: str) -> None:
         raise errors.ConfigError(f"{path}: {error}; health checks fail until you correct it and restart") from None
 
 
-def _remove_previous_key(connection: Connection, record: Path, name: str) -> None:
+def is_replaced(settings: S3Settings, config: Config, access_key: str, secret_key: str) -> bool:
+    """Return whether `provision` is going to remove this key. Until it has, the node must refuse the key itself."""
+    if access_key == settings.access_key:
+        return secret_key != settings.secret_key
+    if not settings.access_key:
+        return False
+    if (previous := _recorded_key(config)) is None:
+        return access_key == secret_key == MINIO_DEFAULT  # 0.9 kept no record, and everybody knows this secret
+    return access_key == previous
+
+
+def _recorded_key(config: Config) -> str | None:
+    with disk_errors(f"cannot read {(record := config.node.data_dir / ROOT_KEY_FILE)}"):
+        return record.read_text(encoding="ascii", errors="replace").strip() if record.exists() else None
+
+
+def _remove_previous_key(connection: Connection, config: Config, name: str) -> None:
     """Revoke the key that the variables named before. `name` is recorded before its key exists, so none is missed."""
-    with disk_errors(f"cannot read {record}"):
-        previous = record.read_text(encoding="ascii", errors="replace").strip() if record.exists() else None
-    if previous == name:
+    if (previous := _recorded_key(config)) == name:
         return
     keys = {it["access_key"] for it in list_keys(lambda body: connection.request("KEYS", body=body))["keys"]}
-    if previous is None and MINIO_DEFAULT in keys - {name} and _secret_of(connection, MINIO_DEFAULT) == MINIO_DEFAULT:
-        previous = MINIO_DEFAULT  # 0.9 kept no record, and everybody knows this secret
+    if previous is None and MINIO_DEFAULT in keys - {name} and not _secret_of(connection, MINIO_DEFAULT):
+        previous = MINIO_DEFAULT
     if previous in keys:
         _request(connection, "KEYS", do="remove", access_key=previous)
         log.info("removed the access key %s, which the variables named before", previous)
-    write_atomically(record, f"{name}\n".encode())
+    write_atomically(config.node.data_dir / ROOT_KEY_FILE, f"{name}\n".encode())
 
 
 def _ensure_key(connection: Connection, settings: S3Settings) -> S3Credentials:
@@ -244,7 +258,7 @@ def _ensure_key(connection: Connection, settings: S3Settings) -> S3Credentials:
 
 
 def _secret_of(connection: Connection, name: str) -> str:
-    """Return the secret of an access key, or "" if it was encrypted with a cluster secret that is lost."""
+    """Return the secret of an access key, or "" if it `is_replaced`, or its cluster secret is lost."""
     try:
         return str(_request(connection, "SIGNER", access_key=name, restricted=True)["secret_key"])
     except errors.Refused as error:

@@ -99,7 +99,7 @@ def test_node_becomes_ready_once_space_is_freed(tmp_path: Path, monkeypatch: pyt
     node = mock.Mock(**{"services.s3_gateway.url": ""})
     monkeypatch.setattr(os, "environ", dict(IMAGE_ENV))
     monkeypatch.setattr(daemon.green, "sleep", lambda seconds: None)
-    monkeypatch.setattr(daemon, "_run", lambda path, overrides, on_ready: on_ready(node))
+    monkeypatch.setattr(daemon, "_run", lambda path, overrides, on_ready, _: on_ready(node))
     monkeypatch.setattr(s3_quickstart, "provision", mock.Mock(side_effect=[errors.NoSpace("the disk is full"), None]))
     daemon._run_for_s3(str(tmp_path), [])
     assert node.services.is_provisioning is False

@@ -54,6 +54,8 @@ def signer(services: Services, session: Session, line: Line) -> None:
     if (login := request.get("login")) is not None and _is_logged_out(services, str(login)):
         raise errors.IdentityRefused("this login has ended; log in again")
     used_ms, secret, value = services.access_keys.last_use_of(row), services.access_keys.decrypt(row), value_of(row)
+    if services.is_key_replaced and services.is_key_replaced(services.config, row.row_key.key, secret):
+        raise errors.Refused(f"the access key {row.row_key.key} was replaced in the node's environment")
     session.reply(wire.dump_json({
         **_describe(row, used_ms), "secret_key": secret, "is_use_due": services.access_keys.is_use_due(used_ms),
         "session_key": services.access_keys.session_key(row).hex(),
