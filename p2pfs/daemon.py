@@ -20,13 +20,16 @@ import signal
 import sys
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
 
 import docopt
 
 from p2pfs import errors, green, ini, linux, logs, out_of_memory, spare_memory, terminal
 from p2pfs.config import Config, absent_disks, load, merge_reloadable, new_secret, override_warnings, to_ini
 from p2pfs.config.loading import PROVISION_VARIABLES
+from p2pfs.config.value_types import is_wildcard
 from p2pfs.core import abbreviations
+from p2pfs.core.auth import https_trust
 from p2pfs.core.auth.invitation import MAX_TEXT
 from p2pfs.systemd import Notifier
 from p2pfs.version import VERSION
@@ -284,6 +287,8 @@ def _run_for_s3(folder: str, overrides: list[str]) -> None:
     minio_webhooks.configure(webhooks, os.path.dirname(path), os.environ)
 
     def on_ready(node: Node) -> None:
+        from p2pfs.node.services import authorities_for
+
         for line in requested.warnings:
             log.warning("%s", line)
         node.services.is_provisioning = True
@@ -304,10 +309,12 @@ def _run_for_s3(folder: str, overrides: list[str]) -> None:
         if not gateway.url:
             log.error("S3 clients are not served: %s", gateway.closed_reason)
             return
+        url, ca = gateway.url, authorities_for(node.services, gateway)
+        if ca and is_wildcard(node.config.s3.listen):  # no certificate names that address
+            url = f"https://127.0.0.1:{urlsplit(url).port}"
+        text = s3_quickstart.format_credentials(url, key, sys.stdout is not None and sys.stdout.isatty())
         with contextlib.suppress(errors.P2pfsError):  # standard output may have been closed on purpose
-            _write_stdout(
-                s3_quickstart.format_credentials(gateway.url, key, sys.stdout is not None and sys.stdout.isatty())
-            )
+            _write_stdout(text + "".join(f"{it}\n" for it in https_trust.shell_lines(ca, https_trust.MOST)))
 
     _run(path, overrides, on_ready, functools.partial(s3_quickstart.is_replaced, requested))
 
