@@ -197,7 +197,7 @@ Verbs for the cluster (work that they start continues on the node if you do not 
             a node; prints the id needed to revoke it
   invite    print a token that lets a new machine join with p2pfs-node join; anyone who has
             the token can join while it is valid
-  token     print a token for the HTTP API: curl -H "Authorization: Bearer TOKEN"; it is valid on
+  token     print a token for the HTTP API's header "Authorization: Bearer TOKEN"; it is valid on
             every node of the cluster, and forget --revoke revokes it by its id
   web       print a link that opens the console and logs your browser in; the link contains a token
   https     `ca` prints the authority that clients must trust for the node's own certificates. `on` sets

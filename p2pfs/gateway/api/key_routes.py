@@ -141,9 +141,9 @@ def _snippets(new: NewAccessKey, buckets: list[str]) -> Snippets:
         f"{trust(https_trust.AWS)}{exports}"
         f"export AWS_ENDPOINT_URL={endpoint}\n"  # older versions of aws ignore it, and would contact Amazon
         f'aws --endpoint-url "$AWS_ENDPOINT_URL" s3 ls{folder and " " + shlex.quote("s3://" + folder)}',
-        f"{trust(https_trust.RCLONE)}"
-        f"rclone config create p2pfs s3 provider=Other region={REGION} endpoint={endpoint} \\\n"
-        f"  access_key_id={key} secret_access_key={secret}\nrclone lsf {shlex.quote('p2pfs:' + folder)}",
+        f"{trust(https_trust.RCLONE)}{exports}"  # an argument would show the secret to all users of the machine
+        f"rclone config create p2pfs s3 provider=Other env_auth=true region={REGION} endpoint={endpoint}\n"
+        f"rclone lsf {shlex.quote('p2pfs:' + folder)}",
         f"{trust(https_trust.RESTIC)}{exports}export RESTIC_REPOSITORY={repository}\n"
         f"{locks if new.role == BACKUP else ''}"
         f"restic {'--no-lock snapshots' if new.role == 'read' else 'init'}",

@@ -118,6 +118,8 @@ def test_the_consoles_examples_can_be_pasted(street: Street, client: str) -> Non
     created = json.loads(street.paste(
         f"curl -fs -H 'Authorization: Bearer {token}' --json '{{}}' http://127.0.0.1:4880/api/v1/keys", machine=0
     ))
+    lines = created["snippets"][client].split("\n")
+    assert all(it.startswith("export ") for it in lines if created["secret_key"] in it)  # ps shows arguments
     street.paste("export AWS_CA_BUNDLE=/etc/ssl/certs/ca-certificates.crt\n" + created["snippets"][client])
 
 
@@ -130,6 +132,16 @@ def test_what_setup_prints_can_be_pasted(street: Street) -> None:
         curl -f $AWS_ENDPOINT_URL/minio/health/live
         python -c 'import boto3; boto3.client("s3").create_bucket(Bucket="made")'
         python -c 'import sys, urllib.request as it; it.urlopen(sys.argv[1])' $AWS_ENDPOINT_URL/minio/health/live
+    """)
+
+
+def test_what_the_quick_start_prints_can_be_pasted(street: Street) -> None:
+    street.paste("""
+        p2pfs-node s3 --data=data -os3.listen=0.0.0.0:4881 -ogateway.auto_https=on > printed 2> log &
+        trap 'kill $!; wait' EXIT
+        until grep -q SECRET printed; do kill -0 $!; sleep 0.1; done
+        set -a; . ./printed
+        python -c 'import boto3; boto3.client("s3").list_buckets()'
     """)
 
 
