@@ -281,6 +281,12 @@ def can_evaluate(policy: str) -> bool:
     )
 
 
+def exempts_callers(policy: str) -> bool:
+    """Return whether a condition does what NotPrincipal would. Raises S3Error."""
+    statements = _parse_statements(_load(policy, None))
+    return any(it.exempts_callers for statement in statements for it in statement.conditions)
+
+
 def validate_for_session(policy: str) -> None:
     """Validate a session policy. Raises S3Error MalformedPolicy or PackedPolicyTooLarge."""
     if len(policy.encode()) > MAX_POLICY_BYTES:

@@ -256,6 +256,11 @@ class Condition(NamedTuple):
                 yield f"{value.text} is not a valid value for {self.operator}"
 
     @property
+    def exempts_callers(self) -> bool:
+        """Whether it holds for all but the identities that it names."""
+        return self.is_negated and self.key in _IDENTITY_KEYS
+
+    @property
     def limits_callers(self) -> bool:
         """Whether it holds only for fixed identities or networks. Source: "The meaning of public" in S3's User Guide.
         """

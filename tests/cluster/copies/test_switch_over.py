@@ -81,6 +81,8 @@ def test_the_usual_demand_for_tls_locks_nobody_out(source, mirror):
 @pytest.mark.parametrize("statement", [
     {"Principal": "*", "Condition": {"StringNotEquals": {"aws:SourceVpce": "vpce-1"}}},
     {"NotPrincipal": {"AWS": "alice"}},
+    {"Principal": "*", "Condition": {"ArnNotLike": {"aws:PrincipalArn": "arn:aws:iam::111122223333:role/app"}}},
+    {"Principal": "*", "Condition": {"StringNotLike": {"aws:userId": "AROAEXAMPLE:*"}}},
 ])
 def test_a_deny_that_would_deny_more_stops_a_promotion(source, mirror, statement):
     source.do("PUT", "/docs/a", b"a")

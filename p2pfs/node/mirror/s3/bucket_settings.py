@@ -194,8 +194,9 @@ class Translator:
         # An access key here may have the name of a user there, and belong to someone else.
         if not is_allow or principal in ("*", {"AWS": "*"}, {"AWS": ["*"]}):
             with contextlib.suppress(S3Error):
-                policies.validate(dump_value(frame | {"Statement": statement}), self._bucket, lambda _: None)
-                return statement
+                policies.validate(text := dump_value(frame | {"Statement": statement}), self._bucket, lambda _: None)
+                if is_allow or not policies.exempts_callers(text):
+                    return statement
         if is_allow:
             self.omitted.append(("policy statements that allow something unsupported, or name users", name))
             return None
@@ -203,7 +204,8 @@ class Translator:
         kept = statement
         if principal != "*" and not (isinstance(principal, dict) and principal.keys() == {"AWS"}):
             kept = {field: it for field, it in statement.items() if field != "NotPrincipal"} | {"Principal": "*"}
-        is_wider = kept != statement or not policies.can_evaluate(dump_value(frame | {"Statement": kept}))
+        text = dump_value(frame | {"Statement": kept})
+        is_wider = kept != statement or not policies.can_evaluate(text) or policies.exempts_callers(text)
         kind = WIDER_DENIES if is_wider else "the exact meaning of policy statements that deny, so review them"
         self.omitted.append((kind, name))
         return kept
