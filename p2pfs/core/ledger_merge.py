@@ -407,4 +407,6 @@ def _is_locked(row: Row) -> bool:
 
 
 def _keeps_lock(old: object_lock.Lock, new: object_lock.Lock) -> bool:
-    return object_lock.may_change_lock(old, new, 0, False) and bool(new.get("hold") or not old.get("hold"))
+    days = object_lock.AFTER_HOLD
+    keeps_hold = bool(new.get("hold") or not old.get("hold")) and (new.get(days) or 0) >= (old.get(days) or 0)
+    return keeps_hold and object_lock.may_change_lock(old, new, 0, False)

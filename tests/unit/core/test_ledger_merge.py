@@ -114,6 +114,13 @@ def test_no_force_replaces_a_locked_version_or_weakens_its_lock(lock: dict[str, 
     assert merge(table, version(2, is_null=True, lock=lock, tags={"a": "b"}), FORCE) == "replaced"
 
 
+def test_no_force_drops_the_retention_that_follows_a_hold() -> None:
+    table, lock = table_with(**LOCKED), {"mode": "COMPLIANCE", "until": 5, "hold": True}
+    merge(table, version(2, lock=lock | {"after_hold_days": 30}))
+    for weaker in (lock, lock | {"after_hold_days": 29}):
+        assert merge(table, version(2, lock=weaker), FORCE) == "kept"
+
+
 def test_rows_unsupported_by_bucket_are_skipped() -> None:
     assert merge(MemoryTable(), version(1, is_null=True), FORCE) == "skipped"
     assert merge(table_with(), version(1), FORCE) == "skipped"
