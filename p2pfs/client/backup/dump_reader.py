@@ -93,6 +93,12 @@ class Dump:
             "INSERT OR REPLACE INTO rows VALUES (?, ?, ?, ?, ?, ?, ?)", (*row_key, row.seq, value, checksum)
         )
 
+    def has_row(self, row: Row) -> bool:
+        """Return whether there is a row with the same key."""
+        kind, bucket, key, version = row.row_key
+        query = f"SELECT 1 FROM rows WHERE {_WHERE_KEY}"  # noqa: S608
+        return bool(self._db.execute(query, (bucket, key, kind, version)).fetchone())
+
     def has_version(self, row_key: RowKey, id: object) -> bool:
         """Return whether the object with this key has a version with this id, current or not."""
         values = self._db.execute("SELECT value FROM rows WHERE (bucket, key) = (?, ?)", (row_key.bucket, row_key.key))

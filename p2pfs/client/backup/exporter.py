@@ -103,14 +103,21 @@ def _regression_warning(dump: Dump, folder: BackupFolder) -> str:
 def _continues(dump: Dump, previous: Dump) -> bool:
     """Return whether there are still pins, or objects in a bucket that had some.
 
-    A bucket that was created again must have an earlier object.
+    A bucket that was created again must have an earlier object, and a cluster that was an earlier pin.
     """
     before = _buckets_with_content(previous)
     had_pins = any(previous.pins())
+    if had_pins and _is_other_cluster(dump, previous) and not any(map(dump.has_row, previous.pins())):
+        return False
     if not (before or had_pins) or before & _buckets_with_content(dump) or (not before and any(dump.pins())):
         return True
     objects = (row for row in previous.rows() if row.row_key.kind in (OBJECT, VERSION))
     return any(dump.has_version(row.row_key, value_of(row).get("id")) for row in objects)
+
+
+def _is_other_cluster(dump: Dump, previous: Dump) -> bool:
+    ours, theirs = (set(it.header.get("members", "").split()) for it in (dump, previous))
+    return ours.isdisjoint(theirs)
 
 
 def _buckets_with_content(dump: Dump) -> set[tuple[str, int]]:

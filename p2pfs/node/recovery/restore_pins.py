@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import itertools
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from p2pfs import errors
 from p2pfs.core.ledger_merge import DISCARDED, MISSING, RESTORED, SKIPPED, UNCHANGED
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.mirror.source_rows import pin_of
-from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.net.handler_session import Session
+from p2pfs.node.content.ingest_setup import MAX_CLOCK_SKEW_S
 from p2pfs.node.content.redundancy_policy import requested_policy
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.pins.retention import with_notes
@@ -46,7 +48,8 @@ def live_pins(services: Services) -> Iterator[list[Pin]]:
 def restore_pins(services: Services, session: Session, items: list[RestoreItem], is_partial: bool) -> None:
     """Like `Restorer.apply`, for pins. The versions of a name must come newest first, also over several calls."""
     pins = _settle_or_parse(services, items)
-    work, blocked, restored = Work(), set[str](), list[Pin]()
+    work, blocked = Work(), set[str]()
+    by_name = collections.defaultdict[str, list[tuple[RestoreItem, Pin]]](list)
     with report_progress(session, lambda: {"bytes": 0, "new_bytes": 0}, work.fail), contextlib.ExitStack() as leases:
         for policy, batch in _batches(services, pins):
             work.check()
@@ -56,15 +59,15 @@ def restore_pins(services: Services, session: Session, items: list[RestoreItem],
                     item.outcome = MISSING
                     item.reason = content.incomplete.get(pin.cid, "a newer version lacks blocks")
                     blocked.add(pin.name)
-                elif not item.outcome:
-                    item.outcome = RESTORED
-                    restored.append(pin._replace(replicas=policy.replicas, coding=content.coding))
-        publish(services, list(_with_later_versions(services, restored)))
+                else:
+                    item.outcome = item.outcome or RESTORED
+                    by_name[pin.name].append((item, pin._replace(coding=content.coding)))
+        publish(services, [it for name, entries in by_name.items() for it in _to_publish(services, name, entries)])
 
 
 def _settle_or_parse(services: Services, items: list[RestoreItem]) -> list[tuple[RestoreItem, Pin]]:
-    """Return the pins whose content is needed. For one that the catalog has, that is its own record."""
-    catalog, pins = services.replicated_catalog, []
+    """Return the pins whose content is needed, each with the redundancy that it has here, or else gets."""
+    catalog, default, pins = services.replicated_catalog, requested_policy(services, {}), []
     for item in items:
         try:
             pin = pin_of(item.row).as_of(catalog.now_ms())
@@ -72,12 +75,14 @@ def _settle_or_parse(services: Services, items: list[RestoreItem]) -> list[tuple
             item.outcome, item.reason = SKIPPED, str(error)
             continue
         if (own := catalog.run(catalog.catalog.record, pin.key)) and not own.removed:
-            item.outcome = UNCHANGED
-            pins.append((item, own))
+            if own.created >= pin.created:  # otherwise the same content was stored again, which moves it up
+                item.outcome = UNCHANGED
+            pins.append((item, own._replace(created=pin.created, stamp=pin.stamp)))
         elif pin.removed:
             item.outcome, item.reason = DISCARDED, "it has expired"
         else:
-            pins.append((item, pin))
+            coding = Coding(default) if default.is_coded else None
+            pins.append((item, pin._replace(replicas=default.replicas, coding=coding)))
     return pins
 
 
@@ -87,22 +92,32 @@ def _batches(
     """Group adjacent pins whose content can be stored together."""
     def group(entry: tuple[RestoreItem, Pin]) -> tuple[Redundancy, object]:
         item, pin = entry
-        own = pin.coding.policy if pin.coding else Redundancy.of_replicas(pin.replicas)
-        policy = own if item.outcome == UNCHANGED else default
+        policy = pin.coding.policy if pin.coding else Redundancy.of_replicas(pin.replicas)
         return policy, needs_map(services, item.row, policy) and pin.key
 
-    default = requested_policy(services, {})
     return ((policy, list(batch)) for (policy, _), batch in itertools.groupby(pins, group))
 
 
-def _with_later_versions(services: Services, restored: list[Pin]) -> Iterator[Pin]:
+def _to_publish(services: Services, name: str, entries: list[tuple[RestoreItem, Pin]]) -> Iterable[Pin]:
     """A record is published with a new stamp, so the later versions of its name follow it, to stay later."""
-    for name, group in itertools.groupby(restored, lambda it: it.name):
-        versions = list(group)
-        oldest = min(it.stamp for it in versions)
-        if name:
-            versions += (it for it in pin_versions.live(services.replicated_catalog, name) if it.stamp > oldest)
-        yield from sorted(versions, key=lambda it: it.stamp)
+    restored = {pin.key: pin for item, pin in entries if item.outcome == RESTORED}
+    if not (name and restored):
+        return restored.values()
+    live = {it.key: it for it in pin_versions.live(services.replicated_catalog, name)}
+    # The backup knows the order of its versions, except of one that has been stored here again.
+    ours = {pin.key: pin for _, pin in entries if live.get(pin.key, pin).created <= pin.created}
+    others = collections.deque(it for it in reversed(live.values()) if it.key not in ours)
+    ordered = []
+    for pin in reversed(ours.values()):
+        while others and _is_earlier(others[0], pin):
+            ordered.append(others.popleft())
+        ordered.append(pin)
+    return itertools.dropwhile(lambda it: it.key not in restored, [*ordered, *others])
+
+
+def _is_earlier(live: Pin, pin: Pin) -> bool:
+    """An earlier import has renewed the stamps. Dates stay, but may run ahead of the clock."""
+    return live.stamp < pin.stamp or live.created < pin.created - MAX_CLOCK_SKEW_S
 
 
 def publish(services: Services, pins: list[Pin]) -> None:
@@ -114,7 +129,9 @@ def publish(services: Services, pins: list[Pin]) -> None:
     pins = [with_notes(services, pin, pin.notes) for pin in pins]
     existing = catalog.run(lambda: [catalog.catalog.record(pin.key) for pin in pins])
     records = catalog.superseding([
-        (own if own and not own.removed else pin)._replace(stamp=catalog.stamp(), origin=services.cluster.id)
+        (own._replace(created=max(own.created, pin.created)) if own and not own.removed else pin)._replace(
+            stamp=catalog.stamp(), origin=services.cluster.id
+        )
         for pin, own in zip(pins, existing, strict=True)
     ])
     quorum = services.cluster.quorum(services.config.cluster.write_quorum)

@@ -1,5 +1,6 @@
 """An export that exits with 0 has the pins too, and none of the blocks that it needs is damaged."""
 
+import io
 import json
 import random
 
@@ -8,6 +9,11 @@ import pytest
 from devtools.harness.mirror import Site
 from p2pfs.client.backup.directory_layout import block_name
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ledger_merge import MAX_LOAD_ROWS
+from p2pfs.core.meta import ledger_dump
+from p2pfs.core.meta.hlc import stamp_of
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.mirror.source_rows import pin_row
 
 pytestmark = pytest.mark.trouble
 SECRET = {"cluster__secret": "1" * 64}
@@ -117,3 +123,55 @@ def test_a_cluster_that_has_lost_its_pins_rotates_no_export_out(site, tmp_path):
         new.backup = site.backup
         assert export(new, "--keep=1").returncode == 1
     assert any(json.loads(it)[0] == "pin" for it in (site.backup / "ledger.jsonl").read_text().splitlines()[1:-1])
+
+
+def test_a_first_pin_of_a_new_cluster_rotates_no_export_out(site, tmp_path):
+    for content in (b"monday", b"tuesday"):
+        store(site, "nightly", content, "--keep=1")
+        assert not export(site, "--keep=1").returncode
+    with Site(tmp_path / "new", **SECRET) as new:
+        new.backup = site.backup
+        store(new, "nightly", b"")
+        assert export(new, "--keep=1").returncode == 1
+        new.node.cli("s3", "import", str(site.backup))
+        assert not export(new, "--keep=1").returncode
+
+
+def test_a_later_export_brings_the_later_version(site, tmp_path):
+    with Site(tmp_path / "new", **SECRET) as new:
+        contents = b"first", b"second", b"first"
+        for content in contents:
+            store(site, "notes", content)
+            export(site)
+        dumps = [*sorted(site.backup.glob("ledger-0*")), site.backup]
+        for dump, content in zip(dumps, contents, strict=True):
+            new.node.cli("s3", "import", str(dump))
+            assert versions(new, "notes")[0] == content
+        new.node.cli("s3", "import", str(dumps[1]))
+        assert versions(new, "notes") == [b"first", b"second"]
+
+
+def test_so_does_one_that_has_only_that_version(site, tmp_path):
+    def import_day(day):
+        """Import the one version that `store --keep=1` has left on a past day."""
+        at_s = 1_700_000_000 + day * 86_400
+        row = pin_row(Pin(cids[day], "notes", 1, None, 1, 1, at_s, stamp_of(at_s * 1000), "lost"))
+        end = ledger_dump.DumpCheckpoint(0, ledger_dump.row_checksum(row) & ledger_dump.DIGEST_MASK)
+        lines = ledger_dump.header_line(source="export"), ledger_dump.row_line(row), ledger_dump.checkpoint_line(end)
+        (path := tmp_path / "ledger.jsonl").write_bytes(b"".join(lines))
+        site.node.cli("s3", "import", str(path))
+
+    cids = [CID.parse(store(site, "content", it)) for it in (b"0", b"1", b"2")]
+    for day in (0, 2, 1):
+        import_day(day)
+    assert versions(site, "notes") == [b"2", b"1", b"0"]
+
+
+def test_more_versions_than_a_request_holds_keep_their_order(site, tmp_path):
+    for number in range(MAX_LOAD_ROWS + 5):
+        site.client.store(io.BytesIO(b"%d" % number), name="notes")
+    export(site)
+    with Site(tmp_path / "new", **SECRET) as new:
+        new.node.cli("s3", "import", str(site.backup))
+        ours, theirs = ([it["cid"] for it in each.node.json("ls", "--versions", "notes")] for each in (new, site))
+        assert ours == theirs

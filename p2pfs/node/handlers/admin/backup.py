@@ -46,6 +46,7 @@ class _Kit(NamedTuple):
 def dump(services: Services, session: Session, line: Line) -> None:
     """DUMP: stream a snapshot of the ledger's EXPORTED_KINDS, and the pins, as `core.meta.ledger_dump` says."""
     header = {"source": "export", "pins": "yes", "created": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())}
+    header["members"] = " ".join(it.id for it in services.cluster.members())
     try:
         services.proposer.sync()
         services.proposer.refresh()
