@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from devtools.harness.cluster import wait_until
 from devtools.harness.mirror import Site
 from p2pfs.client.backup.directory_layout import block_name
 from p2pfs.core.ipld.cid import CID
@@ -109,7 +110,8 @@ def test_verify_covers_the_earlier_exports(site):
     cid = store(site, "notes", b"old")
     export(site)
     store(site, "notes", b"new", "--keep=1")
-    site.node.cli("gc", "--empty-trash")
+    # A new ledger blocks the collection until the node has looked for conflicts.
+    wait_until(lambda: not site.node.cli("gc", "--empty-trash", check=False).returncode, 10, "the collection")
     damage(site, cid)
     assert not export(site).returncode
     done = export(site, "--verify")
