@@ -124,9 +124,9 @@ def alert(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
     for machine in (a, b, c):
         machine.configure("gateway", "listen", f"{machine.ip}:4880")
         machine.root(page("systemctl reload p2pfs-node"))
-    d.root(write_command("p2pfs-token", a.root(page("p2pfs-cli token --role=read") + "; cat p2pfs-token")))
+    a.root(page("p2pfs-cli token --role=read"))
+    d.root(write_command("p2pfs-token", a.root("cat p2pfs-token")))
     d.root(page("install -o prometheus"))
-    d.root(page("cp /usr/share/doc"))
     d.root(write_command("/etc/prometheus/p2pfs-ca.pem", a.root(page("p2pfs-cli https ca"))))
     d.root(write_command("/etc/prometheus/prometheus.yml", page("rule_files")))
     d.root(page("promtool check config") + "; systemctl start prometheus")

@@ -18,7 +18,7 @@ ROOT = Path(__file__).parents[2]
 WAIT_S = 60
 MODULES = {
     "docopt-ng": "docopt", "prometheus-client": "prometheus_client", "pycryptodome": "Crypto", "zlib-ng": "zlib_ng",
-    "pyjwt": "jwt",
+    "pyjwt": "jwt", "pyyaml": "yaml",
 }
 """The module names of distributions whose name differs."""
 

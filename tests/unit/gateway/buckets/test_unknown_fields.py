@@ -55,6 +55,7 @@ def test_an_unknown_lock_outlasts_the_legal_hold_and_forbids_deletion() -> None:
     ledger, backend = ledger_with({"versioning": "Enabled", "lock": {"is_on": True}}, lock={"hold": True, "later": 1})
     object_lock.legal_hold(cast(S3Request, SimpleNamespace(
         backend=backend, bucket=NAME, key="k", query={}, method="PUT",
+        node=SimpleNamespace(ledger=SimpleNamespace(stamp_ms=lambda: 1)),
         document=lambda: b"<LegalHold><Status>OFF</Status></LegalHold>",
     )))
     assert ledger.values[CURRENT]["lock"] == {"later": 1}
