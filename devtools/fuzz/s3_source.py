@@ -11,7 +11,7 @@ from p2pfs.core.mirror.omissions import Omissions
 from p2pfs.core.mirror.source_rows import checked
 from p2pfs.node.mirror.s3.bucket_settings import read_bucket
 from p2pfs.node.mirror.s3.listing import Keys, list_keys
-from p2pfs.node.mirror.s3.minio_account import BucketFacts
+from p2pfs.node.mirror.s3.minio_account import BucketFacts, MinioAccount
 from p2pfs.node.mirror.s3.server import Server
 from p2pfs.s3_formats.access import policies
 
@@ -33,7 +33,8 @@ def check_listing(pages: list[Keys]) -> None:
 def parse_settings(data: bytes) -> BucketInfo:
     """Read a bucket's settings. Each line has a subresource, a space, and its document."""
     documents = dict(line.partition(b" ")[::2] for line in data.split(b"\n"))
-    info = read_bucket(_server(lambda _, query: documents.get(min(query).encode(), b"")), "docs", 1, Omissions())
+    server = _server(lambda _, query: documents.get(min(query).encode(), b""))
+    info = read_bucket(server, MinioAccount(server), "docs", 1, Omissions())
     checked(Row(info.row_key, 0, info.value()))
     return info
 
@@ -50,4 +51,4 @@ def check_totals(buckets: dict[str, BucketFacts]) -> None:
 
 
 def _server(get: object) -> Server:
-    return cast(Server, SimpleNamespace(get=get, run=lambda fn, *args: fn(*args)))
+    return cast(Server, SimpleNamespace(get=get, run=lambda fn, *args: fn(*args), is_minio=False, is_amazon=True))

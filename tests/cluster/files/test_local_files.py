@@ -161,7 +161,7 @@ def test_notes_survive_rename_restore_and_a_mirror(client: Client, tmp_path: Pat
         mirror.node.cli("mirror", "add", f"--credentials={source.grant()}", NAME, source.address)
         mirror.sync()
         source.node.kill()
-        mirror.node.cli("mirror", "promote", "--force", NAME)
+        mirror.node.cli("mirror", "promote", "--skip-sync", "--force", NAME)
         assert mirror.client.get("second", make(tree, "extra"), update=True, delete=True).deleted == 1
     assert files(tree) == {"a", ".env"}
 

@@ -291,6 +291,8 @@ def test_a_long_queue_for_buffers_turns_new_requests_away(tmp_path: Path) -> Non
         site = Site(cluster, None, stack)
         for peer in cluster.nodes[1:]:
             peer.signal(signal.SIGSTOP)  # so that each read keeps its buffer for seconds
+        token = site.client.token(role="read", expires_s=600).token  # an earlier one needs a majority
+        site.token = {"Authorization": f"Bearer {token}"}
         for number in range(100):
             raw = stack.enter_context(socket.socket(socket.AF_UNIX))
             raw.connect(str(site.node.control))

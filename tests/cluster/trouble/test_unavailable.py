@@ -42,7 +42,6 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace]:
         make_key(node.control)
         (sites := Sites(node)).make("docs", INDEX, "index.html")
         links = {it: urlsplit(node.json("share", it)[0]["url"]).path for it in ("small.bin", "tree", OBJECTS[0])}
-        auth = {"Authorization": f"Bearer {client.token(role='read', expires_s=600).token}"}
         voters = wait_until(lambda: len(it := client.status().ledger.voters) == 3 and it, 60, "three vote")
         other, *absent = sorted(others, key=lambda it: it.name in voters)  # so that buckets have no majority
         for it in (node, other):
@@ -55,6 +54,8 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace]:
         node.start()
         other.start()
         wait_until(lambda: [*node.states().values()].count("dead") == len(absent), 60, "the others count as dead")
+        # An earlier token might have been revoked by the absent nodes.
+        auth = {"Authorization": f"Bearer {client.token(role='read', expires_s=600).token}"}
         yield SimpleNamespace(
             node=node, client=client, port=port, cids=cids, links=links, auth=auth, sites=sites, voter=absent[-1].name
         )

@@ -85,8 +85,8 @@ WITHOUT_CONTENT = ("control.sock", "catalog.accept-loss", "webhook-*.token")
 """A socket, a file whose content is never read, and files that are written from the environment before each use."""
 DURING_A_REBUILD = ("ledger.sqlite.new",)
 """Left only by a crash between two renames; tests/unit/store/meta/test_ledger_recovery.py covers damage to it."""
-AFTER_A_RESTORE = ("restored-kit",)
-"""Its digests are only compared, so any damage reads as another kit."""
+ONLY_COMPARED = ("restored-kit", "root-key")
+"""Left by `restore` and by `p2pfs-node s3`. Any damage reads as another kit, or as a key that does not exist."""
 
 
 class Case(NamedTuple):
@@ -153,7 +153,7 @@ def test_file_groups_cover_the_data_directory(places: tuple[str, ...], templates
         for name, _ in named_files(list(files), template.cluster.nodes, template.disks)
     }
     known = [*(it for row in FILE_GROUPS.values() for it in row.patterns), *WITHOUT_CONTENT, *DURING_A_REBUILD]
-    known += AFTER_A_RESTORE
+    known += ONLY_COMPARED
     assert [name for name in {*real, *documented_files()} if not any(fnmatch(name, it) for it in known)] == []
     patterns = [pattern for row in FILE_GROUPS.values() if {*row.places} & {*places} for pattern in row.patterns]
     unused = {pattern for pattern in patterns if not any(fnmatch(name, pattern) for name in real)}
