@@ -286,13 +286,12 @@ def test_an_address_locks_nobody_out_if_the_node_may_open_few_files(tmp_path: Pa
 
 def test_a_long_queue_for_buffers_turns_new_requests_away(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, 3, cluster__parity="2+1", node__buffers="16MiB", s3__website_domains="sites.test")
-    cluster[0].options |= {it: f"127.0.0.1:{free_port()}" for it in LISTENERS}
+    cluster[0].options |= {it: f"127.0.0.1:{free_port()}" for it in LISTENERS} | {"gateway.anonymous": "read"}
     with cluster, contextlib.ExitStack() as stack:
         site = Site(cluster, None, stack)
+        site.token = {}  # it could not be checked without a majority
         for peer in cluster.nodes[1:]:
             peer.signal(signal.SIGSTOP)  # so that each read keeps its buffer for seconds
-        token = site.client.token(role="read", expires_s=600).token  # an earlier one needs a majority
-        site.token = {"Authorization": f"Bearer {token}"}
         for number in range(100):
             raw = stack.enter_context(socket.socket(socket.AF_UNIX))
             raw.connect(str(site.node.control))
