@@ -334,6 +334,8 @@ def test_a_node_is_invited_drained_and_forgotten(driver: Browser, tmp_path: Path
         page.press("Cancel drain: node-a")
         page.element('[aria-label="Drain: node-a"]')
 
+        # With only two voters, the kill would leave no majority to check the login.
+        page.wait(lambda: len(cluster[0].status()["ledger"]["voters"]) == 3, "node-a votes again")
         cluster[2].kill()
         page.wait_text("#notice", "node-c")
         page.press("Forget: node-c")
