@@ -22,6 +22,7 @@ PRINCIPAL = "p2pfs.principal"
 """The WSGI environ key for the caller, once it is authenticated."""
 LOCAL_SUFFIXES = (".localhost", ".local", ".internal", ".home.arpa")
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
+_PROXY_HEADERS = ("Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Real-IP", "Via")
 
 
 def token_of(request: Request) -> str | None:
@@ -35,7 +36,6 @@ def token_of(request: Request) -> str | None:
             f"{scheme[:20]!r} is not supported; send `Authorization: Bearer TOKEN`; p2pfs-cli token prints one"
         )
     return token.strip()
-_PROXY_HEADERS = ("Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Real-IP", "Via")
 
 
 class Authenticator:
