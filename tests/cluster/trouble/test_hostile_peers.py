@@ -217,17 +217,19 @@ def test_small_writes_survive_a_faulty_peer(
 def test_small_reads_survive_a_faulty_peer(
     cluster: Cluster, fake: FakeMember, tmp_path: Path, behaviour: fakes.Behaviour, named: str
 ) -> None:
+    writer, reader = cluster
     tree = new_tree(tmp_path, "tree")
-    cluster[0].cli("store", str(tree))
-    assert fake.blocks, "it took none of the blocks"
-    baseline_s = timed_get(cluster[1], "tree", tmp_path / "usual")
+    reader.stop()  # or it would get the copies for which the fake member is late
+    writer.cli("store", str(tree))
+    # It then asks only a block's first owner. Given a choice, it may always prefer the real node, which is faster.
+    reader.options |= {"cluster.replicas": "1", "cluster.write_quorum": "1"}
+    reader.start()
+    baseline_s = timed_get(reader, "tree", tmp_path / "usual")
     settle(cluster)
     fake.overrides["GETS"] = behaviour
-    with PeerErrorWatcher(cluster[1]) as errors:
-        elapsed_s = timed_get(cluster[1], "tree", tmp_path / "back")
-        for number in range(8):
-            if not is_reported(errors, named):
-                cluster[1].cli("get", "tree", "-o", str(tmp_path / f"back{number}"))
+    fake.requests.clear()
+    with PeerErrorWatcher(reader) as errors:
+        elapsed_s = timed_get(reader, "tree", tmp_path / "back")
     for path in tree.iterdir():
         assert (tmp_path / "back" / path.name).read_bytes() == path.read_bytes()
     assert fake.requests["GETS"], "nothing was tried"
