@@ -68,7 +68,7 @@ class Feature(enum.Enum):
     NOTES = "the notes of versions", (0, 10), "NOTES PRIVATEOBJECT"
     FINISHED_ROUNDS = "recording that a mirror's round has finished", (0, 10), ""
     VERIFIED_REMOVALS = "verifying copies for a member", (0, 10), ""
-    RECALL = "logouts and the recall of leases", (0, 10), "LOGOUT RECALL"
+    RECALL = "logouts and the recall of leases", (0, 10), "LINKS LOGOUT RECALL"
 
     def __init__(self, title: str, since: tuple[int, int], adds: str) -> None:
         self.title, self.since, self.adds = title, since, adds.split()

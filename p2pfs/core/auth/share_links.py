@@ -87,6 +87,13 @@ class Link(NamedTuple):
         return link if is_valid and link.target.source in (PIN, NAMES, CONTENT, BUCKET) else None
 
 
+class SentLink(NamedTuple):
+    """A part of the response to LINKS."""
+
+    id: str
+    target: Target
+
+
 def folders_of(name: str) -> list[str]:
     """Return the prefixes of a name that end in a slash."""
     return [name[: at + 1] for at, char in enumerate(name) if char == "/"]

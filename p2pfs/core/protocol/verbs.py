@@ -87,6 +87,7 @@ VERBS: dict[str, Verb] = table(
     Verb("NEWEST", (("after", INT),), MEMBER, "ask the Raft leader for the read index",
          is_control=True),
     Verb("RECALL", (), MEMBER, "end the leases of this node's gateways, after a revocation", is_control=True),
+    Verb("LINKS", (), MEMBER, "what each share link opens, for a node whose ledger is incomplete", streams_out=True),
     Verb("FOUND", (), MEMBER, "promise not to bootstrap a ledger, because the caller does", is_control=True),
     Verb("RAFT", (), MEMBER, "this node's Raft leader, the digest of its ledger, and what stops garbage collection",
          MAX_MESSAGE, is_control=True),

@@ -65,6 +65,7 @@ HANDLERS: dict[str, Handler] = {
     "ENTER": raft.propose_forwarded,
     "NEWEST": raft.read_index,
     "RECALL": raft.recall,
+    "LINKS": share_links.links,
     "FOUND": raft.bootstrap_check,
     "RAFT": raft.raft_state,
     "KEYRING": master_keys.keyring,

@@ -30,6 +30,8 @@ CATCH_UP_S = 5.0
 """How long a token waits for the ledger. An election takes less."""
 KEPT_AFTER_EXPIRY_S = 86400
 """A node whose clock is behind would accept an expired cookie again."""
+MAX_LOGOUTS = 100_000
+"""Anyone who can log in can make these rows."""
 PURGED_LOGOUTS = 100
 """Each logout deletes up to this many rows of expired cookies."""
 
@@ -147,12 +149,14 @@ class Revoker:
         return has_room
 
     def log_out(self, cookie: str, expires: int) -> None:
-        """Return once no gateway accepts an authentic cookie. Raises Unready without a Raft majority."""
+        """Return once no gateway accepts an authentic cookie. Raises Unready without a majority, and Refused."""
         self._raft_cluster.ensure_ledger()
         self._proposer.sync()
         now_s = (self._confirmed_ms() or 0) // 1000 - KEPT_AFTER_EXPIRY_S
         oldest = self._raft_node.read(lambda reader: reader.after(RowKey(LOGOUT), PURGED_LOGOUTS))
-        expired = ((row.row_key, None) for row in oldest if logout_expiry(row) < now_s)
+        expired = [(row.row_key, None) for row in oldest if logout_expiry(row) < now_s]
+        if not expired and self._raft_node.read(lambda reader: reader.usage(LOGOUT, "")).rows >= MAX_LOGOUTS:
+            raise errors.Refused("there were too many logouts; revoke the token or key of this login instead")
         check_outcome(self._proposer.submit([Txn((*expired, (logout_key(cookie, expires), "{}")))])[0])
         self._recall_logins()
 

@@ -6,10 +6,15 @@ import logging
 from collections.abc import Sequence
 
 from p2pfs import errors
-from p2pfs.core.auth.share_links import CONTENT, NAMES, PIN, folders_of
+from p2pfs.core.auth.share_links import CONTENT, KIND, NAMES, PIN, SentLink, folders_of
+from p2pfs.core.meta.ledger import RowKey
 from p2pfs.core.meta.pins import Pin
+from p2pfs.core.protocol import wire
+from p2pfs.net.client_connection import Connection
+from p2pfs.node.members.cluster_view import QUERY_TIMEOUT_S, Cluster
 from p2pfs.node.pins import share_targets
 from p2pfs.node.services import Services
+from p2pfs.store.meta.dead_links import LinkIndex, index_links
 
 log = logging.getLogger(__name__)
 
@@ -23,9 +28,8 @@ def end_dead_links(services: Services, records: Sequence[Pin]) -> None:
         services.revoker.catch_up()
     try:
         index = services.raft_node.links()
-    except errors.Unready as error:  # pins do not need the ledger
-        log.info("cannot look for share links: %s", error)
-        return
+    except errors.Unready:  # pins do not need the ledger
+        index = _links_of_peers(services.cluster)
     roots = {
         root for pin in (records if index else ())
         for root in ((PIN, pin.name), (CONTENT, str(pin.cid)), *((NAMES, it) for it in folders_of(pin.name)))
@@ -35,3 +39,12 @@ def end_dead_links(services: Services, records: Sequence[Pin]) -> None:
     if dead := [row_key for row_key, target in links.items() if target in gone]:
         services.revoker.end_links(dead)
         log.info("ended share links whose file or folder is gone", extra={"links": len(dead)})
+
+
+def _links_of_peers(cluster: Cluster) -> LinkIndex:
+    """Return the links that the reachable members with a complete ledger know."""
+    def read(connection: Connection) -> list[SentLink]:
+        return [wire.decode_body(SentLink, part) for part in connection.stream("LINKS")]
+
+    responses = cluster.ask_peers(lambda peer: peer.call("bulk", read), QUERY_TIMEOUT_S).results
+    return index_links((RowKey(KIND, "", link.id), link.target) for links in responses.values() for link in links)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import collections
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from p2pfs.core.auth import share_links
 from p2pfs.core.auth.share_links import Link, Target, folders_of
@@ -16,15 +16,19 @@ LinkIndex = dict[tuple[str, str], dict[str, dict[RowKey, Target]]]
 """All links, by the `source` and `root` of their targets, and then by the `path`."""
 
 
-def index_links(reader: LedgerReader) -> LinkIndex:
-    """Read all links."""
-    index: LinkIndex = collections.defaultdict(lambda: collections.defaultdict(dict))
+def read_links(reader: LedgerReader) -> Iterator[tuple[RowKey, Target]]:
+    """Yield all links."""
     cursor = RowKey(share_links.KIND)
     while page := reader.after(cursor, PAGE_ROWS):
-        for row in page:
-            if link := Link.from_row(row):
-                index[link.target.source, link.target.root][link.target.path][row.row_key] = link.target
+        yield from ((row.row_key, link.target) for row in page if (link := Link.from_row(row)))
         cursor = page[-1].row_key
+
+
+def index_links(links: Iterable[tuple[RowKey, Target]]) -> LinkIndex:
+    """Arrange links by what they open."""
+    index: LinkIndex = collections.defaultdict(lambda: collections.defaultdict(dict))
+    for row_key, target in links:
+        index[target.source, target.root][target.path][row_key] = target
     return dict(index)
 
 

@@ -26,7 +26,7 @@ from p2pfs.core.redundancy import Coding
 from p2pfs.store import age_clock
 from p2pfs.store.meta import ledger_schema as schema
 from p2pfs.store.meta.bucket_quotas import Quotas
-from p2pfs.store.meta.dead_links import DeadLinks, LinkIndex, index_links
+from p2pfs.store.meta.dead_links import DeadLinks, LinkIndex, index_links, read_links
 from p2pfs.store.meta.event_outbox import MAX_BACKLOG, Outbox
 from p2pfs.store.meta.ledger_reader import PURGED_KEY, STATEMENT_ROWS, DroppedContent, LedgerReader, WriteResult, values
 from p2pfs.store.meta.ledger_reserve import WAL_BYTES
@@ -102,7 +102,7 @@ class Ledger(LedgerReader):
     def links(self) -> LinkIndex:
         """Return all share links."""
         if self.cached_links is None:
-            self.cached_links = index_links(self)
+            self.cached_links = index_links(read_links(self))
         return self.cached_links
 
     def decide(

@@ -12,6 +12,8 @@ from devtools.harness.mirror import NAME
 from devtools.sim.cluster import until
 from devtools.sim.safeguards import Safeguard
 from p2pfs import errors
+from p2pfs.node.keys import revocations
+from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.mirror.view import as_of_text
 from tests.sim.nodes.access import KINDS, NotAcknowledged, http, log_in, removed_key, three_nodes
 from tests.sim.nodes.buckets import by_role, put
@@ -286,3 +288,27 @@ def test_links_follow_new_versions_but_nothing_after_a_gap(folder):
     store_folder(report="2", other="2")
     assert list(map(visit, following)) == [b"2"] * 3
     assert [visit(expiring), visit(inner), visit(names, "file")] == [404] * 3
+
+
+def test_a_node_without_a_complete_ledger_ends_links_too(folder, monkeypatch):
+    a, b, _ = three_nodes(folder)
+    store(a, b"1", "report")
+    link = a.ask("share", "report")
+    until(lambda: b.services.raft_node.links(), "b has the link")
+    with monkeypatch.context() as patch:
+        is_complete = RaftNode.is_complete.fget
+        patch.setattr(RaftNode, "is_complete", property(lambda it: it is not b.services.raft_node and is_complete(it)))
+        b.ask("remove", "report")
+        store(b, b"2", "report")
+    assert http(a, "GET", link.path).status == 404
+
+
+def test_logouts_cannot_fill_the_ledger(folder, monkeypatch):
+    (a,) = three_nodes(folder, 1)
+    monkeypatch.setattr(revocations, "MAX_LOGOUTS", 2)
+    token = a.ask("token", role="read", expires_s=3600).token
+    *earlier, last = (log_in(a, token=token) for _ in range(3))
+    assert [http(a, "POST", "/logout", Cookie=cookie).status for cookie in earlier] == [303, 303]
+    assert b"too many logouts" in http(a, "POST", "/logout", Cookie=last).body
+    monkeypatch.setattr(revocations, "KEPT_AFTER_EXPIRY_S", -86400)
+    assert http(a, "POST", "/logout", Cookie=last).status == 303

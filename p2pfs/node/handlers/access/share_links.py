@@ -1,4 +1,4 @@
-"""Handles SHARES and SHARED, which make, list, revoke and open share links (docs/internals/TRUST.md#share-links)."""
+"""Handles the verbs that make, list, revoke and open share links (docs/internals/TRUST.md#share-links)."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from typing import Annotated, Any, NamedTuple
 from p2pfs import errors
 from p2pfs.core.auth import share_links
 from p2pfs.core.auth.rights import ROLES, Right, denial_reason
-from p2pfs.core.auth.share_links import CONTENT, ID_BYTES, KIND, Link
-from p2pfs.core.json_records import at_most, decode
+from p2pfs.core.auth.share_links import CONTENT, ID_BYTES, KIND, Link, SentLink
+from p2pfs.core.json_records import at_most, decode, encode
 from p2pfs.core.meta.ledger import ABSENT, MAX_VALUE_BYTES, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
@@ -24,6 +24,7 @@ from p2pfs.node.handlers.responses import send_rows
 from p2pfs.node.meta.ledger_bulk import row_pages
 from p2pfs.node.pins import share_targets
 from p2pfs.node.services import Services, gateway_url
+from p2pfs.store.meta.dead_links import read_links
 
 log = logging.getLogger(__name__)
 
@@ -91,6 +92,13 @@ def shared(services: Services, session: Session, line: Line) -> None:
         raise share_links.invalid_link()
     found = share_targets.find(services, link.target, path)
     session.reply(wire.dump_json({"name": link.target.name, "expires": link.expires, **found}))
+
+
+def links(services: Services, session: Session, line: Line) -> None:
+    """LINKS: send what each link opens, for a member whose own ledger is incomplete."""
+    for row_key, target in services.raft_node.read(lambda reader: list(read_links(reader))):
+        session.part(wire.dump_json(encode(SentLink(row_key.key, target))))
+    session.reply()
 
 
 def _caller(services: Services, session: Session, request: _Request) -> Caller:
