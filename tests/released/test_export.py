@@ -22,5 +22,5 @@ def test_an_export_says_that_it_lacks_the_pins_and_restores_the_objects(tmp_path
         old.do("PUT", "/bucket/key", b"content")
         exported = old.node.cli("s3", "export", backup, check=False)
         assert exported.returncode == 1 and "it lacks the pins" in exported.stderr
-        new.node.cli("s3", "import", backup, check=False)
+        new.node.cli("s3", "import", backup, "s3://bucket")
         assert new.node.cli("cat", "s3://bucket/key").stdout == "content"
