@@ -51,6 +51,7 @@ const cases = {
 
   async presigned_put() {
     const until = new Date("2090-01-01T00:00:00Z");
+    await send("PutBucketOwnershipControls", { OwnershipControls: { Rules: [{ ObjectOwnership: "ObjectWriter" }] } });
     await presigned("PUT", "PutObject", {
       Metadata: { owner: "alice" }, Tagging: "team=a%20b", ACL: "public-read", StorageClass: "STANDARD_IA",
       ObjectLockMode: "COMPLIANCE", ObjectLockRetainUntilDate: until,

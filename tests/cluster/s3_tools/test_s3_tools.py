@@ -28,6 +28,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 LARGE = random.Random(0).randbytes(11 * MIB)
 ODD = "a b+ü%&.txt"
+ENABLE_ACLS = b"<OwnershipControls><Rule><ObjectOwnership>ObjectWriter</ObjectOwnership></Rule></OwnershipControls>"
 LIFECYCLE = ("<LifecycleConfiguration><Rule><ID>old</ID><Prefix></Prefix><Status>Enabled</Status>"
              "<Expiration><Days>900</Days></Expiration></Rule></LifecycleConfiguration>")
 SSE = "x-amz-server-side-encryption"
@@ -87,6 +88,8 @@ def test_s3cmd_objects(served: S3Cluster, s3cmd: Run, tree: Path, tmp_path: Path
     with urllib.request.urlopen(s3cmd("signurl", "s3://objects/moved", "+600").strip()) as response:
         assert response.read() == b"odd"
     s3cmd("setacl", "--acl-public", "s3://objects/moved")
+    assert s3.send(served.ports[1], "GET", "/objects/moved").status == 403
+    assert served.client("PUT", "/objects", ENABLE_ACLS, {"ownershipControls": ""}).status == 200
     assert s3.send(served.ports[1], "GET", "/objects/moved").body == b"odd"
     assert "*anon*: READ" in s3cmd("info", "s3://objects/moved")
     assert "s3://objects/moved" in s3cmd("ls", "s3://objects") and "s3://objects/moved" in s3cmd("la")
@@ -195,6 +198,9 @@ assert fs.cat("python/same") == large + b"small" and fs.checksum("python/same") 
 fs.put_tags("python/same", {"a": "b"})
 fs.setxattr("python/same", colour="red")
 assert fs.get_tags("python/same") == {"a": "b"} and fs.getxattr("python/same", "colour") == "red"
+fs.call_s3(
+    "put_bucket_ownership_controls", Bucket="python", OwnershipControls={"Rules": [{"ObjectOwnership": "ObjectWriter"}]}
+)
 fs.chmod("python/tree/sub/small", "public-read")
 for link in (fs.url("python/tree/sub/small"), url + "/python/tree/sub/small"):
     assert urllib.request.urlopen(link).read() == b"small"
