@@ -60,14 +60,18 @@ def type_by_content(head: bytes, is_complete: bool) -> str:
         return "text/html; charset=utf-8"
     if start.startswith(b"<svg") or (start.startswith(b"<?xml") and b"<svg" in start):
         return "image/svg+xml"
-    try:
-        # The last character may be truncated.
-        codecs.getincrementaldecoder("utf-8")().decode(head, final=is_complete)
-    except UnicodeDecodeError:
-        return "application/octet-stream"
-    if b"\0" in head:
+    if not is_utf8_text(head, is_complete):
         return "application/octet-stream"
     return "application/json" if is_complete and _is_json(start) else "text/plain; charset=utf-8"
+
+
+def is_utf8_text(head: bytes, is_complete: bool) -> bool:
+    """Return whether a file begins like text in UTF-8. Unless `is_complete`, the last character may be truncated."""
+    try:
+        codecs.getincrementaldecoder("utf-8")().decode(head, final=is_complete)
+    except UnicodeDecodeError:
+        return False
+    return b"\0" not in head
 
 
 def _is_json(text: bytes) -> bool:

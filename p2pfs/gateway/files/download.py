@@ -6,6 +6,7 @@ import hashlib
 import re
 from collections.abc import Callable
 from functools import partial
+from typing import TypeVar
 
 from werkzeug.wrappers import Request, Response
 
@@ -17,8 +18,9 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files.file_rows import EncryptedRow, FileRow, last_segment
 from p2pfs.gateway.http.conditional import NOT_MODIFIED, Validators, failed_precondition
 
-_LACKS_CHARSET = re.compile(r"text/(?!html|xml)[\w.-]+", re.IGNORECASE)
+_LACKS_CHARSET = re.compile(r"text/(?!html|xml|.*charset=).*[^;\s]", re.IGNORECASE)
 """Browsers and S3 clients upload text so. HTML and XML name their encoding themselves."""
+_Guess = TypeVar("_Guess")
 
 
 def file_response(request: Request, node: NodeClient, row: FileRow, is_download: bool, etag: str = "") -> Response:
@@ -33,28 +35,24 @@ def file_response(request: Request, node: NodeClient, row: FileRow, is_download:
     size = row.size if row.size is not None else node.resolve(str(cid)).size or 0
     read = partial(node.read_plain, row.content(node)) if isinstance(row, EncryptedRow) else partial(node.read, cid)
 
-    def sniff() -> str:
+    def sniff(judge: Callable[[bytes, bool], _Guess]) -> _Guess:
         try:
             head = b"".join(read(0, file_names.SNIFF_BYTES))
         except (errors.NotFound, errors.Corrupt) as error:  # a 404 would say that the file was removed
             raise errors.Unavailable(f"the content cannot be read at the moment: {error}") from None
-        return file_names.type_by_content(head, size <= file_names.SNIFF_BYTES)
+        return judge(head, size <= file_names.SNIFF_BYTES)
 
     failed = failed_precondition(request.headers, Validators(etag), is_read=True)
     if failed is not None and failed not in NOT_MODIFIED:
         raise ConditionFailed(f"{failed} does not hold: the ETag is {etag}")
-    content_type, encoding = row.content_type or sniff, "" if is_download else row.content_encoding or ""
-    if _LACKS_CHARSET.fullmatch(stored := row.content_type or "") and not (failed or is_download or encoding):
-        content_type = _with_charset(stored, sniff) if "Range" not in request.headers else stored
+    stored, encoding = row.content_type or "", "" if is_download else row.content_encoding or ""
+    is_shown = not (failed or is_download or encoding or "Range" in request.headers)
+    if is_shown and _LACKS_CHARSET.fullmatch(stored) and sniff(file_names.is_utf8_text):
+        stored += "; charset=utf-8"  # otherwise a browser assumes a legacy encoding
+    content_type = stored or partial(sniff, file_names.type_by_content)
     response = Response(status=304) if failed else respond(request, read, size, content_type, etag, encoding)
     set_etag(response, etag)
     return sandboxed(response, "attachment" if is_download else "inline", last_segment(row.path))
-
-
-def _with_charset(content_type: str, sniff: Callable[[], str]) -> str:
-    """Name UTF-8 if the file begins so. Otherwise a browser assumes a legacy encoding."""
-    is_utf8 = sniff().endswith(("charset=utf-8", "json"))
-    return f"{content_type}; charset=utf-8" if is_utf8 else content_type
 
 
 def opaque_etag(row: FileRow) -> str:

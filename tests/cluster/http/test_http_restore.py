@@ -119,6 +119,8 @@ def test_a_search_ignores_how_accents_are_encoded(site: Site, top: str) -> None:
     ("text/plain", "Grüße".encode(), "text/plain; charset=utf-8"), ("text/csv", b"1", "text/csv; charset=utf-8"),
     ("text/plain", "Grüße".encode("latin-1"), "text/plain"), ("text/html", b"<meta charset=koi8-r>", "text/html"),
     ("text/plain; charset=koi8-r", b"a", "text/plain; charset=koi8-r"),
+    ("text/csv", "ID3,Größe".encode(), "text/csv; charset=utf-8"),
+    ("text/plain; format=flowed", "Grüße".encode(), "text/plain; format=flowed; charset=utf-8"),
 ])
 def test_utf8_text_is_served_with_its_charset(site: Site, stored: str, text: bytes, served: str) -> None:
     if "texts" not in site.listed(""):
