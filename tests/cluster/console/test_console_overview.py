@@ -162,6 +162,15 @@ def test_a_failing_disk_is_marked(page: Page, disks: list[Path]) -> None:
     page.wait_text(".disks", "of its blocks were corrupt or unreadable")
 
 
+def test_a_file_on_one_device_is_not_green(page: Page) -> None:
+    fill(page, 1, 100)
+    page.open("files?path=s3://backups/")
+    page.press("Details and versions: 0")
+    advice = page.element("dialog .advice")
+    page.driver.execute_script("arguments[0].style.color = 'var(--whole)'", advice)  # to learn what green is
+    assert advice.value_of_css_property("border-left-color") != advice.value_of_css_property("color")
+
+
 def test_a_single_disk_is_healthy_without_redundancy(driver: Browser, tmp_path: Path) -> None:
     with buckets.serving(tmp_path, gateway__listen="127.0.0.1:0") as cluster:
         fill(page := Page(cluster[0], driver), 1, 100)
