@@ -43,6 +43,13 @@ window.fetch = async (url, options) => {
   return send(url, options);
 };
 """
+HOLD_UPLOADS = """
+const { send } = XMLHttpRequest.prototype;
+window.held = [];
+XMLHttpRequest.prototype.send = function (body) {
+  held.push((isBroken) => (isBroken ? this.dispatchEvent(new Event("loadend")) : send.call(this, body)));
+};
+"""
 
 
 class ProxiedPage(Page):
@@ -82,6 +89,10 @@ class ProxiedPage(Page):
         """Let the next request pass that a script has put into `held`."""
         self.wait(lambda: self.driver.execute_script("return held.length"), "a request")
         self.driver.execute_script("held.shift()()")
+
+    def is_guarded(self) -> bool:
+        """Return whether the page would neither be left without a question, nor give way to the login page."""
+        return not self.driver.execute_script('return dispatchEvent(new Event("beforeunload", { cancelable: true }))')
 
     def download(self) -> list[str]:
         """Download the selection, and return the files in the archive."""
@@ -188,7 +199,7 @@ def test_a_folder_of_a_stored_directory_is_restored(page: ProxiedPage) -> None:
     assert page.files.get("content", f"{top}gone/a").body == b"a"
 
 
-def test_a_deletion_cannot_be_left_but_can_be_stopped(page: ProxiedPage) -> None:
+def test_a_deletion_cannot_be_left(page: ProxiedPage) -> None:
     top = f"many-{page.driver.name}/"
     page.files.put(top, tar_of({"a": b""}))
     page.open(f"files?path={top}")
@@ -202,7 +213,10 @@ def test_a_deletion_cannot_be_left_but_can_be_stopped(page: ProxiedPage) -> None
     page.release()
     page.wait_text(".toast", "Deleted a")
 
-    top = page.bucket("many", *(f"old/{number}" for number in range(201)))
+
+def begin_long_move(page: ProxiedPage, name: str) -> str:
+    """Rename the folder `old` of a new bucket, and hold the second of the three requests. Return the bucket's path."""
+    top = page.bucket(name, *(f"old/{number}" for number in range(201)))
     page.open(f"files?path={top}")
     page.press("Rename or move: old")
     page.driver.execute_script(HOLD_CHANGES)
@@ -211,6 +225,12 @@ def test_a_deletion_cannot_be_left_but_can_be_stopped(page: ProxiedPage) -> None
     page.wait_text(".loss", "201 files")
     page.submit()
     page.release()
+    page.wait_text(DIALOG, "100 files so far")
+    return top
+
+
+def test_a_long_move_can_be_stopped(page: ProxiedPage) -> None:
+    top = begin_long_move(page, "stopped")
     page.press("Stop", DIALOG)
     page.release()
     page.wait_text(".toast", "Stopped after 200 files")
@@ -270,8 +290,11 @@ def test_all_that_is_selected_is_downloaded(page: ProxiedPage) -> None:
 
 
 @pytest.mark.parametrize("kind", ["bucket", "pin"])
-def test_a_file_that_changes_is_named_and_the_others_arrive(page: ProxiedPage, tmp_path: Path, kind: str) -> None:
-    top = page.bucket("changing") if kind == "bucket" else f"changing-{page.driver.name}/"
+@pytest.mark.parametrize("text", ["shorter", "longer-than-before"])
+def test_a_file_that_changes_is_named_and_the_others_arrive(
+    page: ProxiedPage, tmp_path: Path, kind: str, text: str
+) -> None:
+    top = page.bucket(text) if kind == "bucket" else f"{text}-{page.driver.name}/"
     (folder := tmp_path / "work").mkdir()
     for name in "abcdefgh":
         (folder / name).write_text("first text")
@@ -283,12 +306,68 @@ def test_a_file_that_changes_is_named_and_the_others_arrive(page: ProxiedPage, t
     with paused(page.node):
         page.pick_folder(folder)
         page.wait(lambda: page.driver.execute_script("return window.sizes"), "the folder is chosen")
-        (folder / "b").write_text("new")
+        (folder / "b").write_text(text)
     page.wait_text("#uploads [role=alert]", f"1 file not stored. {top}work/b It has changed")
     assert page.files.listed(f"{top}work/") == list("acdefgh")
     page.element("#uploads input").send_keys(str(folder / "b"))
     page.wait_text("#uploads", "Stored")
-    assert page.files.get("content", f"{top}work/b").body == b"new"
+    assert page.files.get("content", f"{top}work/b").body == text.encode()
+
+
+def test_files_that_change_one_after_another_are_not_blamed_on_the_node(page: ProxiedPage, tmp_path: Path) -> None:
+    top = f"busy-{page.driver.name}/"
+    (folder := tmp_path / "work").mkdir()
+    for name in "abcdef":
+        (folder / name).write_text("first text")
+    page.open(f"files?path={top}")
+    page.wait_text("#files", "This folder is empty")
+    page.driver.execute_script(HOLD_UPLOADS)
+    page.pick_folder(folder)
+    for name in "abcd":  # more often than a request is repeated
+        page.wait(lambda: page.driver.execute_script("return held.length"), "a request")
+        (folder / name).unlink()
+        page.driver.execute_script("held.shift()(true)")  # as a browser ends it, Firefox only after a timeout
+    page.release()
+    page.wait_text("#uploads [role=alert]", "4 files not stored")
+    assert page.files.listed(f"{top}work/") == ["e", "f"]
+
+
+def test_a_file_that_vanishes_from_a_dropped_folder_is_named(page: ProxiedPage) -> None:
+    top = page.bucket("dropped")
+    page.open(f"files?path={top}")
+    page.wait_text("#files", "This folder is empty")
+    page.driver.execute_async_script("""
+        const files = [
+          { name: "gone", file: (_, fail) => fail(new DOMException("not found", "NotFoundError")) },
+          { name: "kept", file: (give) => give(new File(["text"], "kept")) },
+        ];
+        const reader = { readEntries: (give) => give(files.splice(0)) };
+        const folder = { name: "work", isDirectory: true, createReader: () => reader };
+        const dataTransfer = { types: ["Files"], items: [{ webkitGetAsEntry: () => folder }] };
+        const drop = () => (dispatchEvent(Object.assign(new Event("drop", { cancelable: true }), { dataTransfer }))
+          ? requestAnimationFrame(drop) : arguments[0]());
+        drop();
+    """)  # a driver cannot drop a folder; the page listens once it has been painted
+    page.wait_text("#uploads [role=alert], .toast", f"1 file not stored. {top}work/gone It has changed")
+    assert page.files.listed(f"{top}work/") == ["kept"]
+
+
+def test_an_unanswered_question_about_an_upload_outlasts_the_login(page: ProxiedPage, tmp_path: Path) -> None:
+    top = page.bucket("asked", "a", versioning=False)
+    (tmp_path / "a").write_text("new")
+    page.open(f"files?path={top}")
+    page.wait_rows("a")
+    assert not page.is_guarded()
+    page.element("#pick-files").send_keys(str(tmp_path / "a"))
+    page.wait_text("#uploads", "It exists already")
+    assert page.is_guarded()
+    page.driver.delete_all_cookies()
+    page.press("Removed")
+    page.wait_text("#notice", "Your login has ended")
+    page.press("Replace", "#uploads")
+    page.driver.execute_script("fetch(`/login?token=${arguments[0]}`)", page.files.tokens["store"])  # as in another tab
+    page.wait_text("#uploads", "Stored")
+    assert page.files.get("content", f"{top}a").body == b"new"
 
 
 def test_a_cancelled_upload_says_what_was_stored(page: ProxiedPage, tmp_path: Path) -> None:
@@ -297,11 +376,7 @@ def test_a_cancelled_upload_says_what_was_stored(page: ProxiedPage, tmp_path: Pa
         (tmp_path / name).write_text(name)
     page.open(f"files?path={top}")
     page.wait_text("#files", "This folder is empty")
-    page.driver.execute_script("""
-        const { send } = XMLHttpRequest.prototype;
-        window.held = [];
-        XMLHttpRequest.prototype.send = function (body) { held.push(() => send.call(this, body)); };
-    """)
+    page.driver.execute_script(HOLD_UPLOADS)
     page.pick_folder(tmp_path)
     page.wait(lambda: page.driver.execute_script("return held.length") == 3, "three requests are under way")
     page.press(f"Cancel: {tmp_path.name}", "#uploads")

@@ -6,6 +6,7 @@ import { Icon } from "./icons.js";
 import { html, useEffect, useRef, useState } from "./lib.js";
 import { bucketOf, nameOf } from "./paths.js";
 import { many } from "./text.js";
+import { VANISHED } from "./upload_request.js";
 import { enqueue } from "./uploads.js";
 
 const MAX_LINES = 4;
@@ -32,7 +33,7 @@ async function upload(path, items) {
   }
 }
 
-const fileOf = (entry) => new Promise((resolve, reject) => { entry.file(resolve, reject); });
+const fileOf = (entry) => new Promise((resolve) => { entry.file(resolve, () => resolve(VANISHED)); });
 
 async function walk(directory, before = "", found = []) {
   const reader = directory.createReader();

@@ -6,20 +6,27 @@ import { tarOf } from "./tar.js";
 
 export const EXISTS = 412;
 const LARGE_BYTES = 1024 * 1024;
+const WHOLE_BYTES = 64 * 1024 * 1024;
 const PROBES_AT_ONCE = 64;
 
 export const bytesOf = ({ file, entries }) => file?.size ?? entries.reduce((sum, [, inner]) => sum + (inner?.size ?? 0), 0);
 
+// Stands for a file that a dropped folder has listed, and no longer gives.
+export const VANISHED = { size: 0, arrayBuffer: () => Promise.reject() };
+
 // A browser reports a file that has changed since it was chosen like a node that does not answer.
-export const isReadable = (file) => (file.size ? file.slice(file.size - 1) : file).arrayBuffer()
-  .then((bytes) => bytes.byteLength === Math.min(1, file.size), () => false);
+// Firefox even sends one that has grown, cut to its old size. Only reading it whole tells, so `wholeBytes` limits that.
+export function isReadable(file, wholeBytes = WHOLE_BYTES) {
+  const probe = file.size > wholeBytes ? file.slice(file.size - 1) : file;
+  return probe.arrayBuffer().then((bytes) => bytes.byteLength === probe.size, () => false);
+}
 
 // Takes the files that cannot be read out of a folder's part, and returns them as parts of their own.
 export async function takeUnreadable(part) {
   const unreadable = new Set();
   for (let first = 0; first < part.entries.length; first += PROBES_AT_ONCE) {
     await Promise.all(part.entries.slice(first, first + PROBES_AT_ONCE).map(async (entry) => {
-      if (entry[1] && !await isReadable(entry[1])) unreadable.add(entry);
+      if (entry[1] && !await isReadable(entry[1], LARGE_BYTES)) unreadable.add(entry);
     }));
   }
   part.entries = part.entries.filter((entry) => !unreadable.has(entry));

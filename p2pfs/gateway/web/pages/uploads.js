@@ -28,18 +28,19 @@ const isBusy = (job) => job.waiting.length + job.active.size > 0;
 const isStored = (job) => !isBusy(job) && !job.failed.length && !job.existing.length && job.stored >= job.parts;
 const sleep = (ms) => new Promise((resolve) => { setTimeout(resolve, ms); });
 
-unsavedWork.add(() => jobs.get().some((job) => isBusy(job) || job.failed.length));
+unsavedWork.add(() => jobs.get().some((job) => isBusy(job) || job.failed.length || job.existing.length));
 
 function changed() {
   redraw ||= setTimeout(() => { redraw = 0; jobs.set([...jobs.get()]); }, REDRAW_MS);
 }
 
+// Resolves with whether the part has lost any file.
 async function setAsideUnreadable(job, part) {
   if (part.file && !await isReadable(part.file)) throw UNREADABLE;
-  for (const inner of part.entries ? await takeUnreadable(part) : []) {
-    job.parts++;
-    job.failed.push({ ...inner, error: UNREADABLE });
-  }
+  const taken = part.entries ? await takeUnreadable(part) : [];
+  for (const inner of taken) job.failed.push({ ...inner, error: UNREADABLE });
+  job.parts += taken.length;
+  return taken.length > 0;
 }
 
 // Resolves with whether it had to wait.
@@ -62,6 +63,7 @@ async function send(job, part) {
     } catch (error) {
       part.sent = 0;
       if (job.isCancelled) return false;
+      if (await setAsideUnreadable(job, part)) continue;
       // A refusal of a large body may arrive as no answer.
       if ([0, 401, 403].includes(error.status) && await awaitLogin(job)) continue;
       if (!delays.length || !isTransient(error)) throw error;
