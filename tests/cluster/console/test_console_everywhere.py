@@ -237,6 +237,16 @@ def test_a_long_move_can_be_stopped(page: ProxiedPage) -> None:
     assert len(page.files.listed(f"{top}old/")) == 1
 
 
+def test_a_long_move_that_outlasts_the_login_says_how_far_it_came(page: ProxiedPage) -> None:
+    begin_long_move(page, "halfway")
+    assert page.is_guarded()
+    page.driver.delete_all_cookies()
+    page.release()
+    page.wait_text("#notice", "Your login has ended")
+    page.wait_text("dialog .error", "Stopped after at least 100 files")
+    assert page.is_guarded()
+
+
 def test_a_merge_into_a_shared_folder_is_a_question(page: ProxiedPage) -> None:
     top = page.bucket("merge", "private/a", "public/b", versioning=False)
     page.files.json("POST", "shares", json.dumps({"ref": f"{top}public/"}).encode(), 201)

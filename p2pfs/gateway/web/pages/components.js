@@ -1,5 +1,6 @@
 // The parts that all pages are made of.
 
+import { unsavedWork } from "./api.js";
 import { Icon } from "./icons.js";
 import { createContext, createStore, html, useContext, useEffect, useId, useLayoutEffect, useRef, useState } from "./lib.js";
 import { ago, sentence } from "./text.js";
@@ -92,11 +93,18 @@ export const OnBusy = createContext(null);
 
 // Awaits `onSubmit(task)`, and shows what it throws. A request cannot be taken back, so Cancel is off meanwhile.
 // Work in several requests calls `task.report(text)` between them. That offers Stop, which aborts `task.signal`.
+// The page then stays until the user has seen how it ended, since half of it is done.
 export function Form({ onSubmit, submit, kind = "primary", disabled, onCancel, children }) {
   const [{ stop, progress, error }, setState] = useState({});
+  const isHalfDone = Boolean(progress || error?.isHalfDone);
   const isBusy = Boolean(stop);
   const onBusy = useContext(OnBusy);
   useLayoutEffect(() => onBusy?.(isBusy), [isBusy]);
+  useLayoutEffect(() => {
+    const has = () => isHalfDone;
+    unsavedWork.add(has);
+    return () => unsavedWork.delete(has);
+  }, [isHalfDone]);
   async function send(event) {
     event.preventDefault();
     if (isBusy) return;

@@ -19,7 +19,7 @@ const SUMS = ["files", "bytes", "versions", "restorable", "lost", "lost_bytes", 
 const add = (one, other) => (Array.isArray(one) ? [...new Set([...one, ...other])] : one + other);
 
 // The node handles a bounded number of files in each request. A dry run stops after the first, and says "at least".
-// `task` is that of a Form. The result has `next` if it was stopped.
+// `task` is that of a Form. The result has `next` if it was stopped, and an error `isHalfDone` after the first request.
 export async function postAll(route, body, query = {}, task = null) {
   if (query.dry_run) return api(route, { method: "POST", body, query });
   // A request that fails may have changed some files too.
@@ -27,7 +27,10 @@ export async function postAll(route, body, query = {}, task = null) {
   const total = await send();
   while (total.next && !task?.signal.aborted) {
     task?.report(`${many(total.files, "file")} so far. Keep this page open.`);
-    const part = await send(total.next);
+    const part = await send(total.next).catch((error) => {
+      const message = `Stopped after at least ${many(total.files, "file")}: ${error.message}`;
+      throw Object.assign(error, { message, isHalfDone: true });
+    });
     for (const field of SUMS) if (field in part) total[field] = add(total[field], part[field]);
     total.next = part.next;
   }

@@ -68,8 +68,9 @@ function MoveForm({ rows, close }) {
     const verb = merge ? "Merge" : action;
     const question = { title: `${verb} ${subject(rows)}?`, action: verb, kind: "primary", run: async () => plan, describe };
     if ((merge || plan.lost.length || plan.skipped.length || plan.next) && !await confirmLoss(question)) return null;
-    const done = await postAll("move", { ...body, merge }, {}, task)
-      .catch((error) => { throw new Error(`${error.message}. Nothing is lost: try again to move what is left.`); });
+    const done = await postAll("move", { ...body, merge }, {}, task).catch((error) => {
+      throw Object.assign(error, { message: `${error.message}. Nothing is lost: try again to move what is left.` });
+    });
     // The dry run looks only at the first files, and a policy or a rule may concern later ones.
     const surprises = done.lost.filter((text) => !plan.lost.includes(text));
     if (done.next) toast(`Stopped after ${many(done.files, "file")}. The same move continues from there.`);
