@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterator
+from functools import cache
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.buckets import object_lock
+from p2pfs.core.buckets import lifecycle, object_lock
 from p2pfs.core.buckets.names import split_name
+from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.batch_deletion import DeleteOp, delete_all
 from p2pfs.gateway.common.caller_node import CallerNode
@@ -46,7 +49,7 @@ class Deleted(NamedTuple):
     locked: int
     """The files that are left alone because object lock protects a version."""
     until: float | None
-    """The Unix time until which the pins can be restored."""
+    """The Unix time from which `gc_grace` or a lifecycle rule may make a restorable file final."""
     examples: list[str]
     next: str | None
     """If it is not null, more may remain: repeat the request with this as `after`."""
@@ -59,7 +62,7 @@ def delete(node: CallerNode, request: DeleteRequest, is_dry_run: bool) -> Delete
     plan = _Plan(node, request.permanent)
     for row in rows:
         plan.add(row)
-    until = plan.apply(is_dry_run)
+    until = min(filter(None, (plan.apply(is_dry_run), *plan.expiries)), default=None)
     deleted = plan.restorable + plan.lost
     return Deleted(
         len(deleted), _bytes(deleted), sum(row.versions or 1 for row in deleted), len(plan.restorable), len(plan.lost),
@@ -72,6 +75,13 @@ def _bytes(rows: list[FileRow]) -> int:
     return sum(row.size or 0 for row in rows)
 
 
+def _expiries(bucket: BucketInfo, key: str, now_ms: int) -> Iterator[float]:
+    """Yield when each rule may remove the version that a deletion hides now. Filters by tag and size are ignored."""
+    for rule in lifecycle.active_rules(bucket.lifecycle):
+        if key.startswith(rule["prefix"]) and lifecycle.removes_noncurrent(rule) and not rule.get("old_kept"):
+            yield lifecycle.due_ms(now_ms, rule["old_days"]) / 1000
+
+
 class _Plan:
     """Collects the deletions, so that a refusal comes before any of them and a dry run decides the same."""
 
@@ -79,10 +89,12 @@ class _Plan:
         self.restorable: list[FileRow] = []
         self.lost: list[FileRow] = []
         self.locked = 0
+        self.expiries: set[float] = set()
+        """The Unix times from which lifecycle rules may remove restorable objects."""
         self._node = node
         self._backend = Backend(node)
         self._is_permanent = is_permanent
-        self._versioning: dict[str, str] = {}
+        self._bucket = cache(self._backend.bucket)
         self._objects: defaultdict[str, list[DeleteOp]] = defaultdict(list)
         self._pins: list[tuple[str, str | None]] = []
         self._entries: defaultdict[str, list[tuple[str, str | None]]] = defaultdict(list)
@@ -111,9 +123,7 @@ class _Plan:
         return pin is not None and "until" not in pin
 
     def _add_object(self, row: FileRow, bucket: str, key: str) -> None:
-        if bucket not in self._versioning:
-            self._versioning[bucket] = self._backend.bucket(bucket).versioning
-        versioning = self._versioning[bucket]
+        versioning = self._bucket(bucket).versioning
         if versioning and (row.version or self._is_permanent):
             self._add_versions(row, bucket, key)
             return
@@ -122,8 +132,11 @@ class _Plan:
         row = row._replace(versions=1)
         if versioning == "Suspended" and (null := self._backend.replaced_version(bucket, key)):
             self.lost.append(row._replace(size=null.length))
+        elif versioning:
+            self.restorable.append(row)
+            self.expiries.update(_expiries(self._bucket(bucket), key, self._node.ledger.stamp_ms()))
         else:
-            (self.restorable if versioning else self.lost).append(row)
+            self.lost.append(row)
 
     def _add_versions(self, row: FileRow, bucket: str, key: str) -> None:
         if row.version:

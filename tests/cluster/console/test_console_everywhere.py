@@ -199,6 +199,29 @@ def test_a_folder_of_a_stored_directory_is_restored(page: ProxiedPage) -> None:
     assert page.files.get("content", f"{top}gone/a").body == b"a"
 
 
+def test_a_deletion_tells_that_a_restore_brings_back_one_version_of_a_pin(page: ProxiedPage) -> None:
+    top = f"versions-{page.driver.name}/"
+    for content in (b"1", b"2"):
+        page.files.put(f"{top}a", content)
+    page.open(f"files?path={top}")
+    page.press("Delete: a")
+    page.confirm("Only the newest version")
+    page.files.post("recover", f"{top}a")
+    assert [it["removed"] for it in page.files.rows(f"{top}a", "history")] == [False, True]
+
+
+def test_a_deletion_promises_nothing_for_the_files_that_it_has_not_checked(page: ProxiedPage) -> None:
+    page.open(f"files?path={page.bucket('unchecked', 'many/a', 'many/b')}")
+    page.driver.execute_script("""
+        const send = fetch;
+        window.fetch = async (url, options) => (url.includes("dry_run")
+          ? Response.json({ ...await (await send(url, options)).json(), next: "more" }) : send(url, options));
+    """)  # as after 10,000 files
+    page.press("Delete: many")
+    page.wait_text(".loss", "at least 2 files")
+    assert "2 of them can be restored" in page.text(".loss") and "may be lost for good" in page.text(".loss")
+
+
 def test_a_deletion_cannot_be_left(page: ProxiedPage) -> None:
     top = f"many-{page.driver.name}/"
     page.files.put(top, tar_of({"a": b""}))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 import unicodedata
 from typing import Any
 
@@ -12,6 +13,8 @@ from tests.cluster.console.key_site import Site, policy, pytestmark, s3, site  #
 from tests.cluster.http.files_client import top  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - the fixtures are imported
+
+DAY_S = 86400
 
 
 @pytest.fixture
@@ -45,6 +48,23 @@ def test_a_restore_destroys_nothing_while_versioning_is_suspended(site: Site) ->
     site.post("recover", path, version=first, status=409)  # `second` is not current, and would go all the same
     site.post("recover", path, version="null")
     assert contents(site, path) == [b"second", b"first", b"first"]
+
+
+def test_a_deletion_says_when_a_lifecycle_rule_makes_it_final(site: Site) -> None:
+    top = site.bucket("expiring", versioning="Enabled")
+    for rule in (
+        {"id": "logs/", "noncurrent_days": 3}, {"id": "logs/tmp/", "noncurrent_days": 1},
+        {"id": "kept/", "noncurrent_days": 1, "noncurrent_kept": 1},
+    ):
+        send(site, "POST", "buckets/expiring/lifecycle", prefix=rule["id"], **rule)
+    for key, days in (("logs/a", 3), ("logs/tmp/a", 1), ("kept/a", None), ("other", None)):
+        site.put(top + key, b"x")
+        before = time.time()
+        until = site.post("delete?dry_run=true", top + key)["until"]
+        if days is None:
+            assert until is None
+        else:  # days end at midnight
+            assert until and before + days * DAY_S < until <= time.time() + (days + 1) * DAY_S
 
 
 def test_an_upload_that_must_not_replace_spares_a_removed_version(site: Site) -> None:

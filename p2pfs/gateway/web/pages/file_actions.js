@@ -46,7 +46,7 @@ const Examples = ({ examples, files }) => examples.length > 0 && html`<ul class=
 
 function Loss({ loss, rows, version }) {
   const atLeast = loss.next ? "at least " : "";
-  const part = (number) => (number < loss.files ? `${count(number)} of them` : loss.files === 1 && !loss.next ? "It" : "They");
+  const part = (number) => (number < loss.files || loss.next ? `${count(number)} of them` : loss.files === 1 ? "It" : "They");
   const until = loss.until ? ` until ${dateTime(loss.until)}` : "";
   const where = rows.every((row) => row.kind === "entry") ? "under Removed, or from the folder's earlier versions"
     : version ? "from the list of versions" : "under Removed";
@@ -57,6 +57,9 @@ function Loss({ loss, rows, version }) {
     ${isListed && html`<${Examples} ...${loss} />`}
     ${loss.lost > 0 && html`<p class="error"><b>${part(loss.lost)} cannot be restored.</b></p>`}
     ${loss.restorable > 0 && html`<p>${part(loss.restorable)} can be restored ${where}${until}.</p>`}
+    ${loss.restorable > 0 && loss.versions > loss.files && html`
+      <p>Only the newest version of a pin comes back that way. Restore older ones from its list of versions.</p>`}
+    ${loss.next && loss.restorable > 0 && html`<p class="error"><b>The others were not checked, and may be lost for good.</b></p>`}
     ${loss.locked > 0 && html`<p>${many(loss.locked, "locked file stays", "locked files stay")}.</p>`}
     ${rows.some((row) => row.kind === "bucket") && html`<p>The bucket itself stays.</p>`}`;
 }
