@@ -120,7 +120,7 @@ def _mirror_topics(report: Status) -> Iterator[tuple[str, str]]:
             facts = [
                 *([f"only {', '.join(other.only)}"] if other.only else []),
                 *([other.condition] if other.condition and other.condition != "complete" else []),
-                *([completeness(other.complete or None)] if other.condition != "removed" else []),
+                *([completeness(other.complete or None)] if other.condition not in ("promoted", "removed") else []),
             ]
             yield "mirrored", f"by {other.name}: {'; '.join(facts)}"
 

@@ -76,6 +76,6 @@ class MirroredBy(ExtraFields, _MirroredBy):
     """Another cluster that mirrors this one."""
 
     condition: str | None = None
-    """`complete`, `empty`, `incomplete`, `full`, `stopped` or `removed`. None from a mirror older than 0.10."""
+    """`complete`, `empty`, `incomplete`, `full`, `stopped`, `promoted` or `removed`. None from a mirror of 0.9."""
     only: tuple[str, ...] = ()
     """The first of the buckets, prefixes and pins to which it is limited; none if it copies everything."""

@@ -89,6 +89,9 @@ def test_the_console_follows_a_mirror(sites: tuple[Site, Site]) -> None:
         text = driver.execute_async_script(RENDER, status)
         assert text.count(MARKUP) == 5 and "No complete copy yet" in text and "2 not copied" in text
         assert not driver.execute_async_script(RENDER, {})
+        promoted = {"mirrored_by": [{"name": "a", "complete": 1, "condition": "promoted"}]}
+        text = driver.execute_async_script(RENDER, promoted)
+        assert "no longer mirrors" in text and "omplete" not in text
 
         for changes, text in (
             ({"only": ["s3://a"]}, "copies only s3://a of"), ({"objects": 0}, "Empty"), ({"omitted": ["ACLs"]}, "ACLs"),

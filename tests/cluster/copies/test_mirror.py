@@ -142,6 +142,14 @@ def test_what_the_source_destroys_is_restored_and_expires_only_after_ack(source:
 
 
 @pytest.mark.trouble
+def test_the_source_learns_of_the_promotion(source: Site, mirror: Site) -> None:
+    source.do("PUT", "/docs/key", b"1")
+    mirror.follow(source, only=["s3://docs"])
+    mirror.sync()
+    mirror.client.promote_mirror(NAME)
+    assert "by offsite: only s3://docs; promoted\n" in source.node.cli("status", check=False).stdout
+
+
 def test_promotion_as_of_lists_and_keeps_what_came_later(source: Site, mirror: Site) -> None:
     source.do("PUT", "/docs", VERSIONING, "versioning")
     source.do("PUT", "/docs/changed", b"1")

@@ -62,15 +62,17 @@ const CONDITIONS = {
   incomplete: ["warn", "Incomplete", "It could not copy everything, and keeps trying."],
   full: ["bad", "Full", "It has no space left, and copies nothing new."],
   stopped: ["bad", "Stopped", "Its own console says why."],
+  promoted: ["bad", "Promoted", "It is a cluster of its own now."],
   removed: ["bad", "Removed", "Its copy was deleted."],
 };
 
 // A mirror before 0.10 tells neither its condition nor what it selects.
 function MirroredBy({ name, complete, condition, only }) {
   const what = only?.length ? html`only <${Names} names=${only} />` : condition ? "this cluster" : "this cluster, or a part of it";
+  const hasEnded = ["promoted", "removed"].includes(condition);
   return html`<li>
-    <p><b><bdi>${name}</bdi></b> ${condition === "removed" ? "no longer mirrors" : "mirrors"} ${what}</p>
-    ${!["empty", "removed"].includes(condition) && html`<${Completeness} at=${complete} hasFault=${condition in CONDITIONS} />`}
+    <p><b><bdi>${name}</bdi></b> ${hasEnded ? "no longer mirrors" : "mirrors"} ${what}</p>
+    ${!hasEnded && condition !== "empty" && html`<${Completeness} at=${complete} hasFault=${condition in CONDITIONS} />`}
     <${Notes} notes=${[CONDITIONS[condition]]} />
   </li>`;
 }

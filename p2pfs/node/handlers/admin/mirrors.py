@@ -230,6 +230,7 @@ class _Call:
         copy.stop(state="promoting", promoted_epoch=epoch)
         log.warning("promoting the mirror %s", command.name)
         self._send(promotion.promote(self._open(), self._restorer, self._source_keys))
+        self._tell_source(copy, "promoted")  # last, since a source that is gone makes it wait
 
     def _check_omissions(self, lines: tuple[str, ...]) -> None:
         for line in lines:
@@ -284,10 +285,14 @@ class _Call:
         self._send(expiry.check_unlocked(copy))
         copy.stop(state="removing")
         log.warning("removing the mirror %s", state.name)
-        if state.state == "following" and not copy.mirror.is_s3:
-            with suppress(errors.Refused), closing(settings.open_source(self._services, copy.mirror)) as source:
-                report.tell_source(source, copy, self._services.clock.now_ms(), "removed")
+        if state.state == "following":
+            self._tell_source(copy, "removed")
         self._send(expiry.remove(self._open()))
+
+    def _tell_source(self, copy: Copy, ending: str) -> None:
+        if not copy.mirror.is_s3:
+            with suppress(errors.Refused), closing(settings.open_source(self._services, copy.mirror)) as source:
+                report.tell_source(source, copy, self._services.clock.now_ms(), ending)
 
 
 def _pin_name(name: str) -> str:
