@@ -25,6 +25,7 @@ _PATH_MISTAKES = (
     (re.compile(r"\{[^{}/]*(?:\.\.|\w-\w|\u2026)[^{}/]*\}|\{[^{}/]*(?=/|$)"),
      "is not a range; write /mnt/disk{1...4} or /mnt/{a,b}"),
     (re.compile(r"(?<=[^/]):(?=/)"), "does not separate paths; use commas"),
+    (_BETWEEN_PATHS, "would separate two paths; write them without braces"),
 )
 
 
