@@ -17,18 +17,18 @@ if TYPE_CHECKING:
         Removed,
         Restored,
         Stat,
-        Stored,
     )
     from p2pfs.client.client import Client
     from p2pfs.client.notebook import as_json
     from p2pfs.client.reports import Audited, Collected, Drained, Forgotten, LostPin, Scrubbed, Status
+    from p2pfs.client.upload.receipts import Stored
 
 __all__ = [
     "Audited", "Client", "Collected", "Drained", "Entry", "Explanation", "Forgotten", "Imported", "LostPin", "Peer",
     "PinRow", "Placement", "Progress", "Removed", "Restored", "Scrubbed", "Stat", "Status", "Stored",
     "as_json",
 ]
-_HOMES = {"Client": "client", "as_json": "notebook"} | dict.fromkeys(
+_HOMES = {"Client": "client", "as_json": "notebook", "Stored": "upload.receipts"} | dict.fromkeys(
     ("Audited", "Collected", "Drained", "Forgotten", "LostPin", "Scrubbed", "Status"), "reports"
 )
 

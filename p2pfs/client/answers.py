@@ -1,7 +1,6 @@
 """Typed responses about content and members: named as in docs/internals/PROTOCOL.md section 5.
 
-`reports` has the responses about maintenance, and `parsing` validates both. Programs unpack these tuples, so new fields
-are added as described in `extra_fields`.
+`reports` has the responses about maintenance. A field that a node of the last release omits needs a default.
 """
 
 from __future__ import annotations
@@ -12,7 +11,6 @@ from typing import NamedTuple
 from p2pfs.client.notebook import add_notebook_repr
 from p2pfs.client.parity_answers import ConvertStep, Copy, Parity, StripePlacement, Stripes, Survives
 from p2pfs.core.disk_report import DiskReport
-from p2pfs.core.extra_fields import ExtraFields
 from p2pfs.core.ipld.cid import CID
 
 
@@ -28,31 +26,9 @@ class Progress(NamedTuple):
 OnProgress = Callable[[Progress], None]
 
 
-class Stored(NamedTuple):
-    """The result of a store: what was written durably, and where."""
+class Entry(NamedTuple):
+    """An entry of a directory."""
 
-    cid: CID
-    name: str
-    size: int
-    sha256: str | None
-    """SHA-256 of the file in hex, as sha256sum prints it. None for a directory."""
-    blocks: int
-    new_blocks: int
-    new_bytes: int
-    """Bytes of the blocks that no node had before."""
-    replicas: int
-    """The lowest number of durable replicas of any block."""
-    nodes: list[str]
-    """Names of the nodes that hold some of the blocks."""
-    link: str | None = None
-    """For encrypted content, the link to use instead of the CID. It may contain the key.
-
-    `cid`, `blocks` and the other fields then describe the ciphertext, `size` is the plaintext size, and `sha256` is
-    None.
-    """
-
-
-class _Entry(NamedTuple):
     name: str
     cid: CID
     type: str
@@ -61,11 +37,6 @@ class _Entry(NamedTuple):
     """File size in bytes. None for a directory."""
     link: str | None = None
     """The link of an entry in an encrypted directory. `cid` is then the directory's CID."""
-
-
-class Entry(ExtraFields, _Entry):
-    """An entry of a directory."""
-
     mode: int | None = None
     """The 12 permission bits, if they were stored."""
     mtime: list[int] | None = None
@@ -83,22 +54,21 @@ class Bucket(NamedTuple):
     """Unix time in seconds."""
 
 
-class _Snapshot(NamedTuple):
+class Snapshot(NamedTuple):
+    """A bucket's contents, pinned as a directory."""
+
     cid: CID
     name: str
     """Name of the pin."""
     size: int
     objects: int
-
-
-class Snapshot(ExtraFields, _Snapshot):
-    """A bucket's contents, pinned as a directory."""
-
     encrypted: int = 0
     """How many of the objects have SSE-C. Their files hold ciphertext."""
 
 
-class _PinRow(NamedTuple):
+class PinRow(NamedTuple):
+    """A pin: a root that the cluster retains."""
+
     cid: CID
     name: str
     size: int
@@ -107,16 +77,13 @@ class _PinRow(NamedTuple):
     blocks: int
     created: float
     """When it was pinned, as Unix time in seconds."""
-
-
-class PinRow(ExtraFields, _PinRow):
-    """A pin: a root that the cluster retains."""
-
     coding: str | None = None
     """With parity, `K+M[,MAP][,pending]`, as in `Stored`. `replicas` then applies to blocks outside stripes."""
 
 
-class _Listed(NamedTuple):
+class Listed(NamedTuple):
+    """A row of a listing: a name with its newest version, or one version of a name."""
+
     cid: CID
     name: str
     """Empty for an unnamed pin."""
@@ -131,17 +98,14 @@ class _Listed(NamedTuple):
     """For a removed version, the time until which `restore` can recover it."""
     expires: float | None = None
     """When it is removed automatically. None if it never expires."""
-
-
-class Listed(ExtraFields, _Listed):
-    """A row of a listing: a name with its newest version, or one version of a name."""
-
     replicas: int | None = None
     coding: str | None = None
     """With parity, `K+M[,MAP][,pending]`, as in `Stored`."""
 
 
-class _Version(NamedTuple):
+class Version(NamedTuple):
+    """One of the roots pinned under a name."""
+
     cid: CID
     name: str
     size: int
@@ -152,11 +116,6 @@ class _Version(NamedTuple):
     shared_blocks: int | None
     """Blocks shared with the previous version. None for the oldest version, or if counting would take too long."""
     shared_bytes: int | None
-
-
-class Version(ExtraFields, _Version):
-    """One of the roots pinned under a name."""
-
     coding: str | None = None
     """With parity, `K+M[,MAP][,pending]`, as in `Stored`."""
 
@@ -178,7 +137,9 @@ class Transfer(NamedTuple):
     """The client's address. Empty for the control socket, which the HTTP gateway also uses."""
 
 
-class _Stat(NamedTuple):
+class Stat(NamedTuple):
+    """Information about a root or a path inside it."""
+
     cid: CID
     type: str
     size: int | None
@@ -191,11 +152,6 @@ class _Stat(NamedTuple):
     sha256: str | None
     pins: list[str]
     """Names under which exactly this root is pinned, newest first."""
-
-
-class Stat(ExtraFields, _Stat):
-    """Information about a root or a path inside it."""
-
     total_size: int | None = None
     """Size in bytes of the file, or of all files below the directory."""
     created: float | None = None
@@ -211,23 +167,22 @@ class Stat(ExtraFields, _Stat):
     """For an encrypted object, `AES256`, `aws:kms` or `SSE-C`. `cid` and `bytes` then describe the ciphertext."""
 
 
-class _MemberRoom(NamedTuple):
+class MemberRoom(NamedTuple):
+    """The storage capacity of one member in bytes. A field is None if the member did not report it."""
+
     name: str
     state: str
     used: int | None
     free: int | None
     held: int | None
     """The part of `used` taken by blocks that no pin references, mostly from removed files."""
-
-
-class MemberRoom(ExtraFields, _MemberRoom):
-    """The storage capacity of one member in bytes. A field is None if the member did not report it."""
-
     free_inodes: int | None = None
     """On the disk that has the smallest share of them left. Also None if they are unlimited."""
 
 
-class _Room(NamedTuple):
+class Room(NamedTuple):
+    """The storage capacity of the cluster in bytes."""
+
     used: int
     free: int
     copies: int
@@ -238,11 +193,6 @@ class _Room(NamedTuple):
     until: float | None
     """When the last of the `held` blocks may be garbage-collected, as Unix time in seconds."""
     members: list[MemberRoom]
-
-
-class Room(ExtraFields, _Room):
-    """The storage capacity of the cluster in bytes."""
-
     shortage: str = ""
     """Why blocks get fewer replicas than configured, and what to do. Empty unless required nodes are down."""
     disks: list[DiskReport] | None = None
@@ -269,27 +219,26 @@ class Room(ExtraFields, _Room):
     """The highest share of any disk's inodes that is in use, from 0 to 1."""
 
 
-class _Placement(NamedTuple):
+class Placement(NamedTuple):
+    """The nodes that should hold a block (`owners`) and those that do (`holders`).
+
+    For a leaf in a stripe, `missing` is the number of replicas that would make up for the stripe's missing blocks.
+    """
+
     cid: CID
     kind: str
     bytes: int | None
     owners: list[str]
     holders: list[str]
     missing: int
-
-
-class Placement(ExtraFields, _Placement):
-    """The nodes that should hold a block (`owners`) and those that do (`holders`).
-
-    For a leaf in a stripe, `missing` is the number of replicas that would make up for the stripe's missing blocks.
-    """
-
     copies: list[Copy] | None = None
     """The node and disk of each copy. Only for content with parity."""
     stripe: StripePlacement | None = None
 
 
-class _Explanation(NamedTuple):
+class Explanation(NamedTuple):
+    """A summary of the placement of all blocks of a root. A leaf in a complete stripe counts as fully replicated."""
+
     cid: CID
     blocks: int
     bytes: int
@@ -302,11 +251,6 @@ class _Explanation(NamedTuple):
     asked: int
     unreachable: list[str]
     advice: str
-
-
-class Explanation(ExtraFields, _Explanation):
-    """A summary of the placement of all blocks of a root. A leaf in a complete stripe counts as fully replicated."""
-
     coding: str | None = None
     """With parity, `K+M[,MAP][,pending]`, as in `Stored`."""
     survives: Survives | None = None
@@ -334,19 +278,17 @@ class FetchEnd(NamedTuple):
     """Bytes that were already present and correct."""
 
 
-class _ExportEnd(NamedTuple):
-    cid: CID
-    blocks: int
-
-
-class ExportEnd(ExtraFields, _ExportEnd):
+class ExportEnd(NamedTuple):
     """The final response to EXPORT."""
 
+    cid: CID
+    blocks: int
     encrypted: bool = False
     """Whether the REF names an object with SSE-C."""
 
 
-class _Peer(NamedTuple):
+class Peer(NamedTuple):
+    """A member of the cluster."""
 
     name: str
     id: str
@@ -364,23 +306,15 @@ class _Peer(NamedTuple):
     clock_ahead_s: float = 0.0
     error: str = ""
     """The last error from this member, for as long as it makes the member less trusted."""
-
-
-class Peer(ExtraFields, _Peer):
-    """A member of the cluster."""
-
     free: int | None = None
     """Bytes that the member can still store."""
 
 
-class _Removed(NamedTuple):
-    cid: CID
-    name: str
-
-
-class Removed(ExtraFields, _Removed):
+class Removed(NamedTuple):
     """A removed pin. For an object, and from an older node, only `cid` and `name` are set."""
 
+    cid: CID
+    name: str
     size: int | None = None
     created: float | None = None
     """When it was stored, as Unix time in seconds."""
@@ -394,14 +328,11 @@ class Unpinned(NamedTuple):
     removed: list[Removed]
 
 
-class _Restored(NamedTuple):
-    cid: CID
-    name: str
-
-
-class Restored(ExtraFields, _Restored):
+class Restored(NamedTuple):
     """A removed pin that was restored."""
 
+    cid: CID
+    name: str
     was_removed: bool = True
     """False if there was nothing to restore, and this is the pin that exists."""
 
@@ -422,18 +353,15 @@ class ImportedRoot(NamedTuple):
     pinned: bool
 
 
-class _Imported(NamedTuple):
+class Imported(NamedTuple):
+    """The result of a CAR import."""
+
     roots: list[ImportedRoot]
     blocks: int
     new_blocks: int
     new_bytes: int
     replicas: int
     """The lowest number of durable replicas of any block below the roots."""
-
-
-class Imported(ExtraFields, _Imported):
-    """The result of a CAR import."""
-
     coding: str | None = None
     """With parity, `K+M[,MAP][,pending]`, as in `Stored`."""
     survives: Survives | None = None

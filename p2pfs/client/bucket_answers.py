@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from p2pfs.core.extra_fields import ExtraFields
 from p2pfs.core.file_selection import SkippedEntry
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.tree_change import Change
 from p2pfs.core.pattern_check import UnmatchedPattern
 
 
-class _ObjectVersion(NamedTuple):
+class ObjectVersion(NamedTuple):
+    """A version of an object, or a delete marker."""
+
     name: str
     """The full key."""
     cid: CID | None
@@ -25,11 +26,6 @@ class _ObjectVersion(NamedTuple):
     is_latest: bool
     is_encrypted: bool
     """Whether `cid` gives ciphertext."""
-
-
-class ObjectVersion(ExtraFields, _ObjectVersion):
-    """A version of an object, or a delete marker."""
-
     encryption: str | None = None
     """`AES256`, `aws:kms` or `SSE-C`."""
     ref: str | None = None

@@ -9,7 +9,6 @@ from p2pfs.client.parity_answers import ConvertStep as ConvertStep  # programs i
 from p2pfs.client.parity_answers import Parity, ParityNote, Stripes
 from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.disk_report import DiskReport
-from p2pfs.core.extra_fields import ExtraFields
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.mirror.reports import MirroredBy, MirrorState
 from p2pfs.core.raft.group_view import LedgerView
@@ -97,29 +96,23 @@ class Collected(NamedTuple):
     dry_run: bool
 
 
-class _DrainStep(NamedTuple):
-    left_blocks: int
-    left_bytes: int
-
-
-class DrainStep(ExtraFields, _DrainStep):
+class DrainStep(NamedTuple):
     """The data that other nodes still have to take over in a drain."""
 
+    left_blocks: int
+    left_bytes: int
     waits_for: str = ""
     """A readable explanation of which nodes lack the data, and why."""
 
 
-class _Drained(NamedTuple):
+class Drained(NamedTuple):
+    """The state of a drain."""
+
     is_draining: bool
     is_drained: bool
     """Every block here has all its replicas on other nodes, so the node can be stopped."""
     left_blocks: int
     left_bytes: int
-
-
-class Drained(ExtraFields, _Drained):
-    """The state of a drain."""
-
     waits_for: str = ""
     """A readable explanation of which nodes lack the remaining data, and why."""
 
@@ -298,7 +291,9 @@ class Invited(NamedTuple):
     """The address that the joining machine connects to."""
 
 
-class _AccessToken(NamedTuple):
+class AccessToken(NamedTuple):
+    """A bearer token for the HTTP gateway."""
+
     token: str
     """The secret for `Authorization: Bearer TOKEN`. Anyone who has it has its rights until it expires."""
     id: str
@@ -308,11 +303,6 @@ class _AccessToken(NamedTuple):
     """Unix time in seconds."""
     url: str
     """URL of this node's HTTP gateway, or empty if it is not running. Other nodes also accept the token."""
-
-
-class AccessToken(ExtraFields, _AccessToken):
-    """A bearer token for the HTTP gateway."""
-
     why_closed: str = ""
     """Why the node's HTTP gateway is not running."""
     ca: str = ""
@@ -341,18 +331,15 @@ class BucketQuota(NamedTuple):
     """The limit in bytes, or 0 for no limit."""
 
 
-class _AccessKey(NamedTuple):
+class AccessKey(NamedTuple):
+    """An access key for S3 clients."""
+
     access_key: str
     role: str
     bucket: str
     """The buckets that the key is restricted to, separated by commas, or empty for all buckets."""
     created: float
     """Unix time in seconds."""
-
-
-class AccessKey(ExtraFields, _AccessKey):
-    """An access key for S3 clients."""
-
     name: str = ""
     """A label for people."""
     expires: float | None = None
@@ -363,16 +350,13 @@ class AccessKey(ExtraFields, _AccessKey):
     """Unix time in seconds, up to an hour before the real last use. None if no use is recorded."""
 
 
-class _NewAccessKey(NamedTuple):
+class NewAccessKey(NamedTuple):
+    """A newly created access key, with the secret that signs requests. The other fields are as in `AccessKey`."""
+
     access_key: str
     secret_key: str
     role: str
     bucket: str
-
-
-class NewAccessKey(ExtraFields, _NewAccessKey):
-    """A newly created access key, with the secret that signs requests. The other fields are as in `AccessKey`."""
-
     name: str = ""
     created: float | None = None
     expires: float | None = None
@@ -415,7 +399,9 @@ class AuditState(NamedTuple):
     unreadable: list[CID]
 
 
-class _ScrubState(NamedTuple):
+class ScrubState(NamedTuple):
+    """The state of the scrub, as shown by `status`."""
+
     oldest_s: float | None
     """Upper bound on the time since any block was last verified, or None if unknown."""
     period_s: float
@@ -424,11 +410,6 @@ class _ScrubState(NamedTuple):
     bytes: int
     bad_blocks: int
     is_running: bool
-
-
-class ScrubState(ExtraFields, _ScrubState):
-    """The state of the scrub, as shown by `status`."""
-
     done: int | None = None
     """Shards scrubbed, out of `total`, while a requested scrub is running."""
     total: int | None = None
@@ -469,7 +450,9 @@ class WorkerState(NamedTuple):
     last_error: str
 
 
-class _Status(NamedTuple):
+class Status(NamedTuple):
+    """The health of the node and the cluster (docs/internals/OUTPUT.md). Older nodes omit fields with a default."""
+
     verdict: str
     """`healthy`, `degraded`, `at-risk` or `lost`."""
     reasons: list[str]
@@ -501,11 +484,6 @@ class _Status(NamedTuple):
     audit: AuditState | None = None
     scrub: ScrubState | None = None
     is_draining: bool | None = None
-
-
-class Status(ExtraFields, _Status):
-    """The health of the node and the cluster (docs/internals/OUTPUT.md). Older nodes omit fields with a default."""
-
     scarce_pins: int | None = None
     """Pins whose replica count is lower than `replicas`."""
     replicas_kept: int | None = None
@@ -554,15 +532,12 @@ class Reach(NamedTuple):
     """Why the member was unreachable, or empty on success."""
 
 
-class _Facts(NamedTuple):
+class Facts(NamedTuple):
+    """Diagnostics of one node. A field is None if the node is too old to report it, or did not respond."""
+
     name: str
     id: str
     version: str
-
-
-class Facts(ExtraFields, _Facts):
-    """Diagnostics of one node. A field is None if the node is too old to report it, or did not respond."""
-
     state: str | None = None
     """The member's state as seen by the connected node."""
     error: str | None = None

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from typing import Annotated, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.extra_fields import ExtraFields
 from p2pfs.core.json_records import (
     REQUIRED,
     Count,
@@ -43,7 +42,9 @@ class Inodes(NamedTuple):
         return max(0.0, 1 - (self.free or 0) / self.total) if self.total else 0.0
 
 
-class _DiskReport(NamedTuple):
+class DiskReport(NamedTuple):
+    """One disk of a node, as of its last check."""
+
     node: _Text
     """The node's name."""
     node_id: _Text
@@ -62,11 +63,6 @@ class _DiskReport(NamedTuple):
     used_bytes: Count = 0
     free_bytes: Count = 0
     quarantined: Count = 0
-
-
-class DiskReport(ExtraFields, _DiskReport):
-    """One disk of a node, as of its last check."""
-
     inodes: Count | None = None
     """How many files its file system can hold. None, like the next, if that is unknown or unlimited."""
     free_inodes: Count | None = None

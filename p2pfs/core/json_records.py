@@ -211,8 +211,7 @@ def _record(record: Any, strict: bool) -> Check:
     fields = [(name, keys[name], _decoder(hint, strict and bool(keys[name]))) for name, hint in hints.items()]
     known = _all_keys(record)
     required = {
-        keys[name] for name, hint in hints.items()
-        if REQUIRED in _marks(hint) or (name in record._fields and name not in record._field_defaults)
+        keys[name] for name, hint in hints.items() if REQUIRED in _marks(hint) or name not in record._field_defaults
     } - {""}
 
     def convert(value: Any) -> Any:

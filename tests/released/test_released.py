@@ -19,7 +19,7 @@ import pytest
 from devtools.harness.cluster import CLI, Node, free_port, run, wait_until
 from devtools.harness.s3 import S3Client
 from p2pfs import Client
-from p2pfs.client import answers, reports
+from p2pfs.client import Stored, answers, reports
 from p2pfs.core.json_records import decode
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol.wire import decode_body
@@ -54,7 +54,7 @@ READERS: dict[str, tuple[Callable[[Any], object] | None, Callable[[Any], object]
     "STAT": (None, parser_for(answers.Stat)),
     "EXPLAIN": (each(parser_for(answers.Placement)), parser_for(answers.Explanation)),
     "EXPORT": (None, parser_for(answers.ExportEnd)),
-    "FETCH": (None, parser_for(answers.FetchEnd)), "STORE": (None, parser_for(answers.Stored)),
+    "FETCH": (None, parser_for(answers.FetchEnd)), "STORE": (None, parser_for(Stored)),
     "UNPIN": (None, parser_for(answers.Unpinned)),
     "RESTORE": (None, parser_for(answers.Repinned)), "PEERS": (each(parser_for(answers.Peer)), None),
     "STATUS": (None, parser_for(reports.Status)),

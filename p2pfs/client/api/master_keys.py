@@ -15,7 +15,6 @@ from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.reports import KeyWarning
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.extra_fields import ExtraFields
 from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 
@@ -49,16 +48,13 @@ class MasterKeys(NamedTuple):
     warnings: list[KeyWarning]
 
 
-class _ExportedKeys(NamedTuple):
+class ExportedKeys(NamedTuple):
+    """The result of exporting the master keys."""
+
     path: str
     versions: int
     missing: list[str]
     """The versions that no reachable member has, and that the file therefore lacks."""
-
-
-class ExportedKeys(ExtraFields, _ExportedKeys):
-    """The result of exporting the master keys."""
-
     set_aside: str = ""
     """The new path of the file that was in its place, if that could not be read as an export."""
 

@@ -7,7 +7,6 @@ from typing import Any, NamedTuple
 from p2pfs import errors
 from p2pfs.client.api.shared_state import ClientBase
 from p2pfs.client.argument_checks import Ref, check_finite, checks_arguments, ref_text
-from p2pfs.core.extra_fields import ExtraFields
 from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 from p2pfs.crypt import is_link
@@ -15,7 +14,9 @@ from p2pfs.crypt import is_link
 DEFAULT_EXPIRES_S = 7 * 24 * 3600
 
 
-class _Share(NamedTuple):
+class Share(NamedTuple):
+    """A link that opens one file or folder without a login."""
+
     id: str
     """Identifies the link for a revocation; not secret."""
     ref: str
@@ -33,11 +34,6 @@ class _Share(NamedTuple):
     """Whether the link shows new versions. A link to a CID does not."""
     issuer: str
     """The id of the token, certificate or access key that made the link, if any. Revoking it ends the link."""
-
-
-class Share(ExtraFields, _Share):
-    """A link that opens one file or folder without a login."""
-
     has_own_address: bool = False
     """Whether `url` follows `[gateway] share_url` or `share_listen`, rather than the console's address."""
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from p2pfs.core.extra_fields import ExtraFields
-
 
 class RowResult(NamedTuple):
     """The outcome for one bucket, access key, object or version."""
@@ -24,7 +22,9 @@ class RowResult(NamedTuple):
 OnRow = Callable[[RowResult], None]
 
 
-class _Exported(NamedTuple):
+class Exported(NamedTuple):
+    """The result of exporting all buckets."""
+
     path: str
     buckets: int
     access_keys: int
@@ -38,11 +38,6 @@ class _Exported(NamedTuple):
     removed_exports: int
     removed_bytes: int
     warnings: list[str]
-
-
-class Exported(ExtraFields, _Exported):
-    """The result of exporting all buckets."""
-
     master_keys: list[str] | None = None
     """The fingerprints of the master keys that its encrypted objects need. The backup does not have these keys."""
     pins: int | None = None
@@ -51,7 +46,9 @@ class Exported(ExtraFields, _Exported):
     """The blocks that were damaged in the backup, and were fetched again."""
 
 
-class _Merged(NamedTuple):
+class Merged(NamedTuple):
+    """Row counts by outcome, for an import or for restoring or discarding conflicts."""
+
     restored: int = 0
     replaced: int = 0
     """Written over a different row."""
@@ -70,11 +67,6 @@ class _Merged(NamedTuple):
     displaced_history: str = ""
     ignored_lines: int = 0
     """Lines after the last checkpoint of a node's ledger journal."""
-
-
-class Merged(ExtraFields, _Merged):
-    """Row counts by outcome, for an import or for restoring or discarding conflicts."""
-
     kept_settings: int = 0
     """The buckets whose settings an import was to restore, and did not. Their rows also count as `kept`. One that
     differs only in its tags, notifications or quota counts only there."""

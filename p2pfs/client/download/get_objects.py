@@ -63,7 +63,10 @@ def get_objects(
             download = _ObjectsDownload(calls, deadline, progress, listing)
             files = download.download(listing.id, target, key, origin, total_bytes=listing.size)
             it = Updated(target, files, 0, 0, 0, 0)
-    return FetchedObjects(*it, listing.folder_markers, listing.left_out + it.left_out, it.changes)
+    return FetchedObjects(
+        it.path, it.new, it.changed, it.same, it.deleted, it.kept, listing.folder_markers,
+        listing.left_out + it.left_out, it.changes,
+    )
 
 
 def _list(calls: Calls, name: str, deadline: Deadline) -> Iterator[Listed]:

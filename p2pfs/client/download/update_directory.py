@@ -22,7 +22,6 @@ from p2pfs.client.download.matching_ranges import BlockRange
 from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs
 from p2pfs.client.download.staging_dir import mark_finished
 from p2pfs.client.download.update.tree_updater import TreeUpdater
-from p2pfs.core.extra_fields import ExtraFields
 from p2pfs.core.file_selection import SkippedEntry
 from p2pfs.core.ipld import branch, dag
 from p2pfs.core.ipld.cid import CID
@@ -35,7 +34,9 @@ Ranges = list[tuple[int, int]]
 """(start, stop) byte ranges of a file."""
 
 
-class _Updated(NamedTuple):
+class Updated(NamedTuple):
+    """Counts of the files and symbolic links that an update handled, or would handle in a dry run."""
+
     path: str
     new: int
     changed: int
@@ -43,15 +44,9 @@ class _Updated(NamedTuple):
     deleted: int
     kept: int
     """Local-only entries that were left alone."""
-
-
-class Updated(ExtraFields, _Updated):
-    """Counts of the files and symbolic links that an update handled, or would handle in a dry run."""
-
     changes: list[Change] | None = None
     """In a dry run, what would be written and deleted, sorted by path."""
-
-    left_out: list[SkippedEntry] = []  # noqa: RUF012 - each result brings its own
+    left_out: list[SkippedEntry] = []  # noqa: RUF012 - never changed in place
     """The files of nodes, which were not touched, and what `delete` kept because it is not known to be deleted."""
 
 

@@ -3,42 +3,54 @@
 from __future__ import annotations
 
 import os
-from typing import Any
+from typing import Any, NamedTuple
 
-from p2pfs.client import answers
+from p2pfs.client.notebook import add_notebook_repr
 from p2pfs.client.parity_answers import Survives
-from p2pfs.core.extra_fields import ExtraFields
 from p2pfs.core.file_selection import FileSelection, SkippedEntry
+from p2pfs.core.ipld.cid import CID
 from p2pfs.core.json_records import decode
 from p2pfs.core.pattern_check import UnmatchedPattern
 
 
-class Stored(ExtraFields, answers.Stored):
+class Stored(NamedTuple):
     """The result of a store: what was written durably, and where."""
 
-    left_out: list[SkippedEntry] = []  # noqa: RUF012 - each receipt brings its own
+    cid: CID
+    name: str
+    size: int
+    sha256: str | None
+    """SHA-256 of the file in hex, as sha256sum prints it. None for a directory."""
+    blocks: int
+    new_blocks: int
+    new_bytes: int
+    """Bytes of the blocks that no node had before."""
+    replicas: int
+    """The lowest number of durable replicas of any block."""
+    nodes: list[str]
+    """Names of the nodes that hold some of the blocks."""
+    link: str | None = None
+    """For encrypted content, the link to use instead of the CID. It may contain the key.
+
+    `cid`, `blocks` and the other fields then describe the ciphertext, `size` is the plaintext size, and `sha256` is
+    None.
+    """
+    left_out: list[SkippedEntry] = []  # noqa: RUF012 - never changed in place
     """Selected entries of a directory that could not be stored or belong to a node, and files that kept changing."""
-
-    lost: list[str] = []  # noqa: RUF012
+    lost: list[str] = []  # noqa: RUF012 - never changed in place
     """Properties of some files (`executable`) that a download will not restore unless `preserve` is used."""
-
     disk_replicas: int | None = None
     """The replicas that the nodes aim for by using several disks each, if any do. `replicas` then counts nodes."""
-
     coding: str | None = None
     """With parity, `K+M[,MAP][,pending]`. MAP is the CID of the stripe map, if any stripe was written. `pending` means
     that some leaves got replicas instead, and are converted later."""
-
     survives: Survives | None = None
     """The failures that the stripes could survive when they were written. None if there are none."""
-
     excluded: int = 0
     """The number of entries that patterns or `one_file_system` excluded. A directory counts as one."""
-
     excluded_paths: list[str] | None = None
     """After a dry run, those entries. Directories end with a slash."""
-
-    unmatched: list[UnmatchedPattern] = []  # noqa: RUF012
+    unmatched: list[UnmatchedPattern] = []  # noqa: RUF012 - never changed in place
     """Exclude patterns that matched nothing. Of those in files, only the ones that seem to be mistakes."""
 
 
@@ -52,3 +64,6 @@ def parse_receipt(response: dict[str, Any], selection: FileSelection, top: bytes
         left_out=[*selection.skipped, *node_skipped], lost=selection.lost_modes, excluded=selection.excluded,
         excluded_paths=selection.excluded_paths, unmatched=selection.unmatched,
     )
+
+
+add_notebook_repr(globals())

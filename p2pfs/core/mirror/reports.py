@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from p2pfs.core.extra_fields import ExtraFields
-
 
 class MirrorState(NamedTuple):
     """A mirror in this cluster."""
@@ -65,16 +63,13 @@ class MirrorResult(NamedTuple):
     """The number of reported entries that failed, are missing or were skipped."""
 
 
-class _MirroredBy(NamedTuple):
+class MirroredBy(NamedTuple):
+    """Another cluster that mirrors this one."""
+
     name: str
     """The name in its certificate."""
     complete: float
     """Up to when its copy is complete, as it last reported; 0 if it never was."""
-
-
-class MirroredBy(ExtraFields, _MirroredBy):
-    """Another cluster that mirrors this one."""
-
     condition: str | None = None
     """`complete`, `empty`, `incomplete`, `full`, `stopped`, `promoted` or `removed`. None from a mirror of 0.9."""
     only: tuple[str, ...] = ()

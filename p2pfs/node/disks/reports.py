@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from p2pfs.config import Config
 from p2pfs.core.disk_report import MAX_DISKS, DiskReport, ReportedDisks, printable_text
@@ -67,13 +67,19 @@ class DiskReports:
         )
 
     def _completed(self, report: DiskReport) -> DiskReport:
-        for name, value in self.hardware.table.by_id.get(report.id, Hardware())._asdict().items():
-            setattr(report, name, printable_text(value) if isinstance(value, str) else value)
-        report.failing = self._disks.failing_reasons().get(report.id)
-        if store := next((it.store for it in self._disks.readable() if it.id == report.id), None):
-            (report.inodes, report.free_inodes), report.reclaimable_bytes = store.inodes, store.index.packs.dead_bytes
-            report.errors = (report.errors or 0) + report.quarantined
-        return report
+        hardware: dict[str, Any] = {
+            name: printable_text(value) if isinstance(value, str) else value
+            for name, value in self.hardware.table.by_id.get(report.id, Hardware())._asdict().items()
+        }
+        report = report._replace(**hardware, failing=self._disks.failing_reasons().get(report.id))
+        store = next((it.store for it in self._disks.readable() if it.id == report.id), None)
+        if store is None:
+            return report
+        inodes, free_inodes = store.inodes
+        return report._replace(
+            inodes=inodes, free_inodes=free_inodes, reclaimable_bytes=store.index.packs.dead_bytes,
+            errors=(report.errors or 0) + report.quarantined,
+        )
 
     def of_cluster(self) -> list[DiskReport]:
         """Return the disks of all members by node name. One that reports none gets a row in the state `unknown`."""

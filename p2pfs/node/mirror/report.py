@@ -120,8 +120,8 @@ def refresh_mirror_gauges(services: Services) -> None:
         if it.state == "following":
             for gauge, value in zip(gauges, (it.complete or 0, it.failed, it.has_alert), strict=True):
                 gauge.labels(it.name).set(value)
-    for name, complete in followers:
-        metrics.MIRRORED.labels(name).set(complete)
+    for follower in followers:
+        metrics.MIRRORED.labels(follower.name).set(follower.complete)
 
 
 def entry(outcome: str, row: Row, reason: str = "") -> MirrorEntry:

@@ -16,7 +16,7 @@ import pytest
 
 from devtools.harness.cluster import ROOT, Cluster, wait_until
 from p2pfs import Client
-from p2pfs.client import answers, reports
+from p2pfs.client import Stored, reports
 from p2pfs.core.json_records import decode, encode
 from p2pfs.gateway.api.openapi import role_for
 from p2pfs.gateway.api.routes import ROUTES
@@ -42,7 +42,7 @@ def test_curl_stores_files_and_streams_and_gets_them_back(api: Api, tmp_path: Pa
         (["-T", "-", "-H", "Expect: 100-continue", f"{api.url}files/asked"], "asked"),
     ):
         code, printed = api.curl(*args, input=data)
-        stored = decode(answers.Stored, json.loads(printed))
+        stored = decode(Stored, json.loads(printed))
         assert (code, stored.size, stored.sha256) == (0, len(data), hashlib.sha256(data).hexdigest())
         assert api.curl(f"{api.url}files/{name}", role="read") == (0, data)
         assert api.curl("-r", "100-199", f"{api.url}files/{name}", role="read") == (0, data[100:200])

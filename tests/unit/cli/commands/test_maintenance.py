@@ -87,7 +87,7 @@ def test_removed_names_are_listed_for_people_pipes_and_scripts(
     code, output, error = cli("ls", "--removed", "b", "c", "a")
     assert (code, output) == (errors.NotFound.exit_code, lines["b"] + lines["a"])
     assert "no removed name matches 'c'" in error
-    assert [set(row) for row in run.json("ls", "--removed", "a")] == [{*Listed._fields, "replicas", "coding"}]
+    assert [set(row) for row in run.json("ls", "--removed", "a")] == [set(Listed._fields)]
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
     first, *rows = cli("ls", "--removed")[1].splitlines()
     assert "restore NAME" in first
