@@ -28,7 +28,6 @@ from p2pfs import errors, green, ini, linux, logs, out_of_memory, spare_memory, 
 from p2pfs.config import Config, absent_disks, load, merge_reloadable, new_secret, override_warnings, to_ini
 from p2pfs.config.loading import PROVISION_VARIABLES
 from p2pfs.config.value_types import is_wildcard
-from p2pfs.core import abbreviations
 from p2pfs.core.auth import https_trust
 from p2pfs.core.auth.invitation import MAX_TEXT
 from p2pfs.systemd import Notifier
@@ -156,8 +155,6 @@ def main(argv: list[str] | None = None) -> int:
             with contextlib.redirect_stdout(captured):
                 arguments = docopt.docopt(USAGE, words, version=f"p2pfs-node {VERSION}")
         except docopt.DocoptExit as error:
-            if (expanded := abbreviations.expand(words, abbreviations.NODE)) != words:
-                return main(expanded)
             # Print only the usage: the rest of docopt's message quotes arguments, which may contain a secret.
             raise errors.UsageError(f"invalid arguments\n{error.usage.strip()}\nTry p2pfs-node --help.") from None
         except SystemExit:  # --help or --version

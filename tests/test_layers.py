@@ -83,7 +83,6 @@ LAYERS = {
     "gateway": Layer({"errors", "units", "config", "core", "client", "crypt", "net", "green", "batcher", "logs",
                       "out_of_memory", "metrics", "pacing", "terminal", "s3_formats", "gateway"},
                      "the gateway serves HTTP and is a client of the node: it knows no block store and no member"),
-    "doors": Layer({"gateway"}, "doors only forwards to the gateway, for running nodes of older versions"),
     "__init__": Layer({"client", "core", "errors", "version"}, "the package offers the client and patches nothing"),
     "__main__": Layer({"cli"}, "python -m p2pfs is the command line"),
 }

@@ -73,10 +73,7 @@ def parse(words: list[str]) -> dict[str, Any]:
         return options | {name: _expand_home(options[name]) for name in PATH_OPTIONS}
     except DocoptExit:
         from p2pfs.cli import usage_errors
-        from p2pfs.core import abbreviations
 
-        if (expanded := abbreviations.expand(words, abbreviations.CLI)) != words:
-            return parse(expanded)
         raise errors.UsageError(usage_errors.explain(words, list(COMMANDS))) from None
     except SystemExit:
         from p2pfs.cli import help_pages, usage_errors

@@ -5,16 +5,12 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from p2pfs.client.notebook import add_notebook_repr
-from p2pfs.client.parity_answers import ConvertStep as ConvertStep  # programs import it from here
-from p2pfs.client.parity_answers import Parity, ParityNote, Stripes
+from p2pfs.client.parity_answers import ConvertStep, Parity, ParityNote, Stripes
 from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.disk_report import DiskReport
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.mirror.reports import MirroredBy, MirrorState
 from p2pfs.core.raft.group_view import LedgerView
-
-Figures = AuditCounts
-"""The former name of the type of `Status.health`."""
 
 
 class AuditStep(NamedTuple):

@@ -1,4 +1,4 @@
-"""Describes the public interface as the lines of surface.txt, which started from commit 2295955.
+"""Describes what the user docs promise to programs, as the lines of surface.txt.
 
     NAME = WORDS    must not change
     NAME : WORDS    may gain words
@@ -10,14 +10,12 @@ not a breaking change: edit its line by hand.
 from __future__ import annotations
 
 import ast
-import contextlib
 import functools
-import importlib
 import inspect
 import re
 import sys
 import typing
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -25,12 +23,9 @@ import p2pfs
 from p2pfs import client, daemon, errors, metrics
 from p2pfs.cli import usage
 from p2pfs.cli.commands import top_state
-from p2pfs.client import answers, reports
-from p2pfs.client.rpc.calls import Answers
+from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.config import ALL_OPTIONS
-from p2pfs.core import abbreviations
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.protocol import wire
 from p2pfs.gateway import router
 from p2pfs.gateway.api.routes import ROUTES
 from p2pfs.gateway.s3.operations import OPERATIONS
@@ -44,12 +39,7 @@ def surface() -> list[str]:
 
 
 def tables() -> Iterator[str]:
-    """Yield the lines for wire verbs, options and metrics."""
-    for kind, table in {"verb": wire.VERBS, "record": wire.RECORDS}.items():
-        for verb in table.values():
-            words = [name for name, _ in verb.args]
-            words += [] if verb.max_body is None else [f"body<={verb.max_body}"]
-            yield f"{kind} {verb.name} = {' '.join([*words, 'for', *(right.name or '' for right in verb.needs)])}"
+    """Yield the lines for options and metrics."""
     for row in ALL_OPTIONS.values():
         yield f"option {row.name} = {row.default if isinstance(row.default, str) else row.default.shown}"
     for metric in metrics.table():
@@ -74,20 +64,15 @@ def routes() -> Iterator[str]:
 
 
 def python() -> Iterator[str]:
-    """Yield the lines for the Python API: exports, signatures, result fields and errors."""
+    """Yield the lines for the Python API: exports, signatures and errors."""
     yield f"p2pfs : {' '.join(sorted(p2pfs.__all__))}"
-    yield f"p2pfs.client : {' '.join(sorted(client.__all__))}"
+    yield f"p2pfs.client : {client.as_json.__name__}"
     yield from arguments("Client", client.Client)
-    for label, kind in {"Client": client.Client, "Answers": Answers, "CID": CID}.items():
+    for label, kind in {"Client": client.Client, "ResponseStream": ResponseStream, "CID": CID}.items():
         names = [name for name in dir(kind) if not name.startswith("_") and not hasattr(tuple, name)]
         yield f"{label} : {' '.join(names)}"
         for name in filter(lambda name: inspect.isroutine(getattr(kind, name)), names):
             yield from arguments(f"{label}.{name}", getattr(kind, name))
-    for name, shape in (vars(answers) | vars(reports)).items():
-        if hasattr(shape, "_fields") and not name.startswith("_"):  # these are also the JSON field names
-            yield f"answer {name} = {' '.join(shape._fields)}"
-            if later := [field for field in inspect.get_annotations(shape) if field not in shape._fields]:
-                yield f"answer {name} : {' '.join(later)}"
     for name, error in vars(errors).items():
         if inspect.isclass(error) and issubclass(error, errors.P2pfsError):
             parents = [parent.__name__ for parent in error.__mro__[1:-3]]
@@ -95,32 +80,24 @@ def python() -> Iterator[str]:
 
 
 def results() -> Iterator[str]:
-    """Yield the fields of all results, however deeply nested, under each name by which a pickle may refer to them.
-
-    These are also the fields of `--json`. A pickle has the values by position, so a field with a default has its index.
+    """Yield the fields of each method's result and of the arguments of its callbacks. They are also those of `--json`.
     """
-    shapes: dict[str, Any] = {}
-
-    def visit(kind: Any) -> None:
-        for argument in kind if isinstance(kind, list) else typing.get_args(kind):
-            visit(argument)
-        if hasattr(kind, "_fields") and (name := f"{kind.__module__}.{kind.__name__}") not in shapes:
-            shapes[name] = kind
-            visit(list(typing.get_type_hints(kind).values()))
-
-    visit(top_state.Snapshot)
+    yield f"result top : {' '.join(fields(top_state.Snapshot))}"
     for name, method in inspect.getmembers(client.Client, inspect.isfunction):
         if not name.startswith("_"):
-            visit(list(typing.get_type_hints(method, annotation_scope(method.__module__)).values()))
-    for name in re.findall(r"^result (\S+) =", RECORDED.read_text(), re.MULTILINE):
-        with contextlib.suppress(ImportError, AttributeError):  # moved classes are listed in p2pfs/__init__.py
-            module, _, attribute = name.rpartition(".")
-            shapes.setdefault(name, getattr(importlib.import_module(module), attribute))
-    for name, shape in sorted(shapes.items()):
-        optional = [f"{index}:{it}" for index, it in enumerate(shape._fields) if it in shape._field_defaults]
-        yield f"result {name} = {' '.join(it for it in shape._fields if it not in shape._field_defaults)}"
-        if later := [*optional, *(it for it in typing.get_type_hints(shape) if it not in shape._fields)]:
-            yield f"result {name} : {' '.join(later)}"
+            for role, kind in typing.get_type_hints(method, annotation_scope(method.__module__)).items():
+                if found := dict.fromkeys(fields(kind)):
+                    yield f"result Client.{name} {role} : {' '.join(found)}"
+
+
+def fields(kind: Any) -> Iterator[str]:
+    """Yield the fields of the records in a type, the nested ones as `outer.inner`."""
+    for argument in kind if isinstance(kind, list) else typing.get_args(kind):
+        yield from fields(argument)
+    if hasattr(kind, "_fields") and kind is not CID:
+        for name, inner in typing.get_type_hints(kind).items():
+            yield name
+            yield from (f"{name}.{field}" for field in fields(inner))
 
 
 @functools.cache
@@ -131,17 +108,6 @@ def annotation_scope(name: str) -> dict[str, Any]:
         if isinstance(it, ast.If) and ast.unparse(it.test) == "TYPE_CHECKING":
             exec(compile(ast.Module(it.body, []), name, "exec"), scope)
     return scope
-
-
-def abbreviated(program: str, text: str, kept: Mapping[str, str]) -> Iterator[str]:
-    """Yield the abbreviations of each flag. `kept` has those that are no longer unique."""
-    usages = text.partition("\nUsage:\n")[2].partition("\n\n")[0]
-    described = " ".join(re.findall(r"^  (-\S.*?)(?:  |$)", text, flags=re.MULTILINE))
-    flags = sorted(set(re.findall(r"--[a-z][a-z0-9-]*", f"{usages} {described}")))
-    for flag in flags:
-        prefixes = (flag[:end] for end in range(3, len(flag)) if flag[:end] not in flags)
-        if words := [it for it in prefixes if kept.get(it) == flag or sum(x.startswith(it) for x in flags) == 1]:
-            yield f"{program} {flag} (see core/abbreviations.py) : {' '.join(words)}"
 
 
 def arguments(name: str, function: Callable[..., object]) -> Iterator[str]:
@@ -171,7 +137,6 @@ def commands() -> Iterator[str]:
             yield f"{program} {first} : {' '.join(words)}"
         options = re.findall(r"^  (-\S.*?)(?:  |$)", text, flags=re.MULTILINE)
         yield f"{program} options : {' '.join(option.replace(' ', '/') for option in options)}"
-        yield from abbreviated(program, text, abbreviations.CLI if text is usage.USAGE else abbreviations.NODE)
         yield f"{program} environment : {' '.join(sorted(set(re.findall('P2PFS_[A-Z0-9_]+', text))))}"
 
 

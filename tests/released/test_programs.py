@@ -1,12 +1,11 @@
-"""What programs got from a release, they still get: exit codes, nested JSON fields, pickles and abbreviated flags.
+"""What programs got from a release, they still get: exit codes and nested JSON fields.
 
-The same session runs with the release's node, commands and library, and with those of this tree.
+The same session runs with the release's node and commands, and with those of this tree.
 """
 
 from __future__ import annotations
 
 import json
-import pickle
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -20,25 +19,17 @@ from devtools.harness.cluster import ROOT, clean_environment
 from devtools.harness.s3 import make_key
 from tests.released.mixed import WAIT_S, MixedCluster, s3
 
-RELEASE = "23ca276d"
+RELEASE = "fb999b7c"
 TAGS = b"<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>"
 COMMANDS = """
 store --name=tree tree; id tree; get tree got; get --update tree got; diff tree ./got; ls; ls tree; ls --versions tree
 stat tree; explain tree; export --output=tree.car tree; import --name=car tree.car; rm car; ls --removed; restore car
-audit --w; scrub --w; gc --dry-run; raise; drain --ca; status; top; df; peers; can-stop; disk ls; share tree; share ls
+audit --wait; scrub --wait; gc --dry-run; raise; drain --cancel; status; top; df; peers; can-stop; disk ls
+share tree; share ls
 token --role=read; invite; grant --role=read --output=granted reader; s3 mb other; s3 rb other; s3 key new; s3 key ls
 s3 kms new key; s3 kms ls; s3 kms rotate key; s3 kms export keys; s3 kms import keys; s3 quota bucket; s3 parity bucket
-ls s3://; ls --versions s3://bucket; stat s3://bucket/a; snapshot bucket; s3 export --m backup; ledger conflicts
-"""
-PICKLE = """
-import pickle, sys
-from p2pfs import Client
-from p2pfs.client.reports import Problem
-with Client(sys.argv[1]) as c:
-    sys.stdout.buffer.write(pickle.dumps([
-        c.status()._replace(problems=[Problem("degraded", "text")]), list(c.peers()), c.stat("tree"),
-        c.store("tree"), c.audit(wait=True), list(c.access_keys()), c.list_master_keys(),
-    ]))
+ls s3://; ls --versions s3://bucket; stat s3://bucket/a; snapshot bucket
+s3 export --metadata-only backup; ledger conflicts
 """
 
 pytestmark = pytest.mark.slow
@@ -52,8 +43,8 @@ def fields(value: Any, path: str = "") -> Iterator[str]:
         yield from fields(item, f"{path}[]")
 
 
-def session(tree: Path, folder: Path) -> tuple[set[str], bytes]:
-    """Return the exit code and the fields of each command, and the pickle of some results."""
+def session(tree: Path, folder: Path) -> set[str]:
+    """Return the exit code and the fields of each command."""
     (folder / "tree").mkdir(parents=True)
     (folder / "tree" / "file").write_bytes(b"content")
     found = set()
@@ -79,23 +70,15 @@ def session(tree: Path, folder: Path) -> tuple[set[str], bytes]:
             cli(command)
         assert s3(node)("PUT", "/bucket", TAGS, {"tagging": ""}).status < 300
         cli("s3 import backup")
-        pickled = python("-c", PICKLE, str(node.control))
-        assert not pickled.returncode, pickled.stderr
-        return found, pickled.stdout
+    return found
 
 
 @pytest.fixture(scope="module")
-def released(tmp_path_factory: pytest.TempPathFactory) -> tuple[set[str], bytes]:
+def released(tmp_path_factory: pytest.TempPathFactory) -> set[str]:
     if not is_in_history(RELEASE):
         pytest.skip(f"git has no commit {RELEASE}")
     return session(checkout(RELEASE, tmp_path_factory.mktemp("release") / "tree"), tmp_path_factory.mktemp("old"))
 
 
-def test_commands_keep_their_exit_codes_and_fields(released: tuple[set[str], bytes], tmp_path: Path) -> None:
-    assert not (lost := sorted(released[0] - session(ROOT, tmp_path)[0])), "\n".join(lost)
-
-
-def test_pickled_results_load(released: tuple[set[str], bytes]) -> None:
-    status, *others = pickle.loads(released[1])
-    assert status.health.lost_blocks == 0 and status.problems == [("degraded", "text")] and status.workers is None
-    assert all(map(repr, others))
+def test_commands_keep_their_exit_codes_and_fields(released: set[str], tmp_path: Path) -> None:
+    assert not (lost := sorted(released - session(ROOT, tmp_path))), "\n".join(lost)

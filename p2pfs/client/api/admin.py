@@ -10,6 +10,7 @@ from p2pfs import errors
 from p2pfs.client.answers import Peer, Transfer
 from p2pfs.client.api.shared_state import ClientBase
 from p2pfs.client.argument_checks import check_finite, checks_arguments, ref_text
+from p2pfs.client.parity_answers import ConvertStep
 from p2pfs.client.part_files import local_path
 from p2pfs.client.reports import (
     AccessKey,
@@ -21,7 +22,6 @@ from p2pfs.client.reports import (
     CanStop,
     Collected,
     Converted,
-    ConvertStep,
     Drained,
     DrainStep,
     Facts,

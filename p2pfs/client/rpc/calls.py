@@ -60,10 +60,6 @@ class ResponseStream(Iterator[Row], Generic[Row, End]):
         self._source.close()
 
 
-Answers = ResponseStream
-"""The former name, which programs may use in annotations."""
-
-
 class Tick(NamedTuple):
     """A progress report that only shows that the node is still working."""
 

@@ -1,1 +1,0 @@
-"""The former name of `p2pfs.gateway`; see `process`."""
