@@ -27,7 +27,7 @@ from p2pfs.gateway.http import access_log, metrics
 from p2pfs.gateway.http.server import REFUSAL, refuse_overload
 from p2pfs.gateway.ipfs import handler as ipfs
 from p2pfs.gateway.share import handler as share
-from p2pfs.gateway.web import assets, dashboard_endpoints, event_stream, health_and_metrics, html_pages, login
+from p2pfs.gateway.web import assets, event_stream, health_and_metrics, html_pages, login
 
 log = logging.getLogger(__name__)
 
@@ -58,7 +58,6 @@ MOUNTS = (
     Mount("/healthz", "health", None, health_and_metrics.healthz),
     Mount("/readyz", "health", None, health_and_metrics.readyz),
     Mount("/events", "events", Right.READ, event_stream.handle, is_for_status=True),
-    Mount("/dashboard/", "dashboard", Right.READ, dashboard_endpoints.handle),
     Mount("/pages/", "pages", None, assets.handle),
     Mount("/", "pages", None, html_pages.home, is_for_status=True),
 )

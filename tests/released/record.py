@@ -144,7 +144,6 @@ UNPRIVILEGED = ["GET /photos/a", "PUT /photos/a", "GET /vault/compliance", "GET 
 """Requests sent with a key that may read one bucket, and without a key."""
 HTTP = [
     "GET /", "GET /login", "GET /healthz", "GET /readyz", "GET /metrics", "GET /events", "GET /pages/main.js",
-    "GET /dashboard/pins", "GET /dashboard/explain?ref=small", "GET /dashboard/download?ref=small",
     f"GET /ipfs/{SMALL}", f"HEAD /ipfs/{SMALL}", f"GET /ipfs/{SMALL}?format=raw", f"GET /ipfs/{SMALL}?format=car",
     "GET /ipfs/nothing", "GET /pins/small", "GET /pins/tree/a%20b", "GET /pins/tree/", "GET /pins/tree?format=tar",
     "GET /api/v1/", "GET /api/v1/openapi.json", "GET /api/v1/status", "GET /api/v1/peers", "GET /api/v1/transfers",
@@ -154,7 +153,7 @@ HTTP = [
     "POST /api/v1/restore/by-http", "POST /api/v1/import\nno CAR", "POST /api/v1/audit", "POST /api/v1/scrub",
     "PATCH /api/v1/status", "GET /api/v1/pins?unknown=1", "POST /logout",
 ]
-WITHOUT_TOKEN = ["GET /healthz", "GET /api/v1/status", f"GET /ipfs/{SMALL}", "GET /events", "GET /dashboard/pins"]
+WITHOUT_TOKEN = ["GET /healthz", "GET /api/v1/status", f"GET /ipfs/{SMALL}", "GET /events"]
 REQUESTS = [
     ("member", MEMBER), ("client", CLIENT), ("command", COMMANDS), ("command", VERSION_COMMANDS), ("s3", BUCKET),
     ("s3", LOCKS), ("s3 reader", UNPRIVILEGED), ("s3 anonymous", UNPRIVILEGED), ("http", HTTP),

@@ -1,4 +1,4 @@
-"""Stores a tar request body as a directory. The dashboard uses this to upload a dropped folder.
+"""Stores a tar request body as a directory. The console uses this to upload a dropped folder.
 
 Nothing is unpacked to disk: entries are streamed to the node. The upload is committed only after the whole body
 arrives.
@@ -10,8 +10,6 @@ import functools
 import tarfile
 from collections.abc import Callable, Iterator
 from typing import IO, Any, cast
-
-from werkzeug.wrappers import Request
 
 from p2pfs import errors
 from p2pfs.client.rpc.request_stream import RequestStream
@@ -26,15 +24,8 @@ CHUNK_BYTES = 128 * 1024
 """Files are forwarded in pieces of this size, which is what a slow client costs in memory."""
 
 
-def store_folder(request: Request, node: NodeClient, name: str, role: str) -> Stored:
-    """Store the tar under a name. Raises UsageError if it is invalid or has an entry that a directory cannot hold."""
-    if not name:
-        raise errors.UsageError("the parameter name is required")
-    return store_tar(Upload(request.environ["wsgi.input"]), node, {"name": name, "role": role})
-
-
 def store_tar(upload: Upload, node: NodeClient, options: dict[str, Any]) -> Stored:
-    """Store a tar as a directory, with these options of STORE. Raises like `store_folder`."""
+    """Store a tar as a directory, with these options of STORE. Raises UsageError for an invalid tar or entry."""
     with node.uploads.open_store(options) as out, upload.keeping_alive(out.keepalive):
         out.record("DIR", b"-")
         converter = _TarConverter(out)

@@ -226,25 +226,25 @@ def test_anonymous_http_reads_obey_the_block_and_a_deny(server: Server) -> None:
         server.store("PUT", f"{path}/{key}", key.encode())
 
     def statuses(key: str, headers: Any = ()) -> set[int]:
-        routes = ("/pins/", "/api/v1/files/", "/api/v1/stat/", "/api/v1/explain/", "/dashboard/explain?ref=")
+        routes = ("/pins/", "/api/v1/files/", "/api/v1/stat/", "/api/v1/explain/", "/api/v1/placement?ref=")
         return {server.http(f"{route}{scheme}{name}/{key}", headers).status
                 for route in routes for scheme in ("", "s3:%2F%2F")}
 
     def listed() -> list[str]:
-        page = json.loads(server.http(f"/dashboard/pins?fresh&search={name}/").body)
-        return sorted(it["name"] for it in page["pins"])
+        page = json.loads(server.http(f"/api/v1/folder?path=s3://{name}/").body)
+        return sorted(it["path"] for it in page["rows"])
 
     assert statuses("secret") == {200} and len(listed()) == 2
     server.policy(path, deny("GetObject", Resource=f"arn:aws:s3:::{name}/s*",
                              Condition={"IpAddress": {"aws:SourceIp": "127.0.0.0/8"}}))
     assert [statuses(it) for it in ("open", "secret", "s-none", "none")] == [{200}, {403}, {403}, {404}]
-    assert server.http(f"/dashboard/download?ref={name}/secret").status == 403
+    assert server.http(f"/api/v1/content?path=s3://{name}/secret").status == 403
     assert [it["name"] for it in json.loads(server.http(f"/api/v1/ls/{name}").body)] == ["open"]
     assert listed() == [f"s3://{name}/open"]
 
     block = BLOCK.format("<RestrictPublicBuckets>true</RestrictPublicBuckets>").encode()
     assert server.admin("PUT", path, block, {"publicAccessBlock": ""}).status == 200
-    assert statuses("open") == {403} and listed() == []
+    assert statuses("open") == {403} and server.http(f"/api/v1/folder?path=s3://{name}/").status == 403
     assert [server.http(f"/api/v1/ls/{it}{name}").status for it in ("", "s3://")] == [403, 403]
     with_bom = [f"/api/v1/{it}/%EF%BB%BF{name}/open" for it in ("stat", "explain", "ls")]  # the client strips it
     assert {server.http(it).status for it in with_bom} == {403}

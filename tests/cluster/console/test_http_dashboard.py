@@ -10,17 +10,15 @@ import socket
 import tarfile
 import time
 from collections.abc import Iterator
-from urllib.parse import quote, urlsplit
+from urllib.parse import urlsplit
 from urllib.request import Request, urlopen
 
 import pytest
 
 from devtools.harness.cluster import Cluster, wait_until
 from p2pfs import Client
-from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.status.dashboard_stats import HEALTHY, UNKNOWN
-from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.web.assets import FOLDER
 from p2pfs.gateway.web.html_pages import PAGES, console_address
@@ -90,11 +88,11 @@ def test_assets_are_small_and_self_contained(dashboard: Dashboard) -> None:
 
 
 def test_unauthenticated_user_gets_login_hint(dashboard: Dashboard) -> None:
-    refused = {"": 401, "events": 401, "dashboard/pins": 401, "nothing": 404, "pages/index.html": 404}
+    refused = {"": 401, "events": 401, "nothing": 404, "pages/index.html": 404}
     assert {path: http_request(dashboard.url + path).status for path in refused} == refused
     assert b"p2pfs-cli web" in http_request(dashboard.url).body
     assert b'data-may="read login"' in dashboard.request("GET", "", role="read").body
-    assert dashboard.request("POST", "dashboard/folder?name=x", b"", role="read").status == 403
+    assert dashboard.request("PUT", "api/v1/content?path=x/", b"", role="read").status == 403
 
 
 def test_each_page_has_an_address_that_a_login_returns_to(dashboard: Dashboard) -> None:
@@ -129,29 +127,12 @@ def test_events_report_peers_and_traffic(dashboard: Dashboard) -> None:
     assert hour[0].requests and hour[0].reads and sum(step.stored_bytes for step in node.dashboard.traffic()) >= 11_000
 
 
-def test_pin_search(dashboard: Dashboard) -> None:
+def test_placement_names_the_holders(dashboard: Dashboard) -> None:
     with Client(dashboard.node.control) as client:
-        for text in (b"one", b"two"):
-            client.store(io.BytesIO(text), name="Räume/<b>plan</b>")
-    found = dashboard.json("GET", "dashboard/pins?fresh=&search=PLAN%20r%C3%A4ume")
-    assert [(pin["name"], pin["versions"], pin["size"]) for pin in found["pins"]] == [("Räume/<b>plan</b>", 2, 3)]
-    assert dashboard.json("GET", "dashboard/pins?search=nobody")["total"] == 0
-    assert dashboard.request("GET", "dashboard/pins?order=colour").status == 400
-    explained = dashboard.json("GET", f"dashboard/explain?ref={found['pins'][0]['cid']}")
-    assert explained["holders"] == {"node-a": 1, "node-b": 1}
-    summary = dashboard.json("GET", f"api/v1/placement?ref={found['pins'][0]['cid']}")
-    assert (summary["holders"], summary["totals"]["blocks"]) == (explained["holders"], 1)
+        stored = client.store(io.BytesIO(b"one"), name="placed")
+    summary = dashboard.json("GET", f"api/v1/placement?ref={stored.cid}")
+    assert (summary["holders"], summary["totals"]["blocks"]) == ({"node-a": 1, "node-b": 1}, 1)
     assert dashboard.request("GET", "api/v1/placement").status == 400
-
-
-def test_objects_are_listed_and_deleted(dashboard: Dashboard) -> None:
-    Backend(NodeClient(str(dashboard.cluster[1].control))).create_bucket(BucketInfo("photos", 0, 1))
-    with Client(dashboard.node.control) as client:
-        client.store(io.BytesIO(b"three"), name="s3://photos/2024/a b.jpg")
-    (found,) = dashboard.json("GET", "dashboard/pins?fresh=&search=photos")["pins"]
-    assert (found["name"], found["size"]) == ("s3://photos/2024/a b.jpg", 5)
-    dashboard.json("DELETE", "api/v1/files/" + quote(found["name"], safe=""))
-    assert dashboard.json("GET", "dashboard/pins?fresh=&search=photos")["total"] == 0
 
 
 def tar(*entries: tuple[str, bytes | None]) -> bytes:
@@ -167,22 +148,22 @@ def tar(*entries: tuple[str, bytes | None]) -> bytes:
 def test_tar_upload_is_atomic(dashboard: Dashboard) -> None:
     large = bytes(range(256)) * 1000
     body = tar(("a.txt", b"a"), ("deep/er/large", large), ("deep/er", None), ("deep/x", b""), ("empty", None))
-    stored = dashboard.json("POST", "dashboard/folder?name=folder", body, status=201, Origin=dashboard.url[:-1])
+    stored = dashboard.json("PUT", "api/v1/content?path=folder/", body, status=201, Origin=dashboard.url[:-1])
     with Client(dashboard.node.control) as client:
         assert {entry.name for entry in client.ls("folder")} == {"a.txt", "deep", "empty"}
         assert b"".join(client.read("folder/deep/er/large")) == large
         assert [pin.name for pin in client.pins() if str(pin.cid) == stored["cid"]] == ["folder"]
         for bad in (tar(("../out", b"")), tar(("a/" * 513, None)), b"no tar" * 200, body[:200_000]):
-            assert dashboard.request("POST", "dashboard/folder?name=bad", bad).status == 400
+            assert dashboard.request("PUT", "api/v1/content?path=bad/", bad).status == 400
         # The sender disconnects after a complete entry, which a tar reader would take for the end of the archive.
         address = urlsplit(dashboard.url)
         with socket.create_connection((str(address.hostname), address.port or 0)) as sock:
-            head = f"POST /dashboard/folder?name=bad HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n"
+            head = f"PUT /api/v1/content?path=bad/ HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n"
             sock.sendall(f"{head}Authorization: Bearer {dashboard.tokens['store']}\r\n\r\n".encode() + body[:1024])
             sock.shutdown(socket.SHUT_WR)
             while sock.recv(4096):  # until the server closes the connection
                 pass
-        assert dashboard.request("POST", "dashboard/folder?name=good", tar(("x", b"x"))).status == 201
+        assert dashboard.request("PUT", "api/v1/content?path=good/", tar(("x", b"x"))).status == 201
         assert "bad" not in {pin.name for pin in client.pins()}
 
 

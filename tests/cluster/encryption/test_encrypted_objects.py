@@ -12,7 +12,6 @@ import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote
 
 import pytest
 from botocore.exceptions import ClientError
@@ -219,12 +218,6 @@ def test_http_gives_plaintext_by_name_only(client: Client, url: str, key: str) -
     assert get(f"{url}/ipfs/{client.stat(ref).cid}").body == stored != data
     assert unpacked(get(f"{url}/pins/vault/d/{key}?format=tar").body) == {key: data}
     assert get(f"{url}/pins/vault/d/{key}?format=car").status == 409
-
-
-@pytest.mark.parametrize("ref", ["s3://vault/d/sub/large one", "vault/d/sub/large one"])
-def test_the_dashboard_redirects_to_plaintext(url: str, ref: str) -> None:
-    response = get(url + get(f"{url}/dashboard/download?ref={quote(ref)}&name=a/b").headers["Location"])
-    assert response.body == FILES["sub/large one"] and '"b"' in response.headers["Content-Disposition"]
 
 
 @pytest.mark.parametrize(("change", "error"), [

@@ -203,7 +203,7 @@ def test_nested_directories_from_a_browser(gateway: Port) -> None:
     path, packed = "d/" * (tar_upload.MAX_DEPTH - 1) + "file", io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w") as tar:
         tar.addfile(tarfile.TarInfo(path))
-    stored = send(gateway.number, "POST", "/dashboard/folder?name=deep", packed.getvalue(), gateway.fields)
+    stored = send(gateway.number, "PUT", "/api/v1/content?path=deep/", packed.getvalue(), gateway.fields)
     assert stored.status < 300, stored.body
     assert gateway.request(gateway.head(target=f"/pins/deep/{path}")) == (200, b"")
 

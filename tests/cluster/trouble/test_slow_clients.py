@@ -134,7 +134,7 @@ def test_paused_uploads(site: Site) -> None:
             site.s3("PUT", f"/bucket/chunked{number}", chunked, framing),
             site.s3("PUT", f"/bucket/ssec{number}", secret, SSE_C),
             site.http("PUT", f"/api/v1/files/cdc{number}?chunker=fastcdc-256KiB", data),
-            site.http("POST", f"/dashboard/folder?name=tar{number}", tar_of(data[2:])),
+            site.http("PUT", f"/api/v1/content?path=tar{number}/", tar_of(data[2:])),
             site.http("POST", f"/api/v1/import?name=car{number}", car),
         ]
         stored |= {
