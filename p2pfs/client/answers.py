@@ -311,7 +311,7 @@ class Peer(NamedTuple):
 
 
 class Removed(NamedTuple):
-    """A removed pin. For an object, and from an older node, only `cid` and `name` are set."""
+    """A removed pin. For an object, only `cid` and `name` are set."""
 
     cid: CID
     name: str
