@@ -19,7 +19,7 @@ MIB = 1024 * 1024
 def test_a_removed_pin_is_restored_once(node: FakeNode, client: Client) -> None:
     cid = node.put(b"precious", "name")
     client.remove("name")
-    assert client.restore("name") == [(CID.parse(cid), "name")]
+    assert client.restore("name") == [(CID.parse(cid), "name", True)]
     assert node.pinned == {"name": cid}
     with pytest.raises(errors.NotFound):
         client.restore(CID.parse(cid))
