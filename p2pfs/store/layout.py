@@ -6,7 +6,7 @@
     temp/3/17                       a block being written; deleted at each start
     incoming/3fa9...                a block that waits for a shared sync (`blocks/group_commit.py`)
     index/data_dir.sqlite           the index of the blocks on one disk (`index/block_index.py`)
-    recent/1                        the write-ahead log of an older version (`blocks/wal.py`)
+    recent/1                        the write-ahead log of an older version (`migrate/write_ahead_log.py`)
     quarantine/3fa9....1750000000   a corrupt replica, with the Unix time of its discovery
 
 `temp` has one subdirectory for each first digit. File systems that place a file by its directory (XFS) then spread the

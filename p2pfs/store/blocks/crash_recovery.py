@@ -11,11 +11,12 @@ import stat
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.protocol.wire import MAX_SMALL
 from p2pfs.store import layout
-from p2pfs.store.blocks import blockfile, group_commit, wal
+from p2pfs.store.blocks import blockfile, group_commit
 from p2pfs.store.blocks.blockfile import NewFile
 from p2pfs.store.blocks.listing import DAMAGE_ERRNOS, Listing
 from p2pfs.store.blocks.shard_folders import ShardFolders
 from p2pfs.store.datadir import sync_file
+from p2pfs.store.migrate import write_ahead_log
 
 log = logging.getLogger(__name__)
 
@@ -28,7 +29,7 @@ class Recovery:
         self._temp = os.path.join(folder, layout.TEMP, layout.TEMP_FOLDERS[0])
         self._listing = listing
         self._shards = shards
-        self._logs = wal.logs(folder)
+        self._logs = write_ahead_log.logs(folder)
         self._extracted: list[str] = []
 
     def run(self, is_unclean: bool) -> bool:
@@ -38,7 +39,7 @@ class Recovery:
         # After an unclean shutdown, a block may have been renamed without its directory being synced. `has` will report
         # it from now on, so it must be made durable.
         with self._shards.syncing_all():
-            failures = sum(not self._replay(block, data) for block, data in wal.replay(self._logs))
+            failures = sum(not self._replay(block, data) for block, data in write_ahead_log.replay(self._logs))
         if not failures:
             for path in self._logs:
                 os.unlink(path)
@@ -54,7 +55,7 @@ class Recovery:
         if scratch is None:
             return
         prefix = os.urandom(8).hex()  # other disks may have the same blocks
-        for block, data in wal.replay(self._logs):
+        for block, data in write_ahead_log.replay(self._logs):
             with contextlib.suppress(OSError):
                 if _has_content(self._listing.path(block), data):
                     self._listing.reindex(block)

@@ -13,10 +13,10 @@ from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, matches
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.store import layout
-from p2pfs.store.blocks import wal
 from p2pfs.store.datadir import disk_errors
 from p2pfs.store.disks.disk_queue import DiskQueue, DiskStalled
 from p2pfs.store.index.pack_index import PackIndex
+from p2pfs.store.migrate import write_ahead_log
 from p2pfs.store.packs.pack_store import PackStore
 from p2pfs.store.packs.records import Host
 
@@ -46,7 +46,8 @@ class ForeignDisks:
             for path in paths:
                 self._run(functools.partial(_check_readable, path))
                 for log in self._run(functools.partial(_logs, path)):
-                    self._extract(self._run(functools.partial(_read, log, wal.MAX_BYTES + MAX_BLOCK)) or b"")
+                    max_bytes = write_ahead_log.MAX_BYTES + MAX_BLOCK
+                    self._extract(self._run(functools.partial(_read, log, max_bytes)) or b"")
                 self._packs.append(self._open_packs(path))
         except BaseException:
             self.close()
@@ -89,7 +90,7 @@ class ForeignDisks:
 
     def _extract(self, log: bytes) -> None:
         with disk_errors(f"cannot write to {self.scratch}"):
-            for block, data in wal.records(memoryview(log)):
+            for block, data in write_ahead_log.records(memoryview(log)):
                 with open(os.path.join(self.scratch, layout.block_name(block)), "wb") as file:
                     file.write(data)
 
@@ -113,7 +114,7 @@ def _check_readable(path: str) -> None:
 
 def _logs(path: str) -> list[str]:
     with contextlib.suppress(OSError):
-        return wal.logs(path)
+        return write_ahead_log.logs(path)
     return []
 
 
