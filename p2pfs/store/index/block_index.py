@@ -24,6 +24,7 @@ from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.index import places
 from p2pfs.store.index.places import MAX_PACKED_BYTES, Packed, PackTable
 from p2pfs.store.index_stamps import Stamp
+from p2pfs.store.migrate.databases import ADD_PACK_COLUMNS
 from p2pfs.store.sqlite_batch import execute_rows, select_keys
 from p2pfs.store.sqlite_cache import SqliteCache
 from p2pfs.store.sqlite_transaction import transaction
@@ -37,9 +38,13 @@ MAX_RECENT = 4096
 _RUNNING = -1
 _MAX_LEAD_NS = 3600 * 10**9
 _SCHEMA = """
-    CREATE TABLE blocks (key BLOB PRIMARY KEY, size INTEGER NOT NULL, renewed INTEGER NOT NULL) WITHOUT ROWID;
-    CREATE TABLE state (blocks, bytes, blocks_plus_bytes, is_complete, all_renewed, generation);
-    INSERT INTO state VALUES (0, 0, 0, 0, 0, -1);
+    CREATE TABLE blocks (
+        key BLOB PRIMARY KEY, size INTEGER NOT NULL, renewed INTEGER NOT NULL, place BLOB
+    ) WITHOUT ROWID;
+    CREATE TABLE state (
+        blocks, bytes, blocks_plus_bytes, is_complete, all_renewed, generation, first_unpacked, file_shards
+    );
+    INSERT INTO state VALUES (0, 0, 0, 0, 0, -1, 0, '-1');
     CREATE TRIGGER added AFTER INSERT ON blocks BEGIN UPDATE state SET
         blocks = blocks + 1, bytes = bytes + new.size, blocks_plus_bytes = blocks_plus_bytes + 1 + new.size; END;
     CREATE TRIGGER removed AFTER DELETE ON blocks BEGIN UPDATE state SET
@@ -47,10 +52,8 @@ _SCHEMA = """
     CREATE TRIGGER resized AFTER UPDATE OF size ON blocks WHEN new.size != old.size BEGIN UPDATE state SET
         bytes = bytes + new.size - old.size, blocks_plus_bytes = blocks_plus_bytes + new.size - old.size; END;
 """
-_TO_VERSION_2 = f"""
-    {index_stamps.SCHEMA} CREATE TABLE IF NOT EXISTS flushed (at); {places.SCHEMA}
-    ALTER TABLE blocks ADD place BLOB; ALTER TABLE state ADD first_unpacked DEFAULT 0;
-    ALTER TABLE state ADD file_shards DEFAULT '-1'; PRAGMA user_version = 2;
+_OTHER_TABLES = f"""
+    {index_stamps.SCHEMA} CREATE TABLE IF NOT EXISTS flushed (at); {places.SCHEMA} PRAGMA user_version = {VERSION};
 """
 _UPSERT = (
     "INSERT INTO blocks {} ON CONFLICT (key) DO UPDATE"
@@ -131,7 +134,7 @@ class BlockIndex(SqliteCache):
             self._drop()
             return
         if version == 1:
-            db.executescript(f"BEGIN; {_TO_VERSION_2} COMMIT")
+            db.executescript(f"BEGIN; {ADD_PACK_COLUMNS} {_OTHER_TABLES} COMMIT")
         self.packs.load(db)
         ((first_unpacked, file_shards),) = self._query("SELECT first_unpacked, file_shards FROM state")
         self.unpacked_shards, self._file_shards = set(range(SHARDS)[first_unpacked:]), int(file_shards, 16)
@@ -149,7 +152,7 @@ class BlockIndex(SqliteCache):
                 if self._db is None and not self._is_closed:
                     self._remove()
                     self._connect(_PRAGMAS, path).executescript(
-                        f"BEGIN; {_SCHEMA} {_TO_VERSION_2} COMMIT; PRAGMA synchronous = NORMAL"
+                        f"BEGIN; {_SCHEMA} {_OTHER_TABLES} COMMIT; PRAGMA synchronous = NORMAL"
                     )
                     self._occupied, self._has_scanned = set(), True
                     self._note_progress()

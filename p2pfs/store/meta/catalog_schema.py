@@ -12,6 +12,7 @@ from p2pfs import errors
 from p2pfs.store import layout
 from p2pfs.store.datadir import sync_folder
 from p2pfs.store.meta.catalog_reserve import reserve_of, reserve_space
+from p2pfs.store.migrate.databases import add_pin_columns
 
 SCHEMA = 1
 APPLICATION_ID = 0x70327066
@@ -20,7 +21,7 @@ _TABLES = """
 CREATE TABLE pins (
     cid BLOB NOT NULL, name TEXT NOT NULL, size INTEGER NOT NULL, sha256 TEXT, replicas INTEGER NOT NULL,
     blocks INTEGER NOT NULL, created INTEGER NOT NULL, stamp INTEGER NOT NULL, origin TEXT NOT NULL,
-    removed INTEGER NOT NULL, bucket INTEGER NOT NULL, digest BLOB NOT NULL,
+    removed INTEGER NOT NULL, bucket INTEGER NOT NULL, digest BLOB NOT NULL, expires INTEGER, coding TEXT, notes TEXT,
     PRIMARY KEY (cid, name)
 ) WITHOUT ROWID;
 CREATE INDEX pins_by_age ON pins (stamp DESC, cid, name) WHERE NOT removed;
@@ -35,17 +36,13 @@ CREATE TABLE IF NOT EXISTS meta (key TEXT PRIMARY KEY, value TEXT NOT NULL) WITH
 CREATE INDEX IF NOT EXISTS tombstones_by_age ON pins (stamp DESC, cid, name) WHERE removed;
 CREATE INDEX IF NOT EXISTS tombstones_by_name ON pins (name, created, stamp) WHERE removed;
 CREATE INDEX IF NOT EXISTS meta_copy ON meta (key, value);
+CREATE INDEX IF NOT EXISTS pins_by_expiry ON pins (removed, expires) WHERE expires IS NOT NULL;
 """
 """Added after the first release. Older versions can still use the file, so SCHEMA is unchanged.
 
 A `meta` row is damaged if it differs from `meta_copy`. Unlike a checksum, an index stays correct when an older version
 writes.
 """
-_EXPIRY = """
-ALTER TABLE pins ADD COLUMN expires INTEGER;
-CREATE INDEX pins_by_expiry ON pins (removed, expires) WHERE expires IS NOT NULL
-"""
-"""Added later still. An older version keeps expiring pins forever, and writes its own pins without an expiry."""
 _INDEXES = {
     "pins_by_expiry": (("removed", "expires"), "{0}.expires IS NOT NULL"),
     "pins_by_age": (("stamp",), "NOT {0}.removed"),
@@ -97,14 +94,9 @@ def open_database(path: Path) -> tuple[sqlite3.Connection, bool]:
         db.execute("BEGIN IMMEDIATE")
         if is_new:
             _make_tables(db)
+        else:
+            add_pin_columns(db)
         _run(db, _LATER)
-        columns = {row[1] for row in db.execute("PRAGMA table_info(pins)")}
-        if "expires" not in columns:
-            _run(db, _EXPIRY)
-        if "coding" not in columns:  # an older version refuses the data directory once a record has it
-            db.execute("ALTER TABLE pins ADD COLUMN coding TEXT")
-        if "notes" not in columns:
-            db.execute("ALTER TABLE pins ADD COLUMN notes TEXT")
         if is_new:
             db.execute("INSERT INTO meta VALUES (?, 'yes')", (FRESH_KEY,))
         db.execute("COMMIT")

@@ -1,4 +1,4 @@
-"""Defines the ledger's SQLite tables, their checksums and the migration from format 1, and maps SQLite errors."""
+"""Defines the ledger's SQLite tables and their checksums, and maps SQLite errors."""
 
 # ruff: noqa: S608  SQL is built only from constants; every value is bound.
 from __future__ import annotations
@@ -16,6 +16,7 @@ from p2pfs import errors
 from p2pfs.core.meta import ledger_dump
 from p2pfs.core.meta.ledger_dump import DIGEST_MASK
 from p2pfs.store.meta.catalog_schema import is_damage
+from p2pfs.store.migrate.databases import add_ledger_checksums
 
 SCHEMA = 2
 APPLICATION_ID = 0x7032706C
@@ -48,23 +49,28 @@ _OPTIONAL_INDEXES = {
 }
 """They only save time, and are no part of the format: SQLite keeps them current for older versions too."""
 
-_FORMAT_1 = f"""
+_CHECKSUM = "checksum INTEGER NOT NULL DEFAULT 0"
+_TABLES = f"""
 CREATE TABLE rows (
     kind TEXT NOT NULL, bucket TEXT NOT NULL, key TEXT NOT NULL, version INTEGER NOT NULL,
-    seq INTEGER NOT NULL, size INTEGER NOT NULL, value TEXT NOT NULL, PRIMARY KEY ({KEY_COLUMNS})
+    seq INTEGER NOT NULL, size INTEGER NOT NULL, value TEXT NOT NULL, {_CHECKSUM}, PRIMARY KEY ({KEY_COLUMNS})
 ) WITHOUT ROWID;
 CREATE INDEX rows_by_seq ON rows (seq);
 CREATE TABLE gone (
     kind TEXT NOT NULL, bucket TEXT NOT NULL, key TEXT NOT NULL, version INTEGER NOT NULL, seq INTEGER NOT NULL,
-    PRIMARY KEY ({KEY_COLUMNS})
+    {_CHECKSUM}, PRIMARY KEY ({KEY_COLUMNS})
 ) WITHOUT ROWID;
 CREATE INDEX gone_by_seq ON gone (seq);
 CREATE TABLE usage (
-    kind TEXT NOT NULL, bucket TEXT NOT NULL, rows INTEGER NOT NULL, bytes INTEGER NOT NULL, PRIMARY KEY (kind, bucket)
+    kind TEXT NOT NULL, bucket TEXT NOT NULL, rows INTEGER NOT NULL, bytes INTEGER NOT NULL, {_CHECKSUM},
+    PRIMARY KEY (kind, bucket)
 ) WITHOUT ROWID;
-CREATE TABLE dropped (cid TEXT PRIMARY KEY, at_ms INTEGER NOT NULL) WITHOUT ROWID;
-CREATE TABLE meta (key TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID;
-CREATE TABLE log (seq INTEGER PRIMARY KEY, term INTEGER NOT NULL, body BLOB NOT NULL, voters TEXT);
+CREATE TABLE dropped (cid TEXT PRIMARY KEY, at_ms INTEGER NOT NULL, {_CHECKSUM}) WITHOUT ROWID;
+CREATE TABLE meta (key TEXT PRIMARY KEY, value TEXT NOT NULL, {_CHECKSUM}) WITHOUT ROWID;
+CREATE TABLE log (
+    seq INTEGER PRIMARY KEY, term INTEGER NOT NULL, body BLOB NOT NULL, voters TEXT, hash INTEGER NOT NULL DEFAULT 0,
+    {_CHECKSUM}
+);
 PRAGMA application_id = {APPLICATION_ID}
 """
 _TRANSIENT = {
@@ -138,16 +144,13 @@ def format_version(db: sqlite3.Connection, path: Path) -> int:
 
 
 def upgrade(db: sqlite3.Connection, version: int) -> None:
-    """Migrate an empty file or format 1 to the current format, in the caller's transaction."""
-    if not version:
-        for statement in _FORMAT_1.split(";"):
+    """Create the tables in an empty file, or migrate format 1, in the caller's transaction."""
+    if version:
+        add_ledger_checksums(db, CHECKSUMMED, checksum)
+    else:
+        for statement in _TABLES.split(";"):
             db.execute(statement)
-        db.execute("INSERT INTO meta VALUES ('id', ?)", (new_id(),))
-    db.create_function("checksum_of", -1, checksum, deterministic=True)
-    db.execute("ALTER TABLE log ADD COLUMN hash INTEGER NOT NULL DEFAULT 0")
-    for table, covered in CHECKSUMMED.items():
-        db.execute(f"ALTER TABLE {table} ADD COLUMN checksum INTEGER NOT NULL DEFAULT 0")
-        db.execute(f"UPDATE {table} SET checksum = checksum_of({covered})")
+        db.execute("INSERT INTO meta VALUES (?, ?, ?)", with_checksum("id", new_id()))
     db.execute("INSERT INTO meta VALUES (?, ?, ?)", with_checksum(DIGEST, str(sums(db, "rows")[0])))
     db.execute(f"PRAGMA user_version = {SCHEMA}")
 

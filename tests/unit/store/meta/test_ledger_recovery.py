@@ -15,7 +15,7 @@ from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.raft.effects import LogWrite
 from p2pfs.core.raft.log import AppliedState, LogEntry, PersistentState, TermStart
 from p2pfs.store.datadir import prepare_data_dir, upgrade_format
-from p2pfs.store.meta import ledger_journal, ledger_recovery, ledger_schema
+from p2pfs.store.meta import ledger_journal, ledger_recovery
 from p2pfs.store.meta.catalog_schema import quarantine
 from p2pfs.store.meta.ledger_reader import LedgerReader
 from p2pfs.store.meta.ledger_recovery import open_ledger
@@ -265,12 +265,34 @@ def test_copied_ledger_gets_new_id_unless_sole_voter(tmp_path: Path, others: tup
     assert node.reopen()[0] == id
 
 
+FORMAT_1 = """
+CREATE TABLE rows (
+    kind TEXT NOT NULL, bucket TEXT NOT NULL, key TEXT NOT NULL, version INTEGER NOT NULL,
+    seq INTEGER NOT NULL, size INTEGER NOT NULL, value TEXT NOT NULL, PRIMARY KEY (kind, bucket, key, version)
+) WITHOUT ROWID;
+CREATE INDEX rows_by_seq ON rows (seq);
+CREATE TABLE gone (
+    kind TEXT NOT NULL, bucket TEXT NOT NULL, key TEXT NOT NULL, version INTEGER NOT NULL, seq INTEGER NOT NULL,
+    PRIMARY KEY (kind, bucket, key, version)
+) WITHOUT ROWID;
+CREATE INDEX gone_by_seq ON gone (seq);
+CREATE TABLE usage (
+    kind TEXT NOT NULL, bucket TEXT NOT NULL, rows INTEGER NOT NULL, bytes INTEGER NOT NULL, PRIMARY KEY (kind, bucket)
+) WITHOUT ROWID;
+CREATE TABLE dropped (cid TEXT PRIMARY KEY, at_ms INTEGER NOT NULL) WITHOUT ROWID;
+CREATE TABLE meta (key TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID;
+CREATE TABLE log (seq INTEGER PRIMARY KEY, term INTEGER NOT NULL, body BLOB NOT NULL, voters TEXT);
+PRAGMA application_id = 1882353772;
+PRAGMA user_version = 1
+"""
+
+
 def format_1(folder: Path) -> Path:
     """Create a ledger in format 1, as commit e02f8ee wrote it."""
     prepare_data_dir(folder)
     upgrade_format(str(folder))
     with contextlib.closing(sqlite3.connect(folder / "ledger.sqlite")) as db, db:
-        db.executescript(ledger_schema._FORMAT_1 + "; PRAGMA user_version = 1")
+        db.executescript(FORMAT_1)
         db.executemany("INSERT INTO meta VALUES (?, ?)", [("id", "1"), ("level", '[1,1,["a/1"],0,0]')])
         db.executemany("INSERT INTO rows VALUES (?, ?, ?, ?, 1, 1, ?)", [(*row_key(it), value(it)) for it in range(20)])
         db.execute("INSERT INTO usage VALUES ('object', 'b', 20, 20)")
