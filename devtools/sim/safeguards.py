@@ -48,8 +48,8 @@ _RULE, _REMOVER = "core.repair.removal", "node.repair.remover"
 
 SAFEGUARDS = {
     "horizon-first": Safeguard("the horizon is read before the stripes (fceffe74)", _REMOVER, {
-        "        holds = {it: hold for": "        view = view._replace(horizon_ns=self._horizon.cutoff_ns)\n"
-        "        holds = {it: hold for",
+        "        holds = {copy: hold for": "        view = view._replace(horizon_ns=self._horizon.cutoff_ns)\n"
+        "        holds = {copy: hold for",
     }, "stripes"),
     "replica-count": Safeguard("a leaf in a stripe keeps the replicas of its other pins", _REMOVER, {
         "view._replace(live=live, stripes=stripes)":
@@ -61,15 +61,14 @@ SAFEGUARDS = {
         "        holds = self._audit.remover",
     }, "growth"),
     "second-copies": Safeguard("second copies stay until another member has one", _RULE, {
-        "needed = max(1, min(wanted, len(holders - proposal.fresh), view.active_disks))": "needed = 1",
+        "required = max(1, min(replicas - on_other_members, before_move, view.active_disks))": "required = 1",
     }, "growth"),
     "horizon": Safeguard("a copy stays while a write may rely on it", _RULE, {
         "if token > view.horizon_ns and not is_leaving": "if False",
     }, "stripes"),
     "owners": Safeguard("a surplus replica stays until its owners have theirs", _RULE, {
-        "if len(sound.intersection(shard.order)) < max(target_replicas(shard, live), min(live.replicas, staying)):":
-        "if live.replicas and not holders:",
-        "if not all(id in holders or view.is_full(id, live.size) for id in wanted):": "if False:",
+        "if len(sound_holders) < required:": "if live.replicas and not holders:",
+        "if not all(id in holders or view.is_full(id, live.size) for id in owner_ids):": "if False:",
     }, "moves"),
     "other-stripes": Safeguard("a copy stays where any stripe of its block needs it", _RULE, {
         "view.stripes.get(proposal.block, ())": "view.stripes.get(proposal.block, ())[:1]",

@@ -1,4 +1,8 @@
-"""Removes the copies of blocks that `core/repair/removal.py` allows. Nothing else does (docs/internals/REMOVAL.md)."""
+"""Removes the copies of blocks that `core/repair/removal.py` allows. Nothing else does.
+
+That rule judges a snapshot. This module takes the steps in the order that keeps the snapshot true until the discard.
+The numbers in parentheses are the invariants of docs/internals/REMOVAL.md.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +58,10 @@ class Remover:
         self._horizon = horizon
         self._replicas = replicas
         self._discarding = green.Semaphore()
-        """Two removals from the disks of this node must not each count on the copy that the other removes."""
+        """Two removals from the disks of this node must not each count on the copy that the other removes (6).
+
+        Tokens do not cover two blocks of one stripe, so each discard reads the disks again while it holds this.
+        """
 
     def collect(self, garbage: Garbage, walked: LiveTable, cutoff_ns: int, is_dry: bool) -> tuple[Amount, Amount]:
         """Remove the blocks that a walk has not marked. Return their amount, and that of those which a disk kept."""
@@ -71,8 +78,8 @@ class Remover:
         partitions: dict[int, Garbage] = collections.defaultdict(list)
         for block, info in garbage:
             partitions[digest_of(block)[0]].append((block, info))
-        for it in partitions.items():
-            self._local.run(collect_partition, *it)
+        for number, rows in partitions.items():
+            self._local.run(collect_partition, number, rows)
         metrics.BLOCKS_COLLECTED.inc(0 if is_dry else len(removed))
         return Amount(len(removed), sum(removed)), Amount(len(refused), sum(refused))
 
@@ -92,25 +99,28 @@ class Remover:
         if not proposals:
             return Kept({}, {})
         try:
-            view = self._read_view({it.block for it in proposals})
+            view = self._read_view({proposal.block for proposal in proposals})
         except (LiveIndexLost, StripeIndexLost):
             return Kept(dict.fromkeys(proposals, Hold.UNKNOWN), {})
+        # (6) Read our tokens, then renew the other copies, then discard by token. A and B may each take the other for
+        # the owner, and see its copy. Whichever renews last does so after the other has read its token: either it
+        # finds that copy gone and keeps its own, or its renewal makes the other's discard fail.
         tokens = self._local.run(self._read_tokens, proposals)
         found = self._find(view, tokens, located or {})
-        holds = {it: hold for it, token in tokens.items() if (hold := why_keep(it, token, view, found))}
-        allowed = {it: token for it, token in tokens.items() if it not in holds}
+        holds = {copy: hold for copy, token in tokens.items() if (hold := why_keep(copy, token, view, found))}
+        allowed = {copy: token for copy, token in tokens.items() if copy not in holds}
         if allowed and not self._is_verified():
             holds |= dict.fromkeys(allowed, Hold.UNKNOWN)
         elif allowed:
             confirmed = self._confirm(view, allowed, found)
             holds |= dict.fromkeys(self._local.run(self._unconfirmed_here, allowed), Hold.UNCONFIRMED)
-            allowed = {it: token for it, token in allowed.items() if it not in holds}
+            allowed = {copy: token for copy, token in allowed.items() if copy not in holds}
             with self._discarding:
                 holds |= self._local.run(self._discard, view, allowed, confirmed)
-        drains = view.me.drains or any(it.disk in view.draining_disks for it in holds)
+        drains = view.me.drains or any(copy.disk in view.draining_disks for copy in holds)
         if (is_urgent or drains or not self._horizon.covers_walk) and Hold.WRITES in holds.values():
             self._horizon.request()
-        waiting = [it.block for it, hold in holds.items() if hold is Hold.UNCONFIRMED and not it.disk]
+        waiting = [copy.block for copy, hold in holds.items() if hold is Hold.UNCONFIRMED and not copy.disk]
         return Kept(holds, {block: _lacking(view, view.live[block], found) for block in waiting})
 
     # --- what this node knows ------------------------------------------------------------------------
@@ -120,14 +130,19 @@ class Remover:
         return self._cluster.placement, self._here.disks.topology(), self._here.index.resets, self._live_set.version
 
     def _read_view(self, blocks: set[Multihash]) -> View:
-        """Read the horizon first: it vouches only for the records that were known when it advanced."""
+        """Read the horizon before the records (5): it vouches only for those that were known when it advanced.
+
+        In the other order, a pin could arrive and the horizon pass its write just after the stripes were read. A leaf
+        that the pin's new stripe needs here would then look both surplus and old.
+        """
         cluster, disks, index = self._cluster, self._here.disks, self._here.index
         is_indexed = self._loader.is_loaded and not self._loader.lacks_live_maps
 
         def look_up() -> View:
             live = self._live_set.look_up(blocks)
-            striped = (block for block, it in live.items() if it.parity and is_indexed)
-            stripes = {block: [it.stripe for it in index.containing(block) if it.is_live] for block in striped}
+            # (2) A part of a block's stripes would pass for all of them, whereas none makes the rule keep it.
+            striped = (block for block, record in live.items() if record.parity and is_indexed)
+            stripes = {block: [row.stripe for row in index.containing(block) if row.is_live] for block in striped}
             return view._replace(live=live, stripes=stripes)
 
         view = View(
@@ -141,6 +156,7 @@ class Remover:
         return self._local.run(look_up)
 
     def _is_verified(self) -> bool:
+        """Check the files that the view came from (2). A flipped bit may hide the pin that wants most replicas."""
         try:
             self._live_set.checks.verify()
         except errors.P2pfsError as error:
@@ -151,10 +167,15 @@ class Remover:
     def _read_tokens(self, proposals: Iterable[Proposal]) -> dict[Proposal, int]:
         """Return the age tokens of the copies that still exist. A lookup that finds no file corrects the index."""
         tokens = {}
-        for it in proposals:
-            info = self._several.stat_on(it.disk, it.block) if it.disk else self._local.store.stat_block(it.block)
-            if info or (it.disk in self._disks_with(it.block) if it.disk else self._here.is_indexed(it.block)):
-                tokens[it] = info.token if info else NO_TOKEN
+        for copy in proposals:
+            if copy.disk:
+                info = self._several.stat_on(copy.disk, copy.block)
+                exists = bool(info) or copy.disk in self._disks_with(copy.block)
+            else:
+                info = self._local.store.stat_block(copy.block)
+                exists = bool(info) or self._here.is_indexed(copy.block)
+            if exists:
+                tokens[copy] = info.token if info else NO_TOKEN
         return tokens
 
     @property
@@ -164,66 +185,84 @@ class Remover:
 
     def _disks_with(self, block: Multihash) -> set[str]:
         disks = self._here.several_disks
-        return {it.id for it in disks.holders(block) if not it.fault} if disks else set()
+        return {disk.id for disk in disks.holders(block) if not disk.fault} if disks else set()
 
     def _find_here(self, view: View, proposals: Iterable[Proposal]) -> dict[Multihash, set[str]]:
-        blocks = {it.block for it in proposals if it.disk}
-        blocks.update([other for block in blocks for it in view.stripes.get(block, ()) for other in it.blocks])
+        """Return this node's disks with each block that is to leave a disk, and with the rest of its stripes."""
+        blocks = {copy.block for copy in proposals if copy.disk}
+        stripes = [stripe for block in blocks for stripe in view.stripes.get(block, ())]
+        blocks.update(block for stripe in stripes for block in stripe.blocks)
         return {block: self._disks_with(block) for block in blocks}
 
     # --- the other copies ----------------------------------------------------------------------------
 
     def _find(self, view: View, tokens: Mapping[Proposal, int], known: Mapping[Stripe, Locations]) -> Found:
-        stripes = {stripe for it in view.stripes.values() for stripe in it}
+        """Look for the other copies, without renewing them. That is enough to keep a copy, but not to remove it."""
+        stripes = {stripe for of_block in view.stripes.values() for stripe in of_block}
         located = self._exchange.locate(view.topology, stripes - known.keys())
         # `locate` stops at each block's planned member. Add our own copies, since a stripe may owe its safety to them.
-        leaving = (it.block for it in tokens if not it.disk and view.stripes.get(it.block))
+        leaving = (copy.block for copy in tokens if not copy.disk and view.stripes.get(copy.block))
         own = self._exchange.ask([(view.me.id, block) for block in leaving], "check")
-        locations = {it: [*map(operator.or_, known.get(it) or located.of(it), own.of(it))] for it in stripes}
-        assessments = {it: assess(view.topology, it, locations[it]) for it in stripes}
-        disks = self._local.run(self._find_here, view, tokens) if any(it.disk for it in tokens) else {}
+        locations = {
+            stripe: [*map(operator.or_, known.get(stripe) or located.of(stripe), own.of(stripe))] for stripe in stripes
+        }
+        assessments = {stripe: assess(view.topology, stripe, locations[stripe]) for stripe in stripes}
+        disks = self._local.run(self._find_here, view, tokens) if any(copy.disk for copy in tokens) else {}
+        # Ask for replicas only where they may change the verdict.
         found = Found({}, assessments, locations, disks)
-        unconfirmed = [it for it, token in tokens.items() if why_keep(it, token, view, found) is Hold.UNCONFIRMED]
+        unconfirmed = [copy for copy, token in tokens.items() if why_keep(copy, token, view, found) is Hold.UNCONFIRMED]
         return found._replace(members=count_elsewhere(self._cluster, view, unconfirmed, "check"))
 
     def _confirm(self, view: View, proposals: Collection[Proposal], found: Found) -> Found:
-        """Renew the copies on other members that these removals count on, and return those that are still there.
+        """Renew the copies on other members that these removals count on, and return those that are still there (6).
 
-        The members also read the copies of the same content. The rest of its stripes would multiply that work.
+        A member also reads a copy that takes the place of ours, since its disk may have garbled the write. For a cut
+        leaf, those are its data pieces. Reading the rest of each stripe would multiply that work.
         """
-        stripes = {stripe for it in proposals if not it.disk for stripe in view.stripes.get(it.block, ())}
-        pairs = {pair for it in stripes for pair in zip(found.assessments[it].members, it.blocks, strict=True)}
-        leaving = {it.block for it in proposals if not it.disk}
-        same = leaving.union(*(it.data for it in stripes if it.cut in leaving))
-        renewed = self._exchange.ask([it for it in pairs if it[1] not in same], "renew")
-        renewed.copies.update(self._exchange.ask([it for it in pairs if it[1] in same], "verify").copies)
-        members = count_elsewhere(self._cluster, view, [it for it in proposals if it.block in found.members], "verify")
-        return found._replace(members=members, locations={**found.locations, **{it: renewed.of(it) for it in stripes}})
+        leaving = {copy.block for copy in proposals if not copy.disk}
+        stripes = {stripe for block in leaving for stripe in view.stripes.get(block, ())}
+        planned = {
+            (id, block) for stripe in stripes
+            for id, block in zip(found.assessments[stripe].members, stripe.blocks, strict=True)
+        }
+        same_content = leaving.union(*(stripe.data for stripe in stripes if stripe.cut in leaving))
+        renewed = self._exchange.ask([(id, block) for id, block in planned if block not in same_content], "renew")
+        verified = self._exchange.ask([(id, block) for id, block in planned if block in same_content], "verify")
+        renewed.copies.update(verified.copies)
+        with_replicas = [copy for copy in proposals if copy.block in found.members]
+        return found._replace(
+            members=count_elsewhere(self._cluster, view, with_replicas, "verify"),
+            locations={**found.locations, **{stripe: renewed.of(stripe) for stripe in stripes}},
+        )
 
     def _unconfirmed_here(self, proposals: Collection[Proposal]) -> list[Proposal]:
-        """Renew the copies that stay on this node's disks, and read them, even new ones: a disk may garble writes."""
+        """Like `_confirm`, for the copies that stay on this node's disks. Returns the proposals that lack one."""
         intact = {
-            disk: self._several.confirm_on(disk, [it.block for it in proposals if disk in it.kept])
-            for disk in sorted({disk for it in proposals for disk in it.kept})
+            disk: self._several.confirm_on(disk, [copy.block for copy in proposals if disk in copy.kept])
+            for disk in sorted({disk for copy in proposals for disk in copy.kept})
         }
-        return [it for it in proposals if not all(it.block in intact[disk] for disk in it.kept)]
+        return [copy for copy in proposals if not all(copy.block in intact[disk] for disk in copy.kept)]
 
     def _discard(self, view: View, tokens: Mapping[Proposal, int], confirmed: Found) -> dict[Proposal, Hold]:
-        def discard(it: Proposal, token: int) -> Hold | None:
-            if hold := why_keep(it, token, view, confirmed._replace(disks=self._find_here(view, [it]))):
+        """Apply the rule to the renewed copies, and discard one copy at a time. Returns those that stay."""
+        def discard(copy: Proposal, token: int) -> Hold | None:
+            disks_now = self._find_here(view, [copy])  # the previous discard may have changed them
+            if hold := why_keep(copy, token, view, confirmed._replace(disks=disks_now)):
                 return hold
+            # (6) While the members were asked, one may have left, and made this node an owner again.
             if self._generation() != view.generation:
                 return Hold.CHANGED
-            if it.disk:
-                return None if self._several.discard_from(it.disk, it.block, token) else Hold.CHANGED
-            if not self._local.store.discard(it.block, token):
+            if copy.disk:
+                return None if self._several.discard_from(copy.disk, copy.block, token) else Hold.CHANGED
+            if not self._local.store.discard(copy.block, token):
                 return Hold.CHANGED
             metrics.BLOCKS_RELEASED.inc()
             return None
 
-        return {it: hold for it, token in tokens.items() if (hold := discard(it, token))}
+        return {copy: hold for copy, token in tokens.items() if (hold := discard(copy, token))}
 
 
 def _lacking(view: View, live: LiveBlock, found: Found) -> set[str]:
+    """Return the members for which a block waits: the owners without it, or else those that are away."""
     absent = set(owners(view.shard(live.block), live)).difference(found.members.get(live.block, ()))
-    return absent or {id for id, it in view.members.items() if not it.is_reachable}
+    return absent or {id for id, member in view.members.items() if not member.is_reachable}
