@@ -1,6 +1,7 @@
 """Decides where the blocks of a stripe belong, and which of them to copy or rebuild now.
 
 Like `core/repair/block_decisions.py`, this is pure, and each node decides from its own view. Repair only adds copies.
+But a copy that is not on the member chosen here becomes surplus, so `core/repair/removal.py` checks the choice again.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ class Assessment(NamedTuple):
     members: list[str]
     """Where each block belongs; empty if no member may own blocks."""
     survival: Survival
+    """What it survives with all the copies that were found, wherever they are."""
     planned: Survival
     """What it survives once it is in place."""
     absent: list[int]
@@ -34,26 +36,32 @@ class Assessment(NamedTuple):
 def assess(topology: Topology, stripe: Stripe, locations: Locations, half_full: Container[str] = ()) -> Assessment:
     """Compare where the blocks are with where they belong. A block that full disks keep out belongs on the next best.
 
-    Rebuilding a block beside another of its stripe may raise no guarantee, and then only guards against a corrupt one.
-    The members in `half_full` need their space for other things.
+    `half_full` has the members that use more than half of their space.
     """
     members = place(topology, stripe)
-    holders = [{it.member for it in copies} for copies in locations]
+    holders = [{location.member for location in copies} for copies in locations]
     if topology.lacks_disk and _is_weakened(topology, stripe, members):
         _keep_held_blocks(members, holders)
-    spread = topology
+    usable = topology
     if any(topology.hosts[id].free_disks < topology.hosts[id].disks for id in members):
         _avoid_full_disks(topology, stripe, locations, members)
-        spread = topology._replace(hosts={id: topology.hosts[id] for id in members})
-        spread = spread.with_disks(lambda host: _disks_for(host, locations, members))
+        usable = topology._replace(hosts={id: topology.hosts[id] for id in members})
+        usable = usable.with_disks(lambda host: _disks_for(host, locations, members))
     survival = survival_of(topology, stripe.policy, locations)
-    planned = planned_survival(spread, stripe.policy, members)
-    absent = _absent(members, holders)
-    transfers = [it for it in absent if topology.hosts[members[it]].is_usable and (holders[it] or survival.disks >= 0)]
-    if survival.covers(planned) and planned.disks < stripe.policy.parity:
-        transfers = [it for it in transfers if holders[it] or members[it] not in half_full]
-    is_up = all(topology.hosts[members[it]].is_reachable for it in absent)
-    lacks_space = bool(absent) and not transfers and is_up and survival.disks >= 0
+    planned = planned_survival(usable, stripe.policy, members)
+
+    absent, can_rebuild = _absent(members, holders), survival.disks >= 0
+    transfers = [
+        position for position in absent
+        if topology.hosts[members[position]].is_usable and (holders[position] or can_rebuild)
+    ]
+    # A block that is rebuilt beside another of its stripe may guard only against a corrupt one: 4+2 on five disks
+    # survives one disk with five blocks or with six. A member that is half full needs its space for other things.
+    rebuild_adds_nothing = survival.covers(planned) and planned.disks < stripe.policy.parity
+    if rebuild_adds_nothing:
+        transfers = [position for position in transfers if holders[position] or members[position] not in half_full]
+    are_members_up = all(topology.hosts[members[position]].is_reachable for position in absent)
+    lacks_space = bool(absent) and not transfers and are_members_up and can_rebuild
     return Assessment(members, survival, planned, absent, transfers, lacks_space)
 
 
@@ -74,35 +82,43 @@ def _is_weakened(topology: Topology, stripe: Stripe, members: Sequence[str]) -> 
 def _keep_held_blocks(members: list[str], holders: Sequence[Set[str]]) -> None:
     """Exchange the members of absent blocks, so that each member has as many as planned and the fewest blocks move.
 
-    The member or disk with too many blocks then gets the lost one. So the stripe survives as much as before as soon as
-    the absent disk is back.
+    A stripe must survive as much as before once an absent disk is back. With 4+2 on five of six disks, one disk has to
+    take two blocks. If the second is the lost one, the absent disk still has its copy. If the plan moved an intact
+    block there instead, that disk would have the only copies of two.
     """
-    left = _absent(members, holders)
-    places = Counter(members[it] for it in left)
-    for choices in (holders, [{id} for id in members], [set(places)] * len(members)):
-        for position in list(left):
-            if member := min((id for id in choices[position] if places[id]), default=None):
+    unassigned = _absent(members, holders)
+    vacancies = Counter(members[position] for position in unassigned)
+    as_planned, anywhere = [{id} for id in members], [set(vacancies)] * len(members)
+    for candidates in (holders, as_planned, anywhere):
+        for position in list(unassigned):
+            if member := min((id for id in candidates[position] if vacancies[id]), default=None):
                 members[position] = member
-                places[member] -= 1
-                left.remove(position)
+                vacancies[member] -= 1
+                unassigned.remove(position)
 
 
 def _full_disks_with(host: Host, copies: Set[Location]) -> set[str]:
-    return {it.disk for it in copies if it.member == host.id and (host.is_full or it.disk in host.full_disks)}
+    return {disk for member, disk in copies if member == host.id and (host.is_full or disk in host.full_disks)}
 
 
 def _disks_for(host: Host, locations: Locations, members: Sequence[str]) -> int:
     """Return over how many disks a member can spread its blocks: those with space, and the full ones that have one."""
     own = (copies for copies, id in zip(locations, members, strict=True) if id == host.id)
-    return min(host.disks, host.free_disks + len({it for copies in own for it in _full_disks_with(host, copies)}))
+    full_in_use = {disk for copies in own for disk in _full_disks_with(host, copies)}
+    return min(host.disks, host.free_disks + len(full_in_use))
 
 
 def _avoid_full_disks(topology: Topology, stripe: Stripe, locations: Locations, members: list[str]) -> None:
-    """Change the members of the blocks that cannot be written, or that share a disk only because another is full."""
-    def is_on(host: Host, position: int) -> bool:
-        return any(it.member == host.id for it in locations[position])
+    """Change the members of the blocks that cannot be written, or that share a disk only because another is full.
 
-    def stays(position: int) -> tuple[bool, bool]:
+    A full disk counts only for a block that it already has. A member with two disks, one of them full and without a
+    block, would put two blocks on the other, so one of them goes to a substitute.
+    """
+    def is_on(host: Host, position: int) -> bool:
+        return any(location.member == host.id for location in locations[position])
+
+    def claim_to_stay(position: int) -> tuple[bool, bool]:
+        """The blocks that their member lacks are the first to go elsewhere, and those on a full disk the last."""
         host = topology.hosts[members[position]]
         return is_on(host, position), bool(_full_disks_with(host, locations[position]))
 
@@ -114,8 +130,9 @@ def _avoid_full_disks(topology: Topology, stripe: Stripe, locations: Locations, 
             lambda host: topology.hosts[host.id].is_usable or is_on(host, position),
         )
 
-    for position in sorted(range(len(members)), key=stays):
+    for position in sorted(range(len(members)), key=claim_to_stay):
         host = topology.hosts[members[position]]
-        is_shared = _disks_for(host, locations, members) < min(host.disks, members.count(host.id))
-        if host.is_reachable and (is_shared or not (host.free_disks or is_on(host, position))):
+        shares_disk = _disks_for(host, locations, members) < min(host.disks, members.count(host.id))
+        has_room = host.free_disks > 0 or is_on(host, position)
+        if host.is_reachable and (shares_disk or not has_room):
             members[position] = substitute(position) or host.id

@@ -2,6 +2,9 @@
 
 Every node checks its own blocks against its block index. A stripe's coordinator also asks where all its blocks are,
 counts it, and queues its repair. A node that misses a block says so in HEALTH, which makes the coordinator look.
+
+This is only the schedule. A check that comes late delays a repair or a removal, but makes none unsafe: the remover
+reads its own view (docs/internals/REMOVAL.md).
 """
 
 from __future__ import annotations
@@ -58,10 +61,11 @@ class _Shard(NamedTuple):
     """The stripes of a shard that have to be checked."""
 
     result: Result
-    """That of the others."""
+    """The saved result of the stripes that the baseline covers, or an empty one."""
     main: list[LocalView] | None
-    """None if the baseline stands for them."""
+    """Those stripes, or None if the saved result stands for them."""
     open: list[LocalView]
+    """The stripes that the baseline does not cover."""
 
 
 class StripeAudit(Worker):
@@ -113,10 +117,11 @@ class StripeAudit(Worker):
 
         That may be a removed stripe, but the peer would report the loss of a live one no differently.
         """
-        counted = {it.shard for it in self._results.values() if it.counts.stripes} & shards
-        self._backlog.stripes |= counted.difference(it.shard for it in self._results.values() if not it.is_in_order)
+        in_order = {result.shard for result in self._results.values() if result.counts.stripes and result.is_in_order}
+        self._backlog.stripes |= in_order & shards
 
     def _basis(self) -> object:
+        """Return what the results depend on besides the blocks. When it changes, all shards are checked again."""
         resets = self._here.index.resets
         return self._exchange.topology(), self._here.disks.topology(), self._here.disks.pressures(), resets
 
@@ -134,7 +139,11 @@ class StripeAudit(Worker):
 
     @property
     def covers_membership(self) -> bool:
-        """Whether `surplus` is complete, and reflects the current members."""
+        """Whether `surplus` is complete, and reflects the current members.
+
+        A drain must not end before that: the blocks of a stripe that is not checked yet, or whose map cannot be read,
+        are not in `surplus`, and would leave with the node.
+        """
         return self.is_current and not self._stripes.loader.lacks_live_maps
 
     @property
@@ -154,8 +163,8 @@ class StripeAudit(Worker):
         """Return the number of lost stripes that a new disk may complete, or that may be removed content."""
         present, doubts = present_disks(self._cluster, self._here.disks), self._backlog.schedule.doubts_losses
         return sum(
-            it.counts.lost for it in self._results.values() if it.lost_with is not None
-            if not present <= it.lost_with or (with_removed and doubts(live.block for live in it.lost))
+            result.counts.lost for result in self._results.values() if result.lost_with is not None
+            if not present <= result.lost_with or (with_removed and doubts(live.block for live in result.lost))
         )
 
     @property
@@ -193,15 +202,17 @@ class StripeAudit(Worker):
         """Yield the leaves of each live stripe that could not be read without this node. Raises Unready, OSError."""
         if not self._stripes.loader.is_loaded:
             raise errors.Unready("the stripes are still being indexed; try again in a moment")
-        topology = self._exchange.topology()
+        topology, me = self._exchange.topology(), self._cluster.id
         shards = sorted(self._here.local.run(self._here.index.occupied_shards))
         while shards:
             stripes = self._here.local.run(self._held_stripes, shards)
             located = self._exchange.locate(topology, stripes)
             for stripe in stripes:
-                rest = [{it for it in copies if it.member != self._cluster.id} for copies in located.of(stripe)]
-                if survival_of(topology, stripe.policy, rest).disks < 0:
-                    yield absent_leaves(stripe, rest)
+                elsewhere = [
+                    {location for location in copies if location.member != me} for copies in located.of(stripe)
+                ]
+                if survival_of(topology, stripe.policy, elsewhere).disks < 0:
+                    yield absent_leaves(stripe, elsewhere)
 
     def _held_stripes(self, pending: list[int]) -> list[Stripe]:
         """Take some shards from `pending`, and return their live stripes with a block here. Runs in a native thread."""
@@ -289,9 +300,9 @@ class StripeAudit(Worker):
         self._checked_basis = basis
 
     def _check_backlog(self) -> None:
-        run, doubtful = self._here.local.run, _take(self._backlog.stripes)
-        run(self._baseline.doubt, doubtful)
-        self._check(run(self._here.index.take_changed_shards) | doubtful | _take(self._backlog.open_stripes))
+        run, suspect = self._here.local.run, _take(self._backlog.stripes)
+        run(self._baseline.doubt, suspect)
+        self._check(run(self._here.index.take_changed_shards) | suspect | _take(self._backlog.open_stripes))
 
     def _recheck(self) -> None:
         begin = time.monotonic()
@@ -362,6 +373,7 @@ class StripeAudit(Worker):
         return views
 
     def _record(self, batch: list[_Shard], layout: str, results: Mapping[Stripe, Result]) -> None:
+        """Sum up the results by shard, and void the baseline of the shards whose blocks move."""
         moving, has_lost = [], False
         for total, main, open in batch:
             shard = total.shard
@@ -403,8 +415,10 @@ class StripeAudit(Worker):
                 total.add(id, Result(shard, StripeCounts(survival=one.counts.survival)))
             # An old stripe is part of a sum from which it cannot be subtracted.
             if not is_new and not one.is_in_order:
-                self._damaged.update([shard] * one.is_missing_here)
-                (backlog.open_stripes if id in run(self._here.index.open_ids, shard) else backlog.stripes).add(shard)
+                if one.is_missing_here:
+                    self._damaged.add(shard)
+                is_open = id in run(self._here.index.open_ids, shard)
+                (backlog.open_stripes if is_open else backlog.stripes).add(shard)
             elif one.lost or not (is_new or total.is_in_order):
                 backlog.open_stripes.add(shard)
 

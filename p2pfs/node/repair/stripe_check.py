@@ -1,4 +1,4 @@
-"""Checks a batch of stripes: finds their blocks, queues their repair, and tidies this node's own blocks."""
+"""Checks a batch of stripes: finds their blocks, queues their repair, and moves this node's own blocks."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from p2pfs.node.stripes.block_exchange import Located, StripeExchange
 
 
 class StripeCheck:
-    """The audit of stripes decides which are due."""
+    """Checks the stripes that `StripeAudit` finds due. It removes nothing itself."""
 
     def __init__(self, exchange: StripeExchange, backlog: Backlog, repair: StripeRepair, tidy: StripeTidy) -> None:
         self._exchange, self._here, self._cluster = exchange, exchange.here, exchange.cluster
@@ -30,83 +30,111 @@ class StripeCheck:
         self._tidy = tidy
 
     def run(self, topology: Topology, views: list[LocalView]) -> dict[Stripe, Result]:
-        """Return the state of each stripe."""
-        results = {it.stripe: Result(it.stripe.shard) for it in views}
+        """Return the state of each stripe.
+
+        Members are asked only about the live stripes that this node coordinates, or of which its own part is misplaced.
+        """
+        results = {view.stripe: Result(view.stripe.shard) for view in views}
         me, present = self._cluster.id, present_disks(self._cluster, self._here.disks)
-        coordinated = {it.stripe for it in views if it.is_live and topology.coordinator(it.stripe.shard) == me}
-        irregular = {it.stripe for it in views if it.is_live and _is_irregular(it, topology.hosts[me])}
-        located = self._locate(topology, {it.stripe: it.members for it in views}, coordinated, irregular)
-        dead = {it.id for it in self._cluster.dead_members()}
-        is_certain = not located.unresponsive and all(it.is_reachable for it in topology.hosts.values())
+        live = [view for view in views if view.is_live]
+        coordinated = {view.stripe for view in live if topology.coordinator(view.stripe.shard) == me}
+        misplaced = {view.stripe for view in live if _is_misplaced(view, topology.hosts[me])}
+        located = self._locate(topology, {view.stripe: view.members for view in views}, coordinated, misplaced)
+        dead = {member.id for member in self._cluster.dead_members()}
+        # A stripe counts as lost only if every member has answered. A silent one may have the missing blocks.
+        is_certain = not located.unresponsive and all(host.is_reachable for host in topology.hosts.values())
         half_full = self._exchange.half_full()
-        assessments = {it: assess(topology, it, located.of(it), half_full) for it in coordinated | irregular}
+        assessments = {
+            stripe: assess(topology, stripe, located.of(stripe), half_full) for stripe in coordinated | misplaced
+        }
         for stripe in coordinated:
-            result, assessment = results[stripe], assessments[stripe]
+            result, assessment, locations = results[stripe], assessments[stripe], located.of(stripe)
             result.counts = count_stripe(stripe, assessment, is_certain)
             if result.counts.lost:
-                result.lost, result.lost_with = absent_leaves(stripe, located.of(stripe)), present
-            if assessment.absent and plan_repair(
-                topology, stripe, located.of(stripe), dead, located.unresponsive, half_full
-            ).transfers:
-                self._repair.add(stripe, assessment.survival.disks)
-            # A new disk, space on a full one, or the return of a member changes the basis.
-            is_done = not assessment.absent and assessment.survival.covers(assessment.planned)
-            is_away = [not topology.hosts[assessment.members[it]].is_reachable for it in assessment.absent]
-            must_wait = assessment.lacks_space or (bool(is_away) and all(is_away))
-            result.is_settled = is_done or (must_wait and not located.unresponsive)
+                result.lost, result.lost_with = absent_leaves(stripe, locations), present
+            if assessment.absent:
+                plan = plan_repair(topology, stripe, locations, dead, located.unresponsive, half_full)
+                if plan.transfers:
+                    self._repair.add(stripe, assessment.survival.disks)
+            result.is_settled = _is_stable(topology, assessment, have_all_answered=not located.unresponsive)
         for view in views:
             result, locations = results[view.stripe], located.of(view.stripe)
-            self._tidy_up(topology, view, assessments.get(view.stripe), locations, result)
+            self._move_own_blocks(topology, view, assessments.get(view.stripe), locations, result)
         return results
 
     def _locate(
-        self, topology: Topology, members: Mapping[Stripe, list[str]], counted: set[Stripe], irregular: set[Stripe]
+        self, topology: Topology, members: Mapping[Stripe, list[str]], coordinated: set[Stripe], misplaced: set[Stripe]
     ) -> Located:
-        """Believe the members' indexes only for stripes that they show in place, of which nothing is removed."""
+        """Find the blocks of both kinds of stripes. `members` has the planned member of each block.
+
+        A member answers from its block index without reading its disks, but after a crash that index may list a file
+        that is gone, or lack one. So it is enough only to show that a stripe needs no work. Every repair and removal
+        follows a lookup of the files.
+        """
+        def is_as_planned(stripe: Stripe) -> bool:
+            """Each block is listed once, by its member, unless that is away."""
+            holders = [[location.member for location in copies] for copies in listed.of(stripe)]
+            expected = [[id] if topology.hosts[id].is_reachable else [] for id in members[stripe]]
+            return holders == expected
+
         if self._backlog.checks_files:
-            return self._exchange.locate(topology, counted | irregular)
-        listed = self._exchange.locate(topology, counted - irregular, "index")
-        doubtful = irregular | {
-            it for it in counted
-            if [[one.member for one in copies] for copies in listed.of(it)]
-            != [[id] * topology.hosts[id].is_reachable for id in members[it]]
-        }
-        checked = {block for it in doubtful for block in it.blocks}
-        doubtful.update(it for it in counted if not checked.isdisjoint(it.blocks))
-        found = self._exchange.locate(topology, doubtful)
-        for block in listed.copies.keys() - checked:
+            return self._exchange.locate(topology, coordinated | misplaced)
+        listed = self._exchange.locate(topology, coordinated - misplaced, "index")
+        suspect = misplaced | {stripe for stripe in coordinated if not is_as_planned(stripe)}
+        suspect_blocks = {block for stripe in suspect for block in stripe.blocks}
+        # What the indexes say of those is dropped, so another stripe with such a block has to ask its own members.
+        sharing = {stripe for stripe in coordinated if not suspect_blocks.isdisjoint(stripe.blocks)}
+        found = self._exchange.locate(topology, suspect | sharing)
+        for block in listed.copies.keys() - suspect_blocks:
             found.copies[block] |= listed.copies[block]
         return found._replace(unresponsive=found.unresponsive | listed.unresponsive)
 
-    def _tidy_up(
+    def _move_own_blocks(
         self, topology: Topology, view: LocalView, assessment: Assessment | None, locations: Locations,
         result: Result,
     ) -> None:
-        members = assessment.members if assessment else view.members
+        """Hand over and spread this node's blocks, and note in `result` what has to wait.
+
+        `assessment` is None if no member was asked about the stripe. No block leaves the node then.
+        """
+        me, members = self._cluster.id, assessment.members if assessment else view.members
         is_in_place = assessment is None or not assessment.absent
-        result.has_moved = not view.is_arranged or bool(view.belonging_elsewhere(self._cluster.id, view.members))
+        result.has_moved = not view.is_arranged or bool(view.belonging_elsewhere(me, view.members))
         if assessment is not None:
-            is_missing = any(members[position] == self._cluster.id for position in assessment.absent)
-            waiting = self._tidy.hand_over(view, members, locations)
+            is_missing = any(members[position] == me for position in assessment.absent)
+            waiting_sizes = self._tidy.hand_over(view, members, locations)
             # Otherwise a copy that comes back would give its shard the expected checksum again, and stay unnoticed.
-            self._backlog.unexpected.update(map(shard_of, view.belonging_elsewhere(self._cluster.id, members)))
-            result.surplus_blocks += len(waiting)
-            result.surplus_bytes += sum(waiting)
-            result.temporary_bytes += sum(waiting) * is_in_place
-            result.waits_for_stores |= bool(waiting) and is_in_place
+            self._backlog.unexpected.update(map(shard_of, view.belonging_elsewhere(me, members)))
+            result.surplus_blocks += len(waiting_sizes)
+            result.surplus_bytes += sum(waiting_sizes)
+            if is_in_place:  # otherwise they wait for the repair, and not for the horizon
+                result.temporary_bytes += sum(waiting_sizes)
+                result.waits_for_stores |= bool(waiting_sizes)
             result.is_missing_here |= is_missing
-            result.is_settled &= not waiting and (assessment.lacks_space or not is_missing)
+            result.is_settled &= not waiting_sizes and (assessment.lacks_space or not is_missing)
         if view.local and (not view.is_arranged or members != view.members):
-            waiting, is_final = self._tidy.arrange(topology, view, members, locations, is_in_place)
-            result.temporary_bytes += sum(waiting)
-            result.waits_for_stores |= (bool(waiting) or not is_final) and is_in_place
-            result.is_settled &= is_final and not waiting
+            waiting_sizes, is_final = self._tidy.arrange(topology, view, members, locations, is_in_place)
+            result.temporary_bytes += sum(waiting_sizes)
+            result.waits_for_stores |= (bool(waiting_sizes) or not is_final) and is_in_place
+            result.is_settled &= is_final and not waiting_sizes
 
 
-def _is_irregular(view: LocalView, me: Host) -> bool:
+def _is_misplaced(view: LocalView, me: Host) -> bool:
     """Return whether this node's blocks are not the planned ones on the planned disks, or may share a disk."""
     planned = [position for position, id in enumerate(view.members) if id == me.id]
-    return view.local != planned or not view.is_arranged or max(1, me.free_disks) < min(me.disks, len(planned))
+    lacks_free_disks = max(1, me.free_disks) < min(me.disks, len(planned))
+    return view.local != planned or not view.is_arranged or lacks_free_disks
+
+
+def _is_stable(topology: Topology, assessment: Assessment, have_all_answered: bool) -> bool:
+    """Return whether a stripe is in place, or waits only for space or for members that are away.
+
+    It needs no timer then: a new disk, space on a full one, or a member's return makes the audit check all shards.
+    """
+    if not assessment.absent:
+        return assessment.survival.covers(assessment.planned)
+    are_away = not any(topology.hosts[assessment.members[position]].is_reachable for position in assessment.absent)
+    return have_all_answered and (assessment.lacks_space or are_away)
 
 
 def absent_leaves(stripe: Stripe, locations: Locations) -> list[LiveBlock]:

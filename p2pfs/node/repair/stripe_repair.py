@@ -1,4 +1,8 @@
-"""Copies and rebuilds the blocks of stripes onto their members, the stripes with the fewest spare blocks first."""
+"""Copies and rebuilds the blocks of stripes onto their members, the stripes with the fewest spare blocks first.
+
+Repair only adds verified copies. So a wrong view, or two members that both take themselves for the coordinator, cost
+space and traffic, but no data. The holder of an old copy removes it itself (docs/internals/REMOVAL.md).
+"""
 
 from __future__ import annotations
 
@@ -88,23 +92,27 @@ class StripeRepair(Worker):
         """Put every block that can be had on its member. All lost blocks come from one read. Raises P2pfsError."""
         exchange, topology = self._exchange, self._exchange.topology()
         cluster, located = exchange.cluster, exchange.locate(topology, [stripe])
-        dead = {it.id for it in cluster.dead_members()}
+        dead = {member.id for member in cluster.dead_members()}
         assessment = plan_repair(topology, stripe, located.of(stripe), dead, located.unresponsive, exchange.half_full())
         holders = [
-            sorted({it.member for it in copies}, key=lambda id: (cluster.is_avoided(id), id != cluster.id))
+            sorted({copy.member for copy in copies}, key=lambda id: (cluster.is_avoided(id), id != cluster.id))
             for copies in located.of(stripe)
         ]
         blocks = self._read(stripe, holders, assessment.transfers)
         failure: errors.P2pfsError | None = None
         members = assessment.members
-        placed = {stripe.blocks[it]: id for it, id in enumerate(members) if it not in assessment.absent}
+        placed = {
+            stripe.blocks[position]: id for position, id in enumerate(members) if position not in assessment.absent
+        }
         for position in assessment.transfers:
+            member, block = members[position], stripe.blocks[position]
             try:
                 rebuild(exchange, stripe, blocks, [position])
-                earlier = [block for block, id in placed.items() if id == members[position]]
-                exchange.put(members[position], StripeBlock(stripe.blocks[position], blocks[position], earlier), True)
-                placed[stripe.blocks[position]] = members[position]
-            except errors.P2pfsError as error:
+                # The member knows only what it is told of the stripe here, and avoids the disks of these blocks.
+                neighbours = [other for other, id in placed.items() if id == member]
+                exchange.put(member, StripeBlock(block, blocks[position], neighbours), is_patient=True)
+                placed[block] = member
+            except errors.P2pfsError as error:  # the other blocks still add safety
                 failure = error
             else:
                 metrics.BLOCKS_REPAIRED.inc()

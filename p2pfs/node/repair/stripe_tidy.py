@@ -1,4 +1,7 @@
-"""Tidies this node's own blocks of a stripe: hands over those that belong elsewhere, and spreads the rest."""
+"""Moves this node's own blocks of a stripe: hands over those that belong elsewhere, and spreads the rest.
+
+It only proposes removals, and may work from an outdated view. `core/repair/removal.py` decides.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,9 @@ class LocalView(NamedTuple):
 
     stripe: Stripe
     is_live: bool
+    """False if no live record has it: its content was removed, or is not committed yet."""
     members: list[str]
+    """Where each block belongs while no disk is full or absent."""
     local: list[int]
     """The positions of the blocks that this node has. A whole copy of a cut leaf comes after the last."""
     is_arranged: bool
@@ -33,12 +38,13 @@ class LocalView(NamedTuple):
     @property
     def blocks(self) -> list[Multihash]:
         """The blocks that this node has."""
-        return [*map(list(self.stripe.contents).__getitem__, self.local)]
+        contents = list(self.stripe.contents)
+        return [contents[position] for position in self.local]
 
     def belonging_elsewhere(self, me: str, members: list[str]) -> list[Multihash]:
         """Return the local blocks that belong on others of these members, or on none."""
         own = group_on(me, self.stripe, members)
-        return [it for it in self.blocks if members and it not in own]
+        return [block for block in self.blocks if members and block not in own]
 
 
 class StripeTidy:
@@ -64,7 +70,8 @@ class StripeTidy:
         local, blocks = list(held), list(held.values())
         # The blocks of a stripe that is not live only have to leave a draining disk.
         group = group_on(self._me, stripe, members) if is_live else []
-        is_arranged = disks is None or not local or disks.is_arranged(group, [it for it in blocks if it not in group])
+        others = [block for block in blocks if block not in group]
+        is_arranged = disks is None or not local or disks.is_arranged(group, others)
         if is_arranged and disks is not None:  # a pin without parity, or on its way there, needs replicas too
             is_arranged = all(
                 disk_copies(self._exchange.cluster, shard_of(block), count) <= len(disks.holders(block))
@@ -73,9 +80,9 @@ class StripeTidy:
         return LocalView(stripe, is_live, members, local, is_arranged)
 
     def hand_over(self, view: LocalView, members: list[str], locations: Locations) -> list[int]:
-        """Remove the blocks that belong on other members."""
-        blocks = view.belonging_elsewhere(self._me, members)
-        return _waiting(view.stripe, self._remove(view.stripe, [Proposal(it) for it in blocks], locations))
+        """Propose to remove the blocks that belong on other members. The coordinator's repair copies them there."""
+        proposals = [Proposal(block) for block in view.belonging_elsewhere(self._me, members)]
+        return _waiting(view.stripe, self._remove(view.stripe, proposals, locations))
 
     def arrange(
         self, topology: Topology, view: LocalView, members: list[str], locations: Locations, is_in_place: bool
@@ -85,31 +92,36 @@ class StripeTidy:
             return [], True
         index, cluster, run = self._here.index, self._exchange.cluster, self._here.local.run
         blocks = view.blocks
+        # A leaf may be in several stripes, which need it on different disks, and have replicas too. Plan for them all,
+        # or each would take the copy that another needs for surplus.
         indexed, replicas = run(lambda: (
-            {it for block in blocks for it in index.containing(block)},
+            {row for block in blocks for row in index.containing(block)},
             dict.fromkeys(blocks, 0) | self._live_set.coded_replicas(blocks),
         ))
-        placed = {it.stripe: place(topology, it.stripe) for it in indexed if it.is_live or not view.is_live}
+        placed = {stripe: place(topology, stripe) for stripe, is_live in indexed if is_live or not view.is_live}
         if not topology.is_regular:  # the other stripes of these blocks may have substitutes too
-            sharing = {it.stripe for it in indexed if it.is_live} - {view.stripe}
+            sharing = {stripe for stripe, is_live in indexed if is_live} - {view.stripe}
             located = self._exchange.locate(topology, sharing)
-            placed |= {it: assess(topology, it, located.of(it)).members for it in sharing}
+            placed |= {stripe: assess(topology, stripe, located.of(stripe)).members for stripe in sharing}
         groups = [group_on(self._me, stripe, ids) for stripe, ids in (placed | {view.stripe: members}).items()]
-        copies = {it: disk_copies(cluster, shard_of(it), count) for it, count in replicas.items()}
+        copies = {block: disk_copies(cluster, shard_of(block), count) for block, count in replicas.items()}
         fresh: dict[Multihash, frozenset[str]] = {}
         while True:
+            # No old copy can go while the stripe is not in place, however old it is.
+            removable_until_ns = self._horizon.cutoff_ns if is_in_place else 0
             # The old copies of a removed pin's blocks would stay, so those move only if they have to.
-            arranged = run(disks.arrange, groups, copies, self._horizon.cutoff_ns if is_in_place else 0, view.is_live)
-            fresh |= {it.block: it.fresh.union(fresh.get(it.block, ())) for it in arranged.surplus}
-            surplus = [it._replace(fresh=fresh[it.block]) for it in arranged.surplus]
+            arranged = run(disks.arrange, groups, copies, removable_until_ns, view.is_live)
+            # The rule compares with the copies from before the move, so those of all rounds count as new.
+            fresh |= {copy.block: copy.fresh.union(fresh.get(copy.block, ())) for copy in arranged.surplus}
+            surplus = [copy._replace(fresh=fresh[copy.block]) for copy in arranged.surplus]
             holds = self._remove(view.stripe, surplus, locations)
             self._throttle(arranged.written_bytes)
             # A draining disk must not wait for writes, or for a member that may never get its replica. Keep one more.
-            draining = {it.id for it in self._here.disks.readable() if not it.is_writable}
+            draining = {disk.id for disk in self._here.disks.readable() if not disk.is_writable}
             more = {
-                it.block: len(it.kept) + 1 for it, hold in holds.items()
-                if it.disk in draining and copies[it.block] <= len(it.kept)
-                and (hold is Hold.WRITES or (hold is Hold.UNCONFIRMED and len(it.kept) < replicas[it.block]))
+                copy.block: len(copy.kept) + 1 for copy, hold in holds.items()
+                if copy.disk in draining and copies[copy.block] <= len(copy.kept)
+                and (hold is Hold.WRITES or (hold is Hold.UNCONFIRMED and len(copy.kept) < replicas[copy.block]))
             }
             if not more:
                 return _waiting(view.stripe, holds), arranged.is_final
@@ -120,7 +132,8 @@ class StripeTidy:
 
 
 def _waiting(stripe: Stripe, holds: dict[Proposal, Hold]) -> list[int]:
-    return [stripe.contents[it.block] for it, hold in holds.items() if hold is not Hold.NEEDED]
+    """Return the sizes of the copies that may go later."""
+    return [stripe.contents[copy.block] for copy, hold in holds.items() if hold is not Hold.NEEDED]
 
 
 def group_on(member: str, stripe: Stripe, members: list[str]) -> list[Multihash]:
