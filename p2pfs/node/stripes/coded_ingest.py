@@ -60,7 +60,7 @@ class CodedIngest(Ingest):
         self._planner = LeafPlanner(stripes, policy, self._may_open, self._record_write)
         self._held, self._open = self._planner.held, self._planner.open
         self._small_leaf: CID | None = None
-        """One is coded too: the replicas of a file's tail could cost more than the allowance."""
+        """The only small leaf that is coded, normally a file's tail. Its replicas could exceed the allowance."""
         self._last_leaf_at = 0.0
         self._unjudged: set[OpenStripe] = set()
         self._map = stripe_map.MapBuilder()
@@ -82,6 +82,11 @@ class CodedIngest(Ingest):
         return True
 
     def _is_usable(self, stripe: Stripe) -> bool:
+        """Renew an existing stripe, and return whether this store may take it over (`reuse.py`).
+
+        A user can import a block that looks like a map, and names any pieces for a leaf. A store that believed it
+        would not write that leaf.
+        """
         topology = self._exchange.topology()
         locations = self._exchange.locate(topology, [stripe], "renew").of(stripe)
         is_readable = sum(map(bool, locations)) >= stripe.needed
@@ -295,7 +300,9 @@ class CodedIngest(Ingest):
             self._add_stripe(written[0])
 
     def _is_kept(self, sealed: OpenStripe, stripe: Stripe, locations: Locations) -> bool:
-        if len(set[Location]().union(*locations)) == len(stripe.blocks) or self._accepts_weak(not sealed.met_full_disk):
+        """Return whether a written stripe is worth keeping. Whether it is durable is another question."""
+        has_own_disks = len(set[Location]().union(*locations)) == len(stripe.blocks)
+        if has_own_disks or self._accepts_weak(not sealed.met_full_disk):
             return True
         self._judge.distrust(sealed.topology)
         return False

@@ -1,4 +1,9 @@
-"""Decides for each leaf of a store whether it joins a stripe, waits for one, or is cut. Nothing here yields."""
+"""Decides for each leaf of a store whether it joins a stripe, waits for one, or is cut.
+
+Each leaf ends up in a `Plan` or in `held`. A held leaf is not stored yet, so a store writes those before it commits.
+Nothing here yields, because several greenlets add leaves: two of them could otherwise both take the last position of
+an open stripe.
+"""
 
 from __future__ import annotations
 
@@ -22,8 +27,11 @@ class Plan(NamedTuple):
 
     topology: Topology
     reserved: list[Reserved]
+    """Leaves that have their position in a stripe."""
     cuts: list[Block]
+    """Leaves that each get a stripe of their own pieces."""
     postponed: list[Block]
+    """Leaves for which no stripe can be opened. They get replicas, and are converted later."""
 
 
 class LeafPlanner:
@@ -68,16 +76,19 @@ class LeafPlanner:
 
     def _assign(self, plan: Plan, leaf: Multihash, data: memoryview) -> None:
         """Give a leaf a stripe if the allowance admits it. Otherwise hold it until others make up for its parity."""
-        held, longest = self.held, [max(it.sizes) for it in self.open]
-        index = self._grouping.choose(longest, len(data), self._stripes.may_open)
-        if (longest or not held.leaves) and self.allowance.admit([len(data)], 0 if index is None else longest[index]):
-            self._reserve(plan, [(leaf, data)], None if index is None else self.open[index])
+        held, parity_sizes = self.held, [max(stripe.sizes) for stripe in self.open]
+        index = self._grouping.choose(parity_sizes, len(data), self._stripes.may_open)
+        stripe, parity_size = (None, 0) if index is None else (self.open[index], parity_sizes[index])
+        if (self.open or not held.leaves) and self.allowance.admit([len(data)], parity_size):
+            self._reserve(plan, [(leaf, data)], stripe)
             return
         held.add(leaf, data)
-        if (not longest or len(held.leaves) >= self._policy.data) and (best := self.allowance.admit_group(held.sizes)):
-            self._reserve(plan, held.take(best))
+        may_start_stripe = not self.open or len(held.leaves) >= self._policy.data
+        if may_start_stripe and (group := self.allowance.admit_group(held.sizes)):
+            self._reserve(plan, held.take(group))
         elif len(held.leaves) > self._policy.data:
-            self._assign_cuts(plan, held.take([held.sizes.index(min(held.sizes))]))
+            shortest = held.sizes.index(min(held.sizes))
+            self._assign_cuts(plan, held.take([shortest]))
 
     def _reserve(self, plan: Plan, leaves: list[Block], stripe: OpenStripe | None = None) -> None:
         """Put leaves into an open stripe, or a new one."""

@@ -1,4 +1,8 @@
-"""Writes one stripe. Each leaf is sent at once and added to the parity, so that only the parity stays in memory."""
+"""Writes one stripe. Each leaf is sent at once and added to the parity, so that only the parity stays in memory.
+
+So a leaf has a single copy until its stripe is written, and the store must not be acknowledged before that.
+`stripe_judge.py` then says whether the stripe is durable.
+"""
 
 from __future__ import annotations
 
@@ -47,13 +51,17 @@ class OpenStripe:
         self.new_sizes: list[int] = []
         """The sizes of the leaves that their members did not have."""
         self.derived: dict[str, list[tuple[CID, int]]] = collections.defaultdict(list)
-        """The parity blocks and pieces that each member did not have, with their age tokens."""
+        """The parity blocks and pieces that each member did not have, with their age tokens.
+
+        They are taken back if the stripe is given up. The token spares one that another store has renewed meanwhile.
+        """
         self._unwritten = 0
         self._has_all_blocks = False
         self._exchange = exchange
         self.policy = policy
         self._on_write = on_write
         self._locations: dict[Multihash, set[Location]] = {}
+        """Only what members have acknowledged."""
         self._failures: dict[str, errors.P2pfsError] = {}
 
     def reserve(self, leaf: Multihash, data: memoryview) -> Reserved:
@@ -62,11 +70,14 @@ class OpenStripe:
         return self._reserve(leaf, data)
 
     def reserve_parity(self, parity: Sequence[Block]) -> list[Reserved]:
-        """Like `reserve`. There is no parity, and no stripe, if two blocks would be equal, as with zeros."""
+        """Like `reserve`. There is no parity, and no stripe, if two blocks would be equal, as with zeros.
+
+        Equal blocks have one address, so one file could count for two positions, and its loss would cost both.
+        """
         self._has_all_blocks = True
         if len({block for block, _ in parity} - self.members.keys()) < len(parity):
             return []
-        return [self._reserve(*it) for it in parity]
+        return [self._reserve(block, data) for block, data in parity]
 
     def _reserve(self, block: Multihash, data: memoryview) -> Reserved:
         self._unwritten += 1
@@ -89,18 +100,26 @@ class OpenStripe:
     def met_full_disk(self) -> bool:
         """Whether a lack of space explains a written stripe that has fewer disks than blocks."""
         if self._failures:
-            return all(isinstance(it, errors.NoSpace) for it in self._failures.values())
+            return all(isinstance(error, errors.NoSpace) for error in self._failures.values())
         members = list(self.members.values())
         return all(members) and planned_survival(self._writable, self.policy, members).disks == self.policy.parity
 
     def _assign(self, block: Multihash) -> str:
-        """Choose the best member that has not failed. Returns the empty string if there is none."""
-        cluster, taken = self._exchange.cluster, [id for it, id in self.members.items() if id and it != block]
+        """Choose the best member that has not failed. Returns the empty string if there is none.
+
+        This does not yield, and blocks that are still being sent count as placed. Two concurrent writes would
+        otherwise choose the same least used member.
+        """
+        cluster = self._exchange.cluster
+        taken = [id for other, id in self.members.items() if id and other != block]
         choices: list[Callable[[Host], bool]] = [
-            lambda it: it.is_usable and it.id not in self._failures and not cluster.is_avoided(it.id),
-            lambda it: it.is_reachable and it.id not in self._failures,
+            lambda host: host.is_usable and host.id not in self._failures and not cluster.is_avoided(host.id),
+            lambda host: host.is_reachable and host.id not in self._failures,
         ]
-        members = (next_member(self._writable, self.policy.parity, shard_of(block), taken, it) for it in choices)
+        members = (
+            next_member(self._writable, self.policy.parity, shard_of(block), taken, is_allowed)
+            for is_allowed in choices
+        )
         self.members[block] = next(filter(None, members), "")
         return self.members[block]
 
@@ -114,15 +133,16 @@ class OpenStripe:
         while id and isinstance(outcome := outcome or self._try_put(id, reserved), errors.P2pfsError):
             self._failures[id], outcome = outcome, None
             id = self._assign(block)
+        is_data = position < len(self.sizes)
         if isinstance(outcome, Placed):
             self._locations[block] = {Location(id, outcome.disk)}
-            if outcome.token is not None:
+            if outcome.token is not None:  # the member did not have it
                 self._on_write(CID(RAW, block), id, outcome.token)
-                if position < len(self.sizes):
+                if is_data:
                     self.new_sizes.append(len(data))
-                if position >= len(self.sizes) or self.cut:
+                if not is_data or self.cut:
                     self.derived[id].append((CID(RAW, block), outcome.token))
-        elif position < len(self.sizes):
+        elif is_data:
             raise self._error(block)
         self._unwritten -= 1
 

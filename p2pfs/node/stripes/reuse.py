@@ -3,6 +3,10 @@
 A stripe is taken over once the content has more than half of its leaves. Its other leaves then stay on disk for as
 long as it is used. At the end, a limited number of stripes with fewer are taken over, too: coding their leaves again
 costs a second copy and new parity while the old version is kept. tests/sim/test_stripe_space.py measures both costs.
+
+A stripe is taken over only after its blocks were renewed on their members and found durable. The index alone proves
+nothing: it also lists the stripes of removed content, which may be collected at any time. A store that trusted it
+would send no leaf of a file that was removed yesterday, and pin blocks that are gone.
 """
 
 from __future__ import annotations
@@ -38,12 +42,16 @@ class StripeReuse:
     def __init__(self, is_usable: Callable[[Stripe], bool]) -> None:
         """`is_usable` renews a stripe's leases, and returns whether it is as durable as a new write must be."""
         self._waiting: collections.OrderedDict[Multihash, list[Stripe]] = collections.OrderedDict()
+        """The leaves whose stripes are not taken over yet. Each must leave with a stripe, or be coded again."""
         self._adopted_leaves = 0
         self._lock_for = functools.lru_cache(MAX_CHECKED_STRIPES)(lambda _: green.Semaphore(1))
         self._checked = functools.lru_cache(MAX_CHECKED_STRIPES)(is_usable)
 
     def usable(self, leaf: Multihash, stripes: list[Stripe]) -> list[Stripe]:
-        """Return those of a leaf's stripes that are usable. Each is checked once, however many leaves ask."""
+        """Return those of a leaf's stripes that are usable. Each is checked once, however many leaves ask.
+
+        That verdict ages, so a long store checks all the stripes of its map again before its commit.
+        """
         usable = []
         for stripe in stripes:
             with self._lock_for(stripe):
@@ -56,9 +64,10 @@ class StripeReuse:
         self._waiting[leaf] = stripes
         best = max(stripes, key=self._share)
         if self._share(best) <= 0.5:
-            return Match(None, [self._waiting.popitem(last=False)[0] for _ in range(self._excess)])
+            oldest = [self._waiting.popitem(last=False)[0] for _ in range(self._excess)]
+            return Match(None, given_up=oldest)
         self._adopt(best)
-        return Match(best, [])
+        return Match(best, given_up=[])
 
     def _adopt(self, stripe: Stripe) -> None:
         self._adopted_leaves += len(stripe.leaves)
@@ -85,6 +94,6 @@ class StripeReuse:
         return adopted
 
     def take_waiting(self) -> list[Multihash]:
-        """Give up on the leaves whose stripes were not taken over."""
+        """Return the leaves whose stripes were not taken over. The caller must read them back and code them again."""
         leaves, self._waiting = list(self._waiting), collections.OrderedDict()
         return leaves

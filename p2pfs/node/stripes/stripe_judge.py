@@ -1,4 +1,9 @@
-"""Decides whether a store may write stripes, and whether a stripe is durable enough to be acknowledged."""
+"""Decides whether a store may write stripes, and whether a stripe is durable enough to be acknowledged.
+
+A stripe is *durable* if it survives the loss of `write_quorum` - 1 disks, but at most M, and of as many nodes if the
+cluster's layout can. That is judged by the disks that took its blocks, not by the plan, since members fail during a
+write. If a 4+2 stripe loses both parity blocks that way, it survives nothing, and its leaves get replicas.
+"""
 
 from __future__ import annotations
 
@@ -39,13 +44,17 @@ class StripeJudge:
         """A view of the members that lacks a full disk, and until when it is distrusted."""
 
     def may_open(self, topology: Topology) -> bool:
-        """Return whether new stripes can be written in full."""
-        is_stale = time.monotonic() < self._stale[1] and topology == self._stale[0]
+        """Return whether a new stripe would be durable, and have a disk for each block."""
+        stale_topology, stale_until = self._stale
+        is_stale = time.monotonic() < stale_until and topology == stale_topology
         self._update(topology)
         return self._is_writable and not is_stale
 
     def distrust(self, topology: Topology) -> None:
-        """Note that a stripe had no room, although this view of the members promised it."""
+        """Note that a stripe had no room, although this view of the members promised it.
+
+        A full disk becomes known by gossip. Until then, each further stripe would be written and given up too.
+        """
         self._stale = topology, time.monotonic() + STALE_S
 
     def survival_if_durable(self, topology: Topology, stripe: Stripe, locations: Locations) -> Survival | None:
@@ -64,7 +73,8 @@ class StripeJudge:
         self._topology = topology
         self._survivals.clear()
         required = weakest([policy_survival(topology, self._policy), Survival(self._losses, self._losses, 0)])
-        # The placement may already exclude those that are down, and would then be content with too little.
+        # A member that is down lowers no promise, although the placement may already exclude it. 4+2 survives a node
+        # on three members. With one of them dead, a stripe on the other two is not durable, and replicas are written.
         nodes = self._losses if self._cluster.down_members() else required.nodes
         self._required = required._replace(disks=self._losses, nodes=nodes)
         possible = writable_survival(topology, self._policy)
