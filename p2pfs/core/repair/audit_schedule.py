@@ -45,7 +45,7 @@ class AuditWork(enum.Enum):
     """Rebuild the live set from the pins and compare all of it with the disk."""
     COMPARE = enum.auto()
     """Compare the existing live set with the disk, in all shards where anything has changed."""
-    SETTLE = enum.auto()
+    RECHECK = enum.auto()
     """Recheck the shards that had discrepancies."""
     RECENT = enum.auto()
     """Check the blocks of recently added pins."""
@@ -66,7 +66,7 @@ class AuditSchedule:
 
     def __init__(self, now: float) -> None:
         self._due = {
-            AuditWork.WALK: now + DEBOUNCE_S, AuditWork.COMPARE: math.inf, AuditWork.SETTLE: math.inf,
+            AuditWork.WALK: now + DEBOUNCE_S, AuditWork.COMPARE: math.inf, AuditWork.RECHECK: math.inf,
             AuditWork.RECENT: math.inf,
         }
         self._full_pause_end = now
@@ -236,7 +236,7 @@ class AuditSchedule:
     def _ready_at(self, work: AuditWork) -> float:
         """Return when `work` can start. Small checks do not wait for the pause after a full pass."""
         at = max(self._due[work], self._pause_ends[work])
-        return at if work in (AuditWork.SETTLE, AuditWork.RECENT) else max(at, self._full_pause_end)
+        return at if work in (AuditWork.RECHECK, AuditWork.RECENT) else max(at, self._full_pause_end)
 
     def begin(self, work: AuditWork, now: float) -> None:
         """Record the start of a pass, whether it was due or not. Later changes schedule another one."""
@@ -250,7 +250,7 @@ class AuditSchedule:
         if work in (AuditWork.WALK, AuditWork.COMPARE):
             self._due[AuditWork.COMPARE], self._is_hurried = math.inf, False
         if work is not AuditWork.RECENT:
-            self._due[AuditWork.SETTLE] = math.inf
+            self._due[AuditWork.RECHECK] = math.inf
         else:
             self._due[AuditWork.RECENT] = math.inf
 
@@ -269,10 +269,8 @@ class AuditSchedule:
         self._changes += 1
         self.fail(AuditWork.WALK)
 
-    def end(self, work: AuditWork, now: float, is_unsettled: bool, interval_s: float) -> None:
-        """Record a completed pass. `is_unsettled` means that discrepancies remain; `interval_s` is the longest time
-        between walks.
-        """
+    def end(self, work: AuditWork, now: float, has_discrepancies: bool, interval_s: float) -> None:
+        """Record a completed pass. `interval_s` is the longest time between walks."""
         elapsed_s = now - self._started_at
         most_s = MAX_RECENT_PAUSE_S if work is AuditWork.RECENT else MAX_PAUSE_S
         self._pause_ends[work] = now + pause_after(elapsed_s, PAUSE_FACTOR, most_s)
@@ -295,8 +293,8 @@ class AuditSchedule:
             if self._is_walk_long and not self._needs_walk:  # pins were removed during it, say
                 self._due[AuditWork.WALK] = max(self._due[AuditWork.WALK], now + self._walk_pause_s)
             self.schedule(AuditWork.WALK, now + interval_s)
-        if is_unsettled:
-            self.schedule(AuditWork.SETTLE, now + RECHECK_S)
+        if has_discrepancies:
+            self.schedule(AuditWork.RECHECK, now + RECHECK_S)
 
     # --- progress --------------------------------------------------------------------------------------
 

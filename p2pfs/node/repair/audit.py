@@ -283,7 +283,7 @@ class Audit(Worker):
         pins = self._lost_pin_finder.pins
         if not pins or not (self.diff.counts.lost_blocks or self.stripes.counts.lost):
             return []
-        return [] if any(it.doubtful_losses(with_removed=False) for it in (self.diff, self.stripes)) else pins
+        return [] if any(it.unconfirmed_losses(with_removed=False) for it in (self.diff, self.stripes)) else pins
 
     @property
     def is_drained(self) -> bool:
@@ -379,7 +379,7 @@ class Audit(Worker):
             elif (work := self._schedule.next(now)) is not None:
                 self._run_pass(work)
             elif self.has_compared and self.resync.take_refill():
-                self._run_pass(AuditWork.SETTLE)
+                self._run_pass(AuditWork.RECHECK)
             else:
                 wait_s = min(self._schedule.wait_s(now), check_at - now)
                 wait_s = min(wait_s, self.checkpoint.due_at - now, math.inf if self._save(now) else SAVE_S)

@@ -137,11 +137,11 @@ class Checkpoint:
         disks = self._run(lambda: {id: index.stamp() for id, index in self._block_indexes().items()})
         stripes = self._run(self._stripe_index.stamp)
         work = self.rebalancer.remaining_work() if self.rebalancer else {}
-        doubtful = backlog.stale | backlog.suspect | self._maps.unreadable_shards
-        checked = self._diff.in_order(_ALL - doubtful)
+        unchecked = backlog.stale | backlog.suspect | self._maps.unreadable_shards
+        checked = self._diff.in_order(_ALL - unchecked)
         is_steady = layout == layout_of(self._cluster, self._disks) and resets == self._stripe_index.resets
         if is_steady and self._maps.is_loaded:
-            self._run(self._baseline.doubt, doubtful)
+            self._run(self._baseline.doubt, unchecked)
             self._run(self._baseline.save, layout, checked, {"disks": disks, "stripes": stripes, "rebalancer": work})
         if work != self._saved_work or not is_steady:
             self._saved_work = work

@@ -40,7 +40,7 @@ BATCH_SIZE = 1024
 JOB_SHARDS = 64
 JOB_BLOCKS = 4096
 """A native job ends after this many shards or blocks."""
-SETTLE_BLOCKS = 100_000
+RECHECK_BLOCKS = 100_000
 """About how many blocks one pass checks again. A longer pass, and the pause after it, would leave repair idle."""
 MAX_LOST_TOTAL = 50_000
 
@@ -97,7 +97,7 @@ class DiskDiff:
         self._total = AuditCounts()
         self._troubled: set[int] = set()
         """The shards with lost, surplus or repairable blocks."""
-        self._last_settled = 0
+        self._last_rechecked = 0
 
     def _set_result(self, shard: int, result: ShardResult | None) -> None:
         if old := self._results.pop(shard, None):
@@ -115,17 +115,17 @@ class DiskDiff:
     def counts(self) -> AuditCounts:
         """Statistics of the blocks that this node is responsible for, and of those it still has to fetch."""
         missing, displaced = self._queue.missing, self._queue.displaced
-        doubtful = total([it.counts for it in self.doubtful_losses()])
+        unconfirmed = total([it.counts for it in self.unconfirmed_losses()])
         return self._total._replace(
-            lost_blocks=self._total.lost_blocks - doubtful.lost_blocks,
-            lost_bytes=self._total.lost_bytes - doubtful.lost_bytes,
-            silent_blocks=self._total.silent_blocks + doubtful.lost_blocks,
-            silent_bytes=self._total.silent_bytes + doubtful.lost_bytes,
+            lost_blocks=self._total.lost_blocks - unconfirmed.lost_blocks,
+            lost_bytes=self._total.lost_bytes - unconfirmed.lost_bytes,
+            silent_blocks=self._total.silent_blocks + unconfirmed.lost_blocks,
+            silent_bytes=self._total.silent_bytes + unconfirmed.lost_bytes,
             missing_blocks=missing.blocks - displaced.blocks, missing_bytes=missing.bytes - displaced.bytes,
             displaced_blocks=displaced.blocks, displaced_bytes=displaced.bytes,
         )
 
-    def doubtful_losses(self, with_removed: bool = True) -> list[ShardResult]:
+    def unconfirmed_losses(self, with_removed: bool = True) -> list[ShardResult]:
         """Return the results whose lost blocks may be on a disk that has arrived since, or removed content."""
         if not self._total.lost_blocks:
             return []
@@ -173,24 +173,24 @@ class DiskDiff:
         regular = (self._results.keys() & shards) - self._troubled - self._uncompared - self._queue.incomplete_shards
         return {
             shard: Checked(it.encode()) for shard in regular
-            if not (it := self._results[shard]).is_irregular and it.holds_under(placement(shard), conditions)
+            if not (it := self._results[shard]).needs_compare and it.holds_under(placement(shard), conditions)
         }
 
     # --- which shards to compare -----------------------------------------------------------------------
 
     @property
-    def unsettled(self) -> list[int]:
+    def to_recheck(self) -> list[int]:
         """The shards with missing, surplus or repairable blocks."""
         return sorted(self._troubled.union(self._queue.missing_shards))
 
-    def next_unsettled(self) -> list[int]:
+    def next_to_recheck(self) -> list[int]:
         """Return those of them whose turn it is."""
         shards, blocks = [], 0
-        for shard in sorted(self.unsettled, key=lambda it: (it - self._last_settled - 1) % SHARDS):
-            if blocks < SETTLE_BLOCKS:
+        for shard in sorted(self.to_recheck, key=lambda it: (it - self._last_rechecked - 1) % SHARDS):
+            if blocks < RECHECK_BLOCKS:
                 shards.append(shard)
                 blocks += self._results[shard].compared if shard in self._results else 0
-        self._last_settled = shards[-1] if shards else 0
+        self._last_rechecked = shards[-1] if shards else 0
         return shards
 
     @property
@@ -223,7 +223,7 @@ class DiskDiff:
         results, placement, conditions = dict(self._results), self.placement_lookup(), self._conditions()
         changed = self._local.run(lambda: {
             shard for shard, it in results.items()
-            if it.is_irregular or it.surplus.blocks or not it.holds_under(placement(shard), conditions)
+            if it.needs_compare or it.surplus.blocks or not it.holds_under(placement(shard), conditions)
         })
         changed.update(self.repinned if conditions.is_draining else ())
         return changed | self._uncompared | self._queue.incomplete_shards
@@ -382,7 +382,7 @@ class DiskDiff:
             result = parts[shard].result
             result.counts, result.is_repairable = counted.counts.get(shard, result.counts), shard in counted.repairable
             # It may have been compared and counted under different memberships.
-            result.is_irregular = shard in counted.irregular or not result.holds_under(placement(shard), conditions)
+            result.needs_compare = shard in counted.degraded or not result.holds_under(placement(shard), conditions)
         for live in counted.lost:
             if len((result := parts[shard_of(live.block)].result).lost) < most_lost:
                 result.lost, result.lost_with = (*result.lost, live), present

@@ -116,7 +116,7 @@ class Horizon(Worker):
         `patience_s` limits the wait for the audit, whose walk may take hours or keep failing.
         """
         deadline = time.monotonic() + patience_s
-        if not self._await_current_basis(deadline):
+        if not self._await_current_walk(deadline):
             return False
         now_ns, now = age_clock.since_boot_ns(), time.monotonic()
         placement, version, is_draining = self._cluster.placement, self._live_set.version, self._cluster.is_draining
@@ -188,7 +188,7 @@ class Horizon(Worker):
         ids = (peer.member.id for peer in self._cluster.live_peers())
         return [id for id in ids if (it := writes.get(id)) is None or it.places_caller]
 
-    def _await_current_basis(self, deadline: float) -> bool:
+    def _await_current_walk(self, deadline: float) -> bool:
         """Wait until the live set is from a walk of the present catalog and ledger. Returns False at the deadline."""
         while self._live_set.is_outdated:
             if not self._await_audit(deadline):  # a walk may be due anyway

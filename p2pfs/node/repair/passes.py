@@ -123,8 +123,8 @@ class Passes:
                 if not self.check_new_pins():
                     self._schedule.fail(work)
                     return report
-            elif work is AuditWork.SETTLE:
-                self._compare(self._diff.next_unsettled(), report, self._new_gc_result(), self._progress_or_repair)
+            elif work is AuditWork.RECHECK:
+                self._compare(self._diff.next_to_recheck(), report, self._new_gc_result(), self._progress_or_repair)
             else:
                 self._run_full(work is AuditWork.WALK, is_dry, is_listing, report)
         except BaseException:
@@ -136,7 +136,7 @@ class Passes:
         report.seconds = now - begin
         if work is AuditWork.WALK:
             self._schedule.verify_s = self._live_set.checks.take_verify_s()
-        self._schedule.end(work, now, bool(self._diff.unsettled), math.inf)  # the regular audit decides on walks
+        self._schedule.end(work, now, bool(self._diff.to_recheck), math.inf)  # the regular audit decides on walks
         if (counts.below_blocks or counts.missing_blocks) and not self._cluster.dead_members():
             self._schedule.replicas_are_short(now, self._config().storage.gc_grace)
         if self._live_set.has_outgrown_table:

@@ -69,7 +69,7 @@ class ReplicaCounts(NamedTuple):
     lost: list[LiveBlock]
     repairable: set[int]
     """The shards with under-replicated blocks that a reachable owner lacks."""
-    irregular: set[int]
+    degraded: set[int]
     """The shards with blocks that are under-replicated or that an owner lacks."""
 
 
@@ -119,7 +119,7 @@ def count_replicas(
     remote_replicas.update(striped)
     counts = _summarize(groups, remote_replicas, lacking, bool(unresponsive), bool(cluster.dead_members()))
     counts.repairable.update(map(shard_of, striped))
-    counts.irregular.update(map(shard_of, under_replicated))
+    counts.degraded.update(map(shard_of, under_replicated))
     return counts
 
 

@@ -44,7 +44,7 @@ class ShardResult:
     surplus: Amount = ZERO_AMOUNT
     missing_by_owner: Counter[str] | None = None
     is_repairable: bool = False
-    is_irregular: bool = False
+    needs_compare: bool = False
     """Whether the next full pass compares it again, whatever has changed."""
     compared: int = 0
     """For how many of the blocks there was no baseline."""
@@ -86,7 +86,7 @@ class ShardResult:
         if new.surplus.blocks:
             both.surplus = self.surplus.plus(*new.surplus)
             both.missing_by_owner = Counter(self.missing_by_owner) + Counter(new.missing_by_owner)
-        both.is_irregular |= new.is_irregular or not both.holds_under(new.view, new.conditions)
+        both.needs_compare |= new.needs_compare or not both.holds_under(new.view, new.conditions)
         return both
 
     def encode(self) -> list[Any]:

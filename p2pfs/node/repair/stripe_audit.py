@@ -36,7 +36,7 @@ from p2pfs.node.repair.remover import Remover
 from p2pfs.node.repair.resync_queue import Amount
 from p2pfs.node.repair.stripe_check import StripeCheck, absent_leaves
 from p2pfs.node.repair.stripe_repair import StripeRepair
-from p2pfs.node.repair.stripe_tidy import LocalView, StripeTidy
+from p2pfs.node.repair.stripe_tidy import LocalView, StripeMover
 from p2pfs.node.stripes.audit_results import Result
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.block_leases import interval_s
@@ -52,7 +52,7 @@ VERIFY_S = 30.0
 BATCH_STRIPES = 256
 """The approximate number of stripes that the members are asked about at once."""
 MAX_RECHECK_S = 30.0
-"""The limit of the backoff while nothing changes in shards that are not settled."""
+"""The limit of the backoff while nothing changes in shards that are not stable."""
 RECHECK_STRIPES = 20_000
 """About how many stripes are checked again between two pauses. More would leave repair idle during those."""
 
@@ -86,8 +86,8 @@ class StripeAudit(Worker):
         self._on_lost_changed = on_lost_changed
         self.repair = StripeRepair(self._exchange, pace, self.recheck_soon)
         self.parts = (self.repair,)
-        self._tidy = StripeTidy(self._exchange, live_set, remover, horizon, pace.throttle)
-        self._checker = StripeCheck(self._exchange, backlog, self.repair, self._tidy)
+        self._mover = StripeMover(self._exchange, live_set, remover, horizon, pace.throttle)
+        self._checker = StripeCheck(self._exchange, backlog, self.repair, self._mover)
         self._live_set, self._baseline = live_set, stripes.here.index.baseline
         self._results: dict[int, Result] = {}
         self._save_at = math.inf
@@ -97,7 +97,7 @@ class StripeAudit(Worker):
         self._damaged: set[int] = set()
         """The shards in which this node misses a block of a stripe that is not new."""
         self._is_checking_changes = False
-        self._checked_basis: object = None
+        self._checked_inputs: object = None
         self._rechecked_at, self._recheck_s, self._pause_s = 0.0, RECHECK_S, 0.0
         self._has_checked = False
         self._last_shard = self._last_rechecked = 0
@@ -109,7 +109,7 @@ class StripeAudit(Worker):
         self._add_loop("free-space", self._free_space)
 
     def recheck_soon(self) -> None:
-        """End the backoff of the shards that are not settled."""
+        """End the backoff of the shards that are not stable."""
         self._recheck_s = RECHECK_S
 
     def doubt(self, shards: set[int]) -> None:
@@ -120,7 +120,7 @@ class StripeAudit(Worker):
         in_order = {result.shard for result in self._results.values() if result.counts.stripes and result.is_in_order}
         self._backlog.stripes |= in_order & shards
 
-    def _basis(self) -> object:
+    def _inputs(self) -> object:
         """Return what the results depend on besides the blocks. When it changes, all shards are checked again."""
         resets = self._here.index.resets
         return self._exchange.topology(), self._here.disks.topology(), self._here.disks.pressures(), resets
@@ -135,7 +135,7 @@ class StripeAudit(Worker):
         backlog = self._backlog
         changed = backlog.stripes, backlog.open_stripes, backlog.stripe_blocks, self._here.index.has_changes
         is_busy = any(changed) or self._is_checking_changes
-        return not self._here.index.is_used or (not is_busy and self._checked_basis == self._basis())
+        return not self._here.index.is_used or (not is_busy and self._checked_inputs == self._inputs())
 
     @property
     def covers_membership(self) -> bool:
@@ -156,10 +156,10 @@ class StripeAudit(Worker):
     def counts(self) -> StripeCounts:
         """The state of the stripes that this node coordinates."""
         counts = total_counts(it.counts for it in self._results.values())
-        doubtful = self.doubtful_losses() if counts.lost else 0
-        return counts._replace(lost=counts.lost - doubtful, unreachable=counts.unreachable + doubtful)
+        unconfirmed = self.unconfirmed_losses() if counts.lost else 0
+        return counts._replace(lost=counts.lost - unconfirmed, unreachable=counts.unreachable + unconfirmed)
 
-    def doubtful_losses(self, with_removed: bool = True) -> int:
+    def unconfirmed_losses(self, with_removed: bool = True) -> int:
         """Return the number of lost stripes that a new disk may complete, or that may be removed content."""
         present, doubts = present_disks(self._cluster, self._here.disks), self._backlog.schedule.doubts_losses
         return sum(
@@ -269,7 +269,7 @@ class StripeAudit(Worker):
         index, run, backlog = self._here.index, self._here.local.run, self._backlog
         self._is_checking_changes = True
         try:
-            self._follow_basis()
+            self._follow_inputs()
             received = self._here.received.take()
             if self._baseline.results and self._layout() != self._baseline.layout:
                 backlog.stripe_blocks.include(received)  # under the baseline's layout, they may be surplus
@@ -278,7 +278,7 @@ class StripeAudit(Worker):
             if index.has_changes or backlog.stripes or backlog.open_stripes:
                 self._check_backlog()
                 for _ in range(0, index.changed_count, BATCH_STRIPES):  # later ones wait, or they could starve the rest
-                    if self._checked_basis == self._basis():
+                    if self._checked_inputs == self._inputs():
                         self._check_single(run(index.take_changed, BATCH_STRIPES))
                 self._check_backlog()
                 self.recheck_soon()
@@ -288,8 +288,8 @@ class StripeAudit(Worker):
     def _layout(self) -> str:
         return layout_of(self._cluster, self._here.disks)
 
-    def _follow_basis(self) -> None:
-        if (basis := self._basis()) == self._checked_basis:
+    def _follow_inputs(self) -> None:
+        if (inputs := self._inputs()) == self._checked_inputs:
             return
         if self._layout() == self._baseline.layout:
             self._here.local.run(self._here.index.touch_again)
@@ -297,7 +297,7 @@ class StripeAudit(Worker):
         if before is not None and before != self._contents:
             self._backlog.stripes.update(self._baseline.results)
         self._backlog.open_stripes.update(self._here.local.run(self._here.index.occupied_shards), self._results)
-        self._checked_basis = basis
+        self._checked_inputs = inputs
 
     def _check_backlog(self) -> None:
         run, suspect = self._here.local.run, _take(self._backlog.stripes)
@@ -312,14 +312,14 @@ class StripeAudit(Worker):
         if begin >= self._rechecked_at + max(self._recheck_s, self._pause_s):
             self._recheck_s = min(MAX_RECHECK_S, 2 * self._recheck_s)
             self._stripes.loader.retry()
-            unsettled = [shard for shard, it in self._results.items() if not it.is_settled]
-            self._last_rechecked = self._check_from(self._last_rechecked, unsettled, RECHECK_STRIPES)
+            unstable = [shard for shard, it in self._results.items() if not it.is_stable]
+            self._last_rechecked = self._check_from(self._last_rechecked, unstable, RECHECK_STRIPES)
             self._rechecked_at = time.monotonic()
             self._pause_s = pause_after(self._rechecked_at - begin, PAUSE_FACTOR)
 
     def _save_if_due(self) -> None:
         """Save the baseline, unless a member is away: the last one is then what its return needs."""
-        if time.monotonic() < self._save_at or self._checked_basis != self._basis():
+        if time.monotonic() < self._save_at or self._checked_inputs != self._inputs():
             return
         self._save_at = math.inf
         if self._live_set.is_indexed and has_all_members(self._cluster):
@@ -337,7 +337,7 @@ class StripeAudit(Worker):
         """Check shards, going on from the `last` one, and return the new last one."""
         pending, unchecked = sorted(shards, key=lambda it: (it - last) % SHARDS), set(shards)
         try:
-            while pending and self._checked_basis == self._basis():  # after a change, all shards are checked anyway
+            while pending and self._checked_inputs == self._inputs():  # after a change, all shards are checked anyway
                 topology, layout = self._exchange.topology(), self._layout()
                 batch = self._here.local.run(self._take_shards, topology, layout, pending)
                 views = [view for it in batch for view in (it.main or []) + it.open]
@@ -369,7 +369,7 @@ class StripeAudit(Worker):
         for first in range(0, len(stripes), BATCH_STRIPES):
             some = stripes[first : first + BATCH_STRIPES]
             self._here.local.store.prefetch([block for it in some for block in it.stripe.contents])
-            views += (self._tidy.view(topology, it) for it in some)
+            views += (self._mover.view(topology, it) for it in some)
         return views
 
     def _record(self, batch: list[_Shard], layout: str, results: Mapping[Stripe, Result]) -> None:
@@ -381,7 +381,7 @@ class StripeAudit(Worker):
                 total.add(stripe_id(view.stripe), results[view.stripe])
             if total.is_missing_here:
                 self._damaged.add(shard)
-            if not total.is_settled or total.has_moved:  # then the baseline's layout would need repair too
+            if not total.is_stable or total.has_moved:  # then the baseline's layout would need repair too
                 moving.append(shard)
             elif main is not None and shard in self._baseline.results:
                 self._baseline.interim[shard] = layout, copy.copy(total)

@@ -15,7 +15,7 @@ from p2pfs.node.members.own_disks import present_disks
 from p2pfs.node.repair.backlog import Backlog
 from p2pfs.node.repair.stripe_plan import plan_repair
 from p2pfs.node.repair.stripe_repair import StripeRepair
-from p2pfs.node.repair.stripe_tidy import LocalView, StripeTidy
+from p2pfs.node.repair.stripe_tidy import LocalView, StripeMover
 from p2pfs.node.stripes.audit_results import Result
 from p2pfs.node.stripes.block_exchange import Located, StripeExchange
 
@@ -23,11 +23,11 @@ from p2pfs.node.stripes.block_exchange import Located, StripeExchange
 class StripeCheck:
     """Checks the stripes that `StripeAudit` finds due. It removes nothing itself."""
 
-    def __init__(self, exchange: StripeExchange, backlog: Backlog, repair: StripeRepair, tidy: StripeTidy) -> None:
+    def __init__(self, exchange: StripeExchange, backlog: Backlog, repair: StripeRepair, mover: StripeMover) -> None:
         self._exchange, self._here, self._cluster = exchange, exchange.here, exchange.cluster
         self._backlog = backlog
         self._repair = repair
-        self._tidy = tidy
+        self._mover = mover
 
     def run(self, topology: Topology, views: list[LocalView]) -> dict[Stripe, Result]:
         """Return the state of each stripe.
@@ -56,7 +56,7 @@ class StripeCheck:
                 plan = plan_repair(topology, stripe, locations, dead, located.unresponsive, half_full)
                 if plan.transfers:
                     self._repair.add(stripe, assessment.survival.disks)
-            result.is_settled = _is_stable(topology, assessment, have_all_answered=not located.unresponsive)
+            result.is_stable = _is_stable(topology, assessment, have_all_answered=not located.unresponsive)
         for view in views:
             result, locations = results[view.stripe], located.of(view.stripe)
             self._move_own_blocks(topology, view, assessments.get(view.stripe), locations, result)
@@ -102,7 +102,7 @@ class StripeCheck:
         result.has_moved = not view.is_arranged or bool(view.belonging_elsewhere(me, view.members))
         if assessment is not None:
             is_missing = any(members[position] == me for position in assessment.absent)
-            waiting_sizes = self._tidy.hand_over(view, members, locations)
+            waiting_sizes = self._mover.hand_over(view, members, locations)
             # Otherwise a copy that comes back would give its shard the expected checksum again, and stay unnoticed.
             self._backlog.unexpected.update(map(shard_of, view.belonging_elsewhere(me, members)))
             result.surplus_blocks += len(waiting_sizes)
@@ -111,12 +111,12 @@ class StripeCheck:
                 result.temporary_bytes += sum(waiting_sizes)
                 result.waits_for_stores |= bool(waiting_sizes)
             result.is_missing_here |= is_missing
-            result.is_settled &= not waiting_sizes and (assessment.lacks_space or not is_missing)
+            result.is_stable &= not waiting_sizes and (assessment.lacks_space or not is_missing)
         if view.local and (not view.is_arranged or members != view.members):
-            waiting_sizes, is_final = self._tidy.arrange(topology, view, members, locations, is_in_place)
+            waiting_sizes, is_final = self._mover.arrange(topology, view, members, locations, is_in_place)
             result.temporary_bytes += sum(waiting_sizes)
             result.waits_for_stores |= (bool(waiting_sizes) or not is_final) and is_in_place
-            result.is_settled &= is_final and not waiting_sizes
+            result.is_stable &= is_final and not waiting_sizes
 
 
 def _is_misplaced(view: LocalView, me: Host) -> bool:

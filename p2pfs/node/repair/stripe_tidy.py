@@ -47,7 +47,7 @@ class LocalView(NamedTuple):
         return [block for block in self.blocks if members and block not in own]
 
 
-class StripeTidy:
+class StripeMover:
     """Makes the new copies and proposes the removals. It reports the sizes of the copies that have to wait."""
 
     def __init__(

@@ -28,7 +28,7 @@ class Result:
     temporary_bytes: int = 0
     waits_for_stores: bool = False
     is_missing_here: bool = False
-    is_settled: bool = True
+    is_stable: bool = True
     """Whether it stays as it is until a member or a disk changes."""
     has_moved: bool = False
     """Whether the check may have moved or removed local blocks."""
@@ -44,7 +44,7 @@ class Result:
         """Whether there is nothing to do or to report."""
         counts = self.counts
         is_short = counts.degraded or counts.at_risk or counts.unreachable or counts.lost or counts.left_bytes
-        return self.is_settled and not self.is_missing_here and not is_short
+        return self.is_stable and not self.is_missing_here and not is_short
 
     def add(self, id: bytes, one: Result) -> None:
         """Add the result of one stripe."""
@@ -62,7 +62,7 @@ class Result:
         self.temporary_bytes += one.temporary_bytes
         self.waits_for_stores |= one.waits_for_stores
         self.is_missing_here |= one.is_missing_here
-        self.is_settled &= one.is_settled
+        self.is_stable &= one.is_stable
 
     def encode(self) -> list[Any]:
         """Return the form in which the stripes that are in order are saved."""

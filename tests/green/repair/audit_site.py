@@ -92,7 +92,7 @@ class Site:
         """Run all scheduled passes and save. Return the calls since the last time."""
         while work := self.audit._schedule.next(time.monotonic() + 1e6):
             self.audit.passes.run(work, is_dry=False)
-            if work is AuditWork.SETTLE:
+            if work is AuditWork.RECHECK:
                 break
         assert self.audit._save(time.monotonic())
         calls, self.calls = self.calls, Counter()

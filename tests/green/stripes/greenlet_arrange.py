@@ -13,7 +13,7 @@ from p2pfs.core.stripes.decisions import assess
 from p2pfs.core.stripes.placement import place
 from p2pfs.core.stripes.survival import Location
 from p2pfs.node.repair.remover import Kept
-from p2pfs.node.repair.stripe_tidy import LocalView, StripeTidy, group_on
+from p2pfs.node.repair.stripe_tidy import LocalView, StripeMover, group_on
 from p2pfs.store.disks.stripe_disks import StripeDisks
 from p2pfs.store.index.stripe_index import IndexedStripe
 from tests.unit.core.stripes.layouts import hosts_with, stripe_of, topology_of
@@ -48,8 +48,8 @@ def test_surplus_copies_are_proposed_although_another_stripe_of_a_leaf_has_a_sub
         proposed = []
         remover = SimpleNamespace(remove=lambda proposals, *_, **__: proposed.extend(proposals) or Kept({}, {}))
         live_set = SimpleNamespace(coded_replicas=lambda _: {})
-        tidy = StripeTidy(exchange, live_set, remover, SimpleNamespace(cutoff_ns=2**63), lambda _: None)
+        mover = StripeMover(exchange, live_set, remover, SimpleNamespace(cutoff_ns=2**63), lambda _: None)
         view = LocalView(first, True, place(topology, first), [0], False)
         assert len(machine.copies(leaf)) == 2
-        assert tidy.arrange(topology, view, view.members, [], True) == ([], True)
+        assert mover.arrange(topology, view, view.members, [], True) == ([], True)
         assert [(it.block, len(it.kept)) for it in proposed] == [(leaf, 1)]

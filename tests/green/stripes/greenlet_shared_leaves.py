@@ -69,7 +69,7 @@ def test_no_replica_is_dropped_while_its_stripe_leaves_the_index(
     audit, loader = site.audit.stripes, site.audit.stripes._stripes.loader
     audit._step()
     topology, shards, sync = audit._exchange.topology(), audit._here.index.occupied_shards(), loader.sync
-    views = [audit._tidy.view(topology, it) for shard in shards for it in audit._here.index.stripes(shard)]
+    views = [audit._mover.view(topology, it) for shard in shards for it in audit._here.index.stripes(shard)]
     assert len(views) == 20 and all(it.is_live for it in views)
 
     def sync_and_check(coded: dict[int, CodedBlocks]) -> None:

@@ -151,7 +151,7 @@ def test_second_copies_stay_while_another_member_has_two_blocks_of_the_stripe_on
     cluster.settle()
     (stripe,) = stripes_of(cluster, cid)
     blocks = {*stripe.leaves, *stripe.parity}
-    with Gate(b.services.audit.stripes._tidy, "arrange"):
+    with Gate(b.services.audit.stripes._mover, "arrange"):
         copy_to_both_disks(a)
         copy_to_both_disks(b)
         delete([*b.bays.values()][:1], lambda block, _: block in blocks)

@@ -32,7 +32,7 @@ class AuditSim:
         self.schedule = AuditSchedule(0.0)
         self.done: list[tuple[float, AuditWork]] = []
         self.busy_s = 0.0
-        self.is_unsettled = False
+        self.has_discrepancies = False
 
     def work(self, during: Callable[[], None] | None = None) -> AuditWork:
         """Wait for the next pass and run it, calling `during` in the middle."""
@@ -44,7 +44,7 @@ class AuditSim:
             during()
         self.now += self.duration_s
         self.busy_s += self.duration_s
-        self.schedule.end(work, self.now, self.is_unsettled, HOUR_S)
+        self.schedule.end(work, self.now, self.has_discrepancies, HOUR_S)
         return work
 
     def settle(self, within_s: float) -> None:
@@ -73,7 +73,7 @@ def test_counts_are_not_current_between_a_loss_and_its_comparison() -> None:
     schedule.begin(AuditWork.WALK, 1.0)
     schedule.end(AuditWork.WALK, 1.0, False, 3600.0)
     schedule.replicas_lost(5.0)
-    for work in (AuditWork.RECENT, AuditWork.SETTLE, AuditWork.COMPARE):
+    for work in (AuditWork.RECENT, AuditWork.RECHECK, AuditWork.COMPARE):
         assert not schedule.is_current
         schedule.begin(work, 5.0)
         schedule.end(work, 5.0, False, 3600.0)
@@ -160,17 +160,17 @@ def test_compare_does_not_cover_pending_pins() -> None:
 
 def test_discrepancies_are_rechecked() -> None:
     sim = settled()
-    sim.is_unsettled = True
+    sim.has_discrepancies = True
     sim.schedule.members_changed(sim.now, False)
     assert [sim.work() for _ in range(4)] == [
         AuditWork.COMPARE,
-        AuditWork.SETTLE,
-        AuditWork.SETTLE,
-        AuditWork.SETTLE,
+        AuditWork.RECHECK,
+        AuditWork.RECHECK,
+        AuditWork.RECHECK,
     ]
     gaps = [later - earlier for (earlier, _), (later, _) in zip(sim.done[1:], sim.done[2:], strict=False)]
     assert gaps == [sim.duration_s + RECHECK_S, *[sim.duration_s * (1 + PAUSE_FACTOR)] * 2]
-    sim.is_unsettled = False
+    sim.has_discrepancies = False
     sim.work()
     assert sim.work() is AuditWork.WALK, "nothing is left, so nothing comes before the interval is over"
 
@@ -178,7 +178,7 @@ def test_discrepancies_are_rechecked() -> None:
 def test_failed_pass_is_retried() -> None:
     for work, then in (
         (AuditWork.WALK, AuditWork.WALK),
-        (AuditWork.SETTLE, AuditWork.COMPARE),
+        (AuditWork.RECHECK, AuditWork.COMPARE),
         (AuditWork.RECENT, AuditWork.WALK),
     ):
         sim = settled()
@@ -233,14 +233,14 @@ def test_failed_pin_check_during_walk_needs_another() -> None:
 
 def test_constant_pins_starve_no_other_pass() -> None:
     sim = settled()
-    sim.is_unsettled = True
+    sim.has_discrepancies = True
     sim.schedule.members_changed(sim.now, False)
     for _ in range(50):
         sim.schedule.pins_added(sim.now, True)
         sim.work(during=lambda: sim.schedule.pins_added(sim.now, True))
     kinds = [work for _, work in sim.done]
     assert AuditWork.COMPARE in kinds
-    assert kinds.count(AuditWork.SETTLE) > 5
+    assert kinds.count(AuditWork.RECHECK) > 5
     assert sim.schedule.covers_membership
     assert not sim.schedule.is_current
 
@@ -290,11 +290,11 @@ def test_any_events_are_covered_and_passes_pause(
 
 def test_recheck_skips_pause_after_walk() -> None:
     sim = AuditSim(duration_s=100)
-    sim.is_unsettled = True
+    sim.has_discrepancies = True
     assert sim.work() is AuditWork.WALK
     sim.duration_s = 0.1
     begin = sim.now
-    assert sim.work() is AuditWork.SETTLE
+    assert sim.work() is AuditWork.RECHECK
     assert sim.done[-1][0] - begin == RECHECK_S
 
 
