@@ -55,7 +55,7 @@ def count_elsewhere(
 
 
 def _count_copies(cluster: Cluster, id: str, blocks: list[Multihash]) -> Iterator[tuple[Multihash, int]]:
-    """Yield nothing more once the member fails, as one does that is too old to count."""
+    """Yield nothing more once the member fails. Each of its other blocks then counts as one copy."""
     with contextlib.suppress(errors.P2pfsError):
         for start in range(0, len(blocks), HAVE_BATCH):
             batch = blocks[start : start + HAVE_BATCH]
