@@ -71,7 +71,7 @@ class CodedIngest(Ingest):
         """Whether some leaves have to be converted later."""
         self._is_finished = False
         self._first_topology = self._exchange.topology()
-        self._renewal.on_round = lambda: renew_all(stripes, self._map, self._open)
+        self._renewal.on_round = lambda: renew_all(stripes, self._map, self._open, self._reuse.candidates)
 
     def _is_durable(self, topology: Topology, stripe: Stripe, locations: Locations) -> bool:
         if (survival := self._judge.survival_if_durable(topology, stripe, locations)) is None:

@@ -81,11 +81,15 @@ class StripeReuse:
     def _share(self, stripe: Stripe) -> float:
         return sum(leaf in self._waiting for leaf in stripe.leaves) / len(stripe.leaves)
 
+    @property
+    def candidates(self) -> list[Stripe]:
+        """The stripes of the waiting leaves. The store has not sent those leaves, so it must keep renewing these."""
+        return list(dict.fromkeys(stripe for stripes in self._waiting.values() for stripe in stripes))
+
     def take_partly_used(self) -> list[Stripe]:
         """After the last leaf, return more stripes to add to the map, the best used first."""
-        candidates = dict.fromkeys(stripe for stripes in self._waiting.values() for stripe in stripes)
         adopted, budget = [], MAX_UNUSED_SHARE * self._adopted_leaves
-        for stripe in sorted(candidates, key=self._share, reverse=True):
+        for stripe in sorted(self.candidates, key=self._share, reverse=True):
             unused = sum(leaf not in self._waiting for leaf in stripe.leaves)
             if unused < len(stripe.leaves) and unused <= budget:
                 budget -= unused

@@ -29,10 +29,13 @@ def renew_mapped(store: StripeStore, map: stripe_map.MapBuilder) -> Iterator[tup
             yield from ((topology, stripe, located.of(stripe)) for stripe in stripes)
 
 
-def renew_all(store: StripeStore, map: stripe_map.MapBuilder, open: Sequence[OpenStripe]) -> None:
-    """Renew the open stripes too, and only log a failure."""
+def renew_all(
+    store: StripeStore, map: stripe_map.MapBuilder, open: Sequence[OpenStripe], candidates: Sequence[Stripe]
+) -> None:
+    """Also renew the open stripes, and the existing ones that the store may yet take over. Only log a failure."""
     store.exchange.ask([(id, it) for stripe in open for it, id in stripe.members.items() if id], "renew")
     try:
+        store.exchange.locate(store.exchange.topology(), candidates, "renew")
         with contextlib.suppress(errors.NotFound, errors.Unavailable):  # a map block that is still being written
             collections.deque(renew_mapped(store, map), maxlen=0)
     except errors.P2pfsError as error:  # the next round tries again, and the end of the store checks every stripe
