@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import itertools
+import re
+from pathlib import Path
 
 import pytest
 
@@ -264,3 +266,13 @@ def test_a_draining_disk_lowers_the_copies_only_to_the_number_of_disks_that_stay
 def test_a_disk_that_only_takes_no_writes_for_now_is_not_drained():
     assert thin(view_of(None), "xb", "b") is None
     assert thin(view_of(None, draining_disks=set()), "xb", "b") is Hold.UNKNOWN
+
+
+def test_the_page_names_code_and_tests_that_exist():
+    root = Path(__file__).parents[4]
+    folders = "p2pfs/core/repair", "p2pfs/node/repair", "tests/sim/nodes", "tests/unit/core/repair"
+    source = "".join(path.read_text() for folder in folders for path in (root / folder).glob("*.py"))
+    page = (root / "docs/internals/REMOVAL.md").read_text()
+    lists = re.findall(r"^- Code: .*?\n\n", page, re.MULTILINE | re.DOTALL)
+    assert len(lists) == 7
+    assert [name for name in re.findall(r"`(?:\w+\.)?(\w+)`", "".join(lists)) if f"def {name}(" not in source] == []
