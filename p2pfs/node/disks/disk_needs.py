@@ -10,7 +10,7 @@ from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.repair.block_decisions import CodedBlocks
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.repair.live_set import LiveSet
-from p2pfs.node.repair.stripe_tidy import disk_copies
+from p2pfs.node.repair.stripe_mover import disk_copies
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.store.disks.disk_set import Copies
 from p2pfs.store.disks.rebalance import Among

@@ -35,8 +35,8 @@ from p2pfs.node.repair.live_set import LiveSet
 from p2pfs.node.repair.remover import Remover
 from p2pfs.node.repair.resync_queue import Amount
 from p2pfs.node.repair.stripe_check import StripeCheck, absent_leaves
+from p2pfs.node.repair.stripe_mover import LocalView, StripeMover
 from p2pfs.node.repair.stripe_repair import StripeRepair
-from p2pfs.node.repair.stripe_tidy import LocalView, StripeMover
 from p2pfs.node.stripes.audit_results import Result
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.block_leases import interval_s

@@ -13,7 +13,7 @@ from p2pfs.core.stripes.decisions import assess
 from p2pfs.core.stripes.placement import place
 from p2pfs.core.stripes.survival import Location
 from p2pfs.node.repair.remover import Kept
-from p2pfs.node.repair.stripe_tidy import LocalView, StripeMover, group_on
+from p2pfs.node.repair.stripe_mover import LocalView, StripeMover, group_on
 from p2pfs.store.disks.stripe_disks import StripeDisks
 from p2pfs.store.index.stripe_index import IndexedStripe
 from tests.unit.core.stripes.layouts import hosts_with, stripe_of, topology_of
