@@ -277,10 +277,7 @@ class Node:
         disk_manager = DiskManager(local, self._disks, cluster, lambda: self.config, audit, stripes)
         self._gateways = [GatewaySupervisor(config, section) for section in ("gateway", "s3", "share", "website")]
         self._certificates = CertificateWatcher(lambda: self.config, self.identity, self._gateways)
-        gossip = Gossip(
-            cluster, config.cluster.seeds, self._on_members_changed, self._fail, self._on_revoke,
-            lambda: stripes.here.has_cuts,
-        )
+        gossip = Gossip(cluster, config.cluster.seeds, self._on_members_changed, self._fail, self._on_revoke)
         metadata_copy = MetadataCopyWorker(self._copier, self._disks, local, cluster)
         revoker = Revoker(ledger, gossip, clock.confirmed_ms, metadata_copy.await_revocations)
         return Services(

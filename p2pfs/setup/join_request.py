@@ -13,6 +13,7 @@ from p2pfs import errors
 from p2pfs.config import ALL_OPTIONS, CLUSTER_WIDE, value_types
 from p2pfs.core.auth.invitation import CLUSTER_DIGITS, InvitationToken, format_token, server_name
 from p2pfs.core.json_records import NOT_EMPTY, at_most
+from p2pfs.core.oldest_release import too_old_message
 from p2pfs.core.protocol import wire
 from p2pfs.net import certificates, tls
 from p2pfs.net.certificates import Authority
@@ -35,7 +36,7 @@ class JoinResponse(NamedTuple):
     is_name_taken: bool = False
     """Whether a member has the new node's name already."""
     listeners: dict[str, str] = {}  # noqa: RUF012 - never changed
-    """Where the inviting node serves clients, by the options in LISTENERS. Older nodes do not say."""
+    """Where the inviting node serves clients, by the options in LISTENERS."""
     has_https: bool = False
     """Whether it has `[gateway] tls_cert`."""
     has_auto_https: bool = False
@@ -49,7 +50,7 @@ def request_join(token: InvitationToken, name: str) -> JoinResponse:
 
     Both sides prove over TLS that they know the token. The returned secrets are checked against the token's cluster
     fingerprint, so another holder of the token cannot substitute its own cluster. Raises Refused if the invitation is
-    used up, expired or unknown to the node, and IdentityRefused, Unreachable or DeadlinePassed.
+    used up, expired or unknown to the node, or the node is too old; and IdentityRefused, Unreachable or DeadlinePassed.
     """
     authority = certificates.derive_authority(format_token(token), certificates.INVITATION)
     try:
@@ -63,7 +64,10 @@ def request_join(token: InvitationToken, name: str) -> JoinResponse:
             "another one"
         ) from None
     with contextlib.closing(connection):
-        response = parse_join_response(connection.request("JOIN", wire.VERSION, name))
+        body = connection.request("JOIN", wire.VERSION, name)
+    response = parse_join_response(body)
+    if "listeners" not in wire.parse_json(body, dict):  # a guest may not send HELLO, and this field came after `runs`
+        raise errors.Refused(too_old_message(token.address))
     fingerprints = [certificates.derive_authority(secret).fingerprint[:CLUSTER_DIGITS] for secret in response.secrets]
     if token.cluster not in fingerprints:
         raise errors.IdentityRefused(f"{token.address} belongs to a different cluster than the invitation")

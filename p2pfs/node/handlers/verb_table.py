@@ -168,4 +168,6 @@ def bind(services: Services) -> dict[str, Callable[[Session, Line], None]]:
     tracked |= {name: transfers.track_load(tracked.get(name, HANDLERS[name])) for name in transfers.CLIENT_VERBS}
     by_ref = [name for name in HANDLERS if "ref" in dict(VERBS[name].args[:1])]
     tracked |= {name: naming_ref(tracked.get(name, HANDLERS[name])) for name in by_ref}
+    checked = [name for name in HANDLERS if name not in membership.UNCHECKED_VERBS]
+    tracked |= {name: membership.refusing_older(tracked.get(name, HANDLERS[name])) for name in checked}
     return {name: functools.partial(handler, services) for name, handler in (HANDLERS | tracked).items()}

@@ -12,7 +12,10 @@ from collections.abc import Callable
 
 from p2pfs import errors, green
 from p2pfs.core import placement
+from p2pfs.core.advice import Advice
 from p2pfs.core.meta import hlc
+from p2pfs.core.oldest_release import too_old_message
+from p2pfs.core.problems import Problem
 from p2pfs.core.protocol import wire
 from p2pfs.core.swim import revocation
 from p2pfs.core.swim.member import MAX_BROADCASTS, MAX_ROWS, Member, gossip_from_wire, gossip_to_wire
@@ -41,7 +44,7 @@ class Gossip(Worker):
     """The greenlets that keep the membership table up to date.
 
     `on_change` receives every state change once, and `on_revoke` is called when IDs are revoked. Both may wait for disk
-    I/O. Once the cluster `has_cuts`, nodes that could not read them are kept out.
+    I/O.
     """
 
     def __init__(
@@ -51,18 +54,17 @@ class Gossip(Worker):
         on_change: Callable[[list[MemberChange]], None],
         on_duplicate: Callable[[errors.IdentityRefused], None],
         on_revoke: Callable[[], None],
-        has_cuts: Callable[[], bool] = bool,
     ) -> None:
         super().__init__("gossip")
         self.cluster = cluster
         self._on_change = on_change
         self._on_revoke = on_revoke
-        self._has_cuts = has_cuts
+        self._releases = cluster.peers.releases
         self._duplicate_check = DuplicateIdCheck(cluster, self._group, on_duplicate)
         self._seed_discovery = SeedDiscovery(cluster, seeds, self.encode_table, self.receive_table)
         self._confirmations = green.Group("confirmations")
         self._merge_lock = green.Semaphore(1)
-        self._skew_logged_at = self._refusal_logged_at = -math.inf
+        self._skew_logged_at = -math.inf
         self._change_log = MemberChangeLog()
         self._due = math.inf
         """When the next tick is due."""
@@ -85,19 +87,23 @@ class Gossip(Worker):
         super().stop()
         self._confirmations.close()
 
+    def problems(self) -> list[Problem]:
+        """Name the nodes that are refused as too old."""
+        names = self._releases.refused_names()
+        return [Problem("degraded", too_old_message(name), (Advice("inspect", name),)) for name in names]
+
     # --- membership messages -------------------------------------------------------------------------
 
     def receive(self, body: bytes, sender_id: str, max_rows: int = MAX_BROADCASTS) -> Member:
         """Merge the rows of a PING or MEMBERS request or response, and return the sender's own row.
 
-        `sender_id` is the ID that TLS authenticated. Raises ProtocolError, IdentityRefused, Refused.
+        `sender_id` is the ID that TLS authenticated. Raises ProtocolError, IdentityRefused.
         """
         message = wire.parse_json(body, dict)
         sender, rows = gossip_from_wire(message, max_rows)
         if sender.id != sender_id:
             raise errors.IdentityRefused(f"{sender_id} claims to be {sender.id}")
-        if not sender.cuts and self._has_cuts():
-            raise self._too_old(sender)
+        self._releases.check_sender(sender)
         self._receive_revoked(revocation.from_wire(message))
         self._merge([sender], sender_id)
         for start in range(0, len(rows), MERGE_BATCH):
@@ -108,13 +114,6 @@ class Gossip(Worker):
             self.cluster.record_reachability(sender.id, is_unreached is True, message.get("borrows") is True)
         return sender
 
-    def _too_old(self, sender: Member) -> errors.Refused:
-        error = errors.Refused(f"{sender.name} is too old to read this cluster's stripes; upgrade p2pfs there")
-        if time.monotonic() - self._refusal_logged_at > LOG_INTERVAL_S:  # that node only says that no seed answers
-            self._refusal_logged_at = time.monotonic()
-            log.warning("%s", error)
-        return error
-
     def receive_table(self, body: bytes, sender_id: str) -> Member:
         """Like `receive`, for a full table. Only one table is merged at a time, regardless of its sender."""
         with self._merge_lock:
@@ -122,6 +121,8 @@ class Gossip(Worker):
 
     def _merge(self, rows: list[Member], sender_id: str) -> None:
         rows = self._drop_future_rows(rows, sender_id)
+        # A member of 0.9.0 still talks to older ones, and reports them as alive.
+        rows = [row for row in rows if not (row.is_reachable and self._releases.is_refused(row.id))]
         self._duplicate_check.check_rows(rows)
         for row in rows:
             if row.id == sender_id and self.cluster.membership.get(sender_id) is None:
@@ -179,7 +180,7 @@ class Gossip(Worker):
         return [member for member in self.cluster.members() if member.id not in confirmed]
 
     def _push_revocation(self, peer: PeerClient, ids: set[str]) -> bool:
-        """Push the revocation and report whether the peer confirms it. Older versions respond without a list."""
+        """Push the revocation and report whether the peer confirms it."""
         try:
             response = self._push(peer)
             self.receive_table(response, peer.member.id)
@@ -266,6 +267,8 @@ class Gossip(Worker):
             membership.probe_ok(time.monotonic(), target.id, round_trip_s)
             return
         helpers = membership.probe_failed(time.monotonic(), target.id)
+        if self._releases.is_refused(target.id):
+            helpers, is_refused = [], True  # a helper of 0.9.0 would vouch for it
         probes = [
             self._group.spawn(f"pingreq-{helper.name}", self._probe_indirectly, helper, target.id) for helper in helpers
         ]

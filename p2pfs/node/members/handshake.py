@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import secrets
 import time
+from collections.abc import Callable
 from typing import Annotated, NamedTuple
 
 from p2pfs import errors
@@ -41,14 +42,19 @@ class Hello(NamedTuple):
     batches_any_size: bool = False
     """Whether its PUTS accepts blocks of any size, and it knows PLACES. Older versions take only small blocks."""
     runs: bool = False
-    """Whether it knows TAKES and STOW."""
+    """Whether it knows TAKES and STOW, as every node since release 0.9.0 does."""
 
 
-def hello(connection: Connection, caller: Caller) -> Hello:
-    """Send HELLO and return the response. Closes the connection on failure. Raises IdentityRefused, ProtocolError."""
+def hello(connection: Connection, caller: Caller, check: Callable[[Hello], None]) -> Hello:
+    """Send HELLO and return the response, unless `check` raises.
+
+    Closes the connection on failure. Raises IdentityRefused, ProtocolError.
+    """
     try:
         body = connection.request("HELLO", wire.VERSION, caller.id, caller.instance, int(time.time() * 1000))
-        return parse_hello(body)
+        response = parse_hello(body)
+        check(response)
+        return response
     except BaseException:
         connection.close()
         raise

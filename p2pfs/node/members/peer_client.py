@@ -25,7 +25,7 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.swim.membership import Member
 from p2pfs.net.client_connection import Connection
 from p2pfs.node.members.connection_pool import ConnectionPool
-from p2pfs.node.members.handshake import Caller, hello
+from p2pfs.node.members.handshake import Caller, Hello, hello
 from p2pfs.node.members.reverse_dial import ReverseConnections
 from p2pfs.store.blocks.store_interface import PutResult
 
@@ -62,10 +62,14 @@ BATCH_TIMEOUT_S = 300.0
 class PeerClient:
     """Another member: its connection pools, its response time, and whether to avoid it for a while."""
 
-    def __init__(self, member: Member, caller: Caller, connect: Connect, group: green.Group) -> None:
+    def __init__(
+        self, member: Member, caller: Caller, connect: Connect, group: green.Group,
+        check_hello: Callable[[Hello], None] = lambda response: None,
+    ) -> None:
         self.member = member
         self._caller = caller
         self._connect = connect
+        self._check_hello = check_hello
         self.reverse = ReverseConnections()
         self.window = PeerWindow()
         """The number of blocks in flight, sized from the round-trip time of the probes."""
@@ -146,7 +150,7 @@ class PeerClient:
         raise failure
 
     def _handshake(self, connection: Connection) -> None:
-        response = hello(connection, self._caller)
+        response = hello(connection, self._caller, self._check_hello)
         self.clock_ahead_s = response.time_ms / 1000 - time.time()
         self.note_support(Feature.BATCHES_OF_ANY_SIZE, response.batches_any_size)
         self.has_runs = response.runs
@@ -161,7 +165,7 @@ class PeerClient:
 
     def fetch_time_ms(self) -> int:
         """Return the peer's wall-clock time. Raises P2pfsError, but unlike `call` does not then avoid the peer."""
-        return self._call_with_retry("probe", lambda connection: hello(connection, self._caller).time_ms, CONNECT_S)
+        return self._call_with_retry("probe", lambda it: hello(it, self._caller, self._check_hello).time_ms, CONNECT_S)
 
     def call(self, pool: str, use: Callable[[Connection], T], wait_s: float = 10.0) -> T:
         """Run `use` with a connection from the named pool.

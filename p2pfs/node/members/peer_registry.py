@@ -12,6 +12,7 @@ from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.tls import PeerFilter
 from p2pfs.node.members.handshake import Caller, Hello, hello
 from p2pfs.node.members.peer_client import CONNECT_S, HANDSHAKE_S, PeerClient
+from p2pfs.node.members.release_check import ReleaseCheck
 
 
 class Peers:
@@ -27,6 +28,7 @@ class Peers:
         self._check_peer = check_peer
         self._peers: dict[str, PeerClient] = {}
         self._group = green.Group("peers")
+        self.releases = ReleaseCheck(self.identify)
 
     def get(self, member: Member) -> PeerClient:
         """Return the peer for a member's row. If its address has changed, the old connections are closed."""
@@ -34,7 +36,8 @@ class Peers:
         if peer is None or peer.member.addresses != member.addresses:
             if peer:
                 peer.abort()
-            peer = self._peers[member.id] = PeerClient(member, self.caller, self._connect, self._group)
+            peer = PeerClient(member, self.caller, self._connect, self._group, self.releases.check_hello)
+            self._peers[member.id] = peer
         peer.member = member
         return peer
 
@@ -45,7 +48,7 @@ class Peers:
     def dial(self, address: str) -> tuple[Connection, Hello]:
         """Connect to whichever node is at this address. The caller closes the connection. Raises P2pfsError."""
         connection = self._connect(address, None, HANDSHAKE_S)
-        response = hello(connection, self.caller)
+        response = hello(connection, self.caller, self.releases.check_hello)
         if (cert_id := connection.peer_id()) != response.id:
             connection.close()
             raise errors.IdentityRefused(f"{address} claims to be {response.id}, but its certificate says {cert_id}")

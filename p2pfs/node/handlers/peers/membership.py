@@ -9,21 +9,38 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.framed_socket import Stream
 from p2pfs.net.server import Session
-from p2pfs.node.handlers.requests import member_id
+from p2pfs.node.handlers.requests import Handler, member_id
 from p2pfs.node.services import Services
+
+UNCHECKED_VERBS = ("HELLO", "PING", "MEMBERS")
+"""HELLO is how a node is checked, and gossip is judged by the row that it brings."""
+
+
+def refusing_older(handler: Handler) -> Handler:
+    """Wrap a handler, so that it serves no member that is older than release 0.9.0."""
+    def run(services: Services, session: Session, line: Line) -> None:
+        if session.peer.kind == "member":
+            cluster, id = services.cluster, member_id(session)
+            cluster.peers.releases.check_caller(id, cluster.membership.get(id))
+        handler(services, session, line)
+
+    return run
 
 
 def hello(services: Services, session: Session, line: Line) -> None:
     """HELLO: check that the caller speaks our protocol version and that its ID matches its certificate."""
-    version, id, _, _ = line.args
+    version, id, instance, _ = line.args
     if version != wire.VERSION:
         raise errors.ProtocolError(f"this node speaks {wire.VERSION}, not {version[:40]}")
-    if session.peer.kind == "member" and id != session.peer.id:
-        raise errors.IdentityRefused(f"HELLO says {id[:64]}, the certificate says {session.peer.id}")
+    if session.peer.kind == "member":
+        if id != session.peer.id:
+            raise errors.IdentityRefused(f"HELLO says {id[:64]}, the certificate says {session.peer.id}")
+        services.cluster.peers.releases.check_instance(id, instance[:16])
     caller = services.caller
     session.reply(wire.dump_json({
         "version": wire.VERSION, "id": caller.id, "instance": caller.instance,
-        "time_ms": int(time.time() * 1000), "name": caller.name, "batches_any_size": True, "runs": True,
+        "time_ms": int(time.time() * 1000), "name": caller.name, "runs": True,
+        "batches_any_size": True,  # 0.9.0 reads it
     }))
 
 
