@@ -53,7 +53,7 @@ def check_earlier(cids: list[CID]) -> None:
 
 
 def parse_blocks(data: bytes) -> list[tuple[CID, int]]:
-    """The argument of PLACES, for a body of the length that it claims."""
+    """The argument of STOW, for a body of the length that it claims."""
     length = sum(map(int, re.findall(rb":([0-9]{1,7})", data)))
     return stripe_messages.parse_blocks(data.decode("utf-8", "surrogateescape"), length)
 
@@ -62,11 +62,6 @@ def check_blocks(blocks: list[tuple[CID, int]]) -> None:
     """Check the limit, and that the blocks round-trip."""
     assert len(blocks) <= stripe_messages.MAX_PLACED
     assert parse_blocks(stripe_messages.format_blocks(blocks).encode()) == blocks
-
-
-def check_placed(placed: tuple[str, int | None]) -> None:
-    """Check that the response to PLACE round-trips."""
-    assert stripe_messages.parse_placed(stripe_messages.format_placed(*placed)) == placed
 
 
 def parse_groups(data: bytes) -> list[list[CID]]:

@@ -38,7 +38,7 @@ from p2pfs.core.master_keys import key_text
 from p2pfs.core.meta import pins
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.mirror.messages import Follow, Page
-from p2pfs.core.protocol import block_batch, stripe_messages, wire
+from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.protocol.wire import decode_body
 from p2pfs.core.source.notes import SourceNotes
 from p2pfs.core.status import dashboard_stats
@@ -164,7 +164,6 @@ TARGETS: dict[str, Target] = {
         Target("coding", stripes.parse_coding, (ProtocolError,), stripes.check_coding, ("+", ",", ",pending", *_CIDS)),
         Target("earlier", stripes.parse_earlier, (ProtocolError,), stripes.check_earlier, (",", "-", *_CIDS)),
         Target("places", stripes.parse_blocks, (ProtocolError,), stripes.check_blocks, (",", ":", ":70000", *_CIDS)),
-        Target("placed", stripe_messages.parse_placed, (ProtocolError,), stripes.check_placed, (" old", " new ")),
         Target("groups", stripes.parse_groups, (ProtocolError,), stripes.check_groups, ("/", ",", "-", *_CIDS)),
         Target("stowed", stripes.parse_stowed, (ProtocolError,), stripes.check_stowed, (" old", " new ", " ERR ")),
         Target("lengths", stripes.parse_lengths, (ProtocolError,), stripes.check_lengths, ("\0\0\0",)),

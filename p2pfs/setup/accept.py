@@ -66,10 +66,7 @@ def request(socket: str, accepted: Sequence[Doubt] = ()) -> Doubts:
             f"no node answers at {error}; start it, run this as root, or name its control socket with --node"
         ) from None
     with contextlib.closing(connection):
-        try:
-            return wire.decode_body(Doubts, connection.request("ACCEPT", body=body, first_byte_s=RESPONSE_TIMEOUT_S))
-        except errors.UnknownVerb:
-            raise errors.Refused("the running node is older than this command; restart it first") from None
+        return wire.decode_body(Doubts, connection.request("ACCEPT", body=body, first_byte_s=RESPONSE_TIMEOUT_S))
 
 
 def _inventory(socket: str) -> str:

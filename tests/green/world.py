@@ -60,7 +60,6 @@ class ScriptedPeer(PeerClient):
         self.lies = False
         self.refuses: errors.P2pfsError | None = None
         self.was_called = green.Event()
-        self.has_runs = True
 
     def _respond(self) -> None:
         self.was_called.set()

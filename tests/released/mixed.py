@@ -23,6 +23,15 @@ def use(node: Node, tree: Path | None) -> None:
     node.program, node.config = (tree / "bin/p2pfs-node", tree / "conf/node.ini") if tree else (NODE, CONFIG)
 
 
+def upgrade_all(cluster: Cluster) -> None:
+    """Stop all nodes and start them with this tree, which is the only way from a release before 0.9.0."""
+    for node in cluster:
+        assert node.stop() == 0
+        use(node, None)
+        node.options = {"gateway.listen": "", "s3.listen": ""} | node.options  # only one could bind the default
+    cluster.start()
+
+
 def keep_way_back(node: Node) -> None:
     """Give a new node the format of an upgraded one, which older versions can open."""
     node.data_dir.mkdir()

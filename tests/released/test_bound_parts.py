@@ -1,12 +1,10 @@
-"""Parts are bound only once all members can do that. Older versions read such objects, but lose their MAC."""
+"""Uploads that an older version began stay unbound. Such a version reads bound objects, but loses their MAC."""
 
 from __future__ import annotations
 
 import contextlib
 import json
 import re
-import subprocess
-import sys
 from http.client import HTTPException
 from pathlib import Path
 
@@ -15,13 +13,11 @@ import pytest
 from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.s3 import make_key
-from p2pfs import Client
 from p2pfs.core.buckets.rows import OBJECT
-from p2pfs.core.features import Feature, lacking
 from p2pfs.core.meta.ledger import RowKey
 from tests.cluster import buckets
 from tests.cluster.encryption.sse_requests import MARK, SSE_C, SSE_S3, begin, complete, marked
-from tests.released.mixed import WAIT_S, MixedCluster, keep_way_back, s3, use
+from tests.released.mixed import WAIT_S, MixedCluster, keep_way_back, s3, upgrade_all, use
 from tests.unit.gateway.buckets.sse_c_headers import MIB
 
 RELEASE = "5897b279"
@@ -32,13 +28,12 @@ WITHOUT_MACS = "23ca276d"
 pytestmark = pytest.mark.slow
 
 
-def test_uploads_across_an_upgrade_and_a_downgrade(tmp_path: Path) -> None:
+def test_uploads_across_an_upgrade(tmp_path: Path) -> None:
     if not is_in_history(RELEASE):
         pytest.skip(f"git has no commit {RELEASE}")
     release, uploads = checkout(RELEASE, tmp_path / "release"), []
     cluster = MixedCluster(tmp_path, 2, release)
     new, other = cluster
-    use(new, None)
 
     def start(node: Node, name: str) -> None:
         for path, headers, key in ((f"/bucket/{name}", SSE_S3, {}), (f"/bucket/{name}-c", SSE_C, SSE_C)):
@@ -46,32 +41,20 @@ def test_uploads_across_an_upgrade_and_a_downgrade(tmp_path: Path) -> None:
             assert s3(node)("PUT", path, FIRST, {**upload, "partNumber": "1"}, key).status == 200
             uploads.append((path, upload, key))
 
-    def restart(version: Path | None) -> None:
-        other.stop()
-        use(other, version)
-        other.start()
-        cluster.wait_alive()
-        wait_until(lambda: s3(other)("PUT", "/bucket/probe").status == 200, WAIT_S, "a write")
-
-    with cluster, Client(new.control) as client:
+    with cluster:
         make_key(new.control)
         assert s3(new)("PUT", "/bucket").status == 200
         start(other, "old")
-        start(new, "mixed")
-        restart(None)
-        wait_until(lambda: not lacking(Feature.BOUND_PARTS, client.peers()), WAIT_S, "the new version")
+        upgrade_all(cluster)
+        wait_until(lambda: s3(other)("PUT", "/bucket/probe").status == 200, WAIT_S, "a write")
         start(new, "new")
         for path, upload, key in uploads:
             assert s3(other)("PUT", path, MARK, {**upload, "partNumber": "2"}, key).status == 200
             assert complete(s3(new), path, upload, 2).status == 200
         rows = buckets.rows(new, "object", "bucket")
         assert [it.row_key.key for it in rows if "mac" in json.loads(it.value).get("seal", {})] == ["new", "new-c"]
-        restart(release)
         for path, _, key in uploads:
             assert all(s3(node)("GET", path, headers=key).body == FIRST + MARK for node in cluster)
-        for node, folder in ((new, release), (other, Path(__file__).parents[2])):
-            cat = [sys.executable, str(folder / "bin/p2pfs-cli"), f"--node={node.control}", "cat", "s3://bucket/new"]
-            assert subprocess.run(cat, capture_output=True, timeout=WAIT_S, check=True).stdout == FIRST + MARK
 
 
 def test_objects_that_lost_their_mac_in_a_downgrade_are_named_and_recovered(tmp_path: Path) -> None:

@@ -12,8 +12,8 @@ import pytest
 from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import wait_until
 from devtools.harness.s3 import make_key
-from tests.cluster.encryption.sse_requests import ENCRYPTION, MARK, SSE_C, SSE_S3, begin, complete, crc32, marked, rule
-from tests.released.mixed import WAIT_S, MixedCluster, s3, use
+from tests.cluster.encryption.sse_requests import ENCRYPTION, MARK, SSE_C, begin, complete, crc32, marked, rule
+from tests.released.mixed import WAIT_S, MixedCluster, s3, upgrade_all, use
 from tests.unit.gateway.buckets.sse_c_headers import FULL, MIB
 
 RELEASE = "0f0efe92"
@@ -51,12 +51,8 @@ def test_sse_c_objects_and_uploads_survive_an_upgrade(tmp_path: Path, release: P
         for path in uploads:
             put_part(path, 1, FIRST)
         finish("/bucket/a")
-        cluster[0].stop()
-        use(cluster[0], None)
-        cluster[0].start()
-        cluster.wait_alive()
+        upgrade_all(cluster)
         wait_until(lambda: s3(cluster[0])("PUT", "/bucket/new", FIRST, headers=SSE_C).status == 200, WAIT_S, "a write")
-        assert s3(cluster[0])("PUT", "/bucket/managed", MARK, headers=SSE_S3).status == 501
         send = s3(cluster[0])
         finish("/bucket/b")
         expected = {**CONTENTS, "/bucket/new": FIRST, **dict.fromkeys(uploads, FIRST + MARK)}

@@ -17,7 +17,7 @@ from p2pfs import Client
 from p2pfs.core.ipld.cid import CID
 from tests.cluster.trouble.disk_folders import await_state, make_disks
 from tests.cluster.trouble.disks import content
-from tests.released.mixed import use
+from tests.released.mixed import upgrade_all, use
 
 RELEASE = "23ca276d"
 MIB = 1024 * 1024
@@ -58,14 +58,10 @@ def test_stripes_beside_a_full_disk_are_spread_after_an_upgrade(tmp_path: Path) 
         await_state(cluster[0], small, "full")
         files, watch = store(cluster[0], "before", 12), StripeWatch(cluster, WAIT_S)
         assert min(it.disks_survived for it in watch.count().stripes) == 1, "two blocks share the other disk"
-        for upgraded in cluster:
-            assert upgraded.stop() == 0
-            use(upgraded, None)
-            upgraded.start()
-            cluster.wait_alive()
-            for node in cluster:
-                files |= store(node, f"{node.name}-after-{upgraded.name}")
-            assert [(it.name, cid) for it in cluster for cid, data in files.items() if content(it, cid) != data] == []
+        upgrade_all(cluster)
+        for node in cluster:
+            files |= store(node, f"{node.name}-after")
+        assert [(it.name, cid) for it in cluster for cid, data in files.items() if content(it, cid) != data] == []
         # A node that has just started may write replicas first. With space to spare, they wait for the next walk.
         cluster[0].cli("convert", "--parity=4+2", "--wait", timeout=WAIT_S)
         for node in cluster:

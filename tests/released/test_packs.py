@@ -1,7 +1,6 @@
 """Version 0.8.0 opens an upgraded node's data until `disk upgrade`, and refuses it afterwards."""
 
 import contextlib
-import os
 import shutil
 
 import pytest
@@ -9,8 +8,6 @@ import pytest
 from devtools.harness.checkout import VERSION_0_8, checkout, is_in_history
 from devtools.harness.cluster import Cluster, wait_until
 from tests.released.mixed import WAIT_S, use
-
-BEFORE_CUTS = "5b7d594"
 
 
 @pytest.mark.skipif(not is_in_history(VERSION_0_8), reason="git lacks that release")
@@ -27,8 +24,6 @@ def test_the_way_back_ends_with_the_command(tmp_path):
     with contextlib.closing(Cluster(tmp_path, 1, storage__disks=str(disk))) as (node,):
         for tree, name in ((old, "first"), (None, "second"), (old, "third")):
             run(tree, name)
-            if tree:
-                assert "older version" in node.cli("disk", "upgrade", check=False).stderr
             assert node.stop() == 0
         shutil.copytree(node.data_dir, tmp_path / "backup")
         run(None, "fourth")
@@ -44,27 +39,3 @@ def test_the_way_back_ends_with_the_command(tmp_path):
         (tmp_path / "backup").rename(node.data_dir)
         node.start(wait=False)
         wait_until(lambda: "written by a newer p2pfs (disk format 2)" in node.log(), WAIT_S, "the disk is refused")
-
-
-@pytest.mark.skipif(not is_in_history(BEFORE_CUTS), reason="git lacks that release")
-def test_an_older_node_never_meets_a_cut_leaf(tmp_path):
-    def is_cut(name):
-        new.cli("store", f"--name={name}", "-", input=name * 100_000)
-        return " piece " in new.cli("explain", name).stdout
-
-    old = checkout(BEFORE_CUTS, tmp_path / "tree")
-    new, _, last = cluster = Cluster(tmp_path, 3, cluster__parity="2+1")
-    use(last, old)
-    with cluster:
-        assert not is_cut("first") and last.stop() == 0
-        use(last, None)
-        last.start()
-        wait_until(lambda: is_cut(os.urandom(2).hex()), WAIT_S, "leaves are cut")
-        wait_until(lambda: int((last.data_dir / "format").read_text().split()[0]) > 16, WAIT_S, "it has noted that")
-        assert last.stop() == 0
-        use(last, old)
-        assert last.start(wait=False).process.wait(WAIT_S) and "written by a newer p2pfs" in last.log()
-        shutil.rmtree(last.data_dir)
-        last.start()
-        wait_until(lambda: "too old to read this cluster's stripes" in new.log(), WAIT_S, "it is kept out")
-        assert not last.cli("ls", check=False).stdout.count("first")

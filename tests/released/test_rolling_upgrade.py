@@ -1,4 +1,4 @@
-"""Buckets stay readable and writable throughout a rolling upgrade of real nodes from e02f8ee to this tree."""
+"""Buckets stay readable and writable throughout a rolling upgrade of real nodes from 0.9.0 to this tree."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from devtools.harness.checkout import VERSION_0_8, checkout, is_in_history
+from devtools.harness.checkout import VERSION_0_9, checkout, is_in_history
 from devtools.harness.cluster import Node, wait_until
-from tests.released.mixed import WAIT_S, MixedCluster, s3, use
+from tests.released.mixed import WAIT_S, MixedCluster, keep_way_back, s3, use
 
-RELEASE = "e02f8ee"
+RELEASE = VERSION_0_9
 PAUSE_S = 0.05
 MAX_ELECTIONS = 20
 """One of two running voters loses them all once in a million times."""
@@ -159,14 +159,18 @@ def test_medium_objects_are_written_to_and_through_old_nodes(tree: Path, tmp_pat
             assert all(s3(reader)("GET", f"/bucket/{number}").body == content for reader in cluster)
 
 
-def test_a_cluster_of_0_8_changes_to_packs_under_load(tmp_path: Path) -> None:
-    with MixedCluster(tmp_path, 3, checkout(VERSION_0_8, tmp_path / "tree")) as cluster:
+def test_a_cluster_without_packs_changes_to_them_under_load(tree: Path, tmp_path: Path) -> None:
+    cluster = MixedCluster(tmp_path, 3, tree)
+    for node in cluster:
+        keep_way_back(node)
+    with cluster:
         cluster.bootstrap(cluster[0])
         with writing(cluster) as acknowledged:
-            for number, node in enumerate(cluster, 1):
+            restart(cluster, cluster[0], None)
+            assert any(tmp_path.glob("*/blocks/*/*"))
+            assert cluster[0].json("disk", "upgrade")[0]["failed"] == {}
+            for node in cluster.nodes[1:]:
                 restart(cluster, node, None)
-                (result,) = node.json("disk", "upgrade", check=False)
-                assert ["older version" in it for it in result["failed"].values()] == [True] * (3 - number)
             wait_until(lambda: not any(tmp_path.glob("*/blocks/*/*")), WAIT_S, "the blocks are packed")
             replace_leader(cluster, cluster.leader())
         check_all(cluster, acknowledged)

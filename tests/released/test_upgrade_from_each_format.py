@@ -1,4 +1,4 @@
-"""Three nodes that use a released format are upgraded one by one, and all content is readable at every step."""
+"""Three nodes that use a released format are stopped, upgraded and started, and all content is readable."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.s3 import make_key
 from p2pfs import Client
-from tests.released.mixed import WAIT_S, s3, use
+from tests.released.mixed import WAIT_S, s3, upgrade_all, use
 
 RELEASES = {
     "2295955": "",  # data directory 1, catalog 1
@@ -51,7 +51,7 @@ def old_cluster(folder: Path, tree: Path, uses: str) -> Cluster:
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_content_is_readable_throughout_the_upgrade(release: str, tmp_path: Path) -> None:
+def test_content_is_readable_after_the_upgrade(release: str, tmp_path: Path) -> None:
     if not is_in_history(release):
         pytest.skip(f"git has no commit {release}")
     uses, stored = RELEASES[release], {}
@@ -75,17 +75,12 @@ def test_content_is_readable_throughout_the_upgrade(release: str, tmp_path: Path
         if "buckets" in uses:
             make_key(cluster[0].control)
             assert s3(cluster[0])("PUT", "/bucket").status == 200
-        write(cluster[0])
-        for number, node in enumerate(cluster):
-            assert node.stop() == 0
-            use(node, None)
-            node.options = {"gateway.listen": "", "s3.listen": ""} | node.options  # only one could bind the default
-            node.start()
-            cluster.wait_alive()
+        for node in cluster:
             write(node)
-            write(cluster[(number + 1) % 3])
-            for reader in cluster:
-                read_all(reader)
+        upgrade_all(cluster)
+        for node in cluster:
+            write(node)
+            read_all(node)
         cluster[0].cli("disk", "upgrade")
         if "parity" in uses:
             assert cluster[0].json("convert", "--parity=2+1", "--wait", timeout=WAIT_S)[-1]["changed"]

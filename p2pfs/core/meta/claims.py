@@ -25,7 +25,7 @@ class _Claim(NamedTuple):
 
 
 class Claims:
-    """The claims of all writers. A transaction without a `turn`, as from an older version, is not held up."""
+    """The claims of all writers. A transaction without a `turn` is not held up."""
 
     def __init__(self) -> None:
         self._by_writer: dict[int, _Claim] = {}

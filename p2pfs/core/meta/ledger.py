@@ -118,10 +118,10 @@ class Txn(NamedTuple):
     """Preconditions: pairs of kind and bucket that must have no rows."""
     origin: Origin | None = None
     first: tuple[RowKey, ...] = ()
-    """Preconditions: no row with the same kind, bucket and key has a lower `version`. Up to 0.3, nodes ignore them."""
+    """Preconditions: no row with the same kind, bucket and key has a lower `version`."""
     turn: Turn | None = None
     source: SourceRow | None = None
-    """Only the node that receives CHANGE acts on it, since 0.9 (`node/content/commit_uploads.py`)."""
+    """Only the node that receives CHANGE acts on it (`node/content/commit_uploads.py`)."""
 
     @property
     def weight(self) -> int:
@@ -137,7 +137,7 @@ class Txn(NamedTuple):
             "seen": [[*row_key, seq] for row_key, seq in self.seen], "empty": [list(pair) for pair in self.empty],
         }
         if self.origin:
-            *fields["origin"], user = self.origin  # up to version 0.5, the list must have four entries
+            *fields["origin"], user = self.origin  # 0.9.0 expects the user in a field of its own
             if user:
                 fields["user"] = user
         if self.first:

@@ -1,4 +1,4 @@
-"""Encodes the arguments and responses of PLACE, PLACES, STOW, TAKES and LOCATE.
+"""Encodes the arguments and responses of PLACE, STOW, TAKES and LOCATE.
 
     blocks     = CID ":" size *( "," CID ":" size )
     earlier    = "-" / CID *( "," CID )
@@ -22,7 +22,7 @@ from p2pfs.core.redundancy import MAX_DATA, MAX_PARITY
 MAX_LOCATED = 1024
 """Limit on the blocks of one LOCATE."""
 MAX_PLACED = 16
-"""Limit on the blocks of one PLACES, STOW or TAKES."""
+"""Limit on the blocks of one STOW or TAKES."""
 MAX_NAMED = 48
 """This many CIDs of any hash fit into the line of a STOW."""
 LENGTH = struct.Struct(">I")
@@ -89,15 +89,6 @@ def parse_lengths(header: bytes, limits: Sequence[int], total: int) -> list[int]
 def format_placed(disk: str, token: int | None) -> bytes:
     """Encode the response to PLACE."""
     return b"%s %s" % (disk.encode("ascii"), block_batch.format_outcome(token))
-
-
-def parse_placed(body: bytes) -> tuple[str, int | None]:
-    """Decode what `format_placed` wrote. Raises ProtocolError."""
-    disk, _, rest = body.partition(b" ")
-    outcome = block_batch.parse_outcome(rest)
-    if isinstance(outcome, errors.P2pfsError):
-        raise errors.ProtocolError("the response to PLACE has both a disk and an error")
-    return _disk(disk), outcome
 
 
 def format_stowed(outcomes: Iterable[tuple[str, int | None] | errors.P2pfsError]) -> bytes:

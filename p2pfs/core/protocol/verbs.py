@@ -62,8 +62,6 @@ VERBS: dict[str, Verb] = table(
     Verb("PUT", (("cid", CID_WORD),), MEMBER, "store this block, durably", MAX_BLOCK),
     Verb("PLACE", (("cid", CID_WORD), ("earlier", TEXT)), MEMBER,
          "store this block of a stripe durably, on another disk than the earlier ones", MAX_BLOCK),
-    Verb("PLACES", (("blocks", TEXT),), MEMBER, "store these blocks of stripes durably, on a node with one disk",
-         MAX_BLOCK),
     Verb("STOW", (("blocks", TEXT), ("earlier", TEXT)), MEMBER, "like PLACE, for several blocks", MAX_RUN),
     Verb("LOCATE", (("mode", MODE),), MEMBER, "which disks have these blocks; renew their age or only check",
          MAX_MESSAGE),

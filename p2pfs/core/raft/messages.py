@@ -63,7 +63,7 @@ class AppendEntries(NamedTuple):
     """The leader's log begins here, so a follower that lacks `before` needs a snapshot."""
     before_hash: int = 0
     first: int = 0
-    """The index of the leader's first entry in this term; 0 if the sender is not a leader or runs an older version."""
+    """The index of the leader's first entry in this term; 0 if the sender is not a leader."""
     is_sole_voter: bool = False
     """The sender is the only voter."""
 
@@ -100,7 +100,7 @@ _OPTIONAL = {
     "before_hash": 0, "first": 0, "applied": 0, "flush_ms": 0, "is_partial": False, "is_sole_voter": False,
     "is_stopping": False,
 }
-"""Older versions neither send nor read these fields. They are omitted when they have these values."""
+"""These fields are omitted when they have these values."""
 _NAMES = {kind: name for name, kind in _KINDS.items()}
 
 

@@ -13,7 +13,6 @@ from functools import partial
 from typing import Any
 
 from p2pfs import errors, green
-from p2pfs.core.features import Feature
 from p2pfs.core.protocol import wire
 from p2pfs.core.status.alerts import Alert, Condition, Notice, Schedule, TargetState, senders, to_wire
 from p2pfs.core.status.digest import digest
@@ -83,9 +82,8 @@ class AlertWorker(Worker):
     def _agree(self) -> list[str]:
         """Learn what others have sent, and return the targets that this node serves."""
         cluster = self._services.cluster
-        ids = [it.member.id for it in cluster.live_peers() if Feature.ADMINISTRATION.is_in(it.member.version)]
         parse = partial(wire.decode_body, dict[str, TargetState])
-        peers = cluster.query_peers(parse, "ALERTS", "state", ids=ids).results
+        peers = cluster.query_peers(parse, "ALERTS", "state").results
         own = []
         for target, state in self._states.items():
             others = {id: it[target] for id, it in peers.items() if target in it}

@@ -16,7 +16,6 @@ from p2pfs import errors, green, metrics
 from p2pfs.config import Config
 from p2pfs.core.advice import Advice
 from p2pfs.core.buckets.rows import BUCKET
-from p2pfs.core.features import Feature, require
 from p2pfs.core.meta.ledger import Row, Txn
 from p2pfs.core.problems import Problem
 from p2pfs.node.buckets.delivery_schedule import LINGER_S, DeliverySchedule
@@ -174,17 +173,10 @@ class Notifier(Worker):
             if (count := backlog.dropped - self._dropped.get(target, 0)) > 0 and self._raft_node.raft.is_leader:
                 log.error("the backlog of the webhook %s is full: %d more events were dropped", target, count)
             self._dropped[target] = backlog.dropped
-        if backlogs.keys() - self._senders.keys() or self._upgrade_reason():
+        if backlogs.keys() - self._senders.keys():
             with contextlib.suppress(errors.Unready):
                 self._in_rules = self._raft_node.read(_targets_in_rules)
         return RULES_CHECK_S
-
-    def _upgrade_reason(self) -> str:
-        try:
-            require(Feature.NOTIFICATIONS, self._raft_node.cluster.members())
-        except errors.Refused as error:
-            return str(error)
-        return ""
 
     def problems(self) -> list[Problem]:
         """Return what keeps events from their webhooks. Does not block."""
@@ -193,8 +185,6 @@ class Notifier(Worker):
 
     def _problems(self) -> Iterator[str]:
         raft_node = self._raft_node
-        if self._in_rules and (reason := self._upgrade_reason()):
-            yield f"writes cause no events while an older member is the Raft leader: {reason}"
         for target, backlog in sorted(raft_node.ledger.backlogs.items()):
             waiting = f"events waiting: {backlog.pending:,}"
             if not raft_node.raft.is_leader:

@@ -12,7 +12,7 @@ from p2pfs.core.buckets.rows import DEFAULT_PARITY, bucket_row_key, parity_row_k
 from p2pfs.core.meta.ledger import EXISTS, RowKey, Txn, value_of
 from p2pfs.core.protocol import wire
 from p2pfs.core.redundancy import Redundancy
-from p2pfs.node.content.redundancy_policy import NO_PARITY, may_code_now, requested_policy, require_capacity
+from p2pfs.node.content.redundancy_policy import NO_PARITY, requested_policy, require_capacity
 from p2pfs.node.services import Services
 
 
@@ -45,8 +45,8 @@ def check_setting(services: Services, setting: str) -> str:
     if setting in (NO_PARITY, DEFAULT_PARITY):
         return setting
     policy = Redundancy.parse(setting)
-    if not may_code_now(services):
-        raise errors.Refused("not all members have answered whether they support parity; try again when they are up")
+    if services.cluster.is_undiscovered:
+        raise errors.Refused("this node has met no other member yet; try again when they are up")
     require_capacity(services, policy)
     return str(policy)
 

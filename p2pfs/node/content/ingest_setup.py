@@ -13,7 +13,7 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes.survival import Survival, weakest
 from p2pfs.net.server import Session
-from p2pfs.node.content.redundancy_policy import may_code_now, requested_policy, require_capacity
+from p2pfs.node.content.redundancy_policy import requested_policy, require_capacity
 from p2pfs.node.services import Services
 from p2pfs.node.stripes.batch_ingest import BatchIngest
 from p2pfs.node.stripes.coded_ingest import CodedIngest
@@ -63,7 +63,7 @@ def new_batch_ingest(services: Services, policy: Redundancy) -> BatchIngest:
 
 
 def _coded(kind: type[Coded], services: Services, policy: Redundancy, arguments: dict[str, Any]) -> Coded:
-    may_code = may_code_now(services)
+    may_code = not services.cluster.is_undiscovered
     services.stripes.here.record_parity()
     return kind(services.stripes, policy, services.config.cluster.write_quorum, may_code, **arguments)
 

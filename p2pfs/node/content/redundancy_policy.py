@@ -23,16 +23,6 @@ def requested_policy(services: Services, options: dict[str, Any]) -> Redundancy:
     return Redundancy.parse(parity)
 
 
-def may_code_now(services: Services) -> bool:
-    """Return whether all members are known to support erasure coding. Raises Refused if one does not."""
-    support = services.stripes.exchange.support()
-    if support.older:
-        raise errors.Refused(
-            f"parity needs a newer p2pfs on {', '.join(support.older)}; upgrade every member first, or use replicas"
-        )
-    return not support.unknown and not services.cluster.is_undiscovered
-
-
 def too_few_disks(services: Services, policy: Redundancy) -> str:
     """Return why the members cannot carry a code even when all are up, and what they can; or an empty string."""
     topology = services.stripes.exchange.topology()

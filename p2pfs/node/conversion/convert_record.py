@@ -17,7 +17,7 @@ from p2pfs.core.stripes.decisions import assess
 from p2pfs.core.stripes.pieces import MIN_LEAF_BYTES
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.content.ingest_setup import ingest_arguments, open_ingest
-from p2pfs.node.content.redundancy_policy import may_code_now, require_capacity
+from p2pfs.node.content.redundancy_policy import require_capacity
 from p2pfs.node.content.replicate_and_pin import BATCH_SIZE, ensure_replicated, renew_leases
 from p2pfs.node.conversion.budget import ConversionBudget, Demand
 from p2pfs.node.services import Services
@@ -63,8 +63,8 @@ def _write_stripes(
             if _has_other_code(services, old_map, policy):  # the last round may have filled a disk
                 reason += "; replaced parity frees its space after [storage] gc_grace"
         raise errors.TooFewNodes(reason)
-    if not may_code_now(services):
-        raise errors.TooFewNodes("not every member is known to support parity")
+    if services.cluster.is_undiscovered:
+        raise errors.TooFewNodes("this node has met no other member yet")
     demand = Demand(policy, _has_other_code(services, old_map, policy))
     budget_bytes = budget.take(demand)
     if old_map:

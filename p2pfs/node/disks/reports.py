@@ -79,12 +79,11 @@ class DiskReports:
         """Return the disks of all members by node name. One that reports none gets a row in the state `unknown`."""
         responses = self._cluster.query_peers(lambda body: wire.decode_body(_Response, body).disks, "DISKS", "node")
         reported = {disks[0].node_id: disks for disks in [*responses.results.values(), self.of_node()] if disks}
-        older = responses.older.union(responses.results)
         rows: list[DiskReport] = []
         for member in self._cluster.members():
-            reason = "runs an older version" if member.id in older else "did not answer"
+            reason = "did not answer" if member.is_reachable else "is dead"
             unknown = DiskReport(
-                member.name, member.id, "", "", "unknown", f"the node {reason if member.is_reachable else 'is dead'}",
+                member.name, member.id, "", "", "unknown", f"the node {reason}",
                 used_bytes=member.used_bytes, free_bytes=member.free_bytes,
             )
             rows += reported.get(member.id, [unknown])

@@ -47,7 +47,6 @@ HANDLERS: dict[str, Handler] = {
     "HAVE": blocks.have,
     "PUT": blocks.put,
     "PLACE": blocks.place,
-    "PLACES": blocks.place_batch,
     "STOW": blocks.stow,
     "LOCATE": blocks.locate,
     "GET": blocks.get,

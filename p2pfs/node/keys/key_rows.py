@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.auth.key_format import ACCESS_KEY, ACCESS_KEY_RULE, SECRET_KEY, SECRET_KEY_RULE
-from p2pfs.core.auth.rights import RESTIC
 from p2pfs.core.buckets.names import SCHEME, is_bucket_name
-from p2pfs.core.features import Feature, Versioned, require
 from p2pfs.core.ledger_merge import KEY, LIMITED_KEY, RESTRICTED_KEY, is_restricted
 from p2pfs.core.meta.ledger import MAX_KEY_BYTES, Row, RowKey
 from p2pfs.terminal import is_text
@@ -40,10 +38,8 @@ def checked_fields(given: Mapping[str, Any]) -> dict[str, Any]:
     return fields
 
 
-def key_row(access_key: str, value: dict[str, Any], members: Iterable[Versioned]) -> Row:
-    """Return a row of a kind that the versions which would ignore a limit do not read. Raises Refused."""
-    if value["role"] == RESTIC:
-        require(Feature.ADMINISTRATION, members)
+def key_row(access_key: str, value: dict[str, Any]) -> Row:
+    """Return a row of a kind that the versions which would ignore a limit do not read."""
     is_limited = "expires" in value or "," in value["bucket"]
     kind = RESTRICTED_KEY if is_restricted(value) else LIMITED_KEY if is_limited else KEY
     return Row(RowKey(kind, "", access_key), 0, json.dumps(value))

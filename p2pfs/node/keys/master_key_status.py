@@ -8,7 +8,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from p2pfs import errors
 from p2pfs.core.advice import KIT_ADVICE, Advice
 from p2pfs.core.disk_report import printable_text
-from p2pfs.core.features import Feature, require
 from p2pfs.core.master_keys.key_text import Key
 from p2pfs.core.master_keys.registry import Registry, Version
 from p2pfs.core.problems import Problem
@@ -43,11 +42,6 @@ def master_key_problems(keys: MasterKeys) -> list[Problem]:
     if keys.keyring.error and (keys.keyring.keys or in_use):
         action = "save" if keys.keyring.keys else "load"
         problems.append(Problem("degraded", f"{node} cannot {action} its master keys: {keys.keyring.error}", inspect))
-    try:  # one that joined or was downgraded later returns ciphertext, and ignores a bucket's default
-        if keys.keyring.keys:
-            require(Feature.ENCRYPTED_BUCKETS, [it for it in keys.cluster.members() if it.version])
-    except errors.Refused as error:
-        problems.append(Problem("degraded", f"the cluster has master keys, and {error}", (Advice("inspect"),)))
     return problems
 
 

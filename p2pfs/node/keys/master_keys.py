@@ -17,7 +17,6 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.core.buckets.rows import VERSION_KINDS
-from p2pfs.core.features import Feature, require
 from p2pfs.core.master_keys import escrow, wrapping
 from p2pfs.core.master_keys.key_text import Key
 from p2pfs.core.master_keys.registry import (
@@ -103,7 +102,7 @@ class MasterKeys:
     def current(self, name: str) -> Key:
         """Return the version for new objects as of the local ledger, and create the default key on first use.
 
-        Raises NotFound, Unready, and Refused while a member is too old.
+        Raises NotFound, Unready.
         """
         if not (fingerprint := self._current(name)):
             with self._lock:
@@ -249,7 +248,6 @@ class MasterKeys:
         return version
 
     def _prepare(self) -> Registry:
-        require(Feature.ENCRYPTED_BUCKETS, self.cluster.members())
         self.ledger.raft_cluster.ensure_ledger()
         return self.fresh_registry()
 

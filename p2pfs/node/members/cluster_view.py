@@ -31,16 +31,6 @@ class PeerResponses(Generic[T]):
     results: dict[str, T]
     failures: dict[str, errors.P2pfsError]
 
-    @property
-    def older(self) -> set[str]:
-        """The members that do not know the verb."""
-        return {id for id, error in self.failures.items() if isinstance(error, errors.UnknownVerb)}
-
-    @property
-    def unresponsive(self) -> set[str]:
-        """The members that failed in any other way."""
-        return self.failures.keys() - self.older
-
 
 class Cluster:
     """This node's current view of the cluster. `changed` must be called whenever a membership row changes."""

@@ -39,8 +39,6 @@ class Hello(NamedTuple):
     instance: Annotated[str, matches(_INSTANCE, "16 hex digits")]
     time_ms: Annotated[int, between(0, MAX_TIME_MS)]
     name: ShortText
-    batches_any_size: bool = False
-    """Whether its PUTS accepts blocks of any size, and it knows PLACES. Older versions take only small blocks."""
     runs: bool = False
     """Whether it knows TAKES and STOW, as every node since release 0.9.0 does."""
 

@@ -6,7 +6,6 @@ Separate pools keep urgent and bulk traffic apart: `probe` (SWIM), `catalog` (pi
 
 from __future__ import annotations
 
-import contextlib
 import math
 import time
 from collections.abc import Callable, Sequence
@@ -89,12 +88,6 @@ class PeerClient:
         )
         self.mean_transfer_s = 0.01
         """Moving average of the time to transfer one block, one run or one batch of small blocks."""
-        self._refused_index = -1
-        """The incarnation in which it was too old to answer from its block indexes."""
-        self._shown: dict[Feature, tuple[bool, int]] = {}
-        """Whether it has the features that its version leaves open, and in which incarnation that showed."""
-        self.has_runs = False
-        """Whether it knows TAKES and STOW, by its last HELLO."""
         self.in_flight = 0
         self.avoid_until = self._penalized_until = 0.0
         self._avoid_s = AVOID_S
@@ -105,19 +98,6 @@ class PeerClient:
         self._error_at = -math.inf
         self.clock_ahead_s = 0.0
         """Its wall clock minus ours, as of the last HELLO."""
-
-    def supports(self, feature: Feature) -> bool | None:
-        """Return whether it has a feature, or None if neither its version nor a response has told."""
-        return feature.is_in(self.member.version) or self._shown.get(feature, (None,))[0]
-
-    def needs_trial(self, feature: Feature) -> bool:
-        """Return whether `supports` may be outdated or None."""
-        is_current = feature in self._shown and self._shown[feature][1] == self.member.incarnation
-        return not is_current and not feature.is_in(self.member.version)
-
-    def note_support(self, feature: Feature, is_supported: bool) -> None:
-        """Record what a response has shown."""
-        self._shown[feature] = is_supported, self.member.incarnation
 
     def _open(self, handshake_s: float = CONNECT_S) -> Connection:
         if not self.reverse.should_dial():
@@ -152,8 +132,6 @@ class PeerClient:
     def _handshake(self, connection: Connection) -> None:
         response = hello(connection, self._caller, self._check_hello)
         self.clock_ahead_s = response.time_ms / 1000 - time.time()
-        self.note_support(Feature.BATCHES_OF_ANY_SIZE, response.batches_any_size)
-        self.has_runs = response.runs
 
     def is_connected(self, pool: str) -> bool:
         """Report whether the named pool has an open connection."""
@@ -176,7 +154,7 @@ class PeerClient:
         try:
             result = self._call_with_retry(pool, use, wait_s)
         except errors.UnknownVerb:
-            raise  # an older version, not a failure
+            raise  # a verb that is newer than the peer, not a failure
         except (errors.Unreachable, errors.DeadlinePassed, errors.IdentityRefused, errors.ProtocolError) as error:
             self._is_down |= pool == "probe"
             self.avoid(str(error))
@@ -217,24 +195,18 @@ class PeerClient:
 
         Set `verify` after receiving bad data: the peer then verifies its replica, and the call may raise Corrupt.
         """
-        def get(connection: Connection) -> int:
-            if self.supports(Feature.DIRECT_TRANSFERS) is not False and not verify:
-                try:
-                    return connection.request_into(into, "TAKE", cid, first_byte_s=BULK_TIMEOUT_S)
-                except errors.UnknownVerb:
-                    self.note_support(Feature.DIRECT_TRANSFERS, False)
-            return connection.request_into(into, "GET", cid, first_byte_s=BULK_TIMEOUT_S)
-
-        return self._transfer(metrics.BLOCKS_FETCHED, 1, get)
+        verb = "GET" if verify else "TAKE"
+        return self._transfer(
+            metrics.BLOCKS_FETCHED, 1, lambda it: it.request_into(into, verb, cid, first_byte_s=BULK_TIMEOUT_S)
+        )
 
     def get_run(self, slots: Sequence[tuple[CID, memoryview]]) -> list[int]:
-        """Like `get_block` for each slot, and 0 for a block that is absent or does not fit. Raises UnknownVerb."""
+        """Like `get_block` for each slot, and 0 for a block that is absent or does not fit."""
         def views_for(header: bytes, total: int) -> list[memoryview]:
             lengths = stripe_messages.parse_lengths(header, [len(view) for _, view in slots], total)
             return [view[:length] for (_, view), length in zip(slots, lengths, strict=True)]
 
         def get(connection: Connection) -> Sequence[memoryview]:
-            self._require_runs()
             return connection.request_scattered(
                 "TAKES", stripe_messages.format_blocks((cid, len(view)) for cid, view in slots),
                 header_bytes=stripe_messages.LENGTH.size * len(slots), views_for=views_for, first_byte_s=BULK_TIMEOUT_S,
@@ -243,11 +215,6 @@ class PeerClient:
         if sum(len(view) for _, view in slots) > wire.MAX_RUN:
             return self.get_run(slots[: len(slots) // 2]) + self.get_run(slots[len(slots) // 2 :])
         return list(map(len, self._transfer(metrics.BLOCKS_FETCHED, len(slots), get)))
-
-    def _require_runs(self) -> None:
-        """Call it with a connection in hand, whose HELLO may have shown that the member was downgraded."""
-        if not self.has_runs:
-            raise errors.UnknownVerb(f"{self.member.name} takes no runs of blocks")
 
     def put_block(self, cid: CID, data: memoryview) -> int | None:
         """Store a block durably on the peer. Returns its age token, or None if it already existed. Raises NoSpace."""
@@ -260,22 +227,14 @@ class PeerClient:
 
         return self._transfer(metrics.BLOCKS_SENT, 1, put)
 
-    def place_block(self, cid: CID, data: memoryview, earlier: Sequence[CID]) -> tuple[str, int | None]:
-        """Like `put_block`, for a block of a stripe, given its earlier ones on the peer. Also returns the disk."""
-        group = stripe_messages.format_earlier(earlier)
-        return stripe_messages.parse_placed(self._transfer(
-            metrics.BLOCKS_SENT, 1, lambda it: it.request("PLACE", cid, group, body=data, first_byte_s=BULK_TIMEOUT_S)
-        ))
-
     def place_run(
         self, blocks: Sequence[tuple[CID, memoryview, Sequence[CID]]]
     ) -> list[tuple[str, int | None] | errors.P2pfsError]:
-        """Like `place_block` for each, and return its result or error. Raises UnknownVerb."""
+        """Store blocks of stripes, each given its earlier ones on the peer. Returns its disk and token, or error."""
         listed = stripe_messages.format_blocks((cid, len(data)) for cid, data, _ in blocks)
         groups, pieces = stripe_messages.format_groups(it for _, _, it in blocks), [it for _, it, _ in blocks]
 
         def place(connection: Connection) -> bytes:
-            self._require_runs()
             return connection.request_joined("STOW", listed, groups, pieces=pieces, first_byte_s=BULK_TIMEOUT_S)
 
         response = self._transfer(metrics.BLOCKS_SENT, len(blocks), place)
@@ -297,13 +256,8 @@ class PeerClient:
         body = block_batch.pack_cids(cids)
         if mode == "verify" and not Feature.VERIFIED_REMOVALS.is_in(self.member.version):
             mode = "renew"
-        if mode == "index":
-            if self._refused_index != (incarnation := self.member.incarnation):
-                with contextlib.suppress(errors.ProtocolError):
-                    return self._call_with_retry("bulk", request)
-                self._refused_index = incarnation
-            mode = "check"
-        return (self._call_with_retry if mode == "count" else self.call)("bulk", request)
+        is_survey = mode in ("count", "index")  # its failure is no reason to avoid the peer
+        return (self._call_with_retry if is_survey else self.call)("bulk", request)
 
     def put_blocks(self, blocks: Sequence[SmallBlock]) -> list[PutResult]:
         """Store blocks durably in one request, and return their outcomes as `BlockStore.put_many` does."""
@@ -394,10 +348,7 @@ class PeerClient:
         return [flag == ord("1") for flag in self._have(mode, cids)]
 
     def count_copies(self, cids: list[CID]) -> list[int]:
-        """Return on how many of its disks the peer has each of up to HAVE_BATCH blocks. Raises P2pfsError.
-
-        Older versions refuse, so a failure is no reason to avoid the peer.
-        """
+        """Return on how many of its disks the peer has each of up to HAVE_BATCH blocks. Raises P2pfsError."""
         return [max(0, b"0123456789".find(digit)) for digit in self._have("count", cids)]
 
     def _have(self, mode: str, cids: list[CID]) -> bytes:

@@ -11,7 +11,7 @@ from p2pfs.node.members.peer_client import PeerClient
 
 
 class Writes(NamedTuple):
-    """A member's answer. The defaults stand for a version before 0.9."""
+    """A member's answer."""
 
     relied_s: float | None = None
     """For how long its oldest uncommitted write has relied on its copies."""
@@ -24,10 +24,7 @@ class Writes(NamedTuple):
 def ask_writes(cluster: Cluster, timeout_s: float) -> dict[str, Writes | None]:
     """Return the answer of each other member by id, or None if it gave none."""
     def ask(peer: PeerClient) -> Writes:
-        try:
-            body = peer.call("probe", lambda it: it.request("HEALTH", first_byte_s=timeout_s), timeout_s)
-        except errors.UnknownVerb:
-            return Writes()
+        body = peer.call("probe", lambda it: it.request("HEALTH", first_byte_s=timeout_s), timeout_s)
         fields = wire.parse_json(body, dict)
         ages = fields.get("relied_s"), fields.get("borrowed_s")
         if not all(it is None or (isinstance(it, int | float) and 0 <= it < 1e9) for it in ages):

@@ -29,7 +29,7 @@ REDIAL_S = 600.0
 """How often a node that uses reverse connections retries dialing directly."""
 POLL_S = 1.0
 RETRY_S = 30.0
-"""Delay after a failed connection, or after a member did not know LEND."""
+"""Delay after a failed connection."""
 
 
 class _Offer:

@@ -141,16 +141,16 @@ class ReplicatedLedger(Worker):
         if request.get("sync"):
             self.proposer.sync()
         raft = raft_node.raft
-        # A member that does not know of gaps would collect garbage, unless it is told to wait.
-        is_pending = self._reporter.is_pending or (bool(self.gap_reason) and not request.get("knows_gaps"))
         return response | {
-            "voter": raft_node.id, "leader": raft.leader, "is_pending": is_pending, "can_relay": raft_node.can_relay,
+            "voter": raft_node.id, "leader": raft.leader, "is_pending": self._reporter.is_pending,
+            "can_relay": raft_node.can_relay,
             "level": None if raft.read_index(since_boot_s()) is None else raft.applied,
         }
 
     def _pending_members(self) -> list[str]:
         """Return the names of the members that may have changes missing from the ledger, or that do not respond."""
         others = [member.id for member in self._cluster.members() if member.id != self._cluster.id]
+        # Without `knows_gaps`, a member of 0.9.0 that has a gap would report itself as pending.
         responses = self.checks.query_all(others, {"sync": True, "knows_gaps": True}, SYNC_S)
         pending = [id for id in others if id not in responses or responses[id].get("is_pending")]
         return [self._cluster.name_of(id) for id in pending + [self._cluster.id] * self._reporter.is_pending]
@@ -244,7 +244,4 @@ class ReplicatedLedger(Worker):
 
 
 def _request_transfer(member: str, leader: PeerClient) -> str:
-    try:
-        return member_of(str(query_raft(leader, {"transfer_to": member}, 2 * TRANSFER_S).get("leader")))
-    except errors.UnknownVerb:
-        raise errors.Refused(f"the leader, {leader.member.name}, runs an older version: restart it") from None
+    return member_of(str(query_raft(leader, {"transfer_to": member}, 2 * TRANSFER_S).get("leader")))

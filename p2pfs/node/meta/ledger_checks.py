@@ -171,11 +171,10 @@ class LedgerChecks:
     def query_all(
         self, members: Iterable[str], request: Fields, timeout_s: float = QUERY_TIMEOUT_S
     ) -> dict[str, Fields]:
-        """Send RAFT to the live `members`. Returns the timely responses by member, with `{}` for an older version."""
+        """Send RAFT to the live `members`. Returns the timely responses by member."""
         cluster = self._raft_node.cluster
         live = {peer.member.id for peer in cluster.live_peers()}.intersection(members)
-        responses = cluster.ask_peers(lambda peer: query_raft(peer, request, timeout_s), timeout_s, live)
-        return responses.results | {id: {} for id in responses.older}
+        return cluster.ask_peers(lambda peer: query_raft(peer, request, timeout_s), timeout_s, live).results
 
 
 def query_raft(peer: PeerClient, request: Fields, timeout_s: float) -> Fields:

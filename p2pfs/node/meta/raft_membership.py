@@ -36,7 +36,7 @@ ABANDON_AFTER_S = 2.0
 """After this time a request is abandoned if the way to the leader has changed, because the peer may be frozen."""
 BOOTSTRAP_TIMEOUT_S = 10.0
 FIRST_VOTERS_S, FIRST_VOTERS_STEP_S = 8.0, 0.05
-"""How long a founder waits for its voters. An older member finds the new ledger only after POLL_S."""
+"""How long a founder waits for its voters."""
 _LEARN_POOL = "learn"
 
 
@@ -93,7 +93,7 @@ class RaftCluster:
         )
         try:
             self.learn_from(peer, long_poll)
-        except errors.P2pfsError as error:  # the peer runs an older version or is stopping; another one will do
+        except errors.P2pfsError as error:  # the peer may be stopping; another one will do
             log.debug("cannot catch up from %s: %s", peer.member.name, error)
             self._last_response, self._failed_source = LedgerUpdate(), peer.member.id
             return pause_s
@@ -349,7 +349,7 @@ class RaftCluster:
             name = self._raft_node.cluster.name_of(id)
             raise errors.Refused(
                 f"creating the first bucket, access key or share link needs every member, and {name} does not answer "
-                f"({error}): bring it back, upgrade it, or `p2pfs-cli forget` it"
+                f"({error}): bring it back, or `p2pfs-cli forget` it"
             ) from None
         reply = wire.decode_body(BootstrapReply, response)
         if reply.voters:

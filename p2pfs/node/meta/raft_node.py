@@ -72,7 +72,7 @@ class LedgerUpdate(NamedTuple):
     leader: str = ""
     """The leader according to the sender."""
     sender: str = ""
-    """The sender's voter id. Older versions omit it."""
+    """The sender's voter id."""
     leader_term: int = 0
     """The sender's term, if it is the leader."""
     digest: int | None = None

@@ -68,7 +68,7 @@ class PinResponse(NamedTuple):
     outranked_by: Annotated[int, between(0, hlc.MAX_STAMP - 1)] = 0
     """The stamp of the member's tombstone that supersedes a sent record, or 0 if none does."""
     seen: Annotated[dict[MemberId, Annotated[int, between(0, 10**15 - 1)]], at_most(MAX_WATERMARKS)] | None = None
-    """Its watermarks in Unix milliseconds; None from an older version."""
+    """Its watermarks in Unix milliseconds."""
     records: Annotated[int, between(0, MAX_COUNT)] = 0
     takes_snapshot: bool = False
 

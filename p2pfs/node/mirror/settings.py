@@ -11,7 +11,6 @@ from p2pfs import errors, green
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.read_only import MIRROR_ORIGIN, claim_key
 from p2pfs.core.buckets.rows import bucket_row_key, dump_value
-from p2pfs.core.features import Feature, require
 from p2pfs.core.ledger_merge import Scope
 from p2pfs.core.meta.ledger import ABSENT, MAX_VALUE_BYTES, MIRROR, Row, RowKey, Txn, value_of
 from p2pfs.core.mirror.messages import Command
@@ -60,7 +59,6 @@ def _open_s3(services: Services, mirror: Mirror, credentials: dict[str, str]) ->
 
 def add(services: Services, command: Command) -> None:
     """Create a mirror or change its settings, once its source has answered. Raises UsageError, Refused."""
-    require(Feature.MIRRORS, services.cluster.members())
     services.raft_cluster.ensure_ledger()
     services.proposer.refresh()
     row = services.raft_node.read(lambda it: it.row(RowKey(MIRROR, "", command.name)))

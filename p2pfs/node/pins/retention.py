@@ -9,7 +9,6 @@ from p2pfs.core.auth.rights import Right, denial_reason
 from p2pfs.core.features import Feature, lacking
 from p2pfs.core.meta.pin_notes import PinNotes
 from p2pfs.core.meta.pins import Pin, beyond_newest
-from p2pfs.node.members.features import find_support
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.services import Services
 
@@ -21,11 +20,10 @@ OPTIONS: dict[str, type] = {"keep": int, "expires_s": float, "notes": bool}
 MAX_EXPIRES_S = 100 * 366 * 24 * 3600
 
 
-def check(services: Services, rights: Right, options: dict[str, Any]) -> None:
+def check(rights: Right, options: dict[str, Any]) -> None:
     """Validate the retention options before any content is sent.
 
-    Raises UsageError; Forbidden if `keep` is given by a caller who may not remove; Refused if a member is too
-    old to support expiry.
+    Raises UsageError; Forbidden if `keep` is given by a caller who may not remove.
     """
     count, expires_s = options.get("keep"), options.get("expires_s")
     if count is None and expires_s is None:
@@ -37,11 +35,8 @@ def check(services: Services, rights: Right, options: dict[str, Any]) -> None:
             raise errors.UsageError(f"keep = {count}: keep must be at least 1, and requires a name")
         if denial := denial_reason(Right.ADMINISTER, rights):
             raise errors.Forbidden(f"STORE with keep removes older versions and {denial}")
-    if expires_s is not None:
-        if not 0 < expires_s <= MAX_EXPIRES_S:
-            raise errors.UsageError(f"expires_s = {expires_s}: must be a number of seconds, at most 100 years")
-        if older := ", ".join(sorted(find_support(services.cluster, Feature.PIN_EXPIRY).older)):
-            raise errors.Refused(f"{older} runs an older version and would never expire it; update it first")
+    if expires_s is not None and not 0 < expires_s <= MAX_EXPIRES_S:
+        raise errors.UsageError(f"expires_s = {expires_s}: must be a number of seconds, at most 100 years")
 
 
 def with_notes(services: Services, pin: Pin, notes: PinNotes | None) -> Pin:

@@ -249,7 +249,7 @@ class _QuickRead:
 
         asked: dict[PeerClient, list[Slot]] = {}
         for slot in slots:
-            if owners := [it for it in self._fetcher.owners(slot.cid) if it.has_runs and not it.is_avoided]:
+            if owners := [it for it in self._fetcher.owners(slot.cid) if not it.is_avoided]:
                 asked.setdefault(min(owners, key=lambda it: it.cost * (1 + len(asked.get(it, ())))), []).append(slot)
         green.run_all("run", [functools.partial(ask, *it) for it in asked.items()])
 

@@ -34,8 +34,7 @@ class NodeCapacity(NamedTuple):
     held: _Bytes
     """The part of `used` that no pin references any more, as of the last walk of all pins."""
     disks: ReportedDisks = ()
-    stripes: StripeCounts | None = None
-    """None from a version without erasure coding."""
+    stripes: StripeCounts = StripeCounts()
     is_counting: bool = False
     """Whether `held` lacks recent removals."""
     temporary: _Bytes = 0
@@ -73,8 +72,7 @@ def cluster_capacity(services: Services, should_recount: bool = True) -> dict[st
     ]
     policy = default_policy(services)
     replicas, fits = _fit_with_replicas(services, nodes, policy.replicas, unresponsive)
-    is_supported = all(it.stripes for it in reported.values())
-    coded = _fit_with_parity(services, nodes, policy, is_supported) if policy.is_coded else {}
+    coded = _fit_with_parity(services, nodes, policy) if policy.is_coded else {}
     shortage, level = policy_shortage(services, unresponsive), disk_repair_level(services, nodes)
     held = sum(row["held"] or 0 for row in members)
     return {
@@ -111,17 +109,15 @@ def _all_capacities(services: Services, should_recount: bool) -> tuple[dict[str,
     if should_recount:
         with contextlib.closing(green.Group("recount")) as group:
             group.spawn("own", services.audit.count_removals, RECOUNT_S)
-            if any(it.is_counting for it in others):  # an older peer refuses this scope, and its first report stands
+            if any(it.is_counting for it in others):
                 others += services.cluster.query_peers(_parse_capacity, "ROOM", RECOUNT).results.values()
             group.join(RECOUNT_S)
-    return {report.id: report for report in [node_capacity(services), *others]}, responses.unresponsive
+    return {report.id: report for report in [node_capacity(services), *others]}, set(responses.failures)
 
 
-def _fit_with_parity(
-    services: Services, nodes: list[NodeSpace], policy: Redundancy, is_supported: bool
-) -> dict[str, Any]:
+def _fit_with_parity(services: Services, nodes: list[NodeSpace], policy: Redundancy) -> dict[str, Any]:
     """Return the fields for `[cluster] parity`. They replace `fits` only if new content gets parity now."""
-    survival = new_stripe_survival(services, policy) if is_supported else None
+    survival = new_stripe_survival(services, policy)
     if survival is None:
         return {"parity": {"code": str(policy), "survives": None}}
     fits = services.local.run(usable_bytes, nodes, Layout.of_stripes(policy, survival))

@@ -59,22 +59,15 @@ def gather(services: Services) -> list[dict[str, Any]]:
 
 
 def _query_peer(peer: PeerClient) -> dict[str, Any]:
-    try:
-        body = peer.call(
-            "bulk", lambda it: it.request("FACTS", body=b"{}", first_byte_s=PEER_TIMEOUT_S), PEER_TIMEOUT_S
-        )
-        if len(body) > MAX_BYTES:
-            raise errors.TooBig(f"its diagnostics take {len(body)} bytes; the limit is {MAX_BYTES}")
-        row = wire.parse_json(body, dict)
-        row.pop("error", None)
-        time_ms = row.get("time_ms")
-        if type(time_ms) is int:
-            row["clock_ahead_s"] = round(time_ms / 1000 - time.time(), 3)
-        return row
-    except errors.UnknownVerb:
-        with contextlib.suppress(errors.P2pfsError):
-            peer.read_clock("probe", PROBE_TIMEOUT_S)
-        return {"is_older": True, "clock_ahead_s": round(peer.clock_ahead_s, 3)}
+    body = peer.call("bulk", lambda it: it.request("FACTS", body=b"{}", first_byte_s=PEER_TIMEOUT_S), PEER_TIMEOUT_S)
+    if len(body) > MAX_BYTES:
+        raise errors.TooBig(f"its diagnostics take {len(body)} bytes; the limit is {MAX_BYTES}")
+    row = wire.parse_json(body, dict)
+    row.pop("error", None)
+    time_ms = row.get("time_ms")
+    if type(time_ms) is int:
+        row["clock_ahead_s"] = round(time_ms / 1000 - time.time(), 3)
+    return row
 
 
 @contextlib.contextmanager

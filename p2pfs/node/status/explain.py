@@ -78,7 +78,7 @@ class ExplainReport:
     def _batch(self, nodes: list[WalkedBlock]) -> Iterator[dict[str, Any]]:
         survey = self._survey
         candidates = survey.candidates([node.cid.multihash for node in nodes if not node.is_branch])
-        if not candidates and self._protection.coding is None:  # older members can answer this, too
+        if not candidates and self._protection.coding is None:
             holder_sets, unresponsive = self._services.fetcher.holders([node.cid for node in nodes])
             self._unresponsive.update(unresponsive)
             yield from (self._row(node, holders, None) for node, holders in zip(nodes, holder_sets, strict=True))

@@ -61,14 +61,13 @@ class NodeHealth(NamedTuple):
     disks: ReportedDisks = ()
     pending_shards: Annotated[int, between(0, SHARDS)] = 0
     """The shards whose blocks may still have to move between its disks."""
-    stripes: StripeCounts | None = None
-    """None from a version without erasure coding."""
+    stripes: StripeCounts = StripeCounts()
     conversions: Backlog = Backlog()
     lacks_isal: bool = False
     temporary_bytes: Annotated[int, between(0, 2**63 - 1)] = 0
     """The size of its copies of blocks that are also where they belong, and will be dropped."""
-    time_left_s: Annotated[int, between(0, 2**63 - 1)] | None = None
-    """How long its own repairs and moves will take at their recent speed. None from an older version."""
+    time_left_s: Annotated[int, between(0, 2**63 - 1)] = 0
+    """How long its own repairs and moves will take at their recent speed."""
     moved_bytes: Annotated[int, between(0, 2**63 - 1)] = 0
     """What it has copied between its disks since it had no `pending_shards`."""
 
@@ -153,7 +152,7 @@ def cluster_health(services: Services) -> ClusterHealth:
         # Some blocks have several replicas and still too few, so they may belong to content without parity.
         shortage = find_shortage(cluster.members(), unresponsive, config.cluster.replicas)
     disks = [disk for _, report in sorted(reports.items()) for disk in report.disks]
-    by_node = [report.stripes for report in reports.values() if report.stripes]
+    by_node = [report.stripes for report in reports.values()]
     stripes = stored_stripes(services, by_node)
     absent = sorted([*(it.name for it in cluster.dead_members()), *unresponsive.values()])
     unreadable_disks = [it.title for it in disks if it.is_unreadable]
@@ -197,7 +196,7 @@ def cluster_health(services: Services) -> ClusterHealth:
 def _measured_s(reports: Iterable[NodeHealth], down: Iterable[DownMember]) -> float:
     """Return when the slowest member will be done, or 0 if some repair has not begun or is not measured."""
     times = [it.time_left_s for it in reports]
-    return 0.0 if None in times or any(it.left_s > 0 for it in down) else float(max(filter(None, times), default=0))
+    return 0.0 if any(it.left_s > 0 for it in down) else float(max(times, default=0))
 
 
 def _add_work(health: Health, left_bytes: int, eta_s: float | None) -> Health:

@@ -66,21 +66,10 @@ def stored_stripes(services: Services, by_node: Iterable[StripeCounts]) -> Strip
     return totals._replace(survival=survival._replace(disks=copies - 1)) if copies else totals
 
 
-def parity_notes(services: Services, older: Sequence[str], without_isal: Sequence[str]) -> Iterator[ParityNote]:
-    """Explain what keeps `[cluster] parity` from working, or from healing. The arguments are names of members."""
-    if (policy := default_policy(services)).is_coded:
-        if older:
-            yield ParityNote(
-                f"parity {policy} needs a newer p2pfs on {', '.join(older)}, so stores with parity are refused",
-                "upgrade every member, or set [cluster] parity = off", True,
-            )
-        elif note := _layout_note(services, policy):
-            yield note
-    elif older and services.stripes.here.has_parity:
-        yield ParityNote(
-            f"parity needs a newer p2pfs on {', '.join(older)}, so stores with parity are refused",
-            "upgrade every member", False,
-        )
+def parity_notes(services: Services, without_isal: Sequence[str]) -> Iterator[ParityNote]:
+    """Explain what keeps `[cluster] parity` from working, or from healing. `without_isal` are names of members."""
+    if (policy := default_policy(services)).is_coded and (note := _layout_note(services, policy)):
+        yield note
     if without_isal:
         yield ParityNote(
             f"ISA-L is missing on {', '.join(without_isal)}, so parity is computed much more slowly",

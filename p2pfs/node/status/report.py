@@ -94,8 +94,7 @@ def status_report(services: Services) -> dict[str, Any]:
 
 def _parity_notes(services: Services, summary: ClusterHealth) -> list[ParityNote]:
     reports = sorted(summary.reports.items())
-    older = [name for name, it in reports if it.stripes is None]
-    return list(parity_notes(services, older, [name for name, it in reports if it.lacks_isal]))
+    return list(parity_notes(services, [name for name, it in reports if it.lacks_isal]))
 
 
 def _parity(services: Services, notes: list[ParityNote]) -> dict[str, Any] | None:

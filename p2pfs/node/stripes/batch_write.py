@@ -65,7 +65,7 @@ def _requests(exchange: StripeExchange, blocks: Sequence[Reserved]) -> list[list
         by_member[it.stripe.members[it.block]].append(it)
     requests = [by_member.pop(exchange.cluster.id)] if exchange.cluster.id in by_member else []
     for id, own in by_member.items():
-        is_joined = bool(id) and exchange.cluster.peer(id).has_runs and not exchange.cluster.is_avoided(id)
+        is_joined = bool(id) and not exchange.cluster.is_avoided(id)
         requests.append(own[:1])
         for it in own[1:]:
             if is_joined and fits([*requests[-1], it]):

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import collections
 import contextlib
-import functools
 import itertools
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple, TypeVar
 
 from p2pfs import errors, green, metrics
-from p2pfs.core.features import Feature
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import Multihash, matches
 from p2pfs.core.protocol import stripe_messages
@@ -20,7 +18,6 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Location, Locations
 from p2pfs.core.swim.member import Member
 from p2pfs.node.members.cluster_view import Cluster
-from p2pfs.node.members.features import Support, find_support
 from p2pfs.node.members.own_disks import current_members
 from p2pfs.node.stripes.local_stripes import LocalStripes
 from p2pfs.node.transfer.have_queries import limits_for
@@ -70,15 +67,6 @@ class StripeExchange:
             member.id, member.zone or member.id, max(1, member.disks), self.cluster.is_reachable(member),
             member.is_full, frozenset(member.full_disks), member.absent_disks,
         )
-
-    def support(self) -> Support:
-        """Return the members that are not known to support erasure coding.
-
-        An old one that does not answer is assumed to, if a stripe was written before: all members supported it then.
-        """
-        has_stripes = self.here.has_stripes()
-        support = find_support(self.cluster, Feature.PARITY, skips_avoided=has_stripes)
-        return support._replace(unknown=[]) if has_stripes else support
 
     # --- finding blocks ------------------------------------------------------------------------------
 
@@ -151,18 +139,7 @@ class StripeExchange:
         """See `PeerClient.get_run`. Raises P2pfsError, also if the member is avoided or not quick."""
         if (peer := self.cluster.peer(id)).is_avoided:
             raise errors.NotFound(f"the blocks of {peer.member.name} are better read from their stripes")
-        if peer.has_runs:
-            return self._limited(id, False, lambda: peer.get_run(slots), len(slots))
-        lengths = [0] * len(slots)
-
-        def get(index: int, cid: CID, slot: memoryview) -> None:
-            # A whole buffer, because a longer response would count as the member's fault.
-            with contextlib.suppress(errors.P2pfsError), self.here.buffers.borrowed() as buffer:
-                if (length := self._limited(id, False, lambda: peer.get_block(cid, buffer))) <= len(slot):
-                    slot[:length], lengths[index] = buffer[:length], length
-
-        green.run_all("get", [functools.partial(get, index, *it) for index, it in enumerate(slots)])
-        return lengths
+        return self._limited(id, False, lambda: peer.get_run(slots), len(slots))
 
     def put(self, id: str, block: StripeBlock, is_patient: bool) -> Placed:
         """Store a verified block on a member. Raises P2pfsError."""
@@ -176,10 +153,7 @@ class StripeExchange:
         def send() -> list[tuple[str, int | None] | errors.P2pfsError]:
             peer = self.cluster.peer(id)
             named = [(CID(RAW, it.block), it.data, [CID(RAW, other) for other in it.earlier]) for it in blocks]
-            if peer.has_runs:
-                with contextlib.suppress(errors.UnknownVerb):  # it has been downgraded
-                    return peer.place_run(named)
-            return [_outcome_of(functools.partial(peer.place_block, *it)) for it in named]
+            return peer.place_run(named)
 
         try:
             if id == self.cluster.id:
@@ -200,13 +174,6 @@ class StripeExchange:
         except errors.DeadlinePassed as error:
             peer.avoid(str(error))
             raise
-
-
-def _outcome_of(call: Callable[[], T]) -> T | errors.P2pfsError:
-    try:
-        return call()
-    except errors.P2pfsError as error:
-        return error
 
 
 def _in_parallel(call: Callable[[T], None], items: list[T], timeout_s: float) -> None:

@@ -16,11 +16,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2pfs import errors, green
-from p2pfs.core.features import Feature
 from p2pfs.core.ipld import multihash
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash
-from p2pfs.core.protocol import block_batch, wire
+from p2pfs.core.protocol import block_batch
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.transfer.block_leases import LeaseRenewal
@@ -310,8 +309,6 @@ class Replicator:
         predictor: DedupPredictor | None, copies: int,
     ) -> None:
         """Write one member's blocks. If it hangs it is avoided: they go elsewhere, or to it again as a last resort."""
-        if not self._accepts_batch(id, blocks):
-            return  # `put_small` sends them one by one
         results: Sequence[PutResult]
         try:
             if id == self._cluster.id:
@@ -321,8 +318,6 @@ class Replicator:
         except errors.DeadlinePassed:
             return
         except errors.P2pfsError as error:
-            if not self._accepts_batch(id, blocks):
-                return  # it has just restarted with an older version
             results = [error] * len(blocks)
         for outcome, result in zip(outcomes, results, strict=True):
             if isinstance(result, errors.P2pfsError):
@@ -331,12 +326,6 @@ class Replicator:
             outcome.record(id, result)
             if predictor is not None:
                 predictor.record(id, had=result is None)
-
-    def _accepts_batch(self, id: str, blocks: list[tuple[CID, memoryview]]) -> bool:
-        is_small = all(len(data) <= SMALL for _, data in blocks) and (
-            sum(block_batch.weight(len(data)) for _, data in blocks) <= wire.MAX_MESSAGE
-        )
-        return is_small or id == self._cluster.id or bool(self._cluster.peer(id).supports(Feature.BATCHES_OF_ANY_SIZE))
 
     @staticmethod
     def _send_batch(

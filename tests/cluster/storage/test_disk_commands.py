@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 from devtools.harness.block_copies import block_copies
-from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client
 from p2pfs.core.json_records import encode
@@ -159,23 +158,3 @@ def test_a_node_that_starts_on_an_empty_mount_point_is_named(tmp_path: Path) -> 
         node.start()
         wait_for(first, "degraded", f"set `id = {old['id']}` under [node]")
         assert "was not mounted" in first.cli("doctor", check=False).stdout
-
-
-@pytest.mark.slow
-@pytest.mark.skipif(not is_in_history("e02f8ee"), reason="needs the repository's history")
-def test_an_older_member_is_listed_and_gets_along(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, 2)
-    new, old = cluster
-    tree = checkout("e02f8ee", tmp_path / "old")
-    old.program, old.config = tree / "bin/p2pfs-node", tree / "conf/node.ini"
-    disks = make_disks(tmp_path, 2)
-    new.options |= {"storage.disks": ",".join(map(str, disks)), "storage.disk_timeout": "60s"}
-    with cluster:
-        store(old, tmp_path)
-        assert wait_for(new, "healthy")["replicas_possible"] == 3
-        wait_for(old, "healthy")
-        first, second, third = ({it.name for it in block_copies(folder)} for folder in (*disks, old.data_dir))
-        assert len(first) > 24 and first == second == third
-        assert [it["reason"] for it in new.json("disk", "ls")] == ["", "", "the node runs an older version"]
-        assert new.json("df")[0]["fits"]
-        assert "older version" in old.cli("disk", "ls", check=False).stderr

@@ -104,7 +104,7 @@ def test_ranks_computed_during_change_are_not_cached(
     assert cluster.ranks(7) == ("me",)
 
 
-def test_ask_peers_sorts_results_errors_older_and_late_members() -> None:
+def test_ask_peers_sorts_results_errors_and_late_members() -> None:
     world, ended = ScriptedCluster(5), []
 
     def ask(peer: PeerClient) -> str:
@@ -121,9 +121,9 @@ def test_ask_peers_sorts_results_errors_older_and_late_members() -> None:
             ended.append(peer.member.id)
 
     responses = world.cluster.ask_peers(ask, 0.05)
-    assert (responses.results, responses.older, responses.unresponsive) == ({"n0": "answer"}, {"n1"}, {"n2", "n3"})
+    assert (responses.results, set(responses.failures)) == ({"n0": "answer"}, {"n1", "n2", "n3"})
     assert [str(responses.failures[id]) for id in ("n2", "n3")] == ["damaged", "no answer within 0.05 s"]
     assert sorted(ended) == ["n0", "n1", "n2", "n3"], "no call outlives the request"
     chosen = world.cluster.ask_peers(ask, 30, ["n0", "stranger"])
-    assert (chosen.results, chosen.unresponsive) == ({"n0": "answer"}, {"stranger"})
+    assert (chosen.results, set(chosen.failures)) == ({"n0": "answer"}, {"stranger"})
     world.close()

@@ -1,4 +1,4 @@
-"""Tests `HAVE count` against a member of an older version, which refuses that mode."""
+"""Tests `HAVE count` against a member that fails."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from p2pfs.node.members.peer_client import PeerClient
 
 
 @pytest.mark.parametrize("refusal", [errors.ProtocolError, errors.Unreachable])  # it may close the connection
-def test_older_member_is_not_avoided(refusal: type[errors.P2pfsError]) -> None:
+def test_a_failed_count_does_not_make_the_member_avoided(refusal: type[errors.P2pfsError]) -> None:
     def refuse(*args: object, **kwargs: object) -> NoReturn:
-        raise refusal("'count' is neither check nor renew")
+        raise refusal("it fails")
 
-    peer = PeerClient(Member("old", "old", ()), cast(Any, None), refuse, green.Group("test"))
+    peer = PeerClient(Member("n", "n", ()), cast(Any, None), refuse, green.Group("test"))
     connection, cids = SimpleNamespace(request=refuse), [CID(RAW, multihash(SHA2_256, b"block"))]
     peer._pools["bulk"] = cast(Any, SimpleNamespace(use=lambda use, wait_s, is_fresh: use(connection, not is_fresh)))
     with pytest.raises(refusal):

@@ -182,20 +182,15 @@ def test_a_file_is_not_fetched_if_a_leaf_claims_more_than_a_block(site: RunSite,
         site.reader.fetch_into(site.root_of([leaf, leaf], {0: claimed}), file.fileno(), FileDownload())
 
 
-@pytest.mark.parametrize("trouble", ["is older", "lies", "is down", "has nothing"])
+@pytest.mark.parametrize("trouble", ["lies", "is down", "has nothing"])
 def test_only_the_blocks_of_a_troubled_member_are_read_one_by_one(site: RunSite, root: CID, trouble: str) -> None:
     for peer in site.peers.values():
         theirs, before = dict(peer.blocks), len(site.missed)
-        peer.has_runs = trouble != "is older"
         peer.lies, peer.refuses = trouble == "lies", errors.Unreachable("down") if trouble == "is down" else None
         peer.blocks = {} if trouble == "has nothing" else theirs
         assert site.read(root) == CONTENT
-        assert trouble != "is older" or not peer.messages
         assert not [it for it in site.missed[before:] if site.local.store.has(it.multihash)]
         peer.blocks, peer.lies, peer.refuses, peer.avoid_until = theirs, False, None, 0.0
-        peer.has_runs = True
-        for it in site.peers.values():
-            it.messages = 0
 
 
 def test_an_owner_that_hangs_is_left_for_another(site: RunSite, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -281,7 +276,7 @@ def test_a_leaf_that_was_missed_reaches_the_file_while_another_hangs(site: RunSi
 
     root, read, transfer = site.with_replicas(), site.fetcher.block, FileDownload()
     for peer in site.peers.values():
-        peer.has_runs = False
+        peer.get_run = lambda slots: [0] * len(slots)
     site.local.store.delete(cid_of(LEAVES[0]).multihash)
     site.fetcher.block = block
     with open(tmp_path / "out", "w+b") as file, closing(green.Group("get")) as group, green.deadline(10, "the rest"):

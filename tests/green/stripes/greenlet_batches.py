@@ -18,9 +18,9 @@ from p2pfs.core.ipld.chunker import Chunker
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.ipld.sha256 import sha256
-from p2pfs.core.protocol import block_batch, stripe_messages
+from p2pfs.core.protocol import stripe_messages
 from p2pfs.core.redundancy import Redundancy
-from p2pfs.node.handlers.peers.blocks import place_batch, stow
+from p2pfs.node.handlers.peers.blocks import stow
 from p2pfs.node.stripes import block_exchange, codec, coded_ingest
 from p2pfs.node.stripes.coded_ingest import CodedIngest
 from p2pfs.node.transfer import chunking, leaf_ingest
@@ -164,7 +164,7 @@ def test_parity_buffers_are_reused_only_after_a_slow_member_has_read_them(three:
 
 
 @pytest.mark.trouble
-@pytest.mark.parametrize("failure", ["dies", "hangs", "is full", "wrong block", "is older"])
+@pytest.mark.parametrize("failure", ["dies", "hangs", "is full", "wrong block"])
 def test_a_batch_that_fails_midway_is_written_block_by_block(tmp_path: Path, monkeypatch, failure: str) -> None:
     monkeypatch.setattr(block_exchange, "PATIENCE_S", 0.2 if failure == "hangs" else 60.0)
     with closing(BatchSite(tmp_path, 4, Redundancy(2, 1))) as site:
@@ -172,8 +172,6 @@ def test_a_batch_that_fails_midway_is_written_block_by_block(tmp_path: Path, mon
 
         def place_run(blocks):
             refused.extend(cid.multihash for cid, *_ in blocks[1:])
-            if failure == "is older":
-                raise errors.UnknownVerb("STOW")
             if failure == "hangs":
                 green.Event().wait(LONG_S)
             if failure == "dies":
@@ -184,19 +182,18 @@ def test_a_batch_that_fails_midway_is_written_block_by_block(tmp_path: Path, mon
         monkeypatch.setattr(peer, "place_run", place_run)
         ingest = site.upload(b"".join(new_leaves(24)))
         assert refused
-        assert {block in peer.blocks for block in refused} == {failure == "is older"}
+        assert not any(block in peer.blocks for block in refused)
         for stripe in site.verified_stripes(ingest):
             assert len({id for block in stripe.blocks for id in site.holders(block)}) == 3
 
 
-def test_a_member_gets_one_request_for_a_batch_unless_it_is_older(three: BatchSite, monkeypatch) -> None:
+def test_a_member_gets_one_request_for_a_batch(three: BatchSite, monkeypatch) -> None:
     sizes = {id: [] for id in three.peers}
     for id, peer in three.peers.items():
         place = peer.place_run
         monkeypatch.setattr(peer, "place_run", lambda it, id=id, place=place: sizes[id].append(len(it)) or place(it))
-    three.peers["n1"].has_runs = False
     ingest = three.upload(b"".join(new_leaves(8)))
-    assert sizes == {"n0": [4], "n1": []}
+    assert sizes == {"n0": [4], "n1": [4]}
     assert all(len(three.peers["n1"].blocks.keys() & set(it.blocks)) == 1 for it in three.stripes_of(ingest))
 
 
@@ -239,7 +236,7 @@ def test_an_upload_that_is_cancelled_returns_its_buffers(three: BatchSite, count
     assert three.buffers.in_use == 0
 
 
-def test_places_stores_the_right_blocks_beside_a_wrong_one(three: BatchSite) -> None:
+def test_stow_stores_the_right_blocks_beside_a_wrong_one(three: BatchSite) -> None:
     first, second, third = new_leaves(3)
     body, replies = first + bytes(LEAF_BYTES) + third, []
     listed = stripe_messages.format_blocks((cid_of(it), LEAF_BYTES) for it in (first, second, third))
@@ -248,8 +245,8 @@ def test_places_stores_the_right_blocks_beside_a_wrong_one(three: BatchSite) -> 
     session = SimpleNamespace(
         quota_key=None, body_into=lambda *views: [*map(source.read_arrived, views)], reply=replies.append
     )
-    place_batch(services, session, SimpleNamespace(args=[listed], length=len(body)))
-    assert [type(it) for it in block_batch.parse_outcomes(replies[0], 3)] == [int, errors.Corrupt, int]
+    stow(services, session, SimpleNamespace(args=[listed, "-/-/-"], length=len(body)))
+    assert [type(it) for it in stripe_messages.parse_stowed(replies[0], 3)] == [tuple, errors.Corrupt, tuple]
     assert [three.local.store.has(cid_of(it).multihash) for it in (first, second, third)] == [True, False, True]
 
 

@@ -276,28 +276,6 @@ def test_leaves_need_replicas_unless_their_pins_have_stripes_that_protect_them(s
     assert needs(pin._replace(coding=coding._replace(map=lost_map))) == (3, 0, 1)
 
 
-def test_an_older_member_is_named(site: Site) -> None:
-    site.peers["n1"].refuses = errors.UnknownVerb("LOCATE")
-    site.peers["n2"].refuses = errors.Unreachable("down")
-    assert site.stripes.exchange.support() == (["n1"], ["n2"])
-
-
-def test_a_member_whose_version_has_parity_is_not_asked(site: Site) -> None:
-    cluster = site.stripes.exchange.cluster
-    cluster.membership.merge(0, [cluster.member("n2")._replace(version="0.2.0", incarnation=1)], "")
-    cluster.changed()
-    site.peers["n2"].refuses = errors.UnknownVerb("LOCATE")
-    assert site.stripes.exchange.support() == ([], [])
-
-
-def test_only_a_stripe_shows_that_a_member_that_is_down_supports_parity(site: Site) -> None:
-    site.peers["n2"].refuses = errors.Unreachable("down")
-    site.stripes.here.record_parity()  # as after a store that had to write replicas
-    assert site.stripes.exchange.support() == ([], ["n2"])
-    site.store(new_leaves(4))
-    assert site.stripes.exchange.support() == ([], [])
-
-
 @pytest.mark.parametrize("is_wrong", [False, True])
 def test_scrub_finds_parity_that_was_computed_wrongly(
     site: Site, monkeypatch: pytest.MonkeyPatch, is_wrong: bool

@@ -10,7 +10,6 @@ from collections.abc import Iterator
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.core.features import Feature
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.node.transfer import replicate
@@ -194,16 +193,6 @@ def test_small_blocks_take_one_message_to_each_member(world: ScriptedCluster) ->
     outcomes, _ = put_batch(world)
     assert all(isinstance(it, replicate.Replicas) and len(it.holders) == 2 and it.is_new for it in outcomes)
     assert all(peer.messages <= 1 for peer in world.peers.values())
-
-
-def test_older_member_gets_larger_blocks_one_by_one(world: ScriptedCluster) -> None:
-    for id, peer in world.peers.items():
-        peer.note_support(Feature.BATCHES_OF_ANY_SIZE, id != "n0")
-    blocks = [(cid, memoryview(data)) for cid, data in (new_block(SMALL + 1) for _ in range(10))]
-    replicas = world.cluster.size
-    outcomes = world.replicator.put_small(blocks, replicas, replicas)
-    assert all(isinstance(it, replicate.Replicas) for it in outcomes)
-    assert all((peer.messages, peer.puts) == (id != "n0", 10) for id, peer in world.peers.items())
 
 
 @pytest.mark.parametrize("trouble", ["hangs", "is full"])

@@ -377,7 +377,7 @@ def test_a_dag_may_come_in_two_archives_through_two_nodes(folder):
     assert read(b, "file") == b"".join(data for _, data in blocks)
 
 
-def test_nothing_is_cut_once_an_older_node_has_joined_during_the_store(folder):
+def test_nothing_is_cut_once_a_node_that_forbids_it_has_joined_during_the_store(folder):
     def join():
         Membership.report_cuts = lambda *_, **__: None
         cluster.add_machine(0)

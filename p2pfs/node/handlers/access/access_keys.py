@@ -80,7 +80,7 @@ def _create(services: Services, request: dict[str, Any]) -> dict[str, Any]:
         if type(lifetime_s) not in (int, float) or not 1 <= lifetime_s <= _MAX_LIFETIME_S:
             raise errors.UsageError("a key's lifetime must be from a second to 100 years")
         value["expires"] = now_ms + int(lifetime_s * 1000)
-    row = key_row(name, value, services.cluster.members())
+    row = key_row(name, value)
     services.raft_cluster.ensure_ledger()
     old = services.access_keys.stored(name)
     is_taken = old is not None and services.access_keys.unrevoked([old])

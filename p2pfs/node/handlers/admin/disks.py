@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal, NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.core.auth.rights import Right
-from p2pfs.core.disk_report import DiskReport, explaining_older_node, printable_text
+from p2pfs.core.disk_report import DiskReport, printable_text
 from p2pfs.core.json_records import NOT_EMPTY, at_most, satisfies
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
@@ -106,8 +106,7 @@ def _upgrade(services: Services, with_peers: bool) -> dict[str, Any]:
     """The format is each node's own affair, so a member that fails holds up no other."""
     def ask(peer: PeerClient) -> None:
         body = wire.dump_json({"do": "upgrade-node"})
-        with explaining_older_node():
-            peer.call("bulk", lambda it: it.request("DISK", body=body, first_byte_s=UPGRADE_S), UPGRADE_S)
+        peer.call("bulk", lambda it: it.request("DISK", body=body, first_byte_s=UPGRADE_S), UPGRADE_S)
 
     cluster = services.cluster
     services.local.run(services.disk_manager.disks.allow_packs)

@@ -20,7 +20,7 @@ from p2pfs.core.meta.pins import check_name
 from p2pfs.core.mirror import omissions
 from p2pfs.core.mirror.messages import Command
 from p2pfs.core.mirror.records import PIN_GROUPS, Checkpoint, Progress, Requests, load_record
-from p2pfs.core.mirror.reports import MirrorEntry, MirrorResult, MirrorState
+from p2pfs.core.mirror.reports import MirrorResult, MirrorState
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
@@ -216,11 +216,6 @@ class _Call:
         if copy.mirror.state == "following":
             self._check_omissions(copy.progress.omitted)
         self._send(promotion.missing_keys(copy, epoch, self._source_keys, self._recovery_keys, not command.dry_run))
-        older = lacking(Feature.PROMOTED_HISTORY, self._services.cluster.members())
-        risk = "the source's rules and keys could destroy the history"
-        if older and not command.force:
-            raise errors.Refused(f"upgrade {', '.join(older)} first, or {risk}; --force promotes anyway")
-        self._send(MirrorEntry("missing", "upgrade", it, reason=f"while it is the leader, {risk}") for it in older)
         if command.dry_run:
             self._send(promotion.roll_back(copy, epoch, is_dry=True))
             self._send(effects.advice())

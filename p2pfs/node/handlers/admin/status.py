@@ -40,7 +40,7 @@ def shards(services: Services, session: Session, line: Line) -> None:
     if is_cluster_scope(line):
         responses = services.cluster.query_peers(dashboard_stats.parse_shards, "SHARDS", "node")
         results += responses.results.values()
-        shortage = find_shortage(services.cluster.members(), responses.unresponsive, needed_replicas(services))
+        shortage = find_shortage(services.cluster.members(), responses.failures, needed_replicas(services))
     merged = dashboard_stats.merge_shard_maps(results)
     if shortage is not None:  # no shard is fully replicated then, even before the audits have recounted
         merged = merged.replace(dashboard_stats.HEALTHY, dashboard_stats.DEGRADED)
@@ -84,8 +84,7 @@ def health(services: Services, session: Session, line: Line) -> None:
     extra = {
         "lacks_records": lacks_records, "missing_shards": services.audit.missing_shards,
         "lost_shards": services.audit.lost_shards, "is_busy": services.audit.pace.clients.is_busy(time.monotonic()),
-        "oldest_store_s": services.replicator.oldest_store_s(), "relied_s": services.replicator.relied_s(),
-        "borrowed_s": services.replicator.uncommitted.borrowed_s(),
+        "relied_s": services.replicator.relied_s(), "borrowed_s": services.replicator.uncommitted.borrowed_s(),
         "places_caller": session.peer.id in services.cluster.order(0), "is_stuck": services.audit.trouble.is_stuck,
     }
     session.reply(wire.dump_json(encode(node_health(services)) | extra))

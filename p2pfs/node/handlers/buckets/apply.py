@@ -9,7 +9,6 @@ from typing import Any, NamedTuple
 from p2pfs import errors
 from p2pfs.core.auth.revocations import REVOKED
 from p2pfs.core.auth.rights import KEY_ROLES
-from p2pfs.core.buckets.lifecycle import is_filtered, unpack
 from p2pfs.core.buckets.names import NAME_RULE, is_bucket_name
 from p2pfs.core.buckets.read_only import claim_key
 from p2pfs.core.buckets.rows import BUCKET_TTL_S, DEFAULT_PARITY, BucketInfo
@@ -132,8 +131,6 @@ class _Planner:
 
     def _check_features(self, bucket: BucketInfo, changed: list[str]) -> None:
         features = [Feature.that_adds(it) for it in changed if getattr(bucket, it)]
-        if "lifecycle" in changed and any(is_filtered(unpack(it)) for it in bucket.lifecycle):
-            features.append(Feature.LIFECYCLE_FILTERS)
         for feature in filter(None, features):
             require(feature, self._services.cluster.members())
 
@@ -153,7 +150,7 @@ class _Planner:
         changed = [it for it in settings if value.get(_field(it)) != before.get(_field(it))]
         if old and set(changed) - {"name"}:  # no backup may bring its former secret or rights back
             value["revision"] = before.get("revision", 0) + 1
-        row = key_row(name, value, services.cluster.members())
+        row = key_row(name, value)
         result = _result(declaration, old is None, changed, _key_warnings(before, changed) if old else ())
         return _Plan(result, replacement(name, old or services.access_keys.stored(name), row))
 

@@ -12,7 +12,6 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
 from p2pfs.node.content.bucket_parity import bucket_policy
 from p2pfs.node.content.ingest_setup import new_ingest, new_pin, run_ingest
-from p2pfs.node.content.redundancy_policy import may_code_now
 from p2pfs.node.content.replicate_and_pin import publish_pins, renew_leases
 from p2pfs.node.content.snapshot_builder import SnapshotBuilder
 from p2pfs.node.meta.ledger_bulk import frozen_ledger
@@ -39,8 +38,6 @@ def _snapshot(services: Services, session: Session, bucket: str) -> None:
     session.title = name
     services.replicated_catalog.check_space()
     policy = bucket_policy(services, bucket)
-    if policy.is_coded:
-        may_code_now(services)  # an older member would drop the pin's coding
     ingest = new_ingest(services, {"replicas": policy.replicas})
     joined = JoinedMap(ingest, policy)
     with run_ingest(session, ingest), frozen_ledger(services.raft_node, services.local) as reader:

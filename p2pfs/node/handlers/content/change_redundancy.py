@@ -17,7 +17,7 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.net.server import Session
-from p2pfs.node.content.redundancy_policy import may_code_now, require_capacity
+from p2pfs.node.content.redundancy_policy import require_capacity
 from p2pfs.node.conversion.marking import mark, require_space, select, selected, still_pending
 from p2pfs.node.handlers.requests import MAX_REPLICAS
 from p2pfs.node.meta import pin_versions
@@ -54,8 +54,8 @@ def convert(services: Services, session: Session, line: Line) -> None:
     selection = select(services, refs)
     if policy.is_coded:
         require_capacity(services, policy)
-        if not may_code_now(services):
-            raise errors.Refused("not every member is known to support parity; try again when all of them are up")
+        if services.cluster.is_undiscovered:
+            raise errors.Refused("this node has met no other member yet; try again when they are up")
         services.stripes.here.record_parity()
     elif policy.replicas > (most := max(services.cluster.size, services.config.cluster.replicas)):
         raise errors.Refused(

@@ -9,7 +9,7 @@ from p2pfs import errors
 from p2pfs.core.ipld import car
 from p2pfs.core.ipld.balanced import Block, DagLink
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.multihash import SHA2_256, SHA2_512, code_of, digest_of
+from p2pfs.core.ipld.multihash import SHA2_256, code_of, digest_of
 from p2pfs.core.meta.pins import MAX_COUNT, Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
@@ -40,12 +40,8 @@ def import_car(services: Services, session: Session, line: Line) -> None:
         policy = Redundancy.of_replicas(policy.replicas)
     ingest = intake.ingest = new_ingest(services, options, policy)
     with run_ingest(session, ingest):
-        is_hash_checked = False
         for cid, data in reader:
             ingest.check()
-            if not is_hash_checked and code_of(cid.multihash) == SHA2_512:
-                _check_hash_support(services, cid)
-                is_hash_checked = True
             if not reader.roots and len(data) <= wire.MAX_SMALL:  # a backup of many small objects: batch the fsyncs
                 ingest.add_branches([Block(cid, data)])
             else:
@@ -67,21 +63,6 @@ def import_car(services: Services, session: Session, line: Line) -> None:
         "roots": [row for _, row in pinned], "blocks": received, "new_blocks": ingest.new_blocks,
         "new_bytes": ingest.new_bytes, "replicas": ingest.min_replicas,
     } | coding_fields(services, ingest)))
-
-
-def _check_hash_support(services: Services, cid: CID) -> None:
-    """Raise Refused if a member runs a version that does not support the CID's hash function.
-
-    Such a member could not hold a replica. It would also reject every batch that names such a block, and every pin
-    record with such a root.
-    """
-    for peer in services.cluster.live_peers():
-        try:
-            peer.have("check", [cid])
-        except errors.ProtocolError:
-            raise errors.Refused(
-                f"{peer.member.name} is of an older version, which does not know the hash of {cid}; update it first"
-            ) from None
 
 
 def _replicate_block(ingest: Ingest, cid: CID, data: bytes) -> None:

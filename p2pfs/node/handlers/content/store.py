@@ -34,7 +34,7 @@ from p2pfs.node.services import Services
 def store(services: Services, session: Session, line: Line) -> None:
     """STORE: build and replicate the DAG, then pin its root."""
     options = read_options(session.body(), {**retention.OPTIONS, "bucket": str, "md5": bool})
-    retention.check(services, effective_rights(session, options), options)
+    retention.check(effective_rights(session, options), options)
     session.title = options.get("name", "")
     check_pin_name(services, session.title)
     services.replicated_catalog.check_space()

@@ -124,20 +124,11 @@ def stow(services: Services, session: Session, line: Line) -> None:
 
 
 def place(services: Services, session: Session, line: Line) -> None:
-    """PLACE: like STOW, for one block."""
+    """PLACE: like STOW, for one block. A node of 0.9.0 sends it until it has had a response to HELLO."""
     (placed,) = _place(services, session, [(line.args[0], line.length)], [stripe_messages.parse_earlier(line.args[1])])
     if isinstance(placed, errors.P2pfsError):
         raise placed
     session.reply(stripe_messages.format_placed(*placed))
-
-
-def place_batch(services: Services, session: Session, line: Line) -> None:
-    """PLACES: like STOW, for older members. It names no earlier blocks, so only a node with one disk takes it."""
-    sized = stripe_messages.parse_blocks(line.args[0], line.length)
-    if services.stripes.here.several_disks:
-        raise errors.Refused("this node has [storage] disks, and takes the blocks of stripes one at a time")
-    outcomes = _place(services, session, sized, [[]] * len(sized))
-    session.reply(block_batch.format_outcomes(it.token if isinstance(it, Placed) else it for it in outcomes))
 
 
 def _place(

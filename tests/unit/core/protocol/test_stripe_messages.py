@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.protocol import block_batch, stripe_messages
+from p2pfs.core.protocol import stripe_messages
 from tests.unit.core.meta.sample_pins import cid
 
 
@@ -24,16 +24,13 @@ def test_bad_earlier_blocks_are_refused(text: str) -> None:
 
 @pytest.mark.parametrize("token", [None, 0, 1_790_000_000 * 10**9])
 def test_placed_round_trips(token: int | None) -> None:
-    assert stripe_messages.parse_placed(stripe_messages.format_placed("disk-1", token)) == ("disk-1", token)
+    assert stripe_messages.parse_stowed(stripe_messages.format_placed("disk-1", token), 1) == [("disk-1", token)]
 
 
-@pytest.mark.parametrize("body", [
-    b"", b"disk", b" old", b"\xff old", b"d" * 65 + b" old", b"disk new x",
-    b"disk " + block_batch.format_outcome(errors.NoSpace("full")),
-])
-def test_a_bad_response_to_place_is_no_confirmation(body: bytes) -> None:
+@pytest.mark.parametrize("body", [b"", b"disk", b" old", b"\xff old", b"d" * 65 + b" old", b"disk new x"])
+def test_a_bad_response_to_stow_is_no_confirmation(body: bytes) -> None:
     with pytest.raises(errors.ProtocolError):
-        stripe_messages.parse_placed(body)
+        stripe_messages.parse_stowed(body, 1)
 
 
 @pytest.mark.parametrize("locations", [[], [[]], [["a"], [], ["a", "b"], []]])
