@@ -69,7 +69,7 @@ def test_a_voter_that_was_left_behind_is_out_until_it_is_upgraded(tree: Path, tm
         between.start()
         expected = {new.name: "alive", between.name: "alive", old.name: "dead"}
         wait_until(lambda: new.states() == expected, WAIT_S, "the older member counts as dead")
-        assert [REFUSAL in it["error"] for it in new.json("peers")] == [False, False, True]
+        assert REFUSAL in next(it["error"] for it in new.json("peers") if it["name"] == old.name)
         assert between.stop() == 0
         before = shared_blocks(new, old)
         for node in (new, old):

@@ -9,6 +9,7 @@ from typing import Any
 
 from p2pfs.core.advice import Advice
 from p2pfs.core.json_records import encode
+from p2pfs.core.oldest_release import too_old_message
 from p2pfs.core.problems import Problem
 from p2pfs.core.status.node_shortage import Shortage, find_shortage
 from p2pfs.node.mirror.report import mirror_states, mirrored_by
@@ -31,6 +32,7 @@ def peer_rows(services: Services) -> Iterator[dict[str, Any]]:
     for member, _, seen, rtt_s, _ in sorted(cluster.membership.known(), key=lambda known: known.member.name):
         is_self = member.id == cluster.id
         peer = cluster.peers.known(member.id)
+        refusal = too_old_message(member.name) if cluster.peers.releases.is_refused(member.id) else ""
         yield {
             "name": member.name, "id": member.id, "address": ",".join(member.addresses), "state": member.shown_state,
             "self": is_self, "zone": member.zone, "capacity": member.capacity,
@@ -40,7 +42,7 @@ def peer_rows(services: Services) -> Iterator[dict[str, Any]]:
             "last_seen": round(time.time(), 3) if is_self else None if seen is None else round(clock_offset + seen, 3),
             "rtt_ms": None if rtt_s is None else round(1000 * rtt_s, 3),
             "clock_ahead_s": round(peer.clock_ahead_s, 3) if peer else 0.0,
-            "error": member.fault or (peer.recent_error if peer else ""),
+            "error": refusal or member.fault or (peer.recent_error if peer else ""),
         }
 
 
