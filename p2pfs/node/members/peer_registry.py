@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import ssl
 from collections.abc import Callable
 
@@ -36,8 +37,8 @@ class Peers:
         if peer is None or peer.member.addresses != member.addresses:
             if peer:
                 peer.abort()
-            peer = PeerClient(member, self.caller, self._connect, self._group, self.releases.check_hello)
-            self._peers[member.id] = peer
+            check = functools.partial(self.releases.check_hello, member.id)
+            peer = self._peers[member.id] = PeerClient(member, self.caller, self._connect, self._group, check)
         peer.member = member
         return peer
 
@@ -48,8 +49,9 @@ class Peers:
     def dial(self, address: str) -> tuple[Connection, Hello]:
         """Connect to whichever node is at this address. The caller closes the connection. Raises P2pfsError."""
         connection = self._connect(address, None, HANDSHAKE_S)
-        response = hello(connection, self.caller, self.releases.check_hello)
-        if (cert_id := connection.peer_id()) != response.id:
+        cert_id = str(connection.peer_id())
+        response = hello(connection, self.caller, functools.partial(self.releases.check_hello, cert_id))
+        if cert_id != response.id:
             connection.close()
             raise errors.IdentityRefused(f"{address} claims to be {response.id}, but its certificate says {cert_id}")
         return connection, response

@@ -50,12 +50,12 @@ class ReleaseCheck:
         """Return the names of those nodes, members or not."""
         return sorted(refusal.name for id, refusal in self._refusals.items() if self.is_refused(id))
 
-    def check_hello(self, response: Hello) -> None:
-        """Judge a node that this one has connected to. Raises ProtocolError."""
+    def check_hello(self, id: str, response: Hello) -> None:
+        """Judge a node that this one has connected to, given the ID that TLS authenticated. Raises ProtocolError."""
         if not response.runs:
-            raise self._refuse(response.id, response.name)
-        self._refusals.pop(response.id, None)
-        self._admitted.add(response.id)
+            raise self._refuse(id, response.name)
+        self._refusals.pop(id, None)
+        self._admitted.add(id)
 
     def check_instance(self, id: str, instance: str) -> None:
         """Forget the verdict on a caller that has restarted, and repeat a refusal otherwise. Raises ProtocolError.

@@ -173,7 +173,7 @@ def test_garbage_in_hello_is_refused_and_others_are_served(tmp_path: Path) -> No
 
         def hello(member: FakeMember, session: Session, line: Line) -> None:
             answer = {"version": wire.VERSION, "id": member.member.id, "instance": "0" * 16, "time_ms": 0}
-            session.reply(wire.dump_json(answer | {"name": "fake"} | overrides))
+            session.reply(wire.dump_json(answer | {"name": "fake", "runs": True} | overrides))
 
         fake.overrides["HELLO"] = hello
         for garbage in GARBAGE.values():

@@ -1,4 +1,4 @@
-"""Tests cluster-wide SHARDS and TRAFFIC when members do not respond or are too old to know the verb."""
+"""Tests cluster-wide SHARDS and TRAFFIC when members do not respond or refuse."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ class Site:
         self.calls += 1
         if self.runs is None:
             raise errors.Unreachable(address)
-        self.check.check_hello(Hello("id", "0" * 16, 0, "other", self.runs))
+        self.check.check_hello("id", Hello("id", "0" * 16, 0, "other", self.runs))
 
 
 @pytest.mark.parametrize(("version", "runs", "calls"), [
@@ -56,6 +56,13 @@ def test_a_refusal_holds_for_every_request_until_a_restart() -> None:
     site.check.check_instance("id", "second")
     site.check.check_sender(site.row._replace(version="0.9.0"))
     assert site.check.refused_names() == []
+
+
+def test_a_response_with_another_id_does_not_get_that_member_refused() -> None:
+    check = ReleaseCheck(print)
+    with pytest.raises(errors.ProtocolError):
+        check.check_hello("id", Hello("third", "0" * 16, 0, "other"))
+    assert check.is_refused("id") and not check.is_refused("third")
 
 
 def test_a_node_that_stays_away_is_no_longer_reported(monkeypatch: pytest.MonkeyPatch) -> None:

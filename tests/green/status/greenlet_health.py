@@ -116,10 +116,8 @@ def test_malformed_problems_are_refused(problems: object) -> None:
         with_problems(problems)
 
 
-def test_members_without_parity_or_isal_are_recognized(site: HealthHarness) -> None:
-    older = {key: value for key, value in encode(HEALTHY).items() if key not in ("stripes", "lacks_isal")}
-    site.script("n0", lambda: json.dumps(older).encode())
+def test_members_without_isal_are_recognized(site: HealthHarness) -> None:
+    site.script("n0", lambda: json.dumps(encode(HEALTHY)).encode())
     site.script("n1", lambda: json.dumps(encode(HEALTHY._replace(lacks_isal=True))).encode())
     reports = site.collect().reports
-    assert [name for name, it in reports.items() if it.stripes is None] == [site.world.cluster.name_of("n0")]
     assert [name for name, it in reports.items() if it.lacks_isal] == [site.world.cluster.name_of("n1")]
