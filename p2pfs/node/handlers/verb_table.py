@@ -47,7 +47,6 @@ HANDLERS: dict[str, Handler] = {
     "HAVE": blocks.have,
     "PUT": blocks.put,
     "PLACE": blocks.place,
-    "PLACES": blocks.place_batch,
     "STOW": blocks.stow,
     "LOCATE": blocks.locate,
     "GET": blocks.get,
@@ -168,4 +167,6 @@ def bind(services: Services) -> dict[str, Callable[[Session, Line], None]]:
     tracked |= {name: transfers.track_load(tracked.get(name, HANDLERS[name])) for name in transfers.CLIENT_VERBS}
     by_ref = [name for name in HANDLERS if "ref" in dict(VERBS[name].args[:1])]
     tracked |= {name: naming_ref(tracked.get(name, HANDLERS[name])) for name in by_ref}
+    checked = [name for name in HANDLERS if name not in membership.UNCHECKED_VERBS]
+    tracked |= {name: membership.refusing_older(tracked.get(name, HANDLERS[name])) for name in checked}
     return {name: functools.partial(handler, services) for name, handler in (HANDLERS | tracked).items()}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import ssl
 from collections.abc import Callable
 
@@ -12,6 +13,7 @@ from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.tls import PeerFilter
 from p2pfs.node.members.handshake import Caller, Hello, hello
 from p2pfs.node.members.peer_client import CONNECT_S, HANDSHAKE_S, PeerClient
+from p2pfs.node.members.release_check import ReleaseCheck
 
 
 class Peers:
@@ -27,6 +29,7 @@ class Peers:
         self._check_peer = check_peer
         self._peers: dict[str, PeerClient] = {}
         self._group = green.Group("peers")
+        self.releases = ReleaseCheck(self.identify)
 
     def get(self, member: Member) -> PeerClient:
         """Return the peer for a member's row. If its address has changed, the old connections are closed."""
@@ -34,7 +37,8 @@ class Peers:
         if peer is None or peer.member.addresses != member.addresses:
             if peer:
                 peer.abort()
-            peer = self._peers[member.id] = PeerClient(member, self.caller, self._connect, self._group)
+            check = functools.partial(self.releases.check_hello, member.id)
+            peer = self._peers[member.id] = PeerClient(member, self.caller, self._connect, self._group, check)
         peer.member = member
         return peer
 
@@ -45,8 +49,9 @@ class Peers:
     def dial(self, address: str) -> tuple[Connection, Hello]:
         """Connect to whichever node is at this address. The caller closes the connection. Raises P2pfsError."""
         connection = self._connect(address, None, HANDSHAKE_S)
-        response = hello(connection, self.caller)
-        if (cert_id := connection.peer_id()) != response.id:
+        cert_id = str(connection.peer_id())
+        response = hello(connection, self.caller, functools.partial(self.releases.check_hello, cert_id))
+        if cert_id != response.id:
             connection.close()
             raise errors.IdentityRefused(f"{address} claims to be {response.id}, but its certificate says {cert_id}")
         return connection, response
