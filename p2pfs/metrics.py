@@ -392,10 +392,3 @@ def render() -> bytes:
     ProcessCollector("p2pfs", registry=registry)  # node_exporter rejects these metrics without a prefix
     registry.register(_Collector(_all_metrics()))
     return generate_latest(registry)
-
-
-def render_http() -> bytes:
-    """Like `render`, for the HTTP metrics alone."""
-    from prometheus_client import generate_latest
-
-    return generate_latest(_Collector((HTTP_REQUESTS, HTTP_SECONDS, HTTP_SENT_BYTES)))

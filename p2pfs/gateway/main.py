@@ -18,7 +18,7 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.siblings import SIBLINGS
 from p2pfs.gateway.http.access_log import ACCESS_LOG
 from p2pfs.gateway.http.proxies import Proxies
-from p2pfs.gateway.http.server import MAX_REQUESTS, HttpServer, tls_context
+from p2pfs.gateway.http.server import HttpServer, tls_context
 from p2pfs.gateway.http.threads import BODY_THREADS, SPOOL
 from p2pfs.gateway.web.event_stream import FEED
 from p2pfs.net.pem import load_chain
@@ -43,19 +43,18 @@ def main() -> None:
     config = _parse_config(parent_pipe.readline())
     if config is None:
         sys.exit(0)  # the node exited before sending the configuration
-    if "siblings" in config:
-        SIBLINGS.join(*config["siblings"])
-    tls = tls_context() if config["tls_cert"] or config.get("auto_https") else None
+    SIBLINGS.join(*config["siblings"])
+    tls = tls_context() if config["tls_cert"] or config.get("auto_https") else None  # 0.9.0 has no auto_https
     node = NodeClient(config["control"], BODY_THREADS)
     app = _create_app(config["section"], node)
-    server = HttpServer(socket.socket(fileno=LISTENER_FD), app, tls, config.get("requests", MAX_REQUESTS))
+    server = HttpServer(socket.socket(fileno=LISTENER_FD), app, tls, config["requests"])
 
     def configure(config: dict[str, Any]) -> None:
         logs.set_up(config["log_level"], config["log_format"])
-        ACCESS_LOG.configure(config.get("access_log", ""))
+        ACCESS_LOG.configure(config["access_log"])
         app.configure(config)
-        SPOOL.limits = SpoolLimits(**config.get("spool", {}))
-        server.proxies = Proxies(config.get("trusted_proxies", ()))  # an older node may start a newer process
+        SPOOL.limits = SpoolLimits(**config["spool"])
+        server.proxies = Proxies(config["trusted_proxies"])
         server.is_plain_on_loopback = bool(config.get("auto_https"))
         if tls is not None:
             try:
@@ -76,8 +75,7 @@ def main() -> None:
     def check_accepting() -> float:
         if any(worker.name == "http/accept" for worker in green.failing_workers()):
             terminate()
-        if config.get("heartbeat"):  # an older node would take it for counts
-            SIBLINGS.send_heartbeat(server.accept_error)
+        SIBLINGS.send_heartbeat(server.accept_error)
         return 1.0
 
     configure(config)
@@ -97,7 +95,7 @@ def main() -> None:
 def _load_certificates(config: dict[str, Any]) -> ssl.SSLContext | None:
     """Return a new context, since the old one would go on serving a certificate with another type of key."""
     context = tls_context()
-    if pem := config.get("tls_pem"):  # the last pair that worked
+    if pem := config["tls_pem"]:  # the last pair that worked
         load_pem(context, pem.encode())
     elif config["tls_cert"]:
         load_chain(context, config["tls_cert"], config["tls_key"])

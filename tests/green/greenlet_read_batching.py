@@ -20,7 +20,6 @@ SIZE = 100_000
 @pytest.mark.parametrize(("case", "expected"), [
     ("usual", ["LEAVES", "LEAVES"]),
     ("left out", ["LEAVES", "POUR", "LEAVES", "POUR"]),
-    ("older node", ["POUR", "POUR"]),
     ("small socket buffer", ["POUR", "POUR"]),
 ])
 def test_requests_for_two_reads(case: str, expected: list[str]) -> None:
@@ -38,7 +37,6 @@ def test_requests_for_two_reads(case: str, expected: list[str]) -> None:
         downloads=SimpleNamespace(
             send_leaves=send_leaves, send_direct=pour, node_range=lambda *_: NodeRange(None, pour)
         ),
-        features=SimpleNamespace(supports=lambda feature: case != "older node"), read=lambda *_: NodeRange(None, pour),
     )
     reads = ObjectReads(node)
     with socket.socket() as client:

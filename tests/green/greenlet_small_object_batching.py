@@ -20,9 +20,9 @@ class ScriptedNode(NodeClient):
         self.ledger.rows = lambda **_: response  # type: ignore[method-assign]
 
 
-@pytest.mark.parametrize(("response", "limit"), [({"leaf_bytes": MIB}, MIB), ({}, MAX_SMALL)], ids=["new", "older"])
-def test_the_node_sets_the_size_limit(response: dict[str, Any], limit: int) -> None:
-    objects = SmallObjects(ScriptedNode(response))
+@pytest.mark.parametrize("limit", [MIB, MAX_SMALL])
+def test_the_node_sets_the_size_limit(limit: int) -> None:
+    objects = SmallObjects(ScriptedNode({"leaf_bytes": limit}))
     assert [objects.admits(size) for size in (0, 1, limit, limit + 1)] == [False, True, True, False]
 
 

@@ -10,7 +10,6 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.buckets.transactions import write_bucket
-from p2pfs.core.features import Feature, require
 from p2pfs.gateway.api.bucket_details import BucketDetails, BucketEncryption, BucketLock, access_of, describe, revisions
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
 from p2pfs.gateway.buckets import default_encryption
@@ -341,8 +340,6 @@ def _set_encryption(call: ApiCall) -> BucketChange:
 def _put_rule(call: ApiCall, bucket: BucketInfo) -> _Planned:
     _check_unchanged(call, bucket, f"lifecycle/{call.body.id}", "the rule")
     rules = lifecycle_rules.with_rule(bucket.lifecycle, call.body)
-    if call.body.is_filtered:
-        require(Feature.LIFECYCLE_FILTERS, call.ctx.node.peers())
     lost = lifecycle_rules.losses(call.body, bucket.versioning == "Enabled")
     if len(rules) == len(bucket.lifecycle):
         lost.append(f"This replaces the rule {call.body.id}.")

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, TypeVar
 
-from p2pfs import errors, green
+from p2pfs import green
 from p2pfs.core.buckets import rows, transactions
 from p2pfs.core.buckets.rows import (
     BUCKET_TTL_S,
@@ -27,8 +27,6 @@ from p2pfs.core.buckets.rows import (
 )
 from p2pfs.core.buckets.transactions import ALL_VERSIONS, NO_CHANGE, Change, KeyState
 from p2pfs.core.buckets.turns import Turns
-from p2pfs.core.buckets.version_pages import read_versions
-from p2pfs.core.features import Feature, require
 from p2pfs.core.meta.ledger import ABSENT, MAX_SEQ, MIN_VERSION, NEWCOMER, Origin, RowKey, SourceRow, Txn
 from p2pfs.gateway.buckets import write_once
 from p2pfs.gateway.buckets.batch_transaction import BatchTransaction
@@ -166,11 +164,7 @@ class Backend:
         """Update the settings that `decide` returns. It checks the current ones, and runs again if those change."""
         def plan() -> tuple[Txn, None]:
             bucket = self.bucket(name)
-            settings = decide(bucket)
-            for setting, value in settings.items():
-                if value and (feature := Feature.that_adds(setting)):
-                    self.require(feature)
-            return transactions.write_bucket(bucket.replace(**settings)), None
+            return transactions.write_bucket(bucket.replace(**decide(bucket))), None
 
         self.commit_in_turn(bucket_row_key(name), plan)
         SIBLINGS.outdate_caches()
@@ -178,13 +172,6 @@ class Backend:
     def update_bucket(self, bucket: BucketInfo, **settings: Any) -> None:
         """Like `change_bucket`, for settings that depend on no other."""
         self.change_bucket(bucket.name, lambda _: settings)
-
-    def require(self, feature: Feature) -> None:
-        """Raise S3Error NotImplemented while a member is too old for the feature."""
-        try:
-            require(feature, self._node.peers())
-        except errors.Refused as error:
-            raise S3Error("NotImplemented", str(error)) from None
 
     def delete_bucket(self, name: str, authorize: Callable[[], None] = lambda: None) -> None:
         """Delete an empty bucket, with the settings that `authorize` saw. Raises NoSuchBucket or BucketNotEmpty."""
@@ -266,11 +253,7 @@ class Backend:
 
     def list_versions(self, bucket: str, key: str, before: int, limit: int, until: str | None) -> Listed:
         """Return the next versions from one snapshot of the node's replica, as `read_versions` does."""
-        query = bucket, key, before, limit, until
-        response = self._ledger.rows(allow_stale=True, versions=query)
-        if "versions" not in response:  # the node is older than its gateway
-            page = read_versions(self._ledger.rows_after, *query)
-            response = {"versions": page, "has_more": len(page) == limit}
+        response = self._ledger.rows(allow_stale=True, versions=(bucket, key, before, limit, until))
         page = response["versions"]
         return Listed(list(zip(to_objects(page), (row[-1] for row in page), strict=True)), response["has_more"])
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 from p2pfs.core.buckets.rows import BucketInfo
-from p2pfs.core.features import Feature
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.backend import Backend
@@ -16,8 +15,6 @@ def apply(node: NodeClient, backend: Backend, bucket: BucketInfo, setting: dict[
     """Store a bucket's setting, and return once every gateway follows it. Raises S3Error."""
     if not (setting or bucket.encryption):
         return
-    if setting:
-        backend.require(Feature.ENCRYPTED_BUCKETS)  # before a master key is created
     if "sse" in setting:
         sse.check_master_key(node, setting.get("key", DEFAULT_KEY))
     backend.update_bucket(bucket, encryption=setting)

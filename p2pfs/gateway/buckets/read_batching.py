@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from p2pfs import green
 from p2pfs.batcher import Batcher
 from p2pfs.core.buckets.rows import WireRow
-from p2pfs.core.features import Feature
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.protocol import object_batch, wire
 from p2pfs.gateway.common.node_api.downloads import LeafRange
@@ -52,7 +51,7 @@ class ObjectReads:
     def content(self, ref: str, size: int, offset: int, length: int) -> Iterator[bytes]:
         """Like `NodeClient.read` for the CID of a file of `size` bytes. Files of one leaf are sent in batches."""
         cid = CID.parse(ref)
-        if cid.codec != RAW or cid.is_identity or not self._node.features.supports(Feature.OBJECT_BATCHES):
+        if cid.codec != RAW or cid.is_identity:
             return self._node.read(cid, offset, length)
 
         def send_to(client: socket.socket, head: bytes) -> int:
@@ -62,5 +61,4 @@ class ObjectReads:
             sent = self._leaves.submit((leaf, client), TIMEOUT_S) if fits else 0
             return sent or self._node.downloads.send_direct(ref, offset, length, client, head)
 
-        whole = self._node.downloads.node_range(ref, offset, length)
-        return NodeRange(whole.request, send_to, whole.takes_head)
+        return NodeRange(self._node.downloads.node_range(ref, offset, length).request, send_to)

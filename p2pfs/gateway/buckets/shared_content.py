@@ -5,13 +5,13 @@ from __future__ import annotations
 from p2pfs.core.buckets.rows import Object
 from p2pfs.core.content_coding import shared_coding
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.core.redundancy import Coding
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
 
 
 def share_content(ledger: LedgerClient, bucket: str, obj: Object, template: Object) -> Object:
     """Return `template` with the source's content and stripe map, under the policy of this bucket."""
-    policy = ledger.bucket_policy(bucket) or Redundancy.of_replicas(obj.replicas)
+    policy = ledger.bucket_policy(bucket)
     coding = shared_coding(CID.parse(obj.cid), Coding.parse(obj.coding) if obj.coding else None, policy)
     return template.replace(
         cid=obj.cid, size=obj.size, blocks=obj.blocks, coding=str(coding or ""),

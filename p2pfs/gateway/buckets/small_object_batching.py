@@ -8,7 +8,6 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.batcher import Batcher
-from p2pfs.core.features import Feature
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.protocol import block_batch, object_batch, wire
 from p2pfs.gateway.common.node_client import NodeClient
@@ -73,12 +72,9 @@ class SmallObjects:
         return writes.submit((change or bucket, content), TIMEOUT_S)
 
     def _write_batch(self, items: list[tuple[Txn | str, bytes]]) -> list[SmallWriteResult | errors.P2pfsError]:
-        def header(change: Txn | str) -> object:
-            if isinstance(change, Txn):
-                return change.to_wire()
-            return change if self._node.features.supports(Feature.PARITY) else None
-
-        body = object_batch.pack([(header(change), content) for change, content in items])
+        body = object_batch.pack([
+            (change.to_wire() if isinstance(change, Txn) else change, content) for change, content in items
+        ])
         return [_parse_result(row) for row in wire.parse_json(self._node.transport.call("WRITE", body), list)]
 
 

@@ -20,7 +20,6 @@ from p2pfs import errors
 from p2pfs.core.buckets import encryption
 from p2pfs.core.buckets.encryption import SSE_KMS, Metadata, Settings
 from p2pfs.core.buckets.rows import BucketInfo, Object
-from p2pfs.core.features import Feature, lacking
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.crypt import part_binding
 from p2pfs.crypt.encrypted_content import runs_of
@@ -199,17 +198,17 @@ def with_metadata(node: NodeClient, obj: Object, key: Key, length: int) -> Objec
     return obj.replace(encryption={**new_metadata(node, key), "size": length})
 
 
-def new_metadata(node: NodeClient, key: Key | None) -> dict[str, Any]:
+def new_metadata(node: NodeClient, key: Key) -> dict[str, Any]:
     """Return the encryption metadata for a key, without a size."""
-    return {} if key is None else key.new_verifier() if isinstance(key, CustomerKey) else key.new_metadata(node)
+    return key.new_verifier() if isinstance(key, CustomerKey) else key.new_metadata(node)
 
 
 # --- binding the parts of multipart objects ----------------------------------------------------------
 
 def upload_metadata(node: NodeClient, key: Key | None) -> dict[str, Any]:
-    """Return the encryption metadata for a new upload. It has no binding while a member could not complete that."""
-    if key is None or lacking(Feature.BOUND_PARTS, node.peers()):
-        return new_metadata(node, key)
+    """Return the encryption metadata for a new upload."""
+    if key is None:
+        return {}
     fields = {"binding": part_binding.new_binding()}
     if isinstance(key, CustomerKey):  # clients need not send their key on completion
         fields["mac_key"] = part_binding.mac_key(key.key, fields["binding"]).hex()

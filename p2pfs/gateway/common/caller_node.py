@@ -12,7 +12,6 @@ from p2pfs import errors
 from p2pfs.core.auth.principal import Principal
 from p2pfs.core.meta.folder_scan import Scan
 from p2pfs.core.meta.ledger import MAX_ORIGIN_CHARS, Origin
-from p2pfs.gateway.common.node_api.transport import OLDER_NODE
 from p2pfs.gateway.common.node_client import NodeClient
 
 
@@ -109,10 +108,7 @@ class CallerNode(NodeClient):
             scan = scan._replace(begins=prefix.removeprefix(scan.folder))
         elif self.principal.is_limited:
             return [], None
-        try:
-            page = self.transport.query("BROWSE", {**scan._asdict(), "bucket": bucket, "state": state})
-        except errors.UnknownVerb:
-            raise errors.Unready(OLDER_NODE) from None
+        page = self.transport.query("BROWSE", {**scan._asdict(), "bucket": bucket, "state": state})
         return page["entries"], page["next"]
 
     def require_token(self, what: str) -> None:

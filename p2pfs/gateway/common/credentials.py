@@ -42,7 +42,6 @@ class Signer(NamedTuple):
 class _Key:
     signer: Signer
     session_key: bytes
-    """Empty if the node is older than its gateway."""
     is_use_due: bool
     lease_end_s: float
 
@@ -91,7 +90,7 @@ class Credentials:
         Pass the secret that authenticated the caller, if any: the name may belong to another key by now.
         `subject` is the `subject_name` of a provider's user.
         """
-        key = self._parent(parent)
+        key = self._key(parent)
         if proven_secret not in (None, key.signer.secret):
             raise UnknownKey("this access key was replaced")
         expires = self._node.ledger.stamp_ms() // 1000 + seconds
@@ -122,7 +121,7 @@ class Credentials:
 
     def _verify(self, token: str, audience: Audience) -> tuple[Signer, float]:
         claims, _ = sessions.parse(token)
-        key = self._parent(claims.parent)
+        key = self._key(claims.parent)
         session, lease_end_s = sessions.verify(key.session_key, token), key.lease_end_s
         principal = session.principal(key.signer.principal)
         left_ms = min(claims.expires, principal.expires or claims.expires) * 1000 - self._node.ledger.stamp_ms()
@@ -134,12 +133,6 @@ class Credentials:
             lease_end_s = min(lease_end_s, now_s() + LOGIN_LEASE_S)
             self._fetch(claims.parent, login=token)
         return Signer(principal, session.secret), min(lease_end_s, now_s() + left_ms / 1000)
-
-    def _parent(self, access_key: str) -> _Key:
-        key = self._key(access_key)
-        if not key.session_key:
-            raise errors.Unready("the node is older than its gateway, and has no sessions; restart it")
-        return key
 
     def _key(self, access_key: str) -> _Key:
         cache_key = SIBLINGS.cache_key(access_key)
@@ -157,13 +150,10 @@ class Credentials:
             found = self._node.access.signer(access_key, login)
         except errors.NotFound:
             raise UnknownKey("this access key does not exist") from None
-        buckets = found.get("buckets", [found["bucket"]] if found["bucket"] else [])  # an older node omits fields
         principal = Principal(
-            found["role"], access_key=found["access_key"], buckets=tuple(buckets), prefix=found.get("prefix", ""),
-            expires=found.get("expires"), is_confined=found.get("is_confined", False),
-            key_id=found.get("id", ""),
+            found["role"], access_key=found["access_key"], buckets=tuple(found["buckets"]), prefix=found["prefix"],
+            expires=found["expires"], is_confined=found["is_confined"],
+            key_id=found.get("id", ""),  # a node of 0.9.0 sends none
         )
-        return _Key(
-            Signer(principal, found["secret_key"]), bytes.fromhex(found.get("session_key", "")),
-            found.get("is_use_due", False), lease_end_s,
-        )
+        signer = Signer(principal, found["secret_key"])
+        return _Key(signer, bytes.fromhex(found["session_key"]), found["is_use_due"], lease_end_s)

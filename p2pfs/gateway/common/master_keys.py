@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from p2pfs import errors
 from p2pfs.core.master_keys import wrapping
 from p2pfs.core.master_keys.registry import MAX_VERSIONS
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
@@ -19,8 +18,7 @@ MATERIAL_TTL_S = 60.0
 class MasterKeyCache:
     """The gateway's view of the master keys.
 
-    Methods raise NotFound for an unknown name, Refused while a node is too old, and Unready if no reachable member has
-    the key.
+    Methods raise NotFound for an unknown name, and Unready if no reachable member has the key.
     """
 
     def __init__(self, call: Callable[..., dict[str, Any]]) -> None:
@@ -44,7 +42,4 @@ class MasterKeyCache:
         def fetch() -> bytes:
             return bytes.fromhex(self._call(do=action, name=name)["material"])
 
-        try:
-            return self._cache.get_or_fetch(f"{action} {name}", fetch, ttl_s)
-        except errors.UnknownVerb:
-            raise errors.Refused("the node is older than its gateway; restart it to use encryption") from None
+        return self._cache.get_or_fetch(f"{action} {name}", fetch, ttl_s)

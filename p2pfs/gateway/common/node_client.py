@@ -9,7 +9,6 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.client import Client
 from p2pfs.client.argument_checks import Ref
-from p2pfs.core.features import Feature
 from p2pfs.core.ipld.cid import CID, begins_with_cid
 from p2pfs.core.meta.ledger import Origin
 from p2pfs.crypt.encrypted_content import EncryptedContent
@@ -18,7 +17,6 @@ from p2pfs.gateway.common.node_api.access import AccessClient
 from p2pfs.gateway.common.node_api.catalog import CatalogClient
 from p2pfs.gateway.common.node_api.dashboard import DashboardClient
 from p2pfs.gateway.common.node_api.downloads import Downloads
-from p2pfs.gateway.common.node_api.features import NodeFeatures
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.gateway.common.node_api.transport import Transport
 from p2pfs.gateway.common.node_api.uploads import Uploads
@@ -66,9 +64,8 @@ class NodeClient(Client):
         self._file_cache: TtlCache[bytes] = TtlCache(FILE_CACHE_BYTES)
         self.transport = Transport(self._calls, self._deadline)
         self.ledger = LedgerClient(self.transport)
-        self.features = NodeFeatures(self.peers, self.ledger)
-        self.downloads = Downloads(self.transport, self.features)
-        self.uploads = Uploads(self.transport, self.ledger, self.features)
+        self.downloads = Downloads(self.transport)
+        self.uploads = Uploads(self.transport, self.ledger)
         self.catalog = CatalogClient(self.transport)
         self.access = AccessClient(self.transport)
         self.dashboard = DashboardClient(self.transport)
@@ -108,7 +105,5 @@ class NodeClient(Client):
         return partial(self.read_plain, resolved.encrypted)
 
     def read_plain(self, content: EncryptedContent, offset: int, length: int) -> Iterator[bytes]:
-        """Like `read` for encrypted content, which the node decrypts unless it is too old. Raises Corrupt."""
-        if not self.features.supports(Feature.DECRYPTION):
-            return map(bytes, content.decrypt(partial(self.read, content.cid), offset, offset + length))
+        """Like `read` for encrypted content, which the node decrypts. Raises Corrupt."""
         return self.downloads.plain_range(content, offset, length)

@@ -69,14 +69,11 @@ class NotSent(errors.Unready):
 class NodeRange(Iterator[bytes]):
     """A byte range of a file, which can be iterated here or written directly to the client's socket by the node."""
 
-    def __init__(
-        self, request: Request, send_to: Callable[[socket.socket, bytes], int], takes_head: bool = False
-    ) -> None:
-        """`send_to` sends a head, which is empty unless `takes_head`, and the range.
+    def __init__(self, request: Request, send_to: Callable[[socket.socket, bytes], int]) -> None:
+        """`send_to` sends a head, which may be empty, and the range.
 
         It returns the bytes sent of both, which may be fewer than all. Raises OSError, P2pfsError.
         """
-        self.takes_head = takes_head
         self.request = request
         self.send_to = send_to
         self._iterator = _parts(request)
@@ -158,8 +155,6 @@ class RangeBody:
             raise errors.ProtocolError(f"{length} bytes were requested, {length - self.length} received")
 
     def _let_node_send(self, sock: socket.socket, pieces: NodeRange) -> None:
-        if not pieces.takes_head:
-            self._send_head(sock)
         head, self.head = self.head, b""
         try:
             sent = pieces.send_to(sock, head)

@@ -44,7 +44,7 @@ class S3Application:
     def configure(self, config: dict[str, Any]) -> None:
         """Apply the configuration sent by the node."""
         self._domains = config["domains"].split()
-        self._federation.configure(config.get("oidc", {}))
+        self._federation.configure(config["oidc"])
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Handle one request, add the common response headers and record metrics."""

@@ -61,7 +61,7 @@ class MinioEndpoints:
             headers["X-Minio-Write-Quorum"] = str(state["write_quorum"])
         is_up = not state.get("is_down") and not state.get("is_provisioning")
         if request.path == WRITE:
-            is_up = is_up and state.get("can_write", True)  # a node of version 0.1 reports nothing
+            is_up = is_up and state["can_write"]
         if request.path != READY and parse_qs(request.raw_query).get("maintenance") == ["true"]:
             may_stop = is_up and state.get("others_can_write" if request.path == WRITE else "others_can_read")
             return S3Response(status=200 if may_stop else 412, headers=headers)
@@ -71,7 +71,7 @@ class MinioEndpoints:
         def fetch() -> Any:
             try:
                 with green.deadline(PROBE_S, "a health check"):
-                    return request.node.ledger.rows(readiness=True, allow_stale=is_local).get("readiness", {})
+                    return request.node.ledger.rows(readiness=True, allow_stale=is_local)["readiness"]
             except errors.P2pfsError:
                 return {"is_down": True}
 

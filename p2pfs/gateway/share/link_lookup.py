@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from p2pfs import errors
 from p2pfs.core.buckets.rows import parse_object
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
@@ -47,7 +46,4 @@ class Opened(NamedTuple):
 
 def open_link(node: NodeClient, secret: str, path: str) -> Opened:
     """Return what is at a path below a link. Raises NotFound, and Unready without a Raft majority."""
-    try:
-        return wire.decode_body(Opened, node.transport.call("SHARED", wire.dump_json({"secret": secret, "path": path})))
-    except errors.UnknownVerb:
-        raise errors.Unready("the node is older than its gateway, and has no share links; restart it") from None
+    return wire.decode_body(Opened, node.transport.call("SHARED", wire.dump_json({"secret": secret, "path": path})))

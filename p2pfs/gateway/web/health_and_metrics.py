@@ -11,7 +11,6 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.common.authentication import is_from_this_machine
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.common.siblings import SIBLINGS
-from p2pfs.metrics import HTTP_REQUESTS, render_http
 
 PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 _BUCKET_SERIES = re.compile(r"^p2pfs_bucket_.*\n", re.MULTILINE)
@@ -30,7 +29,7 @@ def readyz(ctx: RequestContext) -> Response:
     node = ctx.unguarded_node
     node.metrics()
     is_excluded = "listeners" in ctx.request.args.getlist("exclude")
-    if not is_excluded and (names := node.ledger.rows(allow_stale=True, unserved=True).get("unserved")):
+    if not is_excluded and (names := node.ledger.rows(allow_stale=True, unserved=True)["unserved"]):
         raise errors.Unready(f"not served: {', '.join(names)}; see p2pfs-cli status")
     return Response("ok\n", content_type="text/plain")
 
@@ -44,8 +43,6 @@ def metrics(ctx: RequestContext) -> Response:
         ctx.require(Right.READ)
     SIBLINGS.report_counts()
     text = ctx.unguarded_node.metrics()
-    if HTTP_REQUESTS.row.name not in text:  # an older node, between an upgrade and its restart
-        text += render_http().decode()
     # Even with `[gateway] anonymous = read`, a policy can hide a bucket from anonymous callers.
     if ctx.principal.is_anonymous:
         text = _BUCKET_SERIES.sub("", text)

@@ -259,10 +259,8 @@ def test_folders_over_http(client: Client, url: str) -> None:
     assert sorted(archived(client.share("s3://vault/d/").url.rstrip("/") + "/").values()) == sorted(OBJECTS.values())
 
 
-@pytest.mark.parametrize("node_decrypts", [True, False])
-def test_the_gateway_reads_without_a_plain_socket(node: Node, node_decrypts: bool) -> None:
+def test_the_gateway_reads_without_a_plain_socket(node: Node) -> None:
     with NodeClient(str(node.control)) as gateway:
-        gateway.features._features = None if node_decrypts else set()
         content = gateway.resolve("s3://vault/d/parts").encrypted
         assert content is not None
         assert b"".join(gateway.read_plain(content, 4 * MIB, 2 * MIB)) == OBJECTS["parts"][4 * MIB : 6 * MIB]

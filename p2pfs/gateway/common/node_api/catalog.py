@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from p2pfs import errors
 from p2pfs.client.answers import PinRow, Restored
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.json_records import decode
@@ -43,11 +42,8 @@ class CatalogClient:
         return pin
 
     def files_stamp(self) -> str:
-        """Return a value that changes with every pin and object, or an empty one if the node is too old for that."""
-        try:
-            return str(self._transport.query("BROWSE", {})["stamp"])
-        except errors.UnknownVerb:
-            return ""
+        """Return a value that changes with every pin and object."""
+        return str(self._transport.query("BROWSE", {})["stamp"])
 
     def repin(self, name: str, role: str, **fields: Any) -> Restored:
         """Give a name a new current version. The keyword argument is `version` or `changes` of a REPIN request."""

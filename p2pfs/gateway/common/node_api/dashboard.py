@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from p2pfs import errors
 from p2pfs.core.json_records import decode
 from p2pfs.core.status import dashboard_stats
 from p2pfs.core.status.capacity_trend import ClusterUsage
 from p2pfs.core.status.history import Events
-from p2pfs.gateway.common.node_api.transport import OLDER_NODE, Transport
+from p2pfs.gateway.common.node_api.transport import Transport
 
 
 class DashboardClient:
@@ -30,7 +29,4 @@ class DashboardClient:
 
     def cluster_usage(self) -> ClusterUsage:
         """Return the cluster's totals, its space over time, and the forecast."""
-        try:
-            return decode(ClusterUsage, self._calls.object(self._deadline(), "ROOM", "usage"))
-        except errors.UsageError:
-            raise errors.Unready(OLDER_NODE) from None
+        return decode(ClusterUsage, self._calls.object(self._deadline(), "ROOM", "usage"))

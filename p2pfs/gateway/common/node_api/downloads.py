@@ -7,11 +7,9 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.features import Feature
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.crypt.encrypted_content import EncryptedContent
-from p2pfs.gateway.common.node_api.features import NodeFeatures
 from p2pfs.gateway.common.node_api.transport import Transport
 from p2pfs.gateway.http.streaming import ClientGone, NodeRange, NotSent
 
@@ -31,18 +29,16 @@ class DirectSendResult(NamedTuple):
 class Downloads:
     """Reads that bypass the caches of `NodeClient`."""
 
-    def __init__(self, transport: Transport, features: NodeFeatures) -> None:
+    def __init__(self, transport: Transport) -> None:
         self._calls, self._deadline, self._stream = transport.calls, transport.deadline, transport.stream
-        self._features = features
 
     def node_range(self, ref: str, offset: int, length: int) -> NodeRange:
         """Return a range of a file, which can be read or sent directly to a client."""
         request = partial(self._stream, "READ", ref, offset, length)
-        send_to = partial(self.send_direct, ref, offset, length)
-        return NodeRange(request, send_to, self._features.supports(Feature.DEFERRED_HEADS))
+        return NodeRange(request, partial(self.send_direct, ref, offset, length))
 
     def plain_range(self, content: EncryptedContent, offset: int, length: int) -> NodeRange:
-        """Like `node_range` for encrypted content. This requires DECRYPTION."""
+        """Like `node_range` for encrypted content."""
         fields = content.to_wire()
 
         def send_to(client: socket.socket, head: bytes) -> int:
@@ -50,10 +46,10 @@ class Downloads:
             return self._pour(client, body, "POURPLAIN", offset, length)
 
         request = partial(self._stream, "READPLAIN", offset, length, body=wire.dump_json(fields))
-        return NodeRange(request, send_to, self._features.supports(Feature.DEFERRED_HEADS))
+        return NodeRange(request, send_to)
 
     def send_direct(self, ref: str, offset: int, length: int, client: socket.socket, head: bytes = b"") -> int:
-        """Let the node write to the client's socket. Return the bytes sent, which may be fewer with an old node."""
+        """Let the node write to the client's socket. Return the bytes sent, which may be fewer than all."""
         verb, body = ("POURHEAD", head) if head else ("POUR", None)
         return self._pour(client, body, verb, ref, offset, length)
 

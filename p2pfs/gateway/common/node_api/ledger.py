@@ -75,10 +75,9 @@ class LedgerClient:
         count, size = self.rows(allow_stale=True, usage=[kind, bucket])["usage"]
         return count, size
 
-    def bucket_policy(self, bucket: str) -> Redundancy | None:
-        """Return the redundancy policy for new objects of a bucket, or None if the node is too old to have one."""
-        policy = self.rows(policy=bucket, allow_stale=True).get("policy")
-        return None if policy is None else Redundancy(*policy)
+    def bucket_policy(self, bucket: str) -> Redundancy:
+        """Return the redundancy policy for new objects of a bucket."""
+        return Redundancy(*self.rows(policy=bucket, allow_stale=True)["policy"])
 
     def stamp_ms(self) -> int:
         """Return the cluster time to record as the start of an age or a retention period."""

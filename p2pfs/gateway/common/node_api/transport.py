@@ -11,8 +11,6 @@ from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.protocol import wire
 from p2pfs.net.client_connection import ResponseStream
 
-OLDER_NODE = "the node is older than its gateway; restart it to finish the upgrade"
-
 
 class Transport:
     """The shapes of request that several parts share. `calls` has the others."""

@@ -9,11 +9,9 @@ from typing import Any, NamedTuple
 from p2pfs.client.answers import Imported
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
 from p2pfs.client.upload.receipts import Stored
-from p2pfs.core.features import Feature
 from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 from p2pfs.core.redundancy import Coding
-from p2pfs.gateway.common.node_api.features import NodeFeatures
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.gateway.common.node_api.transport import Transport
 from p2pfs.gateway.common.ttl_cache import TtlCache
@@ -40,8 +38,8 @@ class ObjectContent(NamedTuple):
 class Uploads:
     """The requests STORE, IMPORT and COMPOSE."""
 
-    def __init__(self, transport: Transport, ledger: LedgerClient, features: NodeFeatures) -> None:
-        self._transport, self._ledger, self._features = transport, ledger, features
+    def __init__(self, transport: Transport, ledger: LedgerClient) -> None:
+        self._transport, self._ledger = transport, ledger
         self._leaf_cache: TtlCache[int] = TtlCache(1)
 
     def store_chunks(self, source: ChunkSource, options: dict[str, Any]) -> Stored:
@@ -64,7 +62,7 @@ class Uploads:
             return _content(_send(out, source))
 
     def store_with_md5(self, source: ChunkSource, bucket: str) -> tuple[ObjectContent, bytes]:
-        """Like `store_object`, and also return the content's MD5, if the node `computes_md5`."""
+        """Like `store_object`, and also return the content's MD5."""
         with self._open_object(bucket, {"md5": True}) as out:
             receipt = _send(out, source)
         return _content(receipt), bytes.fromhex(receipt["checksums"]["MD5"])
@@ -73,8 +71,6 @@ class Uploads:
         self, body: RawBody, bucket: str, algorithms: list[str]
     ) -> tuple[ObjectContent, dict[str, bytes]]:
         """Like `store_object`, but the node reads the client's connection itself. Also returns the content's digests.
-
-        This requires SOCKET_UPLOADS.
         """
         with self._open_object(bucket, {}) as out:
             out.record("SOCKET", body.size, ",".join(algorithms), body=body.head, fds=(body.fd,))
@@ -82,14 +78,12 @@ class Uploads:
         return _content(receipt), {name: bytes.fromhex(receipt["checksums"][name]) for name in algorithms}
 
     def _open_object(self, bucket: str, options: dict[str, Any]) -> AbstractContextManager[RequestStream]:
-        options |= {"bucket": bucket} if self._features.supports(Feature.PARITY) else {}
-        return self.open_store({"pinned": False, "sha256": False, **options})
+        return self.open_store({"pinned": False, "sha256": False, "bucket": bucket, **options})
 
     def leaf_bytes(self) -> int:
         """Return the size up to which content may be sent with WRITE. It follows the node's chunker within a second."""
         return self._leaf_cache.get_or_fetch(
-            "", lambda: self._ledger.rows(leaf_bytes=True, allow_stale=True).get("leaf_bytes", wire.MAX_SMALL),
-            ttl_s=1.0,
+            "", lambda: self._ledger.rows(leaf_bytes=True, allow_stale=True)["leaf_bytes"], ttl_s=1.0
         )
 
     def compose(self, parts: list[tuple[str, int]], codings: list[str], bucket: str) -> ObjectContent:

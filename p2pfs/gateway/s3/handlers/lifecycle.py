@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import os
 
-from p2pfs.core.buckets.lifecycle import is_filtered, pack, unpack
-from p2pfs.core.features import Feature
+from p2pfs.core.buckets.lifecycle import pack, unpack
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.s3_formats.error_codes import S3Error
@@ -21,8 +20,6 @@ def configuration(request: S3Request) -> S3Response:
         elements = [("Rule", rule_elements(unpack(rule))) for rule in bucket.lifecycle]
         return xml_response("LifecycleConfiguration", elements)
     rules = read_rules(request.document()) if request.method == "PUT" else []
-    if any(map(is_filtered, rules)):
-        request.backend.require(Feature.LIFECYCLE_FILTERS)
     request.backend.update_bucket(
         bucket, lifecycle=[pack({**rule, "id": rule["id"] or os.urandom(16).hex()}) for rule in rules]
     )

@@ -21,7 +21,6 @@ from p2pfs import errors
 from p2pfs.core.buckets import encryption, rows
 from p2pfs.core.buckets.rows import Object, to_objects, upload_id, upload_number
 from p2pfs.core.buckets.transactions import rewrite
-from p2pfs.core.features import Feature
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_VALUE_BYTES, RowKey, Txn
 from p2pfs.gateway.buckets import sse, sse_c
 from p2pfs.gateway.buckets.backend import KEY_PAGE
@@ -106,7 +105,6 @@ def _check_conditions(request: S3Request) -> dict[str, str]:
     Amazon takes them only on completion. minio-go sends them only here, and MinIO checks them.
     """
     if check := write_check(request.headers, request.key):
-        request.backend.require(Feature.CONDITIONAL_UPLOADS)
         check(request.backend.read_rows(request.bucket, RowKey(rows.OBJECT, request.bucket, request.key))[1][0])
     return {name: request.headers[name] for name in WRITE_CONDITIONS if name in request.headers}
 

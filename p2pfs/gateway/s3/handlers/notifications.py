@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from p2pfs.core.buckets.event_rules import Rule, as_written
-from p2pfs.core.features import Feature
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.s3_formats.notification_xml import bucket_fields, invalid, read_rules, rule_element
@@ -23,8 +22,7 @@ def configuration(request: S3Request) -> S3Response:
         raise invalid(f"{SKIP_VALIDATION} must be true or false", SKIP_VALIDATION, request.headers[SKIP_VALIDATION])
     rules = read_rules(request.document())
     if rules:
-        request.backend.require(Feature.NOTIFICATIONS)  # older members have no webhooks either
-        _check_targets(rules, request.node.ledger.rows(webhooks=True, allow_stale=True).get("webhooks", ()))
+        _check_targets(rules, request.node.ledger.rows(webhooks=True, allow_stale=True)["webhooks"])
     request.backend.update_bucket(bucket, **bucket_fields(rules))
     return S3Response(status=200)
 

@@ -9,7 +9,6 @@ from urllib.parse import parse_qsl
 
 from p2pfs.core.buckets import rows
 from p2pfs.core.buckets.rows import Object
-from p2pfs.core.features import Feature
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.crypt.segments import ciphertext_size
 from p2pfs.gateway.buckets import sse
@@ -82,13 +81,13 @@ def _batched_size(payload: Payload, key: sse.Key | None) -> int:
 def store_body(request: S3Request, payload: Payload, template: Object, key: sse.Key | None) -> Object:
     """Store the body durably, without a pin or a row yet. Return `template` with the content's fields filled in."""
     body, node = request.body, request.node
-    if key is None and payload.is_whole(body) and body.can_hand_over and node.features.supports(Feature.SOCKET_UPLOADS):
+    if key is None and payload.is_whole(body) and body.can_hand_over:
         with body.handed_over() as raw:
             content, digests = node.uploads.store_connection(raw, request.bucket, payload.algorithms)
         payload.verify(digests)
         return _with_checksums(template.replace(**content._asdict(), encryption={}), payload)
     chunks = Upload(body, content=payload).chunks
-    if key is None and node.features.computes_md5():  # it hashes concurrent uploads together
+    if key is None:  # the node hashes concurrent uploads together
         with payload.md5_elsewhere() as digests:
             content, digests["MD5"] = node.uploads.store_with_md5(chunks, request.bucket)
         return _with_checksums(template.replace(**content._asdict(), encryption={}), payload)

@@ -8,10 +8,18 @@ from itertools import count
 from typing import Any
 
 from p2pfs.core.buckets.rows import VERSION
+from p2pfs.core.buckets.version_pages import read_versions
 from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
 
 NAME = "b-1"
+
+
+def versions_response(ledger: LedgerClient, query: tuple[str, str, int, int, str | None]) -> dict[str, Any]:
+    """Answer the query `versions` of ROWS from a fake's scans."""
+    bucket, key, before, limit, until = query
+    page = read_versions(ledger.rows_after, bucket, key, before, limit, until)
+    return {"versions": page, "has_more": len(page) == limit}
 
 
 class FakeLedger(LedgerClient):
@@ -36,6 +44,8 @@ class FakeLedger(LedgerClient):
                 rival, self.early_rival = self.early_rival, None
                 rival()
             return {"places": [self._wire(self.table.get(RowKey(*row_key))) for row_key in query["places"]]}
+        if "versions" in query:
+            return versions_response(self, query["versions"])
         if "after" not in query:
             return {}
         after = [row.to_wire() for row in self.after(RowKey(*query["after"]), query.get("until"))][: query["limit"]]

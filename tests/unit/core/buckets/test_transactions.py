@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from dataclasses import replace
 from itertools import count
-from types import SimpleNamespace
 
 import pytest
 from hypothesis import example, given
@@ -15,7 +14,6 @@ from p2pfs import errors
 from p2pfs.core.buckets.names import is_bucket_name, split_name
 from p2pfs.core.buckets.rows import BUCKET, OBJECT, Object, bucket_of
 from p2pfs.core.buckets.transactions import KeyState, delete, put
-from p2pfs.core.features import Feature
 from p2pfs.core.meta.ledger import RowKey, prefix_end
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.preconditions import DeleteConditions
@@ -173,16 +171,3 @@ def test_concurrent_bucket_updates() -> None:
     table.rival = lambda: backend.update_bucket(backend.bucket(NAME), versioning="Enabled")
     backend.change_bucket(NAME, lambda it: {"tags": {"saw": it.versioning}})
     assert backend.bucket(NAME).tags == {"saw": "Enabled"}
-
-
-@pytest.mark.parametrize("name", [name for it in Feature for name in it.adds if name.islower()])
-def test_a_setting_in_the_feature_table_waits_for_old_members(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    table = FakeLedger()
-    table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1}))])
-    node = node_with(table)
-    monkeypatch.setattr(node, "peers", lambda: [SimpleNamespace(name="old", state="alive", version="0.1.0")])
-    backend = Backend(node)
-    with pytest.raises(S3Error, match=r"NotImplemented.*upgrade old"):
-        backend.update_bucket(backend.bucket(NAME), **{name: {"a": 1}})
-    backend.update_bucket(backend.bucket(NAME), **{name: {}})
-    assert list(table.values.values()) == [{"at": 1}]

@@ -24,21 +24,21 @@ BUCKET = "bucket"
 
 
 class LocalNode(LedgerClient):
-    """It has one bucket. With `is_old`, it lacks the queries that came with version 0.4."""
+    """It has one bucket."""
 
     origin = None
     downloads = SimpleNamespace(send_leaves=None)
 
-    def __init__(self, folder: Path, is_old: bool = False, **settings: Any) -> None:
+    def __init__(self, folder: Path, **settings: Any) -> None:
         self.ledger = self.uploads = self
         self.store = Ledger(folder / "ledger.sqlite")
         self.reader = CountingReader(self)
         self.backend = Backend(self)
-        self.now_ms, self.version = 1000, "0.10.0"
+        self.now_ms = 1000
         self.rival: Callable[[], object] | None = None
         self.rival_after = 0
         """The number of lookups, scans and commits after which the rival acts."""
-        self._seq, self._is_old = 0, is_old
+        self._seq = 0
         self.backend.create_bucket(BucketInfo(BUCKET, 0, 1, **settings))
 
     def close(self) -> None:
@@ -55,8 +55,7 @@ class LocalNode(LedgerClient):
                 self.reader = reader
 
     def rows(self, allow_stale: bool = False, **fields: Any) -> dict[str, Any]:
-        request = {name: it for name, it in fields.items() if not (self._is_old and "version" in name)}
-        response = run_queries(self.reader, json.loads(wire.dump_json(request)))
+        response = run_queries(self.reader, json.loads(wire.dump_json(fields)))
         return dict(json.loads(wire.dump_json(response)))
 
     def change(self, change: Txn) -> int | RowKey:
@@ -78,9 +77,6 @@ class LocalNode(LedgerClient):
         return self.now_ms
 
     confirmed_ms = stamp_ms
-
-    def peers(self) -> list[Any]:
-        return [SimpleNamespace(name="n", state="alive", version=self.version)]
 
     def compose(self, parts: list[tuple[str, int]], codings: list[str], bucket: str) -> ObjectContent:
         return ObjectContent("+".join(cid for cid, _ in parts), sum(size for _, size in parts), 1, 1)

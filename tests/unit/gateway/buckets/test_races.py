@@ -244,5 +244,3 @@ def test_the_condition_of_a_new_upload_holds_until_it_is_completed(node: LocalNo
     }
     first, second = Upload(node, if_match=version.etag), Upload(node, if_match=version.etag)
     assert [outcome(first.complete_other), outcome(second.complete)] == ["OK", "PreconditionFailed"]
-    node.version = "0.3.0"  # its gateway would complete the upload without the condition
-    assert outcome(lambda: Upload(node, if_none_match="a")) == "NotImplemented"

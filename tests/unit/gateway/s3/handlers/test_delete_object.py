@@ -28,6 +28,7 @@ from p2pfs.gateway.s3.handlers import list_versions as handlers_list_versions
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.node.meta.proposer import BATCH_BYTES
 from p2pfs.s3_formats.error_codes import S3Error
+from tests.unit.core.buckets.fake_ledger import versions_response
 from tests.unit.gateway.fake_node import node_with
 
 NS = "{http://s3.amazonaws.com/doc/2006-03-01/}"
@@ -64,6 +65,8 @@ class FakeLedger(LedgerClient):
     confirmed_ms = stamp_ms
 
     def rows(self, allow_stale: bool = False, **query: Any) -> dict[str, Any]:
+        if "versions" in query:
+            return versions_response(self, query["versions"])
         result = {
             "places": [self.stored[it].to_wire() if it in self.stored else None for it in query.get("places", ())]
         }

@@ -18,9 +18,9 @@ from tests.unit.gateway.buckets.local_node import BUCKET, LocalNode
 NS = "{http://s3.amazonaws.com/doc/2006-03-01/}"
 
 
-@pytest.fixture(scope="module", params=[False, True], ids=["node", "older node"])
-def node(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> Iterator[LocalNode]:
-    with contextlib.closing(LocalNode(tmp_path_factory.mktemp("list"), request.param, versioning="Enabled")) as node:
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNode]:
+    with contextlib.closing(LocalNode(tmp_path_factory.mktemp("list"), versioning="Enabled")) as node:
         yield node
 
 
