@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from p2pfs import errors
 from p2pfs.client.client import Client
 from p2pfs.client.doctor_findings import Finding, findings
 from p2pfs.client.reports import Facts, Status
@@ -27,11 +26,8 @@ _IN_STATUS = {
 
 def diagnose(client: Client, status: Status | None = None) -> tuple[list[Facts], list[Finding]]:
     """Check all members through one node, and return their facts and all findings."""
-    nodes = _facts(client)
-    results = [*findings(nodes), *_health_findings(status or client.status())]
-    if nodes[0].is_older:
-        results.append(Finding(nodes[0].name, "it cannot check the other nodes", "use a newer node", False))
-    return nodes, results
+    nodes = client.facts()
+    return nodes, [*findings(nodes), *_health_findings(status or client.status())]
 
 
 def beyond_status(results: Sequence[Finding], reasons: Sequence[str]) -> list[Finding]:
@@ -44,17 +40,6 @@ def beyond_status(results: Sequence[Finding], reasons: Sequence[str]) -> list[Fi
         )
 
     return [it for it in results if not it.what.startswith(_SUMMARY) and not is_repeated(it)]
-
-
-def _facts(client: Client) -> list[Facts]:
-    try:
-        return client.facts()
-    except errors.UnknownVerb:
-        # An older node at least knows the members and their clock offsets.
-        return [
-            Facts(row.name, row.id, row.version, state=row.state, is_older=row.self, clock_ahead_s=row.clock_ahead_s)
-            for row in sorted(client.peers(), key=lambda row: not row.self)
-        ]
 
 
 def _health_findings(status: Status) -> list[Finding]:

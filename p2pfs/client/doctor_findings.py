@@ -64,7 +64,7 @@ def findings(nodes: Sequence[Facts]) -> list[Finding]:
 
 def _check_format(nodes: Sequence[Facts]) -> Iterator[Finding]:
     older = [it.name for it in nodes if it.has_packs is False]
-    if older and all(it.has_packs is not None for it in nodes):  # not in the middle of a rolling upgrade
+    if older and all(it.has_packs is not None for it in nodes):  # every member has responded
         yield Finding("", f"each small block is a file on {', '.join(older)}, which costs time, space and inodes",
                       "once you no longer need a way back to the earlier version, run `p2pfs-cli disk upgrade`", False)
 
@@ -152,9 +152,6 @@ def _check_node(node: Facts) -> Iterator[Finding]:
     elif node.error:
         yield Finding(node.name, f"it did not report its status: {node.error}", "run `p2pfs-cli doctor` on that host; "
                       "if the node answers there, open its port to the others")
-    elif node.is_older:
-        yield Finding(node.name, "it runs an older version: its settings, limits, disk and connectivity "
-                      "cannot be checked", "upgrade it, or check them manually", False)
     yield from _check_disk(node)
     yield from _check_devices(node)
     yield from _check_limits(node)

@@ -11,9 +11,7 @@ from p2pfs.cli.invocation import Invocation, jsonable
 if TYPE_CHECKING:
     from p2pfs.client.reports import Impact
 
-_REPORTED_BY_THE_COMMAND = (
-    errors.UnknownVerb, errors.NotFound, errors.UsageError, errors.Refused, errors.Forbidden, errors.Unreachable,
-)
+_REPORTED_BY_THE_COMMAND = (errors.NotFound, errors.UsageError, errors.Refused, errors.Forbidden, errors.Unreachable)
 
 
 def dry_run(call: Invocation, impact: Impact) -> int:

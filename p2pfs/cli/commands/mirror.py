@@ -106,22 +106,17 @@ def _restore(call: Invocation, name: str) -> int:
 
 
 def _promote(call: Invocation, name: str) -> int:
-    options, kinds = call.options, set[str]()
-
-    def show(entry: MirrorEntry) -> None:
-        kinds.add(entry.kind)
-        _show(call, entry)
-
+    options = call.options
     with call.output.steps(_sync_step) as progress:
         result = call.client.promote_mirror(
             name, as_of=_parse_time(options["--as-of"]), incomplete=options["--incomplete"], force=options["--force"],
-            dry_run=options["--dry-run"], secret_file=options["--secret-file"], report=show,
-            sync=not options["--skip-sync"], progress=progress,
+            dry_run=options["--dry-run"], secret_file=options["--secret-file"],
+            report=functools.partial(_show, call), sync=not options["--skip-sync"], progress=progress,
         )
     verb = "would be" if options["--dry-run"] else "is"
     call.output.result(jsonable(result), f"{name} {verb} promoted with {_state(result)}")
     _warn(call, result.mirror)
-    if not options["--dry-run"] and "upgrade" not in kinds:
+    if not options["--dry-run"]:
         kept = exact_duration(result.mirror.retain_s)
         call.output.remark(f"whatever is deleted here, `p2pfs-cli mirror restore` has this state for {kept}")
     return int(bool(result.problems) and not options["--force"])

@@ -126,8 +126,6 @@ def _mirror_topics(report: Status) -> Iterator[tuple[str, str]]:
 
 
 def _worker_lines(report: Status) -> Iterator[str]:
-    if report.workers is None:
-        yield "workers     the node is of an older version, which does not list them"
     for it in report.workers or ():
         failures = f"errors: {it.errors}, the last: {it.last_error}" if it.errors else ""
         yield f"worker      {it.name}: {'; '.join(filter(None, (it.state, it.progress, failures)))}"

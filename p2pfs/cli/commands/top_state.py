@@ -106,7 +106,7 @@ def _scrub_rate(before: Sample, now: Sample, seconds: float, average: float | No
 
 
 def parse_counters(text: str) -> NodeCounters:
-    """Extract the counters from a METRICS response. An older node has only some of them."""
+    """Extract the counters from a METRICS response."""
     totals: dict[str, float] = collections.defaultdict(float)
     for name, labels, value in _SAMPLE.findall(text):
         if labels:

@@ -37,8 +37,6 @@ from p2pfs.client.reports import (
     Status,
 )
 from p2pfs.client.rpc.calls import Tick
-from p2pfs.core.auth.rights import WRITE_ONCE_ROLES
-from p2pfs.core.buckets.names import is_bucket_name
 from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.key_listing import list_keys
@@ -68,7 +66,7 @@ class AdminApi(ClientBase):
     def facts(self) -> list[Facts]:
         """Collect diagnostics from every node, the connected node first. This takes a few seconds.
 
-        Raises UnknownVerb if the connected node is too old. `p2pfs.client.doctor_findings` interprets the result.
+        `p2pfs.client.doctor_findings` interprets the result.
         """
         from p2pfs.client.doctor_findings import read_facts
 
@@ -111,7 +109,7 @@ class AdminApi(ClientBase):
         """Move the node's shards to the other nodes permanently. `cancel` reverses the drain.
 
         Returns immediately or, with `wait`, when the other nodes have everything. Raises TooFewNodes or Refused if they
-        cannot hold the data. `dry_run` only makes these checks and returns the present state; an older node refuses it.
+        cannot hold the data. `dry_run` only makes these checks and returns the present state.
         """
         options = {"wait": bool(wait), "cancel": bool(cancel), **({"dry_run": True} if dry_run else {})}
         return self._calls.run_task(self._deadline(), "DRAIN", options, DrainStep, progress, Drained)
@@ -149,7 +147,7 @@ class AdminApi(ClientBase):
         return self._calls.run_task(self._deadline(), "CONVERT", given, ConvertStep, progress, Converted)
 
     def forget_impact(self, member: str) -> Impact:
-        """Return what `forget` or `revoke` of a dead member may lose. Raises NotFound, Refused, UnknownVerb."""
+        """Return what `forget` or `revoke` of a dead member may lose. Raises NotFound, Refused."""
         return self._calls.run_task(self._deadline(), "IMPACT", {"member": _reject_link(member)}, Tick, None, Impact)
 
     def forget(self, member: str) -> Forgotten:
@@ -229,25 +227,16 @@ class AdminApi(ClientBase):
 
         The key and the secret are random unless given. `name` is a label. `prefix` restricts the key to one folder of
         its buckets. The role `backup` is `store` without deleting and overwriting; `restic` also deletes restic's
-        locks. Nodes of older versions reject a key with a limit that they do not know.
+        locks.
 
-        Raises Refused if the key exists; also UsageError, Forbidden, Unsupported.
+        Raises Refused if the key exists; also UsageError, Forbidden.
         """
-        request: dict[str, Any] = {
-            "do": "new", "role": role, "bucket": bucket, "access_key": access_key, "secret_key": secret_key,
+        request = {
+            "do": "create-restricted",  # unlike `new`, no node accepts this and ignores a limit
+            "role": role, "bucket": bucket, "access_key": access_key, "secret_key": secret_key, "name": name,
+            "expires_s": expires_s and check_finite(expires_s), "prefix": prefix,
         }
-        if name or expires_s is not None or (bucket and not is_bucket_name(bucket)):
-            # With `new`, an older node would ignore these, and make a key that never expires.
-            request |= {"do": "create", "name": name, "expires_s": expires_s and check_finite(expires_s)}
-        if prefix is not None or role in WRITE_ONCE_ROLES:
-            request |= {"do": "create-restricted", "prefix": prefix}
-        try:
-            return decode(NewAccessKey, self._calls.query(self._deadline(), "KEYS", request))
-        except errors.ProtocolError as error:
-            if "list or remove" not in str(error):  # the refusal of every older version
-                raise
-            limits = "a name, an expiry or several buckets" if request["do"] == "create" else "a prefix or this role"
-            raise errors.Unsupported(f"this node is too old for keys with {limits}; upgrade it") from None
+        return decode(NewAccessKey, self._calls.query(self._deadline(), "KEYS", request))
 
     def test_alert(self) -> dict[str, str]:
         """Send a message to each target in the node's `[alerts]`, and return its error or "". Raises ConfigError."""

@@ -86,7 +86,7 @@ class BucketsApi(NamesApi):
         if os.path.exists(path) and not os.path.isdir(path):
             raise errors.UsageError(f"{path} is not a directory; use store for a file")
         selection = build_selection(path, exclude, exclude_from, one_file_system, strict, dry_run=dry_run)
-        encrypts = self._encrypts(name, chunker, lambda: next(self.objects(name), None))
+        encrypts = self._encrypts(name, chunker)
         options = {key: value for key, value in (("chunker", chunker), ("hash", hash)) if value is not None}
         upload = ObjectsUpload(self._calls, name, options, selection, self._deadline(), progress, encrypts)
         stored = upload.run(path, dry_run)
@@ -95,14 +95,10 @@ class BucketsApi(NamesApi):
                 warnings.warn(pattern.reason, stacklevel=3)  # the caller, above the argument checks
         return stored
 
-    def _encrypts(self, name: str, chunker: str | None, check_on_older_node: Callable[[], object]) -> bool:
+    def _encrypts(self, name: str, chunker: str | None) -> bool:
         """Return whether the bucket in a name takes only encrypted objects. Raises NotFound before any upload."""
         bucket = split_name(name)[0]
-        try:
-            encrypts = self._calls.object(self._deadline(), "ENCRYPTS", bucket).get("encrypts") is not False
-        except errors.UnknownVerb:
-            check_on_older_node()
-            return False
+        encrypts = self._calls.object(self._deadline(), "ENCRYPTS", bucket).get("encrypts") is not False
         if encrypts and chunker is not None:
             raise errors.UsageError("the bucket encrypts its objects, whose blocks have a fixed size; give no chunker")
         return encrypts
@@ -138,11 +134,8 @@ class BucketsApi(NamesApi):
         import glob  # every command would pay for it
 
         bucket = split_name(name)[0]
-        try:
-            if bucket in [it.name for it in self.buckets()]:
-                return False
-        except errors.NotFound:  # the node's version has no buckets
-            return True
+        if bucket in [it.name for it in self.buckets()]:
+            return False
         pattern = f"{SCHEME}{glob.escape(bucket)}*"
         return any(
             split_name(pin.name)[0] == bucket for pins in (self.names, self.removed) for pin in [*pins(pattern=pattern)]

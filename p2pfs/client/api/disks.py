@@ -11,7 +11,7 @@ from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.reports import DiskChange, DiskRecovery, DiskSettings, DiskUpgrade, Impact
 from p2pfs.client.rpc.calls import Tick
 from p2pfs.client.rpc.connection_pool import is_socket_path
-from p2pfs.core.disk_report import DiskReport, explaining_older_node
+from p2pfs.core.disk_report import DiskReport
 from p2pfs.core.json_records import decode
 from p2pfs.crypt import is_link
 
@@ -21,9 +21,9 @@ class DisksApi(ClientBase):
     """Lists the disks of the cluster, and drains and forgets those of the connected node."""
 
     def disks(self, *, cluster: bool = True) -> list[DiskReport]:
-        """Return the disks of all members. A member that is down or too old has one row, in the state `unknown`.
+        """Return the disks of all members. A member that is down has one row, in the state `unknown`.
 
-        Without `cluster`, return only those of the connected node. Raises UnknownVerb if the node is too old.
+        Without `cluster`, return only those of the connected node.
         """
         if cluster:
             return list(self._calls.rows(self._deadline(), DiskReport, "DISKS", "cluster"))
@@ -53,33 +53,27 @@ class DisksApi(ClientBase):
     def accept_disk(self, disk: str) -> DiskChange:
         """Stop reporting a disk as failing, until it damages more blocks or its drive raises a new alarm.
 
-        Raises NotFound; Refused for a disk of another node, or if the node is too old.
+        Raises NotFound; Refused for a disk of another node, or from a node of 0.9.0.
         """
         request = {"do": "accept", "disk": _reject_link(disk)}
         try:
             return self._calls.run_task(self._deadline(), "DISK", request, DiskChange, None, DiskChange)
-        except (errors.UnknownVerb, errors.UsageError):
+        except errors.UsageError:
             raise errors.Refused("the node is of an older version, which reports no disk as failing") from None
 
     def reload_disks(self) -> DiskSettings:
         """Have the node read its configuration again, as SIGHUP does, and wait until it has looked at every disk.
 
-        It needs the control socket. Raises ConfigError if the old configuration stays; Refused if the node is too old.
+        It needs the control socket. Raises ConfigError if the old configuration stays.
         """
-        try:
-            return self._calls.run_task(self._deadline(), "DISK", {"do": "reload"}, Tick, None, DiskSettings)
-        except errors.ConfigError:
-            raise
-        except (errors.UnknownVerb, errors.UsageError):
-            raise errors.Refused("the running node is of an older version; upgrade and restart it first") from None
+        return self._calls.run_task(self._deadline(), "DISK", {"do": "reload"}, Tick, None, DiskSettings)
 
     def upgrade_disks(self) -> DiskUpgrade:
         """Let every member keep small blocks in packs. Older versions can then no longer open its data.
 
-        It can be repeated for members that were down or too old. Raises Refused if the connected node is too old.
+        It can be repeated for members that were down.
         """
-        with explaining_older_node():
-            return self._calls.run_task(self._deadline(), "DISK", {"do": "upgrade"}, Tick, None, DiskUpgrade)
+        return self._calls.run_task(self._deadline(), "DISK", {"do": "upgrade"}, Tick, None, DiskUpgrade)
 
     def recover_disks(
         self, paths: str | os.PathLike[str] | Sequence[str | os.PathLike[str]], *,

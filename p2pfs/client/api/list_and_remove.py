@@ -94,14 +94,7 @@ class NamesApi(ClientBase):
 
         The common prefix of the result is therefore that of all matching names.
         """
-        import glob  # every command would pay for it
-
-        # An older node understands only `pattern`, and responds with pins.
-        request = {"limit": PAGE, "begins": start, "newest": True, "pattern": f"{glob.escape(start)}*"}
-        response = self._calls.query(self._deadline(), "PAGE", request)
-        names, pins = response.get("names"), response.get("pins", [])
-        if names is None and isinstance(pins, list):
-            return [decode(Listed, row).name for row in pins]
+        names = self._calls.query(self._deadline(), "PAGE", {"limit": PAGE, "begins": start}).get("names")
         if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
             raise errors.ProtocolError("invalid PAGE response: it has no names")
         return names
@@ -112,9 +105,8 @@ class NamesApi(ClientBase):
             has_rows = False
             for request in ({"name": name}, {"name": name, "removed": True}):
                 for row in self._pages(Listed, request):
-                    if (row.until is not None) == ("removed" in request):  # older nodes ignore "removed"
-                        has_rows = True
-                        yield row
+                    has_rows = True
+                    yield row
             if not has_rows:
                 with contextlib.suppress(errors.NotFound):
                     next(self.versions(name), None)  # raises Unavailable if only absent members could know the name
@@ -128,13 +120,7 @@ class NamesApi(ClientBase):
         Each row is the version that `restore` would recover first. `pattern` filters the names by a glob. Objects in
         buckets are not included.
         """
-        return ResponseStream(self._removed({"pattern": pattern}))
-
-    def _removed(self, request: dict[str, Any]) -> Generator[Listed, None, None]:
-        for row in self._pages(Listed, {**request, "removed": True}):
-            if row.until is None:
-                raise errors.UnknownVerb("the node is of an older version, which cannot list removed names; upgrade it")
-            yield row
+        return ResponseStream(self._pages(Listed, {"pattern": pattern, "removed": True}))
 
     def _pages(self, row_type: type[Row], request: dict[str, Any]) -> Generator[Row, None, None]:
         """Yield the rows of successive PAGE requests."""
@@ -145,8 +131,9 @@ class NamesApi(ClientBase):
             if not isinstance(rows, list):
                 raise errors.ProtocolError("invalid PAGE response: it has no pins")
             for row in rows:
-                if request.get("pattern") is not None and "versions" not in row:
-                    raise errors.UnknownVerb("the node is of an older version, without pattern support; upgrade it")
+                ignores_pattern = request.get("pattern") is not None and "versions" not in row
+                if ignores_pattern or (request.get("removed") and "until" not in row):  # these would be the wrong pins
+                    raise errors.UnknownVerb("the node is of an older version, which cannot filter pins; upgrade it")
                 yield decode(row_type, row)
             if after is None:
                 return
@@ -215,7 +202,7 @@ class NamesApi(ClientBase):
         node_ref, deadline = self._node_ref(ref), self._deadline()
         try:
             if dry_run:
-                return [Restored(row.cid, row.name) for row in self._removed({"ref": node_ref})]
+                return [Restored(row.cid, row.name) for row in self._pages(Listed, {"ref": node_ref, "removed": True})]
             return self._restore(deadline, node_ref)
         except (errors.NotFound, errors.Unavailable):
             removed = (

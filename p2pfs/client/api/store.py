@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import IO, Any
 
 from p2pfs import errors
-from p2pfs.client.answers import Entry, Imported, OnProgress
+from p2pfs.client.answers import Imported, OnProgress
 from p2pfs.client.api.buckets import BucketsApi
 from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.upload.receipts import Stored
@@ -102,10 +102,9 @@ class StoreApi(BucketsApi):
         if options["parity"] is not None:
             raise errors.UsageError("the parity of objects is a setting of their bucket")
         name = send.object_name(source, name)
-        listing = self._calls.rows(self._deadline(), Entry, "LIST", name)
         options |= {"name": "", "pinned": False}
         selection = FileSelection()
-        if self._encrypts(name, options["chunker"], lambda: next(listing, None)):
+        if self._encrypts(name, options["chunker"]):
             from p2pfs.client.upload.encrypt import store_object
 
             return store_object(self._calls, source, name, options, self._deadline(), progress, selection)

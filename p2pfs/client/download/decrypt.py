@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import tempfile
 from collections.abc import Callable, Iterator
@@ -127,9 +126,8 @@ def _missing_ranges(
         from p2pfs.client.download import matching_ranges  # only needed to resume
 
         load = matching_ranges.loader(calls, deadline)
-        with contextlib.suppress(errors.UnknownVerb):  # an older node fails at the root, before any range
-            yield from matching_ranges.missing_ranges(fd, block_ranges(calls, file, load, deadline), on_valid)
-            return
+        yield from matching_ranges.missing_ranges(fd, block_ranges(calls, file, load, deadline), on_valid)
+        return
     os.ftruncate(fd, 0)
     yield 0, file.size
 

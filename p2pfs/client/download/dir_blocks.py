@@ -60,7 +60,7 @@ def fetch_batch(calls: Calls, deadline: Deadline, cids: list[CID]) -> dict[Multi
     if len(cids) >= 2:
         # READS returns small files as raw blocks, so request these as such.
         body = block_batch.pack_cids(CID(RAW, cid.multihash) for cid in cids)
-        with contextlib.suppress(errors.NotFound, errors.Unavailable, errors.Corrupt, errors.UnknownVerb):
+        with contextlib.suppress(errors.NotFound, errors.Unavailable, errors.Corrupt):
             blocks = block_batch.unpack(memoryview(calls.request(deadline, "READS", body=body)))
             return {cid.multihash: bytes(it) for cid, it in blocks if matches(cid.multihash, it)}
     return {}

@@ -74,11 +74,8 @@ def describe(calls: Calls, ref: str, deadline: Deadline, name: str | None = None
     try:
         row = calls.object(deadline, "STAT", ref)
         return decode(Stat, row), parse_attrs(row)
-    except UNDELIVERED as error:
-        try:
-            row = wire.parse_json(calls.stream(deadline, "RESOLVE", ref).end, dict)
-        except errors.UnknownVerb:
-            raise error from None
+    except UNDELIVERED:
+        row = wire.parse_json(calls.stream(deadline, "RESOLVE", ref).end, dict)
         root, name = decode(Resolved, row), (name or ref).rstrip("/")
         if root.type != "directory":
             raise
@@ -114,8 +111,6 @@ def update(
     # Avoid STAT, which walks the whole tree and takes a second per 100,000 files.
     try:
         root = calls.parts(deadline, Resolved, "RESOLVE", ref).end
-    except errors.UnknownVerb:
-        raise errors.UnknownVerb("the node is too old for updates; upgrade it, or get it under another name") from None
     except errors.Encrypted:
         raise errors.UsageError(f"{ref} is a file; only directories are updated, --force overwrites a file") from None
     if root.type != "directory":

@@ -9,31 +9,29 @@ from __future__ import annotations
 import contextlib
 import os
 import queue
-import tempfile
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 
 from p2pfs import errors
 from p2pfs.client import part_files
-from p2pfs.client.answers import Entry, OnProgress, Progress, Stat
+from p2pfs.client.answers import OnProgress, Progress
 from p2pfs.client.download.dir_blocks import DirectoryBlocks
 from p2pfs.client.download.dir_cache import DirectoryCache
 from p2pfs.client.download.directory_job_types import Batch, FileJob, TreeBuilder, close_batch, write_small
 from p2pfs.client.download.failures import UNDELIVERED, Missing, listed
-from p2pfs.client.download.get_file import fetch_into, read_into, symlink_target
-from p2pfs.client.download.hash_cache import ATTRS_UNKNOWN, HashCache, content_tag
-from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs, parse_attrs
+from p2pfs.client.download.get_file import fetch_into, read_into
+from p2pfs.client.download.hash_cache import HashCache, content_tag
+from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs
 from p2pfs.client.download.staging_dir import TREE, mark_finished, mark_unfinished, staging_folder
 from p2pfs.client.download.tree_writer import TreeWriter
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.connection_pool import AbortablePool
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.ipld import branch
-from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.dagpb import PBLink
 from p2pfs.core.ipld.directory import quote_name
 from p2pfs.core.ipld.unixfs import TYPE_DIRECTORY, UnixFs
-from p2pfs.core.json_records import decode
 from p2pfs.core.meta.pins import MAX_COUNT
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.source.origin import Origin
@@ -44,8 +42,6 @@ MAX_QUEUED_BATCHES = 4
 """Maximum number of queued batches of open files."""
 BATCH_SIZE = 64
 """Small files per request. All files of a batch are open at the same time."""
-SPOOL_BYTES = 256 * 1024
-"""A listing larger than this spills from memory to a file. There is one listing per directory level."""
 
 
 class DirDownload:
@@ -72,8 +68,6 @@ class DirDownload:
         self._unfilled: list[tuple[bytes, ...]] = []
         """The files that were created, and whose content is missing."""
         self._target = ""
-        self._tag_suffix = b""
-        """Tag suffix for files whose mode and time the node may not have reported."""
 
     def download(
         self, root: CID, target: str, part_key: str, origin: Origin, attrs: FileAttrs = NO_ATTRS,
@@ -150,13 +144,7 @@ class DirDownload:
 
     def walk(self, writer: TreeBuilder, cid: CID) -> None:
         """Create a directory's entries and queue its files."""
-        try:
-            block = self._load(cid)
-        except errors.UnknownVerb:
-            self._tag_suffix = ATTRS_UNKNOWN
-            self._walk_listing(writer, cid)
-            return
-        self.walk_links(writer, cid, *branch.parse(cid, block))
+        self.walk_links(writer, cid, *branch.parse(cid, self._load(cid)))
 
     def walk_links(self, writer: TreeBuilder, cid: CID, links: list[PBLink], node: UnixFs) -> None:
         """Create the entries from the directory's blocks, which are verified locally and fetched only if not cached."""
@@ -208,36 +196,11 @@ class DirDownload:
         """Return whether a file is already up to date. An update overrides this."""
         return False
 
-    def _walk_listing(self, writer: TreeBuilder, cid: CID) -> None:
-        """Create the entries from LIST, for older nodes that do not serve blocks."""
-        for entry, attrs in self._entries(cid):
-            name = os.fsencode(entry.name)
-            if entry.type == "directory":
-                writer.enter(name, attrs)
-                self._walk_listing(writer, entry.cid)
-                writer.leave()
-            elif entry.type == "symlink":
-                info = decode(Stat, self._calls.object(self._deadline, "STAT", str(entry.cid)))
-                writer.symlink(name, os.fsencode(symlink_target(info)), attrs)
-            else:
-                self.add_file(writer, name, FileJob(-1, entry.cid, entry.size, attrs=attrs))
-        writer.sync()
-
     def add_file(self, writer: TreeBuilder, name: bytes, job: FileJob) -> None:
         """Create a file and queue it for fetching."""
         assert isinstance(writer, TreeWriter)
         if (fd := writer.open_file(name, job.attrs)) is not None:
             self.queue_file(job._replace(fd=fd, names=(*writer.names, name)))
-
-    def _entries(self, cid: CID) -> Iterator[tuple[Entry, FileAttrs]]:
-        # Read the whole listing first, because the node would not wait while the files of a long one are fetched.
-        with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as listing:
-            for part in self._calls.stream(self._deadline, "LIST", str(cid)):
-                listing.write(part)
-            listing.seek(0)
-            for line in listing:
-                row = wire.parse_json(line, dict)
-                yield decode(Entry, row), parse_attrs(row)
 
     def queue_file(self, job: FileJob) -> None:
         """Queue a file. Small files are batched."""
@@ -267,8 +230,7 @@ class DirDownload:
     def tag(self, job: FileJob) -> bytes:
         """Return the hash cache tag for a file's content, mode and time."""
         if job.row is None:
-            has_known_attrs = job.cid.codec == RAW or job.attrs != NO_ATTRS
-            return content_tag(job.cid, b"" if has_known_attrs else self._tag_suffix)
+            return content_tag(job.cid)
         # Existing hash caches contain tags of exactly this text.
         attrs = "" if job.attrs == NO_ATTRS else f"Preserved(mode={job.attrs.mode}, mtime={job.attrs.mtime})"
         return content_tag(job.cid, job.row.key + attrs.encode())

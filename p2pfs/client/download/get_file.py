@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 from collections.abc import Callable, Iterator
 
@@ -75,12 +74,11 @@ def _missing_ranges(
     if size is not None and os.fstat(fd).st_size:
         from p2pfs.client.download import matching_ranges  # only needed to resume
 
-        with contextlib.suppress(errors.UnknownVerb):  # an older node fails at the root, before any range
-            parts = matching_ranges.block_ranges(matching_ranges.loader(calls, deadline), cid, size)
-            for start, stop in matching_ranges.missing_ranges(fd, parts, on_valid):
-                # The size of a single-block file is unverified, so read to the end.
-                yield start, None if cid.is_leaf else stop
-            return
+        parts = matching_ranges.block_ranges(matching_ranges.loader(calls, deadline), cid, size)
+        for start, stop in matching_ranges.missing_ranges(fd, parts, on_valid):
+            # The size of a single-block file is unverified, so read to the end.
+            yield start, None if cid.is_leaf else stop
+        return
     os.ftruncate(fd, 0)
     yield 0, None
 

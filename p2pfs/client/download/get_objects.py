@@ -15,7 +15,7 @@ from p2pfs.client.answers import OnProgress
 from p2pfs.client.bucket_answers import FetchedObjects, ObjectVersion
 from p2pfs.client.download import decrypt
 from p2pfs.client.download.directory_job_types import FileJob, TreeBuilder
-from p2pfs.client.download.get_directory import SPOOL_BYTES, DirDownload
+from p2pfs.client.download.get_directory import DirDownload
 from p2pfs.client.download.get_options import GetOptions
 from p2pfs.client.download.hash_cache import content_tag
 from p2pfs.client.download.matching_ranges import BlockRange
@@ -32,6 +32,9 @@ from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.local_tree import MAX_TREE_DEPTH
+
+SPOOL_BYTES = 256 * 1024
+"""A listing larger than this spills from memory to a file."""
 
 Listed = tuple[ObjectVersion, object, str]
 """An object, its `EncryptedContent` as JSON if the cluster has its key, and why the node could not provide that."""

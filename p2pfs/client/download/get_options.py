@@ -44,7 +44,7 @@ class GetOptions(NamedTuple):
         path: Sequence[bytes] = (),
     ) -> Origin:
         """Ask for the notes of a REF that was resolved to `cid`. `unseal` and `path` are for encrypted content."""
-        # An older node has no notes, and those of encrypted content cannot be read without its key.
+        # A node of 0.9.0 has no notes, and those of encrypted content cannot be read without its key.
         with contextlib.suppress(errors.UnknownVerb, errors.Malformed):
             found = decode(_Response, calls.object(deadline, "NOTES", ref))
             calls.knows_notes = True

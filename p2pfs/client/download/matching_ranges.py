@@ -37,7 +37,7 @@ class BlockRange(NamedTuple):
 
 
 def loader(calls: Calls, deadline: Deadline) -> BlockLoader:
-    """Return a function that loads and verifies branch blocks. It raises UnknownVerb if the node is too old."""
+    """Return a function that loads and verifies branch blocks."""
     def load(cid: CID) -> bytes:
         block = calls.request(deadline, "BLOCK", cid)
         if not matches(cid.multihash, block):

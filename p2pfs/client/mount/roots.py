@@ -28,7 +28,7 @@ def find_root(blocks: Blocks, ref: str | EncryptedRef | None) -> Directory:
         return _decrypted(blocks, ref, now_ns)
     if ref is None or ref == SCHEME:
         with contextlib.suppress(errors.Unavailable):  # other names may be within reach
-            Folder(blocks, now_ns).lookup(b"-")  # fails now if the node is away or too old
+            Folder(blocks, now_ns).lookup(b"-")  # fails now if the node is away
         return Buckets(blocks, now_ns) if ref else cluster_root(blocks, now_ns)
     if ref.startswith(SCHEME):
         return _bucket_folder(blocks, ref, now_ns)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
-import functools
 import io
 import itertools
 import os
@@ -31,8 +30,6 @@ from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
 from p2pfs.local_tree import Event, base_name, has_unsized_content, reading, scan, stat_attributes
 
-TOO_OLD = "the node is of an older version, which cannot store modes and times; upgrade it, or omit --preserve"
-
 
 def store(
     calls: Calls, source: str | os.PathLike[str] | IO[bytes], options: dict[str, Any], deadline: Deadline,
@@ -40,23 +37,13 @@ def store(
 ) -> Stored:
     """Store an open file or a path. `selection` selects the entries of a directory."""
     selection = selection or FileSelection()
-    if isinstance(source, (str, os.PathLike)):
-        path = local_path(source)
-        if options["name"] is None:
-            options["name"] = os.fsdecode(base_name(os.fsencode(path)))
-        send = functools.partial(_store_path, calls, path, options, deadline, progress)
-    else:
-        send = functools.partial(_store_open_file, calls, source, options, deadline, progress)
-    if not selection.is_strict and calls.pool.is_local:
-        with contextlib.suppress(errors.UnknownVerb):  # an older node cannot store files that change
-            return send(selection, is_live=True)
-        selection = selection.fresh_copy()
-    try:
-        return send(selection, is_live=False)
-    except errors.UnknownVerb:
-        if selection.keeps_attributes:
-            raise errors.Unsupported(TOO_OLD) from None
-        raise
+    is_live = not selection.is_strict and calls.pool.is_local
+    if not isinstance(source, (str, os.PathLike)):
+        return _store_open_file(calls, source, options, deadline, progress, selection, is_live)
+    path = local_path(source)
+    if options["name"] is None:
+        options["name"] = os.fsdecode(base_name(os.fsencode(path)))
+    return _store_path(calls, path, options, deadline, progress, selection, is_live)
 
 
 def _store_path(

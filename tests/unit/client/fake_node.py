@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import array
-import base64
 import contextlib
 import copy
 import fnmatch
@@ -19,6 +18,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.ipld import dagpb, unixfs
+from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.protocol import block_batch, wire
 from tests.unit.client import fake_maintenance
 
@@ -29,19 +31,50 @@ class Symlink(NamedTuple):
     """A symbolic link in a stored tree."""
 
     target: bytes
+    attributes: bytes = b""
+
+
+class PreservedFile(bytes):
+    """A file whose block has a mode or a time."""
+
+    attributes = b""
+
+
+class PreservedDirectory(dict[bytes, Any]):
+    """A directory whose block has a mode or a time."""
+
+    attributes = b""
+
+
+class LinkedDirectory(dict[bytes, Any]):
+    """A directory that is given by the links of its block."""
+
+    def __init__(self, links: list[dagpb.PBLink]) -> None:
+        self.links = links
 
 
 FakeTree = bytes | Symlink | dict[bytes, Any]
 
 
-def fake_cid(tree: FakeTree) -> str:
-    """Return a well-formed CID derived from the tree's content. It need not be the CID that a real node would compute.
-    """
+def block_of(tree: FakeTree) -> bytes:
+    """Return the one block of a file, link or directory. Names are neither checked nor sorted."""
+    attributes = getattr(tree, "attributes", b"")
     if isinstance(tree, bytes):
-        codec, digest = 0x55, hashlib.sha256(tree).digest()
-    else:
-        codec, digest = 0x70, hashlib.sha256(repr(tree).encode()).digest()
-    return "b" + base64.b32encode(bytes([1, codec, 0x12, 0x20]) + digest).decode().lower().rstrip("=")
+        return dagpb.encode([], unixfs.encode_inline_file(tree) + attributes) if attributes else tree
+    if isinstance(tree, Symlink):
+        return dagpb.encode([], unixfs.encode_symlink(tree.target) + attributes)
+    links = tree.links if isinstance(tree, LinkedDirectory) else [link_to(it, name) for name, it in tree.items()]
+    return dagpb.encode(links, unixfs.DIRECTORY_DATA + attributes)
+
+
+def link_to(tree: FakeTree, name: bytes) -> dagpb.PBLink:
+    """Return a directory's link to an entry."""
+    return CID.parse(fake_cid(tree)).encode(), name, size_of(tree) or 0
+
+
+def fake_cid(tree: FakeTree) -> str:
+    """Return the CID of `block_of`. It need not be the CID that a real node would compute."""
+    return str(CID(RAW if type(tree) is bytes else DAG_PB, multihash(SHA2_256, block_of(tree))))
 
 
 def text(name: bytes) -> str:
@@ -206,6 +239,12 @@ class FakeNode:
             self.pinned[name] = cid
         return cid
 
+    def put_directory(self, links: list[dagpb.PBLink]) -> str:
+        """Add a directory with exactly these links, which may be false, and return its CID."""
+        tree = LinkedDirectory(links)
+        self.trees[fake_cid(tree)] = tree
+        return fake_cid(tree)
+
     def _thread(self, target: Callable[..., None], *args: Any) -> None:
         thread = threading.Thread(target=target, args=args, daemon=True)
         self._threads.append(thread)
@@ -263,7 +302,7 @@ class FakeNode:
         return cid, tree
 
     def _block(self, conn: FakeConnection, line: wire.Line) -> None:
-        raise errors.UnknownVerb("this node keeps trees, not blocks, and is as old as those that cannot give them")
+        conn.ok(block_of(self.resolve(str(line.args[0]))[1]))
 
     def _notes(self, conn: FakeConnection, line: wire.Line) -> None:
         ref = line.args[0]
@@ -336,9 +375,14 @@ class FakeNode:
             conn.part(selected[start : start + wire.MAX_PART])
         conn.ok({"cid": cid, "size": len(data), "sent": len(selected)})
 
+    def _raw(self, cid: CID) -> bytes:
+        """READS names every block as a raw one."""
+        branch = self.trees.get(str(CID(DAG_PB, cid.multihash)))
+        return self._file(str(cid))[1] if branch is None else block_of(branch)
+
     def _reads(self, conn: FakeConnection, line: wire.Line) -> None:
         cids = block_batch.unpack_cids(conn.body(line.length), block_batch.MAX_BLOCKS_PER_BATCH)
-        files = {cid: self._file(str(cid))[1] for cid in cids}
+        files = {cid: self._raw(cid) for cid in cids}
         conn.ok(block_batch.pack((cid, data) for cid, data in files.items() if len(data) <= wire.MAX_SMALL))
 
     def _fetch(self, conn: FakeConnection, line: wire.Line) -> None:
@@ -371,6 +415,9 @@ class FakeNode:
 
     def _page(self, conn: FakeConnection, line: wire.Line) -> None:
         request = json.loads(conn.body(line.length))
+        if "begins" in request:
+            conn.ok({"names": sorted(it for it in self.pinned if it.startswith(request["begins"])), "next": None})
+            return
         pattern, ref = request.get("pattern") or "*", request.get("ref")
         more: dict[str, Any] = {"versions": 1, "until": 1700086400} if request.get("removed") else {"versions": 1}
         rows = [

@@ -21,7 +21,7 @@ from p2pfs import CID, Client, errors
 from p2pfs.client import part_files
 from p2pfs.client.download import get_file
 from p2pfs.core.protocol import wire
-from tests.unit.client.fake_node import FakeConnection, FakeNode, Symlink, fake_cid, random_bytes, read_tree
+from tests.unit.client.fake_node import FakeConnection, FakeNode, Symlink, fake_cid, link_to, random_bytes, read_tree
 
 MIB = 1024 * 1024
 WAIT_S = 60.0
@@ -250,16 +250,10 @@ def test_a_hostile_name_in_a_directory_is_refused(node: FakeNode, client: Client
 
 def test_entry_cannot_escape_through_symlink(node: FakeNode, client: Client, here: Path) -> None:
     Path("outside").mkdir()
-    tree = {b"d": {b"f": b"evil"}}
-    cid = node.put(tree)
-
-    def twice(conn: FakeConnection, line: wire.Line) -> None:
-        assert line.args[0] == cid
-        for kind, child in (("symlink", Symlink(bytes(here / "outside"))), ("directory", tree[b"d"])):
-            conn.part({"name": "d", "cid": node.put(child), "type": kind, "size": None})
-        conn.ok()
-
-    node.hooks["LIST"] = twice
+    children = Symlink(bytes(here / "outside")), {b"f": b"evil"}
+    for child in children:
+        node.put(child)
+    cid = node.put_directory([link_to(child, b"d") for child in children])
     with pytest.raises(errors.Refused, match="twice"):
         client.get(cid, "t")
     assert os.listdir("outside") == []
@@ -409,14 +403,8 @@ def test_small_files_are_batched_and_resumed(
 
 def test_file_larger_than_listed_is_fetched_singly(node: FakeNode, client: Client, here: Path) -> None:
     tree = {b"liar": random_bytes(100_000), b"small": b"1"}
-    cid = node.put(tree)
-
-    def say_small(conn: FakeConnection, line: wire.Line) -> None:
-        for name, data in tree.items():
-            conn.part({"name": name.decode(), "cid": fake_cid(data), "type": "file", "size": 10})
-        conn.ok()
-
-    node.hooks["LIST"] = say_small
+    node.put(tree)
+    cid = node.put_directory([(*link_to(data, name)[:2], 10) for name, data in tree.items()])
     client.get(cid, "t")
     assert read_tree(b"t") == tree
 

@@ -75,13 +75,6 @@ def test_differing_settings_are_listed_by_node() -> None:
     assert problems(settings={"cluster.replicas": "2"}) == [("", "[cluster] replicas differs: 3 on a, c; 2 on b")]
 
 
-def test_older_version_is_not_a_problem() -> None:
-    nodes = [healthy("a"), Facts("b", "b" * 8, "0.9", state="alive", is_older=True, clock_ahead_s=0.0)]
-    results = findings(nodes)
-    assert [one.is_wrong for one in results] == [False, False]
-    assert "cannot be checked" in results[1].what and "0.9 on b" in results[0].what
-
-
 def test_malformed_facts_affect_only_their_member() -> None:
     message = b'{"name":"b","id":"bb","version":"1.0","state":"alive","settings":7}'
     facts = read_facts(message)

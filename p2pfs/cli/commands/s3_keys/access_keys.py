@@ -60,8 +60,7 @@ def _print_endpoint(call: Invocation, new: NewAccessKey) -> None:
     if not new.endpoint:
         call.output.remark("this node does not serve S3 ([s3] listen); use the endpoint of another node")
         return
-    region = f" AWS_DEFAULT_REGION={new.region}" if new.region else ""  # an older node names none
-    call.output.remark(f"clients also need: export AWS_ENDPOINT_URL={new.endpoint}{region}")
+    call.output.remark(f"clients also need: export AWS_ENDPOINT_URL={new.endpoint} AWS_DEFAULT_REGION={new.region}")
     for line in https_trust.shell_lines(new.ca, https_trust.RESTIC if new.role == RESTIC else https_trust.MOST):
         call.output.remark(line)
     if new.role == RESTIC:
@@ -142,7 +141,7 @@ def _list(call: Invocation) -> None:
         titles = _PIPED_COLUMNS if any(it.name or it.expires for it in keys) else _PIPED_COLUMNS[:4]
     call.output.table(titles, ((jsonable(it), itemgetter(*titles)(_cells(it))) for it in keys))
     if keys and "LAST USED" in titles:
-        call.output.remark("a key's use is recorded once an hour, and not by nodes of version 0.1")
+        call.output.remark("a key's use is recorded once an hour")
 
 
 def _cells(row: AccessKey) -> dict[str, str]:

@@ -199,8 +199,6 @@ def test_status_of_healthy_cluster(node: FakeNode, cli: Any) -> None:
 
 
 def test_status_lists_workers_on_request(node: FakeNode, cli: Any) -> None:
-    del node.status["workers"]
-    assert "older version" in cli("status", "--workers")[1].splitlines()[-1]
     node.status["workers"] = [
         {"name": "audit", "state": "running", "progress": "walk 1 of 2", "errors": 0, "last_error": ""},
         {"name": "scrub", "state": "failing", "progress": "", "errors": 3, "last_error": "OSError"},

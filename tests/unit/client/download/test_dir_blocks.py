@@ -6,7 +6,6 @@ from typing import Any, cast
 
 import pytest
 
-from p2pfs import errors
 from p2pfs.client.download.dir_blocks import BATCH_SIZE, MAX_PREFETCHED, DirectoryBlocks
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
@@ -30,16 +29,14 @@ BLOCKS: dict[Multihash, bytes] = {block_cid(block).multihash: block for block in
 class BlockServer:
     """Serves BLOCK and READS like a real node, and records the requests."""
 
-    def __init__(self, omitted: set[bytes], corrupt: set[bytes], is_old: bool = False) -> None:
-        self.omitted, self.corrupt, self.is_old = omitted, corrupt, is_old
+    def __init__(self, omitted: set[bytes], corrupt: set[bytes]) -> None:
+        self.omitted, self.corrupt = omitted, corrupt
         self.requests: list[str] = []
 
     def request(self, deadline: Deadline, verb: str, *cids: CID, body: bytes = b"") -> bytes:
         self.requests.append(verb)
         if verb == "BLOCK":
             return BLOCKS[cids[0].multihash]
-        if self.is_old:
-            raise errors.UnknownVerb("READS")
         blocks = [
             (cid, BLOCKS[cid.multihash]) for cid in block_batch.unpack_cids(body, block_batch.MAX_BLOCKS_PER_BATCH)
         ]
@@ -67,11 +64,10 @@ def test_known_blocks_are_not_fetched() -> None:
 
 @pytest.mark.parametrize("node", [
     BlockServer({LEAVES[0], LEAVES[5]}, set()), BlockServer(set(), {LEAVES[0], LEAVES[5]}),
-    BlockServer(set(), set(), is_old=True),
-], ids=["left out", "wrong", "old"])
+], ids=["left out", "wrong"])
 def test_blocks_missing_from_batch_are_fetched_singly(node: BlockServer) -> None:
     assert read(node, set()) == [ROOT, *LEAVES]
-    assert node.requests.count("BLOCK") == 1 + (COUNT if node.is_old else 2)
+    assert node.requests.count("BLOCK") == 1 + 2
 
 
 def test_prefetch_buffer_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:

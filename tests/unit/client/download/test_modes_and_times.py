@@ -15,25 +15,40 @@ import pytest
 from p2pfs import Client, errors
 from p2pfs.client import part_files
 from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs, parse_attrs
-from tests.unit.client.fake_node import FakeConnection, FakeNode, Symlink, random_bytes
+from p2pfs.core.ipld.unixfs import encode_attributes
+from tests.unit.client.fake_node import (
+    FakeConnection,
+    FakeNode,
+    PreservedDirectory,
+    PreservedFile,
+    Symlink,
+    random_bytes,
+)
 
-TIME = [1_000_000_000, 123_456_789]
+TIME = (1_000_000_000, 123_456_789)
 SECONDS = 1_000_000_000.123456789
-TREE = {b"sub": {b"tool": random_bytes(70_000), b"small": b"1"}, b"link": Symlink(b"sub"), b"usual": b"2"}
-ATTRIBUTES = {
-    "sub": {"mode": 0o555, "mtime": TIME}, "tool": {"mode": 0o6751, "mtime": [-5, 0]}, "small": {"mode": 0o400},
-    "link": {"mode": 0o777, "mtime": TIME}, "top": {"mode": 0o500, "mtime": TIME}, "usual": {},
+
+
+def preserved(kind: type, content: Any, mode: int, mtime: tuple[int, int] = TIME) -> Any:
+    entry = kind(content)
+    entry.attributes = encode_attributes(mode, mtime)
+    return entry
+
+
+TREE = {
+    b"sub": preserved(PreservedDirectory, {
+        b"tool": preserved(PreservedFile, random_bytes(70_000), 0o6751, (-5, 0)),
+        b"small": preserved(PreservedFile, b"1", 0o400),
+    }, 0o555),
+    b"link": Symlink(b"sub", encode_attributes(0o777, TIME)), b"usual": b"2",
 }
 
 
 class PreservingConnection(FakeConnection):
-    """Adds the mode and mtime from `ATTRIBUTES` to each row that the fake node sends."""
-
-    def part(self, value: Any) -> None:
-        super().part({**value, **ATTRIBUTES[value["name"]]} if isinstance(value, dict) and "cid" in value else value)
+    """Adds a mode and an mtime to the response to STAT."""
 
     def ok(self, value: Any = None) -> None:
-        super().ok({**value, **ATTRIBUTES["top"]} if isinstance(value, dict) and "entries" in value else value)
+        super().ok({**value, "mode": 0o500, "mtime": TIME} if isinstance(value, dict) and "entries" in value else value)
 
 
 @pytest.fixture
@@ -70,7 +85,7 @@ def test_private_file_is_private_while_downloading(telling: FakeNode, client: Cl
 
     telling.hooks["FETCH"] = fetch
     client.get(telling.put(random_bytes(70_000)), "file")
-    client.get(telling.put({b"tool": random_bytes(80_000)}), "folder")
+    client.get(telling.put({b"tool": preserved(PreservedFile, random_bytes(80_000), 0o6751)}), "folder")
     assert seen == [0o600, 0o600]
     assert mode_and_mtime("file") == (0o500, SECONDS)
 

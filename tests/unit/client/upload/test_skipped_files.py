@@ -15,7 +15,7 @@ from p2pfs.client.download.encrypted_metadata import read_attributes
 from p2pfs.core.protocol import wire
 from p2pfs.crypt.links import EncryptedLink as SealedLink
 from tests.unit.cli.runner import Runner, on_terminal
-from tests.unit.client.fake_node import FakeConnection, FakeNode, random_bytes
+from tests.unit.client.fake_node import FakeNode, random_bytes
 
 LARGE = wire.MAX_SMALL + 1000
 
@@ -127,18 +127,6 @@ def test_files_that_are_written_to(
     assert store(change) == (later, ["changed"])
 
 
-def test_store_falls_back_without_live_record(node: FakeNode, client: Client, here: Path) -> None:
-    def store(conn: FakeConnection, line: wire.Line) -> None:
-        conn.body(line.length)
-        assert wire.parse_record(conn.line()).verb.name == "LIVE"
-        del node.hooks["STORE"]
-        raise errors.UnknownVerb("'LIVE' is not one of FILE SMALL")
-
-    node.hooks["STORE"] = store
-    (here / "f").write_text("f")
-    assert client.store(here / "f", strict=False).left_out == []
-
-
 def test_command_reports_skipped_entries_and_exits_10(run: Runner, node: FakeNode) -> None:
     folder = run.folder / "d"
     folder.mkdir()
@@ -178,18 +166,6 @@ def test_lost_modes_warning_is_shown_once(run: Runner, node: FakeNode) -> None:
     messages = on_terminal(run, "store", "tool", "notes", "diary")[1]
     assert messages.count("some files are executable, which they will not be when you get them back") == 1
     assert run("store", "tool").stderr == b""
-
-
-def test_preserve_on_older_node_is_unsupported(node: FakeNode, client: Client, here: Path) -> None:
-    def store(conn: FakeConnection, line: wire.Line) -> None:
-        conn.body(line.length)
-        raise errors.UnknownVerb(f"{conn.line()!r} is not one of FILE SMALL")
-
-    node.hooks["STORE"] = store
-    (here / "f").write_text("f")
-    for strict in (True, False):
-        with pytest.raises(errors.Unsupported, match="older version, which cannot store modes"):
-            client.store(here / "f", preserve=True, strict=strict)
 
 
 def test_an_encrypted_directory_keeps_modes_and_times_where_no_node_sees_them(
