@@ -6,7 +6,6 @@ path, are rejected with a message that shows the correct form.
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, MutableMapping
@@ -50,13 +49,9 @@ class Setting(NamedTuple):
 # --- the file ----------------------------------------------------------------------------------------
 
 def decode(data: bytes, description: str, path: str) -> str:
-    """Decode a file as UTF-8, or as UTF-16 with a byte-order mark, and normalize line endings. Raises ConfigError.
-
-    Code pages are not guessed, because a wrong guess would corrupt a directory name.
-    """
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    """Decode a file as UTF-8, and normalize line endings. Raises ConfigError."""
     try:
-        text = data.decode("utf-16" if is_utf16 else "utf-8-sig")
+        text = data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise errors.ConfigError(

@@ -48,7 +48,7 @@ from p2pfs.core.swim.member import Member
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.crypt.links import MAX_CHARS
 from p2pfs.errors import Malformed, ProtocolError, UsageError
-from p2pfs.net import certificates, pem
+from p2pfs.net import certificates
 from p2pfs.node.handlers.admin.ledger import ConflictsRequest
 from p2pfs.node.handlers.requests import OPTIONS
 from p2pfs.node.members.handshake import parse_hello
@@ -447,7 +447,6 @@ TARGETS: dict[str, Target] = {
             ("[bucket ", "[key ", "]\n", "_file", " = ", "\n ", '"', " #", *declarations.BUCKET_SETTINGS),
         ),
         Target("apply-setting", declarations.parse_setting, (UsageError,), declarations.check_setting, _JSON),
-        Target("pem", pem.normalize, (), lambda it: it.decode("ascii"), ("-----BEGIN ", "-----", "\r", "\xef\xbb\xbf")),
         Target("iam-zip", lambda data: export_file.parse(data, "-"), (UsageError,), minio_iam.check_export),
         Target(
             "iam-documents", minio_iam.parse_documents, (UsageError, ProtocolError), minio_iam.check_export,

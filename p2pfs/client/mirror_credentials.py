@@ -29,7 +29,7 @@ def read_credentials(path: str, source: str, profile: str | None) -> dict[str, s
         raise errors.UsageError("a profile is for the credentials of an S3 server")
     try:
         return {
-            name: pem.read_file(os.path.expanduser(f"{path}/{name}"), 2 * MAX_FILE_CHARS).decode()[:MAX_FILE_CHARS]
+            name: pem.read_file(os.path.expanduser(f"{path}/{name}"), MAX_FILE_CHARS).decode()
             for name in ("ca.pem", "cert.pem", "key.pem")
         }
     except OSError as error:
@@ -52,13 +52,16 @@ def read_secrets(path: str) -> list[str]:
 
 
 def _read_s3(path: str, profile: str | None) -> dict[str, str]:
-    data = _read_bytes(path, "an S3 server needs an env file or an AWS credentials file")
+    data = _read_key_file(path)
     key = credentials_file.parse(data, path, profile)
     options = _options(ini.decode(data, "input from", path), key.access_key, profile)
     credentials = {"access_key": key.access_key, "secret_key": key.secret_key, "region": options.get("region", "")}
     if options.get("ca_bundle"):
         bundle = os.path.join(os.path.dirname(path), os.path.expanduser(options["ca_bundle"]))
-        text = pem.normalize(_read_bytes(bundle, f"{path} names it as the CA bundle")).decode()
+        try:
+            text = pem.read_file(bundle).decode()
+        except OSError as error:
+            raise errors.UsageError(f"{bundle}: {error.strerror}; {path} names it as the CA bundle") from None
         credentials["ca"] = "\n".join(_CERTIFICATE.findall(text))  # the file may have a private key too
         if not 0 < len(credentials["ca"]) <= MAX_CA_CHARS:
             raise errors.UsageError(f"{bundle} must have the server's CA in PEM format, in up to {MAX_CA_CHARS} bytes")
@@ -76,12 +79,14 @@ def _options(text: str, access_key: str, profile: str | None) -> dict[str, str]:
     }
 
 
-def _read_bytes(path: str, hint: str) -> bytes:
+def _read_key_file(path: str) -> bytes:
     try:
         with open(path, "rb") as file:
             return file.read(credentials_file.MAX_BYTES + 1)
     except OSError as error:
-        raise errors.UsageError(f"{path}: {error.strerror}; {hint}") from None
+        raise errors.UsageError(
+            f"{path}: {error.strerror}; an S3 server needs an env file or an AWS credentials file"
+        ) from None
 
 
 def _read(path: str) -> str:

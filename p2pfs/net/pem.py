@@ -1,9 +1,11 @@
-"""Reads PEM files as editors and shells save them, and hands them to OpenSSL, which takes only paths."""
+"""Reads PEM files, and hands them to OpenSSL, which takes only paths."""
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
+import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
@@ -13,21 +15,25 @@ if TYPE_CHECKING:
     import ssl
 
 MAX_BYTES = 16 * 1024 * 1024
-_NOT_ASCII = bytes((0, *range(128, 256)))
+_BEGIN_LINE = re.compile(r"^-----BEGIN [^-]+-----[ \t\r]*$", re.MULTILINE)
 
 File = str | os.PathLike[str]
 
 
-def normalize(data: bytes) -> bytes:
-    """Return the plain form. PEM is ASCII, so dropping all else undoes UTF-16 and byte-order marks anywhere."""
-    text = data.translate(None, _NOT_ASCII).replace(b"----------BEGIN ", b"-----\n-----BEGIN ")
-    return b"".join(line.strip() + b"\n" for line in text.splitlines())
-
-
 def read_file(path: File, max_bytes: int = MAX_BYTES) -> bytes:
-    """Return a file in its plain form. Raises OSError."""
-    with open(path, "rb") as file:
-        return normalize(file.read(max_bytes))
+    """Return a PEM file as ASCII, which is all that `ssl` takes as text. Raises OSError, also if it is not PEM."""
+    # Only comments and a byte-order mark have other bytes.
+    with open(path, encoding="ascii", errors="ignore", newline="") as file:
+        text = file.read(max_bytes)
+    if not _BEGIN_LINE.search(text):
+        raise OSError(errno.EINVAL, "no line is a -----BEGIN header; save it as PEM, in UTF-8", os.fspath(path))
+    return text.encode()
+
+
+def checked(path: File) -> File:
+    """Return the path of a PEM file. Raises OSError like `read_file`: OpenSSL would name neither file nor cause."""
+    read_file(path)
+    return path
 
 
 @contextlib.contextmanager
@@ -39,30 +45,14 @@ def in_memory(data: bytes) -> Iterator[str]:
         yield f"/proc/self/fd/{file.fileno()}"
 
 
-@contextlib.contextmanager
-def plain_file(path: File) -> Iterator[File]:
-    """Yield the path of a file's plain form. Most files have it already, and so need no /proc. Raises OSError."""
-    with open(path, "rb") as file:
-        data = file.read(MAX_BYTES)
-    if (plain := normalize(data)) == data and os.path.isfile(path):
-        yield path
-    else:
-        with in_memory(plain) as copy:
-            yield copy
-
-
 def trusting(ca_file: File | None) -> ssl.SSLContext:
     """Return a client's context that trusts `ca_file`, or else the system's authorities. Raises OSError."""
     import ssl  # the command line imports this module, and most commands need no TLS
 
-    if not ca_file:
-        return ssl.create_default_context()
-    with plain_file(ca_file) as path:
-        return ssl.create_default_context(cafile=path)
+    return ssl.create_default_context(cafile=checked(ca_file) if ca_file else None)
 
 
 def load_chain(context: ssl.SSLContext, cert: File, key: File) -> None:
     """Load a certificate chain and its key. Raises OSError."""
-    with plain_file(cert) as cert_path, plain_file(key) as key_path:
-        # With an empty passphrase, an encrypted key is an error instead of a prompt on the daemon's terminal.
-        context.load_cert_chain(cert_path, key_path, password="")
+    # With an empty passphrase, an encrypted key is an error instead of a prompt on the daemon's terminal.
+    context.load_cert_chain(checked(cert), checked(key), password="")

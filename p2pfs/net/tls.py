@@ -25,7 +25,7 @@ from typing import Any, NamedTuple, TypeVar
 from p2pfs import errors
 from p2pfs.core.auth import invitation, rights
 from p2pfs.core.auth.rights import Right
-from p2pfs.net.pem import in_memory, load_chain, plain_file
+from p2pfs.net.pem import checked, in_memory, load_chain
 from p2pfs.secret_files import require_private
 
 PEM = "-----BEGIN "
@@ -87,8 +87,7 @@ def _context(kind: type[C], protocol: int, ca: str, cert: str, key: str) -> C:
         if ca.startswith(PEM):
             context.load_verify_locations(cadata=ca)
         else:
-            with plain_file(ca) as path:
-                context.load_verify_locations(path)
+            context.load_verify_locations(checked(ca))
         load_chain(context, cert, key)
     except (OSError, ValueError) as error:
         raise errors.ConfigError(f"cannot use {ca}, {cert} and {key} for TLS: {error}") from None

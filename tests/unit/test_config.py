@@ -267,7 +267,7 @@ def test_list_continues_after_comment_or_blank_line(ini: Write, between: str) ->
     assert (cluster.seeds, cluster.replicas) == (("a:1", "c:1"), 2)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
 def test_a_file_as_any_editor_saves_it_is_read_alike(tmp_path: Path, encoding: str, end: str) -> None:
     path = tmp_path / "node.ini"
@@ -277,8 +277,8 @@ def test_a_file_as_any_editor_saves_it_is_read_alike(tmp_path: Path, encoding: s
     assert (node.name, node.data_dir) == ("nas", Path("/srv/Größe"))
 
 
-@pytest.mark.parametrize("encoding", ["cp1252", "utf-16-le", "utf-16-be", "utf-32"])
-def test_an_encoding_that_the_file_does_not_name_is_refused(tmp_path: Path, encoding: str) -> None:
+@pytest.mark.parametrize("encoding", ["cp1252", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+def test_another_encoding_is_refused(tmp_path: Path, encoding: str) -> None:
     path = tmp_path / "node.ini"
     path.write_bytes("# Größe\n[node]\nname = nas\n".encode(encoding))
     assert "save it as UTF-8" in refused(path=path)

@@ -197,8 +197,6 @@ class MasterKeysApi(ClientBase):
 
         with local_errors(path), open(path, "rb") as file:
             data = file.read(key_text.MAX_BYTES)
-        if data.startswith((b"\xff\xfe", b"\xfe\xff")):
-            data = data.decode("utf-16", "replace").encode()
         return key_export.decrypt(data, self._secrets.passphrase()) if key_export.is_encrypted(data) else data
 
     def import_master_keys(self, path: str | os.PathLike[str]) -> ImportedKeys:
@@ -217,7 +215,9 @@ class MasterKeysApi(ClientBase):
         else:
             keys, is_intact = key_text.parse(self._read_keys(source))
         if not keys and not recovery_keys:
-            raise errors.Corrupt(f"{source} has no intact master key; is it from `p2pfs-cli s3 kms export`?")
+            raise errors.Corrupt(
+                f"{source} has no intact master key; is it from `p2pfs-cli s3 kms export`, and saved as UTF-8?"
+            )
         text = key_text.encode(keys).decode()
         response = self._ask_kms(self._deadline(), do="import", keys=text, recovery_keys=recovery_keys)
         added = decode(MasterKeys, response).versions

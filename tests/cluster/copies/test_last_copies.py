@@ -34,7 +34,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 
 @pytest.mark.parametrize(("old", "reason"), [
     (lambda: OTHER_KEY, "payroll version 1"), (lambda: OTHER_KEY[:-9], "damaged"),
-    (lambda: OTHER_KEY.decode().encode("utf-16"), "payroll version 1"),
+    (lambda: OTHER_KEY.decode().encode("utf-8-sig"), "payroll version 1"),
     (lambda: key_export.encrypt(OTHER_KEY, b"ours"), "payroll version 1"),
     (lambda: key_export.encrypt(OTHER_KEY, b"another"), "passphrase is wrong"),
 ])
@@ -44,6 +44,14 @@ def test_an_export_of_keys_does_not_replace_one_with_more(node: Node, tmp_path: 
     done = node.cli("s3", "kms", "export", "--force", str(file), check=False, env=environment)
     assert done.returncode == errors.Refused.exit_code and reason in done.stderr
     assert [it.read_bytes() for it in tmp_path.iterdir()] == [before]
+
+
+def test_keys_in_utf_16_are_refused_with_the_remedy_and_never_overwritten(node: Node, tmp_path: Path) -> None:
+    (file := tmp_path / "keys").write_bytes(before := OTHER_KEY.decode().encode("utf-16"))
+    done = node.cli("s3", "kms", "import", str(file), check=False)
+    assert done.returncode == errors.Corrupt.exit_code and str(file) in done.stderr and "UTF-8" in done.stderr
+    node.cli("s3", "kms", "export", "--force", str(file))
+    assert [it.read_bytes() for it in tmp_path.glob("keys.*")] == [before]
 
 
 def test_an_export_of_keys_sets_aside_what_it_cannot_read(node: Node, tmp_path: Path) -> None:

@@ -82,7 +82,8 @@ def test_a_new_cluster_gets_all_after_a_dry_run_that_changes_nothing(tmp_path, f
     path = file(
         "[key app]\r\nbuckets = one, two\r\nsecret_file = secret\r\n[bucket two]\r\n[bucket one]\r\nquota = 1MiB\r\n"
         "lock = Governance 30d\r\nencryption = on\r\nparity = off\r\npolicy_file = policy.json\r\n"
-        'lifecycle = {"Rules": [{"Status": "Enabled",\r\n  "Filter": {}, "Expiration": {"Days": 90}}]}\r\n', "utf-16",
+        'lifecycle = {"Rules": [{"Status": "Enabled",\r\n  "Filter": {}, "Expiration": {"Days": 90}}]}\r\n',
+        "utf-8-sig",
     )
     with serving(tmp_path, with_key=False) as (node,):
         planned = node.cli("apply", "--dry-run", path).stdout

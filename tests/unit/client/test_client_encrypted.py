@@ -404,7 +404,7 @@ def test_client_ini(node: FakeNode, here: Path, no_settings: Path, key_file: Pat
         assert "hunter2" not in str(caught.value)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("end", ["\r\n", "\r"])
 def test_a_client_ini_as_any_editor_saves_it(no_settings: Path, encoding: str, end: str) -> None:
     no_settings.parent.mkdir(parents=True)

@@ -15,7 +15,7 @@ COMPOSE = SERVICE + "   MINIO_ROOT_USER: loki\n   MINIO_ROOT_PASSWORD: %s\n"
 PROFILES = f"[default]\n{ENV.replace('loki', 'other')}[profile logs]\n{ENV}[empty]\nregion = x\n"
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("text", [
     ENV,
     f"# AWS_ACCESS_KEY_ID=old\nexport A=b AWS_ACCESS_KEY_ID='loki' AWS_SECRET_ACCESS_KEY=\"{SECRET}\"  # note\n",
@@ -87,7 +87,7 @@ def test_refusals_name_the_cause_and_not_the_secret(text: str, cause: str) -> No
     assert SECRET not in str(caught.value)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("delimiter", ",;\t")
 def test_both_csv_layouts_of_aws(encoding: str, delimiter: str) -> None:
     short, long = (it.replace(",", delimiter).encode(encoding) for it in (

@@ -1,4 +1,4 @@
-"""Every reader of PEM files takes them as editors and shells on Windows save them."""
+"""Every reader of PEM files takes what OpenSSL takes, and names a file that is not PEM."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from devtools.harness.certificates import self_signed
+from p2pfs import errors
 from p2pfs.client.download.update_directory import copy_ranges
 from p2pfs.client.mirror_credentials import read_credentials
 from p2pfs.config.oidc import Provider
@@ -25,10 +26,7 @@ from p2pfs.node.mirror import cluster_link
 FORMS: dict[str, Callable[[str], bytes]] = {
     "byte-order mark": lambda text: text.encode("utf-8-sig"),
     "joined, each with a mark": lambda text: re.sub("(?=-----BEGIN)", "\ufeff", text).encode(),
-    "UTF-16": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
-    "CR": lambda text: text.replace("\n", "\r").encode(),
-    "indented": lambda text: re.sub("(?m)^", "  ", text).encode(),
-    "joined without a final newline": lambda text: text.replace("-\n-", "--").strip().encode(),
+    "CRLF": lambda text: text.replace("\n", "\r\n").encode(),
     "a comment in Latin-1": lambda text: f"# Zürich\n{text}".encode("latin-1"),
 }
 
@@ -53,6 +51,19 @@ def test_forms(tmp_path: Path, form: str) -> None:
     contents = certificate_watcher._read([cert, key, ca])
     assert certificate_watcher._check([cert, key, ca], contents) and b"".join(contents).isascii()
     assert Identity._read_id(str(cert)) == id
+
+
+@pytest.mark.parametrize("name", ["ca.pem", "cert.pem", "key.pem"])
+@pytest.mark.parametrize(("encoding", "end"), [("utf-16", "\r\n"), ("utf-8", "\r")])
+def test_a_file_that_is_not_pem_is_named(tmp_path: Path, name: str, encoding: str, end: str) -> None:
+    (cert, key), ca, wrong = self_signed(tmp_path), tmp_path / "ca.pem", tmp_path / name
+    ca.write_text(cert.read_text())
+    wrong.write_text(wrong.read_text(), encoding, newline=end)
+    with pytest.raises(errors.ConfigError, match=rf"in UTF-8: '{re.escape(str(wrong))}'"):
+        tls.server_context(str(ca), str(cert), str(key))
+    for read in (lambda: read_credentials(str(tmp_path), "host:1", None), lambda: webhook_client.tls_context(wrong)):
+        with pytest.raises(errors.UsageError, match=rf"{name}.*save it as PEM, in UTF-8"):
+            read()
 
 
 def test_a_python_that_was_built_for_an_old_c_library(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -45,7 +45,7 @@ def test_the_users_patterns_outrank_those_in_the_tree(node: FakeNode, client: Cl
     assert stored(node, client.store(home, exclude=["cache", "!b.o"]).cid) == kept - {"src/cache/y"} | {"b.o"}
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("end", ["\n", "\r\n"])
 def test_files_of_patterns_are_read_as_people_save_them(home: Path, encoding: str, end: str) -> None:
     (home / "übrig").touch()
