@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Iterator
 from typing import Annotated, NamedTuple
 
-from p2pfs import errors
 from p2pfs.core.json_records import (
     REQUIRED,
     Count,
@@ -105,12 +102,3 @@ class DiskReport(NamedTuple):
 
 ReportedDisks = Annotated[tuple[DiskReport, ...], at_most(MAX_DISKS)]
 """The disks that one node reports."""
-
-
-@contextlib.contextmanager
-def explaining_older_node() -> Iterator[None]:
-    """Wrap a request to upgrade disks, which a node without packs takes for invalid."""
-    try:
-        yield
-    except (errors.UnknownVerb, errors.UsageError):
-        raise errors.Refused("the node is of an older version, which has no packs; upgrade it first") from None

@@ -79,8 +79,8 @@ class Router:
     def configure(self, config: dict[str, Any]) -> None:
         """Apply the configuration sent by the node."""
         options = html_pages.LOGIN_OPTIONS
-        options.accepts_keys = config.get("key_login", False)
-        options.federation.configure(config.get("oidc", {}))
+        options.accepts_keys = config["key_login"]
+        options.federation.configure(config["oidc"])
         self.authenticator = Authenticator(self._node, config["anonymous"], config["names"], options.accepts_keys)
 
     def _guard(self, request: Request, principal: Principal) -> CallerNode:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import functools
 import json
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +32,14 @@ def upgrade_all(cluster: Cluster) -> None:
         use(node, None)
         node.options = {"gateway.listen": "", "s3.listen": ""} | node.options  # only one could bind the default
     cluster.start()
+
+
+def own_cli(node: Node, *args: str, input: str = "") -> str:
+    """Run the command of the node's own version, since today's needs 0.9.0. Return its output."""
+    command = [sys.executable, node.program.with_name("p2pfs-cli"), f"--node={node.control}", *args]
+    done = subprocess.run(command, input=input, capture_output=True, text=True, timeout=WAIT_S, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
 
 
 def keep_way_back(node: Node) -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from devtools.harness.checkout import VERSION_0_8, checkout, is_in_history
 from devtools.harness.cluster import Cluster, wait_until
-from tests.released.mixed import WAIT_S, use
+from tests.released.mixed import WAIT_S, own_cli, use
 
 
 @pytest.mark.skipif(not is_in_history(VERSION_0_8), reason="git lacks that release")
@@ -15,9 +15,9 @@ def test_the_way_back_ends_with_the_command(tmp_path):
     def run(tree, name):
         use(node, tree)
         node.start()
-        node.cli("store", f"--name={name}", "-", input=name)
+        own_cli(node, "store", f"--name={name}", "-", input=name)
         names.append(name)
-        assert [node.cli("cat", it).stdout for it in names] == names
+        assert [own_cli(node, "cat", it) for it in names] == names
 
     old, names = checkout(VERSION_0_8, tmp_path / "tree"), []
     (disk := tmp_path / "disk").mkdir()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,11 +9,11 @@ import pytest
 
 from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import Cluster, Node
-from p2pfs import Client, errors
+from p2pfs import errors
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_client import NodeClient as Gateway
-from tests.released.mixed import use
+from tests.released.mixed import own_cli, use
 
 RELEASE = "2295955"
 FILES = ("s3://bkt/key", "s3://removed/key", "s3://No Bucket", "s3://later/key")
@@ -36,10 +35,9 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     use(node, checkout(RELEASE, folder / "release"))
     try:
         node.start()
-        with Client(node.control) as client:
-            for name in FILES:
-                client.store(io.BytesIO(name.encode()), name=name)
-            client.store(folder / "tree", name="s3://bkt/tree")
+        for name in FILES:
+            own_cli(node, "store", f"--name={name}", "-", input=name)
+        own_cli(node, "store", "--name=s3://bkt/tree", str(folder / "tree"))
         node.stop()
         use(node, None)
         node.options |= without

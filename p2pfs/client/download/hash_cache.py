@@ -17,8 +17,6 @@ from p2pfs.core.ipld.cid import CID
 
 TAG_BYTES = 36
 """Length of a tag, which is a zero-padded binary CID. Longer values are hashed."""
-ATTRS_UNKNOWN = b"mode and time"
-"""Marks files from a node that may be too old to report modes and times."""
 MIN_AGE_NS = 60 * 10**9
 """Writes through a memory mapping can take half a minute to show in a file's timestamps."""
 _ROW = struct.Struct(f"<QQqq{TAG_BYTES}s")

@@ -17,7 +17,7 @@ from p2pfs.client.download.encrypted_dir import EncryptedDirDownload
 from p2pfs.client.download.failures import UNDELIVERED, listed
 from p2pfs.client.download.get_directory import DirDownload
 from p2pfs.client.download.get_options import GetOptions
-from p2pfs.client.download.hash_cache import ATTRS_UNKNOWN, HashCache, content_tag
+from p2pfs.client.download.hash_cache import HashCache
 from p2pfs.client.download.matching_ranges import BlockRange
 from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs
 from p2pfs.client.download.staging_dir import mark_finished
@@ -127,12 +127,8 @@ class DirUpdate(DirDownload):
         return self._updater.filter_stale(links)
 
     def is_up_to_date(self, name: bytes, job: FileJob) -> bool:
-        """Compare a single-block file immediately. For other files, accept a tag cached by an earlier `get`."""
-        if branch.is_plain(job.cid):
-            return self._updater.matches_block(name, job.cid, job.size or 0)
-        return job.attrs == NO_ATTRS and self._updater.retag(
-            name, content_tag(job.cid, ATTRS_UNKNOWN), content_tag(job.cid)
-        )
+        """Compare a single-block file immediately."""
+        return branch.is_plain(job.cid) and self._updater.matches_block(name, job.cid, job.size or 0)
 
     def add_file(self, writer: TreeBuilder, name: bytes, job: FileJob) -> None:
         """Queue a file that may differ for a worker thread."""

@@ -11,7 +11,6 @@ from p2pfs.core.auth.revocations import KEY_LEASE_S, LOGOUT, REVOKED, WAS_REVOKE
 from p2pfs.core.buckets import events
 from p2pfs.core.buckets.rows import BUCKET, BUCKET_TTL_S, PARITY
 from p2pfs.core.content_coding import coding_of
-from p2pfs.core.features import Feature, require
 from p2pfs.core.ledger_merge import KEPT, MISSING, NOT_APPLIED, SKIPPED, MergePolicy, RestorePlan, RestoreTarget
 from p2pfs.core.master_keys import registry, wrapping
 from p2pfs.core.meta import ledger_conflicts
@@ -104,9 +103,6 @@ class Restorer:
                         item.row = self._services.access_keys.reencrypted(item.row)
                 elif item.row.row_key.kind == PARITY:
                     check_setting(self._services, value_of(item.row)["parity"])
-                elif item.row.row_key.kind == BUCKET:
-                    for feature in filter(None, map(Feature.that_adds, value_of(item.row))):
-                        require(feature, self._services.cluster.members())
         except (errors.Malformed, errors.Refused, errors.UsageError) as error:
             item.outcome, item.reason = SKIPPED, str(error)
 

@@ -7,8 +7,6 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.audit_counts import AuditCounts
-from p2pfs.core.json_records import decode
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
 from p2pfs.core.repair.affected_shards import parse_shards
@@ -94,8 +92,4 @@ class LossWatch(Worker):
         response = wire.parse_json(peer.call("probe", lambda it: it.request("HEALTH"), TIMEOUT_S), dict)
         (self._stuck.add if response.get("is_stuck") else self._stuck.discard)(peer.member.id)
         (self._idle.discard if response.get("is_busy", True) else self._idle.add)(peer.member.id)
-        if "missing_shards" in response:
-            missing = response["missing_shards"]
-            return _Report(parse_shards(missing), parse_shards(response.get("lost_shards", missing)))
-        # An older node does not say where.
-        return _EVERYTHING if decode(AuditCounts, response).missing_blocks else _NOTHING
+        return _Report(parse_shards(response.get("missing_shards")), parse_shards(response.get("lost_shards")))

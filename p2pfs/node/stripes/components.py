@@ -70,7 +70,7 @@ class StripeStore:
     def note_cuts(self, stripes: Sequence[Stripe]) -> None:
         """Make cut leaves readable before their map is indexed."""
         self.here.recent_cuts.add(stripes)
-        # While leaves may not be cut, the map is false. It must neither raise the format nor keep older members out.
+        # While leaves may not be cut, the map is false. It must not raise the format.
         self.here.has_cuts |= bool(stripes) and self.may_cut
 
     def add_unpinned_maps(self, blocks: Sequence[Block]) -> None:

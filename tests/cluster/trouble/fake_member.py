@@ -174,7 +174,7 @@ _HONEST: dict[str, Behaviour] = {
     "PUTS": _puts, "GETS": _gets,
     "DISCARD": _text(b"0"), "PIN": _json({"changed": 0}), "DIGESTS": _text(b"\n".join([b"0" * 32] * PARTITIONS)),
     "BUCKET": _bucket, "HEALTH": _json({**encode(AuditCounts()), "is_current": True, "is_running": False,
-                                          "oldest_scrub_s": None}),
+                                          "oldest_scrub_s": None, "missing_shards": "0", "lost_shards": "0"}),
 }
 
 

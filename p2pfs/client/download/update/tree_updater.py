@@ -145,13 +145,6 @@ class TreeUpdater(Replacer):
         self.hash_cache.add_if_stable(st, content_tag(cid))
         return True
 
-    def retag(self, name: bytes, tag: bytes, new_tag: bytes) -> bool:
-        """Return whether the file is cached under `tag`, and if so, cache it under `new_tag` instead."""
-        if any(self.filter_stale([(tag, name, 0)])):
-            return False
-        self.hash_cache.add(self._stack[-1].existing[name], new_tag)
-        return True
-
     def claim(self, name: bytes) -> Destination | None:
         """Validate the next entry's name and return its destination, or None if it cannot or may not be written."""
         current = self._stack[-1]

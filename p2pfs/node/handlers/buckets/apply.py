@@ -13,7 +13,6 @@ from p2pfs.core.buckets.names import NAME_RULE, is_bucket_name
 from p2pfs.core.buckets.read_only import claim_key
 from p2pfs.core.buckets.rows import BUCKET_TTL_S, DEFAULT_PARITY, BucketInfo
 from p2pfs.core.buckets.transactions import changes_bucket, write_bucket
-from p2pfs.core.features import Feature, require
 from p2pfs.core.json_records import encode
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, value_of
@@ -110,7 +109,6 @@ class _Planner:
         named = [it for it in SETTINGS["bucket"] if it in settings and it != "parity"]
         changed = [it for it in named if declared.set(it, settings[it])]
         bucket, change = declared.bucket, write_bucket(declared.bucket)
-        self._check_features(bucket, changed)
         if changed or old.seq == ABSENT:
             self._check_not_mirrored(name)
         if (parity := settings.get("parity", old_parity).lower().replace(" ", "")) != old_parity:
@@ -128,11 +126,6 @@ class _Planner:
         raft_node, claim = self._services.raft_node, claim_key(name)
         if raft_node.cached_rows([claim])[claim] is not None:
             check_outcome(claim)
-
-    def _check_features(self, bucket: BucketInfo, changed: list[str]) -> None:
-        features = [Feature.that_adds(it) for it in changed if getattr(bucket, it)]
-        for feature in filter(None, features):
-            require(feature, self._services.cluster.members())
 
     def _key(self, declaration: Declaration) -> _Plan:
         services, (_, name, settings) = self._services, declaration
