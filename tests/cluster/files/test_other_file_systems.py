@@ -13,6 +13,7 @@ import pytest
 
 from devtools.demo import is_same_tree
 from p2pfs import Client, errors
+from p2pfs.client.download.update_directory import Updated
 from tests.cluster.files.local_files import client as client
 from tests.cluster.files.local_files import files, make, store
 from tests.cluster.files.local_files import node as node
@@ -60,7 +61,7 @@ def test_a_directory_is_fetched_updated_and_stored(client: Client, kind: str, pr
         ref = store(client, make(tree, "photos/b.jpg"), preserve=preserve)
         client.get(ref, copy, update=True, delete=True)
         assert files(copy) == {"README", "photos/a.jpg", "photos/b.jpg"}
-        assert client.get(ref, copy, update=True, delete=True)[1:] == (0, 0, 3, 0, 0)
+        assert client.get(ref, copy, update=True, delete=True) == Updated(str(copy), 0, 0, 3, 0, 0)
         assert store(client, copy) == store(client, tree)
 
 

@@ -107,7 +107,8 @@ def test_update_syncs_directory(
     with open(copy / "sub/deep/big", "r+b") as big:
         big.seek(2 * MIB)
         big.write(b"changed")
-    assert client.get(ref, copy, update=True, dry_run=True, delete=True) == Updated(str(copy), 0, 2, 2, 1, 0)
+    planned = client.get(ref, copy, update=True, dry_run=True, delete=True)
+    assert planned._replace(changes=None) == Updated(str(copy), 0, 2, 2, 1, 0)
     assert (copy / "nothing").read_bytes() == b"something"
     with monkeypatch.context() as patch:
         sizes = count_bytes(client, patch)
@@ -145,7 +146,8 @@ def test_entries_of_another_type_are_replaced(clients: dict[str, Client], tmp_pa
     os.mkfifo(copy / "link")
     (copy / "nothing").mkdir()
     for dry_run in (True, False):
-        assert client.get(ref, copy, update=True, dry_run=dry_run) == Updated(str(copy), 2, 3, 0, 0, 0)
+        updated = client.get(ref, copy, update=True, dry_run=dry_run)
+        assert updated._replace(changes=None) == Updated(str(copy), 2, 3, 0, 0, 0)
     assert is_same_tree(tree, copy)
     assert (outside / "small").read_bytes() == b"of somebody else", "no link leads an update out"
     (copy / "nothing").unlink()

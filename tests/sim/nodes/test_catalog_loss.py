@@ -59,7 +59,7 @@ def test_restore_on_another_node(folder):
         a.ask("remove", ref)
         until(lambda: not names(b), "the tombstone is there")
         (restored,) = b.ask("restore", ref)
-        assert restored == (row.cid, "file") and restored.was_removed
+        assert restored == (row.cid, "file", True)
         until(lambda: names(a) and names(c), "it is known again")
     (again,) = b.ask("restore", "file")
     assert again == restored and not again.was_removed
