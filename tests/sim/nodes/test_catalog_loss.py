@@ -62,7 +62,7 @@ def test_restore_on_another_node(folder):
         assert restored == (row.cid, "file", True)
         until(lambda: names(a) and names(c), "it is known again")
     (again,) = b.ask("restore", "file")
-    assert again == restored and not again.was_removed
+    assert again == restored._replace(was_removed=False)
     assert c.ask("pins") == [row] and read(c, "file") == content
     with pytest.raises(errors.NotFound):
         b.ask("restore", "never-stored")
