@@ -29,6 +29,7 @@ from p2pfs.node.disks.block_counter import BlockCounter
 from p2pfs.node.disks.disk_manager import DiskManager, use_disks
 from p2pfs.node.disks.disk_monitor import DiskMonitor, node_weight
 from p2pfs.node.disks.metadata_copy_worker import MetadataCopyWorker
+from p2pfs.node.disks.open_disks import open_disks
 from p2pfs.node.disks.pack_worker import PackWorker
 from p2pfs.node.gateway_process import GatewaySupervisor, spool_limits
 from p2pfs.node.handlers import verb_table
@@ -78,13 +79,10 @@ from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.transfer.traffic_samples import TrafficLog
 from p2pfs.node.worker import Worker, with_parts
 from p2pfs.pacing.spool import Spool
-from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.datadir import WITH_DISKS, lock_data_dir, prepare_data_dir
-from p2pfs.store.disks.disk_set import DiskSet
+from p2pfs.store.datadir import lock_data_dir, prepare_data_dir
 from p2pfs.store.layout import TEMP
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY, SYNCED_PREFIX, Catalog
 from p2pfs.store.meta.clock_file import load_checkpoint, save_checkpoint
-from p2pfs.store.meta.ledger_recovery import keeping_vote
 from p2pfs.store.meta.members_file import COPIES, has_other_members, is_list_lost, load_members
 from p2pfs.store.meta.revoked_file import load_revoked, repair_revoked
 from p2pfs.store.metadata_copy.copier import MetadataCopier
@@ -128,12 +126,7 @@ class Node:
         self.identity = Identity(self._data_dir, self.config, self._invitations.context)
         self._invitations.load(self.identity.clusters)
         warn_if_id_unset(self.config, self.identity.id)
-        store = self._open_store()
-        local = LocalStore(store, self.config.node.disk_threads)
-        self._disks = DiskSet(str(self._data_dir), store, self.identity.id, self.config.storage.page_cache == "reread")
-        feature = WITH_DISKS if self.config.storage.disks else 0
-        with keeping_vote(self._data_dir / "ledger.sqlite", self.identity.id, feature):
-            use_disks(local, self._disks, self.config)
+        local, self._disks = open_disks(self.config, self.identity.id)
         usage = local.usage()
         checkpoint = load_checkpoint(self._data_dir)  # before the catalog is written
         catalog = self._open_catalog(bool(usage.blocks or not usage.is_exact or self._disks.unavailable()))
@@ -198,12 +191,6 @@ class Node:
             )
         repair_revoked(self._data_dir, revoked.all())
         return revoked
-
-    def _open_store(self) -> DiskStore:
-        storage = self.config.storage
-        return DiskStore(
-            self._data_dir, storage.max_size or None, storage.reserve_free, is_direct=storage.page_cache == "reread"
-        )
 
     def _open_catalog(self, may_have_blocks: bool) -> Catalog:
         catalog = Catalog(self._data_dir / "catalog.sqlite")
