@@ -8,6 +8,7 @@ This module supports these rules:
 
 - Every greenlet has a name and an owner (`Group`) that ends it. Exceptions are logged and counted, never swallowed.
 - Long-lived greenlets are started by `Group.loop` or `Group.supervise`, which restart them on failure.
+- A loop with nothing to do waits for a `Signal` or a deadline (`Idle`), and does not poll.
 - Slow disk or CPU work runs in a `NativePool`, a whole block at a time (a round trip costs ~26 us).
 - Every wait has a deadline.
 """
@@ -61,6 +62,8 @@ had nothing to do.
 """
 FAILURE_RESET_S = 300.0
 """After a worker has run for this long, its earlier failures no longer count."""
+IDLE_S = 60.0
+"""An idle loop looks again after this time, so that a change which no signal announces is late, and never lost."""
 THREAD_IDLE_S = 15.0
 """A pool's thread ends after it has not been needed for once to twice this time."""
 
@@ -112,6 +115,32 @@ def await_readable(fd: int, seconds: float) -> bool:
     return True
 
 
+class Signal:
+    """Announces that some state has changed, to the loops that have it in `wakes_on`."""
+
+    def __init__(self) -> None:
+        self.listeners: list[Event] = []
+
+    def notify(self) -> None:
+        """Wake the loops. Does not block; a native thread must not call it."""
+        for listener in self.listeners:
+            listener.set()
+
+
+class Idle(NamedTuple):
+    """What a step returns instead of seconds, if only a change or a deadline can give it more to do.
+
+    The next step follows once a signal has been notified since this one began, so none is missed.
+    """
+
+    min_s: float = 0.0
+    """The least pause, so that many changes share a step."""
+    max_s: float = IDLE_S
+
+
+Pause: TypeAlias = float | Idle
+
+
 class Group:
     """A set of greenlets with one owner. `close` kills them all, so none outlives its group."""
 
@@ -152,12 +181,14 @@ class Group:
         """Whether one of its greenlets is among `failing_workers`."""
         return any(worker.group is self and worker.is_failing for worker in _workers)
 
-    def loop(self, name: str, step: Callable[[], float], delay_s: float = 0.0) -> Greenlet:
-        """Call `step` forever; it returns the seconds until its next call.
+    def loop(
+        self, name: str, step: Callable[[], Pause], delay_s: float = 0.0, wakes_on: Sequence[Signal] = ()
+    ) -> Greenlet:
+        """Call `step` forever. It returns the seconds until its next call, or `Idle`, which these signals end.
 
         If it raises, the error is logged and counted, and it is retried after a backoff. See `failing_workers`.
         """
-        return self.spawn(name, _Worker(self, name).loop, step, delay_s)
+        return self.spawn(name, _Worker(self, name).loop, step, delay_s, wakes_on)
 
     def supervise(self, name: str, fn: Callable[..., object], *args: Any) -> Greenlet:
         """Run `fn(*args)`, which has its own loop, until it returns. If it raises, restart it as `loop` does."""
@@ -210,16 +241,31 @@ class _Worker:
         recovery_s = min(max(RECOVERY_S, 2 * self._last_uptime_s), FAILURE_RESET_S)
         return self._failures >= FAILING_AFTER and time.monotonic() - self._running_since < recovery_s
 
-    def loop(self, step: Callable[[], float], delay_s: float) -> None:
+    def loop(self, step: Callable[[], Pause], delay_s: float, signals: Sequence[Signal]) -> None:
         """See `Group.loop`."""
         def steps() -> None:
             while True:
-                pause_s = step()
+                changed.clear()
+                pause = step()
                 self._mark_running()
-                sleep(pause_s)
+                if isinstance(pause, Idle):
+                    earliest = time.monotonic() + pause.min_s
+                    changed.wait(pause.max_s)
+                    pause = max(0.0, earliest - time.monotonic())
+                due = time.monotonic() + pause
+                sleep(pause)
+                if pause:
+                    metrics.HUB_DELAY.observe(max(0.0, time.monotonic() - due))
 
-        sleep(delay_s)
-        self._restart(steps)
+        changed = Event()
+        for signal in signals:
+            signal.listeners.append(changed)
+        try:
+            sleep(delay_s)
+            self._restart(steps)
+        finally:
+            for signal in signals:
+                signal.listeners.remove(changed)
 
     def supervise(self, fn: Callable[[], object]) -> None:
         """See `Group.supervise`."""

@@ -215,7 +215,7 @@ GREENLET_FAILURES = _counter("greenlet_failures", "Uncaught exceptions in greenl
 SPOOL_LOSSES = _counter("spool_losses", "Times that a process had no room for the data of a slow transfer")
 HUB_DELAY = Histogram((0.001, 0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5))
 HUB_DELAY_SECONDS = DerivedMetric(
-    MetricInfo("p2pfs_hub_delay_seconds", "histogram", (), "Event loop delay, sampled twice a second"),
+    MetricInfo("p2pfs_hub_delay_seconds", "histogram", (), "Event loop delay, sampled when a background loop wakes"),
     lambda: [((), HUB_DELAY)],
 )
 BLOCKS_WRITTEN = _counter("blocks_written", "Blocks made durable on this node's disk")

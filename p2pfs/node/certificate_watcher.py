@@ -91,10 +91,16 @@ class CertificateWatcher(Worker):
         self._config, self._identity, self._gateways = config, identity, gateways
         self._https, self._cluster = _Files("gateway"), _Files("cluster")
         self._refreshing = green.Semaphore(1)
-        self._add_loop("watch", self.refresh, self.refresh())
+        self._reloaded = green.Signal()
+        self._look()
+        self._add_loop("watch", self._look, INTERVAL_S, [self._reloaded])
 
-    def refresh(self) -> float:
-        """Look at the files now, and return the seconds until the next look."""
+    def refresh(self) -> None:
+        """Look at the files now, because the configuration has changed."""
+        self._look()
+        self._reloaded.notify()
+
+    def _look(self) -> green.Pause:
         with self._refreshing:
             gateway, cluster = self._config().gateway, self._config().cluster
             self._https.read([it for it in (gateway.tls_cert, gateway.tls_key) if it], lambda: None)
@@ -104,7 +110,7 @@ class CertificateWatcher(Worker):
             self._cluster.read([it for it in (cluster.tls_cert, cluster.tls_key, cluster.tls_ca) if it], self._renew)
             for _, end in self._https.validity.values():
                 self._identity.expiries["https"] = end
-        return INTERVAL_S
+        return INTERVAL_S if gateway.tls_cert or cluster.tls_cert or any(pems.values()) else green.Idle()
 
     def _own_certificates(self) -> dict[str, str]:
         """They change with the date, the secret, the options and the machine's addresses."""

@@ -18,11 +18,13 @@ class Worker:
     def __init__(self, name: str, group: green.Group | None = None) -> None:
         self.name = name
         self._group = green.Group(name) if group is None else group
-        self._loops: list[tuple[str, Callable[[], float], float]] = []
+        self._loops: list[tuple[str, Callable[[], green.Pause], float, Sequence[green.Signal]]] = []
 
-    def _add_loop(self, name: str, step: Callable[[], float], delay_s: float = 0.0) -> None:
+    def _add_loop(
+        self, name: str, step: Callable[[], green.Pause], delay_s: float = 0.0, wakes_on: Sequence[green.Signal] = ()
+    ) -> None:
         """Have `start` pass these arguments to `Group.loop`."""
-        self._loops.append((name, step, delay_s))
+        self._loops.append((name, step, delay_s, wakes_on))
 
     def start(self) -> None:
         """Start the parts and the loops. It should not yield: other workers may have yet to set their callbacks."""

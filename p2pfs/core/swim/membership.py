@@ -7,7 +7,7 @@ that was itself stalled (stopped, swapped out or starved of CPU) does not suspec
 
 The driver owns the sockets and the clock. `now` is seconds on a monotonic clock. The driver must:
 
-- Call `tick` at least every `TICK_S`.
+- Call `tick` at least every `TICK_S`, unless `is_alone`.
 - Every `probe_interval_s`, ping `next_probe()` with `me` and `updates(limit, its id)`. If it responds within
   `probe_timeout_s`, or `busy_timeout_s` once its host has accepted the probe, `merge` its rows and call `probe_ok`.
   Otherwise ask the members that `probe_failed` returns to ping it, and call `indirect_ok` if one succeeds, or else
@@ -90,6 +90,11 @@ class Membership:
     def get(self, id: str) -> Member | None:
         """Return a member's row, which may be this node's, or None."""
         return self.me if id == self.me.id else self._table.get(id)
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether this node has heard of no other, so that no timer runs."""
+        return not any(self._table.known()) and not self._unconfirmed.pending(self._now)
 
     def members(self) -> list[Member]:
         """Return the rows of all members that have not left, this node first."""
@@ -368,7 +373,7 @@ class Membership:
         if math.isinf(gap):
             self._grace_start = now
         self._now = max(now, self._now)
-        if not self.timing.stall_s < gap < math.inf:
+        if not self.timing.stall_s < gap < math.inf or self.is_alone:
             return
         self.stalls += 1
         self._health.degrade()

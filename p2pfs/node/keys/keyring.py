@@ -69,6 +69,8 @@ class Keyring:
         """By fingerprint."""
         self.error = ""
         """Why the last attempt to save failed, or empty."""
+        self.changes = green.Signal()
+        """Notified after each `save` that leaves any keys."""
         self._saved: list[str] = []
         self._lock = green.Semaphore(1)
 
@@ -82,6 +84,8 @@ class Keyring:
             dropped = erased()
             keys = self.keys | {key.fingerprint: key for key in added}
             self.keys = {fingerprint: key for fingerprint, key in keys.items() if fingerprint not in dropped}
+            if self.keys:
+                self.changes.notify()
             try:
                 if self._cluster.has_disk_fault and self.path.is_relative_to(self._old_path.parent):
                     raise errors.NoSpace("its disk accepts no writes")  # never write into an empty mount point

@@ -82,21 +82,27 @@ class MasterKeyWorker(Worker):
         self._ledger = keys.ledger
         self._confirmed_ms = confirmed_ms
         # The loops are separate, so that a long pass over the rows does not delay a repair.
-        self._add_loop("sync", self._sync)
-        self._add_loop("register", self._register_used, delay_s=STEP_S)
-        self._add_loop("escrow", self._keep_in_escrow)
-        self._add_loop("lead", self._lead, delay_s=STEP_S)
+        changes = self._ledger.raft_node.changes, keys.keyring.changes
+        self._add_loop("sync", self._sync, wakes_on=changes)
+        self._add_loop("register", self._register_used, STEP_S, changes)
+        self._add_loop("escrow", self._keep_in_escrow, wakes_on=changes)
+        self._add_loop("lead", self._lead, STEP_S, changes)
+
+    @property
+    def _pause(self) -> green.Pause:
+        """With keys there is always something to watch: their file, the secrets and the time."""
+        return STEP_S if self._keys.keyring.keys or self._keys.unavailable else green.Idle(STEP_S)
 
     def problems(self) -> list[Problem]:
         """Report keys that this node lacks or cannot save."""
         return master_key_problems(self._keys)
 
-    def _sync(self) -> float:
+    def _sync(self) -> green.Pause:
         with contextlib.suppress(errors.Unready):  # the ledger is being replaced
             self._keys.sync()
-        return STEP_S
+        return self._pause
 
-    def _register_used(self) -> float:
+    def _register_used(self) -> green.Pause:
         """Register the keys that rows use without a registration, as after a damaged ledger or a discarded history.
 
         Otherwise no other member would fetch them, and neither `status` nor an export would miss them.
@@ -111,9 +117,9 @@ class MasterKeyWorker(Worker):
                         log.warning("the ledger had lost the master key %s, which is registered again", it.label)
         except (errors.Unreachable, errors.NoSpace, errors.DeadlinePassed, errors.Refused) as error:
             log.debug("master keys are registered later: %s", error)
-        return STEP_S
+        return self._pause
 
-    def _keep_in_escrow(self) -> float:
+    def _keep_in_escrow(self) -> green.Pause:
         """Add to the escrows after an upgrade, a new secret or a new kit, and for a key that another node has made."""
         def changed(registry: Registry) -> Iterator[Version]:
             secured = keys.securing()
@@ -127,9 +133,9 @@ class MasterKeyWorker(Worker):
                 keys.update(changed)
         except (errors.Unreachable, errors.NoSpace, errors.DeadlinePassed, errors.Refused) as error:
             log.debug("master keys are put in escrow later: %s", error)
-        return STEP_S
+        return self._pause
 
-    def _lead(self) -> float:
+    def _lead(self) -> green.Pause:
         if self._ledger.raft_node.raft.is_leader:
             try:
                 registry = self._keys.registry()
@@ -139,7 +145,7 @@ class MasterKeyWorker(Worker):
                 self._erase_due(registry)
             except (errors.Unreachable, errors.NoSpace, errors.DeadlinePassed) as error:
                 log.debug("the work on master keys continues later: %s", error)
-        return STEP_S
+        return self._pause
 
     def _rewrap(self, registry: Registry, named: NamedKey) -> None:
         """Make one pass over all rows. The key is done if no row that could be rewrapped is left."""

@@ -63,6 +63,9 @@ class Cluster:
         """Whether this node was draining when it started, and has had no request about that since."""
         self.on_change: Callable[[], None] | None = None
         """Called when shard ownership, reachability or a peer's disks change, and when this disk fails or recovers."""
+        self.changes = green.Signal()
+        """Notified with `on_change`, and when a member's state or incarnation changes."""
+        self._states: list[tuple[str, str, int]] = []
         self.disk_losses = DiskLosses()
         self.disk_counts: dict[str, int] = {}
         """`Member.all_disks` of those that are not draining, including dead ones. Native threads may read it."""
@@ -77,6 +80,10 @@ class Cluster:
         inputs = (candidates, reachable, self.has_disk_fault, disks)
         self.disk_counts = {it.id: it.all_disks for it in self.members() if not it.drains}
         self.disk_losses.observe(self.membership.members())
+        states = [(it.id, it.state, it.incarnation) for it in self.membership.snapshot()]
+        if (inputs, states) != (self._inputs, self._states):
+            self._states = states
+            self.changes.notify()
         if inputs != self._inputs:
             self._inputs = inputs
             self._placement = Placement(candidates)

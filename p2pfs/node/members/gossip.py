@@ -71,10 +71,11 @@ class Gossip(Worker):
 
     def start(self) -> None:
         """Start probing members, and contacting seeds while members are missing."""
-        self._group.loop("tick", self._tick)
-        self._group.loop("probe", self._probe_next)
-        self._group.loop("seeds", self._seed_discovery.discover)
-        self._group.loop("out-after", self._refresh_placement, delay_s=PLACEMENT_INTERVAL_S)
+        changes = [self.cluster.changes]
+        self._group.loop("tick", self._tick, wakes_on=changes)
+        self._group.loop("probe", self._probe_next, wakes_on=changes)
+        self._group.loop("seeds", self._seed_discovery.discover, wakes_on=[*changes, self._seed_discovery.new_seeds])
+        self._group.loop("out-after", self._refresh_placement, PLACEMENT_INTERVAL_S)
 
     def set_seeds(self, seeds: tuple[str, ...]) -> None:
         """Replace the configured seeds, and contact them immediately."""
@@ -226,8 +227,11 @@ class Gossip(Worker):
         self.cluster.changed()
         return PLACEMENT_INTERVAL_S
 
-    def _tick(self) -> float:
+    def _tick(self) -> green.Pause:
         membership, now = self.cluster.membership, time.monotonic()
+        if membership.is_alone:
+            self._due = math.inf
+            return green.Idle()
         self._apply_changes(membership.tick(now, max(0.0, now - self._due)))
         partner = membership.next_sync(now)
         if partner is not None:
@@ -236,7 +240,9 @@ class Gossip(Worker):
         self._due = time.monotonic() + TICK_S
         return TICK_S
 
-    def _probe_next(self) -> float:
+    def _probe_next(self) -> green.Pause:
+        if self.cluster.membership.is_alone:
+            return green.Idle()
         target = self.cluster.membership.next_probe(time.monotonic())
         if target is not None:
             self._group.spawn(f"probe-{target.name}", self._probe, target)

@@ -49,25 +49,27 @@ class SeedDiscovery:
         self._met = set[str]()
         """The addresses that have answered since the start, or at which a member was listed."""
         self._unmet_due = 0.0
+        self.new_seeds = green.Signal()
 
     def set_seeds(self, seeds: tuple[str, ...]) -> None:
         """Replace the seeds and reset the backoff."""
         self._seeds, self._backoff_s, self._unmet_due = seeds, RETRY_S, 0.0
+        self.new_seeds.notify()
 
-    def discover(self) -> float:
-        """Contact the unmet seeds, or all if this node is alone or lacks a member. Returns the seconds to wait."""
+    def discover(self) -> green.Pause:
+        """Contact the unmet seeds, or all if this node is alone or lacks a member."""
         dead, is_alone = self._cluster.dead_members(), not self._cluster.live_peers()
         if not is_alone and not dead and self._cluster.size >= self._cluster.expected_size:
             self._backoff_s = RETRY_S
             self._retry_unmet()
-            return RETRY_S
+            return green.Idle(RETRY_S) if self._met.issuperset(self._seeds) else RETRY_S
         known = [address for member in dead for address in member.addresses] if is_alone else []
         addresses = [it for it in dict.fromkeys([*self._seeds, *known]) if not self._is_known_at(it)]
         if self._contact(addresses, is_alone):
             self._backoff_s = RETRY_S
         elif addresses:
             self._backoff_s = min(2 * self._backoff_s, MAX_RETRY_S)
-        return self._backoff_s
+        return self._backoff_s if addresses else green.Idle(RETRY_S)
 
     def _retry_unmet(self) -> None:
         """These have their own timer, so that a stale seed does not delay the search for a member that dies."""

@@ -72,12 +72,13 @@ class AntiEntropy(Worker):
         self._failed: set[str] = set()
         """The members with which the last sync failed, or is overdue."""
         self._scheduled: set[str] = set()
-        self._wake = green.Event()
+        self._sync_wanted = green.Signal()
+        self._has_waited = False
         self._catching_up: set[str] = set()
         self._catch_up_batcher: Batcher[None, None] = Batcher(self._group, "catch-up", self._catch_up, 2**31)
         replicated_catalog.on_rebuilt = self._on_rebuilt
-        self._add_loop("sync", self._sync_round)
-        self._add_loop("watermarks", self._follow_clock)
+        self._add_loop("sync", self._sync_round, wakes_on=[self._sync_wanted])
+        self._add_loop("watermarks", self._follow_clock, wakes_on=[replicated_catalog.clock.went_back])
 
     def _on_rebuilt(self) -> None:
         self.watermarks.reset()
@@ -85,36 +86,32 @@ class AntiEntropy(Worker):
         for peer in self._cluster.live_peers():
             self.sync_soon(peer.member.id)
 
-    def _follow_clock(self) -> float:
+    def _follow_clock(self) -> green.Pause:
         """Drop watermarks while they can be seen to lie in the future. The next sync may come months later."""
-        went_back = self.replicated_catalog.clock.went_back
-        went_back.clear()
         try:
             self.watermarks.refresh()
             self.watermarks.save_drops()
         except errors.P2pfsError as error:
             log.warning("cannot check when the catalogs were last compared: %s", error)
             return WATERMARK_RETRY_S
-        went_back.wait()
-        return 0.0
+        return green.Idle()
 
     def sync_soon(self, id: str) -> None:
         """Schedule an immediate sync with a member that has joined or come back."""
         self._scheduled.add(id)
-        self._wake.set()
+        self._sync_wanted.notify()
 
-    def _sync_round(self) -> float:
-        self._wake.wait(self._sync_interval_s * random.uniform(0.8, 1.2))
-        self._wake.clear()
+    def _sync_round(self) -> green.Idle:
         ids = list(self._scheduled)
         self._scheduled.clear()
         peers = self._cluster.live_peers()
-        if not ids and peers:
+        if not ids and peers and self._has_waited:
             ids = [random.choice(peers).member.id]
         for peer in peers:
             if peer.member.id in ids:
                 self._try_sync(peer, may_skip=True)
-        return 0.0
+        self._has_waited = True
+        return green.Idle(max_s=self._sync_interval_s * random.uniform(0.8, 1.2))
 
     def catch_up(self) -> None:
         """Sync with the members that respond quickly, because a request names something that this node does not know.

@@ -51,9 +51,9 @@ class ClusterClock(Worker):
         """The number of members and the ids of the live peers, as of the last round."""
         self._own_offset = 0
         self._now_offset = _wall_ms()
-        self.went_back = green.Event()
-        """Set when `now_ms` has stepped back. Whoever waits for it clears it."""
-        self._add_loop("poll", self._tick)
+        self.went_back = green.Signal()
+        """Notified when `now_ms` has stepped back."""
+        self._add_loop("poll", self._tick, wakes_on=[cluster.changes])
         self._add_loop("save", self._checkpoint)
 
     def stop(self) -> None:
@@ -132,14 +132,14 @@ class ClusterClock(Worker):
         # A node whose seeds have not answered yet is not alone.
         return 2 if cluster.is_undiscovered else cluster.size, {peer.member.id for peer in cluster.live_peers()}
 
-    def _tick(self) -> float:
+    def _tick(self) -> green.Pause:
         members = self._members()
         is_urgent = not self._time.is_confirmed or members != self._polled
         interval_s = members[0] * (RETRY_S_PER_MEMBER if is_urgent else POLL_S_PER_MEMBER)
         if self._has_jumped() or time.monotonic() >= self._polled_at + interval_s:
             with self._polling:
                 self._poll()
-        return TICK_S
+        return green.Idle(TICK_S, POLL_S_PER_MEMBER) if members[0] == 1 and self._time.is_confirmed else TICK_S
 
     def _poll(self) -> None:
         members, was_confirmed = self._members(), self._time.is_confirmed
@@ -149,7 +149,7 @@ class ClusterClock(Worker):
         self._polled_at, self._polled, self._own_offset = time.monotonic(), members, wall_ms - uptime_ms
         previous, self._now_offset = self._now_offset, self.now_ms() - uptime_ms
         if self._now_offset < previous - PRECISION_MS:
-            self.went_back.set()
+            self.went_back.notify()
         confirmed_ms = self.confirmed_ms()
         age_clock.set_cluster_time(None if confirmed_ms is None else confirmed_ms * 1_000_000, is_alone=members[0] == 1)
         if confirmed_ms is None and was_confirmed:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
 
-from p2pfs import errors
+from p2pfs import errors, green
 from p2pfs.core.buckets import events
 from p2pfs.core.ledger_merge import KEY_USE
 from p2pfs.core.meta import ledger_conflicts
@@ -40,7 +40,7 @@ class ConflictReporter:
 
     def start(self) -> None:
         """Start the worker in the Raft node's greenlet group."""
-        self._raft_node.group.loop("report", self._step)
+        self._raft_node.group.loop("report", self._step, wakes_on=[self._raft_node.changes])
 
     @property
     def is_pending(self) -> bool:
@@ -48,7 +48,7 @@ class ConflictReporter:
         raft_node = self._raft_node
         return bool(self._superseded) or raft_node.ledger.is_partial or self._generation != raft_node.generation
 
-    def _step(self) -> float:
+    def _step(self) -> green.Pause:
         raft_node = self._raft_node
         if (generation := raft_node.generation) != self._generation:
             self._superseded = self._checks.run(lambda: ledger_recovery.superseded(raft_node.path))
@@ -58,7 +58,7 @@ class ConflictReporter:
                 while self._superseded:
                     self._record_conflicts(self._superseded[0])
                     del self._superseded[0]
-        return POLL_S
+        return POLL_S if self._superseded else green.Idle(POLL_S)
 
     def _record_conflicts(self, path: Path) -> None:
         raft_node, generation, recorded = self._raft_node, self._raft_node.generation, 0

@@ -54,8 +54,9 @@ class LedgerChecks:
 
     def start(self) -> None:
         """Start the periodic checks in the Raft node's greenlet group."""
-        self._raft_node.group.loop("maintain", self._maintain)
-        self._raft_node.group.loop("compare", self._compare, delay_s=COMPARE_S)
+        raft_node = self._raft_node
+        raft_node.group.loop("maintain", self._maintain, wakes_on=[raft_node.changes, raft_node.cluster.changes])
+        raft_node.group.loop("compare", self._compare, delay_s=COMPARE_S)
 
     def abort(self) -> None:
         """Abort long reads. Call it before stopping the greenlets that wait for them."""
@@ -96,10 +97,10 @@ class LedgerChecks:
         path = self._raft_node.path
         return self._raft_node.guarded(lambda: self.run(read))
 
-    def _maintain(self) -> float:
+    def _maintain(self) -> green.Idle:
         raft_node, ledger = self._raft_node, self._raft_node.ledger
         if not raft_node.applied.voters or raft_node.cluster.has_disk_fault:
-            return MAINTAIN_S
+            return green.Idle(MAINTAIN_S)
         with contextlib.suppress(errors.Unready, errors.Interrupted):  # ledger being replaced, or node stopping
             raft_node.run(ledger.reserve.refill)
             raft_node.is_disk_full = raft_node.run(ledger.reserve.is_needed)
@@ -110,7 +111,8 @@ class LedgerChecks:
                 self.verify()
             elif raft_node.run(lambda: ledger.journal.needs_rewrite):
                 self._rewrite_journal()
-        return MAINTAIN_S
+        # Another program may fill the disk, or free it.
+        return green.Idle(MAINTAIN_S, MAINTAIN_S if raft_node.is_disk_full or self.journal_error else SHRINK_S)
 
     def _shrink(self) -> None:
         ledger, self._shrunk_at = self._raft_node.ledger, time.monotonic()

@@ -50,10 +50,10 @@ class RaftCluster:
         self._out_after_s = out_after_s
         self._bootstrap = Bootstrap(raft_node.cluster.id)
         self._lock = green.Semaphore(1)
-        self._wake = green.Event()
+        self._ledger_found = green.Signal()
         self._raft_ids: dict[str, str] = {}
         """The Raft id that each member last reported. Voters need not report it: see `_raft_id_of`."""
-        self._raft_ids_changed = green.Event()
+        self._raft_ids_changed = green.Signal()
         self._voters = raft_node.raft.voters
         """The voters at the last review."""
         self._last_response = LedgerUpdate()
@@ -63,17 +63,14 @@ class RaftCluster:
 
     def start(self) -> None:
         """Start catching up from other nodes, and selecting voters while this node is the leader."""
-        self._raft_node.group.loop("learn", self._learn)
-        self._raft_node.group.loop("voters", self._review_voters)
+        group, reopened, members = self._raft_node.group, self._raft_node.reopened, self._raft_node.cluster.changes
+        group.loop("learn", self._learn, wakes_on=[self._ledger_found, members])
+        group.loop("voters", self._review_voters, wakes_on=[self._raft_ids_changed, reopened, members])
 
     # --- catching up ---------------------------------------------------------------------------------
 
-    def _learn(self) -> float:
-        self._wake.clear()
-        pause_s = self._learn_now()
-        if pause_s:
-            self._wake.wait(pause_s)
-        return 0.0
+    def _learn(self) -> green.Idle:
+        return green.Idle() if self._raft_node.cluster.size == 1 else green.Idle(max_s=self._learn_now())
 
     def _learn_now(self) -> float:
         """Fetch changes from a peer if necessary. Returns the seconds until the next attempt."""
@@ -162,15 +159,14 @@ class RaftCluster:
 
     def _note_raft_id(self, voter: str) -> None:
         if self._raft_id_of(member_of(voter)) != voter:
-            self._raft_ids_changed.set()
+            self._raft_ids_changed.notify()
         self._raft_ids[member_of(voter)] = voter
 
     # --- selecting voters ----------------------------------------------------------------------------
 
-    def _review_voters(self) -> float:
+    def _review_voters(self) -> green.Idle:
         """On the leader, change the voters if necessary, one change at a time."""
         raft_node = self._raft_node
-        self._raft_ids_changed.clear()
         if self._is_leaderless:
             raft_node.note_last_change()
         self._note_voters()
@@ -179,9 +175,8 @@ class RaftCluster:
             voters = next_voters(raft_node.raft.voters, self._candidates(), self._out_after_s)
             if voters != raft_node.raft.voters:
                 raft_node.enqueue(raft_node.raft.change_voters(since_boot_s(), voters))
-        is_settled = len(raft_node.raft.voters) > 2 and raft_node.raft.leader and not raft_node.raft.lost
-        self._raft_ids_changed.wait(POLL_S if is_settled else 1.0)
-        return 0.0
+        has_spare_voter = len(raft_node.raft.voters) > 2 and raft_node.raft.leader and not raft_node.raft.lost
+        return green.Idle() if raft_node.is_alone else green.Idle(max_s=POLL_S if has_spare_voter else 1.0)
 
     def _note_voters(self) -> None:
         """Forget the ledger ids that new voters reported earlier. Their voter ids are authoritative."""
@@ -295,7 +290,7 @@ class RaftCluster:
                 self.learn_from(peer)
                 silent.remove(peer.member.name)
             if self._raft_node.raft.voters:
-                self._wake.set()
+                self._ledger_found.notify()
                 return True
         if set(silent) - {it.name for it in (cluster.dead_members() if ignores_dead else ())}:
             raise errors.Unready(
@@ -337,7 +332,7 @@ class RaftCluster:
             voters = raft_node.applied.voters
             if voters and next_voters(voters, self._candidates(), self._out_after_s) == voters:
                 return
-            self._raft_ids_changed.set()
+            self._raft_ids_changed.notify()
             green.sleep(FIRST_VOTERS_STEP_S)
 
     def _request_promise(self, id: str) -> bool:
@@ -364,7 +359,7 @@ class RaftCluster:
         """Return the response to FOUND, by which `founder` announces that it wants to bootstrap the ledger."""
         members = [it.id for it in self._raft_node.cluster.members()]
         reply = self._bootstrap.handle_request(since_boot_s(), founder, self._raft_node.raft.voters, members)
-        self._wake.set()
+        self._ledger_found.notify()
         return wire.dump_json(reply._asdict())
 
 

@@ -92,6 +92,10 @@ class RaftNode:
         """Called on the hub after log entries were applied, with the entries and the new applied state."""
         self.on_events: Callable[[], None] = lambda: None
         """Called on the hub after a change, once any webhook has had an event."""
+        self.changes = green.Signal()
+        """Notified after entries were applied, and when the table is replaced or is due to be verified."""
+        self.reopened = green.Signal()
+        """Notified when `raft` is a new instance."""
         self.group = green.Group("ledger")
         self.generation = 0
         """The table's generation. After it changes, the same sequence numbers may denote different changes."""
@@ -147,6 +151,8 @@ class RaftNode:
             self.enqueue(raft.receive(since_boot_s(), sender, message))
 
         self._transport = RaftTransport(self.id, self.cluster, self.group, deliver)
+        self.reopened.notify()
+        self._wake_waiters()
 
     def _incident_command(self, voters: set[str]) -> bytes:
         """Return the command that closes the buckets because these voters may have lost acknowledged changes."""
@@ -170,7 +176,7 @@ class RaftNode:
         """Start executing steps and ticking the Raft timers."""
         self._delay_campaign()
         self.group.supervise("steps", self._work)
-        self.group.loop("tick", self._tick)
+        self.group.loop("tick", self._tick, wakes_on=[self.changes, self.cluster.changes])
 
     def _delay_campaign(self) -> None:
         if len(self.cluster.members()) > 1:
@@ -318,10 +324,16 @@ class RaftNode:
 
     # --- steps ---------------------------------------------------------------------------------------
 
-    def _tick(self) -> float:
+    @property
+    def is_alone(self) -> bool:
+        """Whether there is no other member, and no election to hold. Then no timer of Raft has any effect."""
+        raft = self.raft
+        return self.cluster.size == 1 and (not raft.voters or (raft.is_leader and raft.voters == (self.id,)))
+
+    def _tick(self) -> green.Pause:
         self.raft.flush_ms = FULL_DISK_MS if self.is_disk_full else min(self._flushes_ms)
         self.enqueue(self.raft.tick(since_boot_s()))
-        return TICK_S
+        return green.Idle(TICK_S) if self.is_alone else TICK_S
 
     def enqueue(self, step: RaftStep) -> None:
         """Queue a step after the pending ones. Call it immediately with each step that Raft returns."""
@@ -432,6 +444,7 @@ class RaftNode:
     def _wake_waiters(self) -> None:
         advanced, self._advanced = self._advanced, green.Event()
         advanced.set()
+        self.changes.notify()
 
     # --- replacing the ledger --------------------------------------------------------------------------
 
@@ -460,7 +473,6 @@ class RaftNode:
             self._retry_write(supersede)
         self._adopt(*self._retry_write(self._open))
         self._delay_campaign()
-        self._wake_waiters()
 
     # --- the table -------------------------------------------------------------------------------------
 
@@ -516,7 +528,9 @@ class RaftNode:
         chunk, rows = (None, []) if append else self.read_any(
             lambda reader: reader.snapshot_chunk(after, is_full_fetch)
         )
-        self.is_verification_due |= after < 0  # the last snapshot from this node may have been missing rows
+        if after < 0:  # the last snapshot from this node may have been missing rows
+            self.is_verification_due = True
+            self.changes.notify()
         if chunk is not None and chunk.source.snapshot_seq:
             raise errors.Unready(f"{self.name} has begun to fetch the ledger itself")
         digest = self.digest_at(chunk.source.seq) if chunk else None

@@ -133,8 +133,10 @@ class ReplicatedCatalog(Worker):
         """Called before this node publishes live records, and after it has published tombstones. It may block."""
         self.on_rebuilt: Callable[[], None] | None = None
         """Called on the hub after a damaged database was rebuilt from the journal. Must not block."""
-        self._add_loop("expire", self.expire)
-        self._add_loop("journal", self._compact_journal)
+        self.changes = green.Signal()
+        """Notified with `on_change` and `on_rebuilt`."""
+        self._add_loop("expire", self.expire, wakes_on=[self.changes])
+        self._add_loop("journal", self._compact_journal, wakes_on=[self.changes])
         self._add_loop("check", self._check_regularly, delay_s=CHECK_S)
 
     def stop(self) -> None:
@@ -153,8 +155,10 @@ class ReplicatedCatalog(Worker):
         except OSError as error:  # on XFS, even `stat` fails after a disk error
             raise disk_error(f"cannot use {self.catalog.path}", error) from error
         finally:
-            if self.catalog.quarantined != before and self.on_rebuilt:
-                self.on_rebuilt()
+            if self.catalog.quarantined != before:
+                self.changes.notify()
+                if self.on_rebuilt:
+                    self.on_rebuilt()
 
     def _run(self, job: Callable[..., T], args: tuple[Any, ...], kwargs: dict[str, Any]) -> T:
         catalog = self.catalog
@@ -190,7 +194,7 @@ class ReplicatedCatalog(Worker):
             "or remove pins, and no garbage is collected. Buckets are not affected"
         ), (Advice("wait"),))]
 
-    def expire(self) -> float:
+    def expire(self) -> green.Pause:
         """Remove expired pins. Every node does this on its own, so the removal needs no replication."""
         try:
             with self._announcing():
@@ -199,7 +203,7 @@ class ReplicatedCatalog(Worker):
         except errors.NoSpace as error:
             log.warning("expired pins are not removed yet: %s", error)
             return JOURNAL_RETRY_S
-        return EXPIRE_S
+        return EXPIRE_S if self.run(self.catalog.has_expiring) else green.Idle(EXPIRE_S)
 
     def merge(self, records: Iterable[Pin], is_bulk: bool = False) -> list[Pin]:
         """Merge records durably, and return those that changed the catalog. Skips stamps too far in the future.
@@ -243,6 +247,7 @@ class ReplicatedCatalog(Worker):
         counts = self.run(self.catalog.counts)
         metrics.PINS.set(counts.live)
         metrics.TOMBSTONES.set(counts.removed)
+        self.changes.notify()
         if self.on_change:
             self.on_change(changed)
 
@@ -419,10 +424,10 @@ class ReplicatedCatalog(Worker):
             green.sleep(pause_after(time.monotonic() - begin, 1, most_s=1.0))  # leave time for new pins and other work
             begin = time.monotonic()
 
-    def _compact_journal(self) -> float:
+    def _compact_journal(self) -> green.Pause:
         try:
             self._run_steps(self.catalog.compaction_steps())
         except errors.NoSpace as error:
             log.warning("%s; retrying in %g s", error, JOURNAL_RETRY_S)
             return JOURNAL_RETRY_S
-        return JOURNAL_S
+        return green.Idle(JOURNAL_S)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import time
 
-from p2pfs import green, metrics
+from p2pfs import green
 from p2pfs.core.problems import without_amounts
 from p2pfs.node.services import Services
 from p2pfs.node.status.health import local_faults
@@ -19,12 +19,12 @@ from p2pfs.node.worker import Worker
 log = logging.getLogger(__name__)
 
 INTERVAL_S = 2.0
-HUB_SAMPLE_S = 0.5
-"""How often the latency of the gevent hub is sampled."""
+HEALTHY_INTERVAL_S = 10.0
+"""How often a healthy node looks for the faults that no signal announces, such as an address that it has lost."""
 
 
 class HealthMonitor(Worker):
-    """A node's background worker that polls its faults and logs the changes."""
+    """A node's background worker that watches its faults and logs the changes."""
 
     def __init__(self, services: Services) -> None:
         super().__init__("health")
@@ -33,13 +33,10 @@ class HealthMonitor(Worker):
         self._logged: dict[str, str] = {}
         self._audited_peers: set[str] = set()
         self._audit_at, self._pause_s = 0.0, INTERVAL_S
+        changes = services.cluster.changes, services.replicated_catalog.changes, services.raft_node.changes
+        self._add_loop("monitor", self._step, INTERVAL_S, changes)
 
-    def start(self) -> None:
-        """Start polling every INTERVAL_S, and measuring how late the event loop is."""
-        self._group.loop("monitor", self._step, delay_s=INTERVAL_S)
-        self._group.supervise("hub-delay", _measure_hub_delay)
-
-    def _step(self) -> float:
+    def _step(self) -> green.Pause:
         before = self._seen
         self.log_changes(local_faults(self._services))
         is_counted = self._services.audit.is_current and self._seen <= self._logged.keys()
@@ -47,7 +44,8 @@ class HealthMonitor(Worker):
         if before and not self._seen and self._services.audit.report.gc_blocker:
             self._services.audit.retry_collection()  # otherwise `status` shows the stale reason for up to an hour
         self._recheck_catalog(time.monotonic())
-        return INTERVAL_S
+        is_healthy = is_counted and not (self._seen or self._logged)
+        return green.Idle(INTERVAL_S, HEALTHY_INTERVAL_S) if is_healthy else INTERVAL_S
 
     def _what_works(self) -> dict[str, bool]:
         members = {it.name: it.state != "dead" for it in self._services.cluster.members()}
@@ -78,10 +76,3 @@ class HealthMonitor(Worker):
             services.audit.run()
             self._pause_s *= 2
             self._audit_at = now + self._pause_s
-
-
-def _measure_hub_delay() -> None:
-    while True:
-        due = time.monotonic() + HUB_SAMPLE_S
-        green.sleep(HUB_SAMPLE_S)
-        metrics.HUB_DELAY.observe(max(0.0, time.monotonic() - due))

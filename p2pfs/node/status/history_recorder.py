@@ -14,8 +14,6 @@ from p2pfs.store.record_file import HISTORY
 
 log = logging.getLogger(__name__)
 
-INTERVAL_S = 60.0
-
 
 class HistoryRecorder(Worker):
     """Saves `services.history` after each event."""
@@ -23,23 +21,22 @@ class HistoryRecorder(Worker):
     def __init__(self, services: Services) -> None:
         super().__init__("history")
         self._services = services
-        self._changed = green.Event()
-        services.history = History(services.local.run(HISTORY.load, services.config.node.data_dir), self._changed.set)
+        self._changed = green.Signal()
+        events = services.local.run(HISTORY.load, services.config.node.data_dir)
+        services.history = History(events, self._changed.notify)
         self._saved = services.history.events
-        self._add_loop("record", self._step)
+        self._add_loop("record", self._step, wakes_on=[self._changed])
 
-    def _step(self) -> float:
+    def _step(self) -> green.Idle:
         services = self._services
         note_scrub(services)
-        self._changed.clear()
         if (events := services.history.events) is not self._saved and not services.cluster.has_disk_fault:
             try:
                 services.local.run(HISTORY.save, services.config.node.data_dir, events)
                 self._saved = events
             except errors.P2pfsError as error:  # a full or failing disk is what the events may be about
                 log.debug("cannot save the history: %s", error)
-        self._changed.wait(INTERVAL_S)
-        return 0.0
+        return green.Idle()
 
 
 def note_scrub(services: Services) -> None:

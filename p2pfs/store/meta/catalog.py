@@ -314,6 +314,10 @@ class Catalog(PinSearch):
                 self._counts[pin.removed] += 1
         return changed
 
+    def has_expiring(self) -> bool:
+        """Return whether any record has an expiry, so that the time alone can change it."""
+        return any(self._select("removed = ? AND expires IS NOT NULL LIMIT 1", removed) for removed in (0, 1))
+
     def purge(self, until_ms: int) -> int:
         """Durably delete the tombstones older than `until_ms`, reject them in future, and return the count deleted."""
         digests, purged = list(self._digests), 0
