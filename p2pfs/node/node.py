@@ -39,6 +39,7 @@ from p2pfs.node.keys.master_key_worker import MasterKeyWorker
 from p2pfs.node.keys.master_keys import MasterKeys
 from p2pfs.node.keys.recovery_keys import RecoveryKeys
 from p2pfs.node.keys.revocations import Revoker
+from p2pfs.node.ledger_rules import ledger_rules
 from p2pfs.node.listeners import ListenerWatcher, options_with_host
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.gossip import Gossip
@@ -236,10 +237,11 @@ class Node:
         tail = TailWriter(lambda: self._disks.is_used, lambda *changes: local.run(self._copier.append, *changes))
         replicated_catalog = ReplicatedCatalog(catalog, cluster, self._data_dir / "catalog.jsonl", clock, tail)
         anti_entropy = AntiEntropy(replicated_catalog, cluster, self._data_dir, config.repair.sync_interval)
-        ledger = ReplicatedLedger(self._data_dir, cluster, config.repair.out_after, tail)
+        rules = ledger_rules(self._max_backlog)
+        ledger = ReplicatedLedger(self._data_dir, cluster, config.repair.out_after, tail, rules)
         ledger.checks.allows_routine = self._disks.sleep.allows_routine
-        notifier = Notifier(ledger.raft_node, ledger.proposer)
-        notifier.configure(local.run(prepare_senders, config), config.s3.webhook_backlog)
+        notifier = Notifier(ledger.raft_node, ledger.proposer, self._max_backlog)
+        notifier.configure(local.run(prepare_senders, config))
 
         def check_collectable() -> None:
             local.run(self._guard.check_collectable)
@@ -325,6 +327,9 @@ class Node:
     def _replicas(self) -> int:
         return self.config.cluster.replicas
 
+    def _max_backlog(self) -> int:
+        return self.config.s3.webhook_backlog
+
     def _disk_replicas(self) -> int:
         return parity_replicas(self.config.cluster.parity) or self._replicas()
 
@@ -354,7 +359,7 @@ class Node:
             services.gossip, self._saver, services.anti_entropy,
             LifecycleWorker(
                 services.raft_node, services.proposer, lambda: self.config.storage.gc_grace, clock.confirmed_ms,
-                lambda: services.audit.passes.collected_ms,
+                self._max_backlog, lambda: services.audit.passes.collected_ms,
             ),
             services.notifier, services.ledger, services.replicated_catalog, clock,
             services.reader.close, services.fetcher.close, cluster.peers.close,
@@ -420,7 +425,7 @@ class Node:
             )
         self.services.cluster.out_after_s = config.repair.out_after
         self.services.cluster.expected_size = config.cluster.bootstrap_expect
-        self.services.notifier.configure(senders, config.s3.webhook_backlog)
+        self.services.notifier.configure(senders)
         self.services.gossip.set_seeds(config.cluster.seeds)
         self.services.cluster.changed()
         self.services.replicated_catalog.catalog.max_records = config.storage.max_pins

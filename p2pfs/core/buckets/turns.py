@@ -12,8 +12,7 @@ from collections.abc import Callable, Iterator
 from typing import Protocol, TypeVar
 
 from p2pfs import errors
-from p2pfs.core.buckets.events import EVENT
-from p2pfs.core.meta.ledger import CLAIMED, NEWCOMER, RowKey, Turn, Txn
+from p2pfs.core.meta.ledger import CLAIMED, NEWCOMER, TOO_LARGE, RowKey, Turn, Txn
 
 MAX_WAIT_S = 20.0
 """A writer that has not had its turn by then is refused as overload, before its client times out."""
@@ -87,7 +86,7 @@ class Turns:
                 turn, has_claim = Turn(writer, int((self._now_s() - began_s) * 1000)), False
                 if not isinstance(outcome := submit(change._replace(turn=turn)), RowKey):
                     return result
-                if outcome == RowKey(EVENT):
+                if outcome == TOO_LARGE:
                     raise errors.TooBig("the change and its event notifications do not fit in one transaction")
                 has_claim = outcome != CLAIMED
                 if self._now_s() > began_s + MAX_WAIT_S:

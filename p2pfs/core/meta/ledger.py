@@ -53,6 +53,8 @@ class RowKey(NamedTuple):
 
 CLAIMED = RowKey("claimed")
 """The outcome of a transaction that must let an older writer go first (`core/meta/claims.py`)."""
+TOO_LARGE = RowKey("event")
+"""The outcome of a transaction that fits in no Raft entry with the rows that it causes, which are mostly events."""
 
 
 class Row(NamedTuple):

@@ -10,9 +10,19 @@ import functools
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 
-from p2pfs.core.buckets.events import EVENT
 from p2pfs.core.buckets.rows import OBJECT, WireRow
-from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_ROWS, MIN_VERSION, NEWCOMER, Origin, RowKey, Txn, weight
+from p2pfs.core.meta.ledger import (
+    ABSENT,
+    EXISTS,
+    MAX_ROWS,
+    MIN_VERSION,
+    NEWCOMER,
+    TOO_LARGE,
+    Origin,
+    RowKey,
+    Txn,
+    weight,
+)
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
 
 MAX_WEIGHT = 200 * 1024
@@ -94,7 +104,7 @@ class BatchTransaction:
             tuple(self._writes.items()), tuple(self._reads.items()), (), self._origin, tuple(self._first.values()),
             NEWCOMER,
         ))
-        self.has_too_many_events = outcome == RowKey(EVENT)
+        self.has_too_many_events = outcome == TOO_LARGE
         return not isinstance(outcome, RowKey)
 
     def _read(self, row_key: RowKey) -> WireRow | None:

@@ -25,7 +25,7 @@ from p2pfs.node.meta.ledger_bulk import commit_merged, scan_rows
 from p2pfs.node.meta.proposer import Proposer
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.worker import Worker
-from p2pfs.store.meta.event_outbox import Backlog
+from p2pfs.store.meta.event_outbox import BACKLOGS, Backlog
 
 log = logging.getLogger(__name__)
 
@@ -51,13 +51,14 @@ class LifecycleWorker(Worker):
 
     def __init__(
         self, raft_node: RaftNode, proposer: Proposer, grace_s: Callable[[], float],
-        confirmed_ms: Callable[[], int | None], collected_ms: Callable[[], int],
+        confirmed_ms: Callable[[], int | None], max_backlog: Callable[[], int], collected_ms: Callable[[], int],
     ) -> None:
         """Records of removed content stay for `grace_s`, and until they are older than `Passes.collected_ms`."""
         super().__init__("lifecycle", green.Group("ledger"))
         self._raft_node = raft_node
         self._proposer = proposer
         self._grace_s = grace_s
+        self._max_backlog = max_backlog
         self._collected_ms = collected_ms
         self._confirmed_ms = confirmed_ms
         self._scanned_at = -math.inf
@@ -149,8 +150,8 @@ class LifecycleWorker(Worker):
 
     def _await_webhooks(self) -> None:
         """Leave half of each backlog to the events of clients, as long as its webhook takes any."""
-        for target in self._raft_node.ledger.backlogs:
-            while (pending := self._pending_events(target)) > self._proposer.max_backlog // 2:
+        for target in self._raft_node.watched(BACKLOGS):
+            while (pending := self._pending_events(target)) > self._max_backlog() // 2:
                 if pending >= self._undelivered.get(target, math.inf):
                     break
                 self._undelivered[target] = pending
@@ -159,4 +160,4 @@ class LifecycleWorker(Worker):
                 self._undelivered.pop(target, None)
 
     def _pending_events(self, target: str) -> int:
-        return self._raft_node.ledger.backlogs.get(target, Backlog()).pending
+        return self._raft_node.watched(BACKLOGS).get(target, Backlog()).pending

@@ -10,7 +10,7 @@ import contextlib
 import functools
 import logging
 from array import array
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from p2pfs import errors, green, metrics
 from p2pfs.config import Config
@@ -26,6 +26,7 @@ from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.worker import Worker
 from p2pfs.store.age_clock import since_boot_s
 from p2pfs.store.meta import event_outbox
+from p2pfs.store.meta.event_outbox import BACKLOGS
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
 log = logging.getLogger(__name__)
@@ -46,10 +47,11 @@ def prepare_senders(config: Config) -> Senders:
 class Notifier(Worker):
     """A node's delivery of events."""
 
-    def __init__(self, raft_node: RaftNode, proposer: Proposer) -> None:
+    def __init__(self, raft_node: RaftNode, proposer: Proposer, max_backlog: Callable[[], int]) -> None:
         super().__init__("events", green.Group("ledger"))
         self._raft_node = raft_node
         self._proposer = proposer
+        self._max_backlog = max_backlog
         self._senders: Senders = {}
         self._workers: dict[str, green.Event] = {}
         """The webhooks that have a greenlet, each with the event that wakes it."""
@@ -58,34 +60,24 @@ class Notifier(Worker):
         """Events that are yet to be deleted. While that fails, as on a full disk, nothing is sent again."""
         self._in_rules: set[str] = set()
         """The webhooks that rules name. It is only kept current while `_problems` needs it."""
-        self._dropped = {target: backlog.dropped for target, backlog in raft_node.ledger.backlogs.items()}
+        self._dropped = {target: backlog.dropped for target, backlog in raft_node.watched(BACKLOGS).items()}
+        self._add_loop("events", self._wake_workers, wakes_on=[raft_node.changes])
+        self._add_loop("event-checks", self._check)
 
-    def configure(self, senders: Senders, max_backlog: int) -> None:
+    def configure(self, senders: Senders) -> None:
         """Use these webhooks from the next request on."""
-        self._senders, self._proposer.max_backlog = senders, max_backlog
+        self._senders = senders
 
-    def start(self) -> None:
-        """Start delivering whenever this node leads."""
-        self._raft_node.on_events = self._wake_workers
-        self._group.loop("events", self._tick)
-        self._group.loop("event-checks", self._check)
-
-    def stop(self) -> None:
-        """Stop delivering, also the events that Raft applies from now on."""
-        self._raft_node.on_events = lambda: None
-        super().stop()
-
-    def _tick(self) -> float:
-        self._wake_workers()
-        return TICK_S
-
-    def _wake_workers(self) -> None:
-        for target, backlog in self._raft_node.ledger.backlogs.items():
-            if backlog.pending and self._is_responsible(target):
-                if target not in self._workers:
-                    self._workers[target] = green.Event()
-                    self._group.supervise(f"webhook-{target}", self._work, target)
-                self._workers[target].set()
+    def _wake_workers(self) -> green.Idle:
+        waiting = [target for target, backlog in self._raft_node.watched(BACKLOGS).items() if backlog.pending]
+        for target in filter(self._is_responsible, waiting):
+            if target not in self._workers:
+                self._workers[target] = green.Event()
+                self._group.supervise(f"webhook-{target}", self._work, target)
+            self._workers[target].set()
+        if waiting:
+            return green.Idle(max_s=TICK_S)
+        return green.Idle(0.0 if self._senders else TICK_S)
 
     def _is_responsible(self, target: str) -> bool:
         return self._raft_node.raft.is_leader and target in self._senders
@@ -168,7 +160,7 @@ class Notifier(Worker):
     # --- reports -------------------------------------------------------------------------------------
 
     def _check(self) -> float:
-        backlogs = self._raft_node.ledger.backlogs
+        backlogs = self._raft_node.watched(BACKLOGS)
         for target, backlog in backlogs.items():
             if (count := backlog.dropped - self._dropped.get(target, 0)) > 0 and self._raft_node.raft.is_leader:
                 log.error("the backlog of the webhook %s is full: %d more events were dropped", target, count)
@@ -185,7 +177,7 @@ class Notifier(Worker):
 
     def _problems(self) -> Iterator[str]:
         raft_node = self._raft_node
-        for target, backlog in sorted(raft_node.ledger.backlogs.items()):
+        for target, backlog in sorted(raft_node.watched(BACKLOGS).items()):
             waiting = f"events waiting: {backlog.pending:,}"
             if not raft_node.raft.is_leader:
                 if target not in self._senders and target in self._in_rules and raft_node.id in raft_node.raft.voters:
@@ -212,8 +204,8 @@ class Notifier(Worker):
 
     def refresh_metrics(self) -> None:
         """Export the state of each webhook."""
-        backlogs = self._raft_node.ledger.backlogs
-        metrics.EVENTS_MAX_PENDING.set(self._proposer.max_backlog)
+        backlogs = self._raft_node.watched(BACKLOGS)
+        metrics.EVENTS_MAX_PENDING.set(self._max_backlog())
         for target in backlogs.keys() | self._senders.keys():
             backlog = backlogs.get(target, event_outbox.Backlog())
             is_lacking = self._raft_node.raft.is_leader and backlog.pending and target not in self._senders

@@ -9,8 +9,6 @@ from itertools import islice
 from pathlib import Path
 
 from p2pfs import errors, green
-from p2pfs.core.buckets import events
-from p2pfs.core.ledger_merge import KEY_USE
 from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import INCIDENT, Row, Txn
 from p2pfs.node.meta.ledger_bulk import submit
@@ -78,6 +76,7 @@ class ConflictReporter:
         def changes() -> list[Txn]:
             return self._raft_node.read(lambda reader: list(_conflicts(reader, discarded, batch)))
 
+        batch = [row for row in batch if row.row_key.kind not in self._raft_node.rules.transient_kinds]
         if not (new := changes()):
             return 0
         self._submit(new)
@@ -98,8 +97,7 @@ def _conflicts(reader: LedgerReader, discarded: SupersededLedger, rows: list[Row
     the node that rewrites the earlier one makes it the later, and removes it too.
     """
     histories = {kind.split(":")[1] for kind, _ in reader.usage_by_bucket() if kind.startswith(ledger_conflicts.PREFIX)}
-    ignored = (KEY_USE, *events.KINDS)  # nothing that an operator should have to resolve
-    for row in (row for row in rows if row.row_key.kind not in ignored and discarded.is_conflict(row, reader)):
+    for row in (row for row in rows if discarded.is_conflict(row, reader)):
         current, value = reader.row(row.row_key), row.value
         if row.row_key.kind.startswith((ledger_conflicts.PREFIX, INCIDENT)):
             if value is not None and current is None:

@@ -27,6 +27,7 @@ from p2pfs.node.meta.raft_transport import member_of
 from p2pfs.node.meta.tail_writer import TailWriter
 from p2pfs.node.worker import Worker
 from p2pfs.store.age_clock import since_boot_s
+from p2pfs.store.meta.ledger_rules import Rules
 
 PENDING_POLL_S = 0.3
 TRANSFER_S = 8.0
@@ -37,9 +38,9 @@ POLL_S = 0.05
 class ReplicatedLedger(Worker):
     """A node's Raft components. The constructor opens the ledger, and raises Refused or NoSpace."""
 
-    def __init__(self, data_dir: Path, cluster: Cluster, out_after_s: float, tail: TailWriter) -> None:
+    def __init__(self, data_dir: Path, cluster: Cluster, out_after_s: float, tail: TailWriter, rules: Rules) -> None:
         self._cluster = cluster
-        self.raft_node = RaftNode(data_dir / "ledger.sqlite", cluster, tail)
+        self.raft_node = RaftNode(data_dir / "ledger.sqlite", cluster, tail, rules)
         super().__init__("ledger", self.raft_node.group)
         self.raft_cluster = RaftCluster(self.raft_node, out_after_s)
         self.proposer = Proposer(self.raft_node, self.raft_cluster.find_ledger, self._no_leader_reason)

@@ -23,7 +23,6 @@ from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.raft_node import LedgerUpdate, RaftNode
 from p2pfs.node.meta.raft_transport import Abandoned, call_while
 from p2pfs.store.age_clock import since_boot_s
-from p2pfs.store.meta.event_outbox import MAX_BACKLOG
 from p2pfs.store.meta.raft_storage import encode_command
 
 T = TypeVar("T")
@@ -58,8 +57,6 @@ class Proposer:
         self.leader_is_silent = green.Event()
         self.on_undecided: Callable[[], None] = lambda: None
         """Called when a change fails in such a way that it may still be applied. It must not block."""
-        self.max_backlog = MAX_BACKLOG
-        """The limit on each webhook's undelivered events while this node leads."""
         self._raft_node = raft_node
         self._find_ledger = find_ledger
         self._outage = outage
@@ -271,7 +268,7 @@ class Proposer:
         before = self._proposed.seq if self._proposed.term == term else 0
         if not raft_node.wait_for(max(self.read_index(), before), COMMIT_S):
             raise errors.Unready("the previous change is not committed: voters do not answer, or a disk is slow")
-        rows, failed_keys = raft_node.run(raft_node.ledger.decide, changes, raft.applied.seq + 1, self.max_backlog)
+        rows, failed_keys = raft_node.run(raft_node.ledger.decide, changes, raft.applied.seq + 1, raft_node.rules)
         if raft is not raft_node.raft or raft.term != term:
             raise errors.Unready("the leader changed")
         seq = self._propose(encode_command(rows)) if rows else 0

@@ -15,7 +15,7 @@ import logging
 import math
 import random
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, ParamSpec, TypeVar, cast
 
@@ -41,8 +41,8 @@ from p2pfs.node.meta.tail_writer import TailWriter
 from p2pfs.store.age_clock import since_boot_s
 from p2pfs.store.datadir import disk_error
 from p2pfs.store.meta import ledger_recovery
-from p2pfs.store.meta.dead_links import LinkIndex
 from p2pfs.store.meta.ledger_reader import LedgerReader, WriteResult
+from p2pfs.store.meta.ledger_rules import Rules, Summary
 from p2pfs.store.meta.raft_storage import RaftStorage, encode_command
 
 log = logging.getLogger(__name__)
@@ -82,16 +82,17 @@ class LedgerUpdate(NamedTuple):
 class RaftNode:
     """The local ledger for greenlets. `on_change` is called on the hub with changed rows, and must not block."""
 
-    def __init__(self, path: Path, cluster: Cluster, tail: TailWriter, timing: RaftTiming | None = None) -> None:
+    def __init__(
+        self, path: Path, cluster: Cluster, tail: TailWriter, rules: Rules, timing: RaftTiming | None = None
+    ) -> None:
         """Open the ledger at `path`. Raises Refused, NoSpace."""
         self.path = path
         self.cluster = cluster
         self.tail = tail
+        self.rules = rules
         self.on_change: Callable[[WriteResult], None] = lambda changed: None
         self.on_apply: Callable[[Sequence[LogEntry], AppliedState], None] = lambda entries, applied: None
         """Called on the hub after log entries were applied, with the entries and the new applied state."""
-        self.on_events: Callable[[], None] = lambda: None
-        """Called on the hub after a change, once any webhook has had an event."""
         self.changes = green.Signal()
         """Notified after entries were applied, and when the table is replaced or is due to be verified."""
         self.reopened = green.Signal()
@@ -131,6 +132,7 @@ class RaftNode:
     def _open(self) -> tuple[RaftStorage, list[LedgerReader], PersistentState, int]:
         ledger = ledger_recovery.open_ledger(self.path, self.cluster.id, self._damage)
         self._damage = ""
+        ledger.watch(self.rules.summaries)
         return ledger, [LedgerReader(self.path) for _ in range(READERS)], ledger.saved(), ledger.digest
 
     def _adopt(self, ledger: RaftStorage, readers: list[LedgerReader], saved: PersistentState, digest: int) -> None:
@@ -259,13 +261,17 @@ class RaftNode:
             known = self._polled[query] = state, self.read(query)
         return cast(T, known[1])
 
-    def links(self) -> LinkIndex:
-        """Return the share links in the local table, usually without a job. Raises like `read`."""
+    def summary(self, summary: Summary[T]) -> Mapping[str, T]:
+        """Return `Ledger.summary` of the local table, usually without a job. Raises like `read`."""
         if not self.raft.voters:
             return {}
         self.check_complete(self.generation)
-        cached = self.ledger.cached_links
-        return self.run(self.ledger.links) if cached is None else cached
+        ledger = self.ledger
+        return ledger.summaries[summary] if ledger.is_current(summary) else self.run(ledger.summary, summary)
+
+    def watched(self, summary: Summary[T]) -> Mapping[str, T]:
+        """Return one of `rules.summaries`, also of an incomplete table. Does not block."""
+        return self.ledger.summaries[summary]
 
     def check_complete(self, generation: int) -> None:
         """Raise Unready unless the table is complete and still in the generation `generation`."""
@@ -437,8 +443,6 @@ class RaftNode:
         self.on_apply(entries, applied)
         if changed.rows:
             self.on_change(changed)
-        if self.ledger.backlogs:
-            self.on_events()
         self._wake_waiters()
 
     def _wake_waiters(self) -> None:

@@ -14,7 +14,7 @@ from p2pfs.net.client_connection import Connection
 from p2pfs.node.members.cluster_view import QUERY_TIMEOUT_S, Cluster
 from p2pfs.node.pins import share_targets
 from p2pfs.node.services import Services
-from p2pfs.store.meta.dead_links import LinkIndex, index_links
+from p2pfs.store.meta.dead_links import LINKS, LinkIndex, index_links
 
 log = logging.getLogger(__name__)
 
@@ -27,7 +27,7 @@ def end_dead_links(services: Services, records: Sequence[Pin]) -> None:
     if records[0].removed:
         services.revoker.catch_up()
     try:
-        index = services.raft_node.links()
+        index = services.raft_node.summary(LINKS).get("", {})
     except errors.Unready:  # pins do not need the ledger
         index = _links_of_peers(services.cluster)
     roots = {

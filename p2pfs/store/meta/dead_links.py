@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import collections
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 
 from p2pfs.core.auth import share_links
 from p2pfs.core.auth.share_links import Link, Target, folders_of
 from p2pfs.core.buckets.rows import BUCKET, OBJECT
-from p2pfs.core.meta.ledger import RowKey, Txn, prefix_end
+from p2pfs.core.meta.ledger import RowKey, Txn, prefix_end, weight
 from p2pfs.store.meta.ledger_reader import LedgerReader
+from p2pfs.store.meta.ledger_rules import Batch, Summary, Trigger
 
 PAGE_ROWS = 1000
 LinkIndex = dict[tuple[str, str], dict[str, dict[RowKey, Target]]]
@@ -32,21 +33,34 @@ def index_links(links: Iterable[tuple[RowKey, Target]]) -> LinkIndex:
     return dict(index)
 
 
-class DeadLinks:
-    """Serves one batch of changes. `current` returns a row's value after the earlier ones."""
+LINKS = Summary((share_links.KIND,), lambda reader, _: index_links(read_links(reader)))
 
-    def __init__(self, reader: LedgerReader, index: LinkIndex, current: Callable[[RowKey], str | None]) -> None:
-        self._reader, self._index, self._current = reader, index, current
 
-    def revived_by(self, change: Txn) -> list[RowKey]:
-        """Return the rows of the links that open nothing now, and would open something after the change."""
-        written = (row_key for row_key, value in change.rows if value is not None) if self._index else ()
-        return sorted({it for row_key in written for it in self._revived_by_row(row_key)})
+class DeadLinks(Trigger):
+    """Deletes the links that open nothing now, and would open something after a change."""
+
+    def __init__(self, batch: Batch) -> None:
+        super().__init__(batch)
+        self._index: LinkIndex = batch.summary(LINKS).get("", {})
+        self._revived: list[RowKey] = []
+
+    def prepare(self, change: Txn) -> int:
+        """See `Trigger`."""
+        if not self._index:
+            return 0
+        written = (row_key for row_key, value in change.rows if value is not None)
+        self._revived = sorted({it for row_key in written for it in self._revived_by_row(row_key)})
+        return sum(weight(it, None) for it in self._revived)
+
+    def accept(self) -> None:
+        """See `Trigger`."""
+        if self._revived:
+            self._batch.overlay.try_apply(Txn(tuple((row_key, None) for row_key in self._revived)))
 
     def _revived_by_row(self, row_key: RowKey) -> Iterator[RowKey]:
         bucket = {BUCKET: row_key.key, OBJECT: row_key.bucket}.get(row_key.kind, "")
         paths = self._index.get((share_links.BUCKET, bucket))
-        if not paths or self._current(row_key) is not None:
+        if not paths or self._batch.current(row_key) is not None:
             return
         if row_key.kind == BUCKET:
             yield from (link for links in paths.values() for link in links)
@@ -57,8 +71,8 @@ class DeadLinks:
 
     def _has_objects(self, bucket: str, prefix: str) -> bool:
         cursor = RowKey(OBJECT, bucket, prefix)
-        while self._current(cursor) is None:
-            if not (following := self._reader.after(cursor, 1, prefix_end(prefix))):
+        while self._batch.current(cursor) is None:
+            if not (following := self._batch.reader.after(cursor, 1, prefix_end(prefix))):
                 return False
             cursor = following[0].row_key
         return True

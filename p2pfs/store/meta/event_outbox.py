@@ -9,7 +9,8 @@ from __future__ import annotations
 import contextlib
 import functools
 import json
-from collections.abc import Callable, Iterable, Sequence
+import time
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors
@@ -21,16 +22,14 @@ from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION
 from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, value_of, weight
 from p2pfs.core.raft.messages import MAX_BODY_BYTES
 from p2pfs.store.meta.ledger_reader import LedgerReader
+from p2pfs.store.meta.ledger_rules import Batch, Summary, Trigger
 
 SLOTS = 2**20
-MAX_BACKLOG = 100_000
-"""The default limit on a webhook's undelivered events."""
+FULL_DISK_BACKLOG = 1000
+"""The limit on a webhook's undelivered events while the leader is short of space."""
 _COUNTER_BYTES = 512
 """An upper bound on the weight of an `outbox` row."""
 _SEQUENCER_BYTES = 40
-
-Addressed = list[tuple[str, QueuedEvent]]
-"""Events with the names of their webhooks."""
 
 
 class Backlog(NamedTuple):
@@ -52,6 +51,10 @@ def read_backlog(reader: LedgerReader, target: str) -> Backlog:
     row = reader.row(RowKey(OUTBOX, target))
     fields = {name: field for name, field in value_of(row).items() if name in Backlog._fields} if row else {}
     return Backlog(reader.usage(EVENT, target).rows, **fields)
+
+
+BACKLOGS = Summary((EVENT, OUTBOX), read_backlog)
+"""The queue of each webhook that ever had an event."""
 
 
 def oldest(reader: LedgerReader, target: str, limit: int, after: Row | None = None) -> list[Row]:
@@ -112,50 +115,39 @@ def bucket_rules(value: str | None) -> Sequence[Rule]:
     return ()
 
 
-class Outbox:
-    """Collects the events of a batch of changes that are evaluated in order."""
+class Outbox(Trigger):
+    """Queues the events of changes. Those for a webhook with a full backlog are only counted."""
 
-    def __init__(
-        self, reader: LedgerReader, current: Callable[[RowKey], str | None], max_backlog: int, now_ns: int
-    ) -> None:
-        """`current` returns a row's value after the changes that were accepted so far."""
-        self._reader = reader
-        self._current = current
-        self._max_backlog = max_backlog
-        self._now_ns = now_ns
+    def __init__(self, batch: Batch, max_backlog: int) -> None:
+        super().__init__(batch)
+        self._max_backlog = min(max_backlog, FULL_DISK_BACKLOG) if batch.is_short_of_space else max_backlog
+        self._now_ns = time.time_ns()
         self._backlogs: dict[str, Backlog] = {}
         self._free_slots: dict[str, int] = {}
+        self._events: list[tuple[str, QueuedEvent]] = []
+        """Those of the last change, with the names of their webhooks."""
         self._rows: list[tuple[RowKey, str]] = []
-        self._unweighed: list[Txn] = []
-        self._weight = 0
 
-    def events(self, change: Txn) -> Addressed:
-        """Return the events that a change would cause. Call this before it is applied."""
+    def prepare(self, change: Txn) -> int:
+        """See `Trigger`."""
+        current = self._batch.current
         names = {row_key.bucket for row_key, _ in change.rows if row_key.kind in (OBJECT, VERSION)}
-        rules = {name: it for name in names if (it := bucket_rules(self._current(RowKey(BUCKET, "", name))))}
-        return [
+        rules = {name: it for name in names if (it := bucket_rules(current(RowKey(BUCKET, "", name))))}
+        if not rules:
+            self._events = []
+            return 0
+        self._events = [
             (rule.target, event_messages.queued(event, rule, name, change.origin, self._now_ns // 1_000_000))
-            for event in events_of(change, rules, self._current)
+            for event in events_of(change, rules, current)
             for rule, name in event_rules.matching(rules[event.bucket], event.name, event.key)
-        ] if rules else []
+        ]
+        new_targets = {target for target, _ in self._events} - self._backlogs.keys()
+        event_bytes = sum(weight(RowKey(EVENT, target), it.value()) + _SEQUENCER_BYTES for target, it in self._events)
+        return event_bytes + _COUNTER_BYTES * len(new_targets)
 
-    def reserve(self, change: Txn, events: Addressed, other_bytes: int = 0) -> bool:
-        """Take room in the Raft entry for a change and the rows that it adds, or return False if there is none."""
-        if not (events or other_bytes or self._weight):  # a plain batch always fits, and weighing takes time
-            self._unweighed.append(change)
-            return True
-        needed = other_bytes + sum(weight(*row) for it in (*self._unweighed, change) for row in it.rows)
-        needed += sum(weight(RowKey(EVENT, target), it.value()) + _SEQUENCER_BYTES for target, it in events)
-        needed += _COUNTER_BYTES * len({target for target, _ in events} - self._backlogs.keys())
-        if self._weight + needed > MAX_BODY_BYTES:
-            return False
-        self._weight += needed
-        self._unweighed.clear()
-        return True
-
-    def add(self, events: Iterable[tuple[str, QueuedEvent]]) -> None:
-        """Queue the events of an accepted change. Those for a webhook with a full backlog are only counted."""
-        for target, event in events:
+    def accept(self) -> None:
+        """See `Trigger`."""
+        for target, event in self._events:
             pending, slot, sequencer, dropped, lately = self._backlogs.get(target) or self._load(target)
             if pending < self._max_backlog and self._free_slots[target]:
                 sequencer = max(sequencer + 1, self._now_ns)
@@ -167,14 +159,14 @@ class Outbox:
             self._backlogs[target] = backlog
 
     def _load(self, target: str) -> Backlog:
-        backlog = read_backlog(self._reader, target)
-        self._free_slots[target] = _free_slots(self._reader, target, backlog)
+        backlog = read_backlog(self._batch.reader, target)
+        self._free_slots[target] = _free_slots(self._batch.reader, target, backlog)
         return backlog
 
-    def rows(self, seq: int) -> list[Row]:
-        """Return the rows to add to the entry `seq`."""
+    def rows(self) -> Iterable[tuple[RowKey, str]]:
+        """See `Trigger`."""
         counters = [
             (RowKey(OUTBOX, target), json.dumps(dict(zip(Backlog._fields[1:], backlog[1:], strict=True))))
             for target, backlog in self._backlogs.items()
         ]
-        return [Row(row_key, seq, value) for row_key, value in (*self._rows, *counters)]
+        return self._rows + counters

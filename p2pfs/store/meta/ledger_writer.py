@@ -4,36 +4,32 @@
 from __future__ import annotations
 
 import collections
-import functools
 import json
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from itertools import chain, starmap
+from itertools import chain
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from p2pfs import errors
-from p2pfs.core.auth import share_links
-from p2pfs.core.buckets.events import EVENT
-from p2pfs.core.buckets.read_only import violated_claim
 from p2pfs.core.content_coding import coding_of
 from p2pfs.core.meta.claims import Claims
-from p2pfs.core.meta.ledger import MIN_VERSION, Overlay, Row, RowKey, Txn, weight
+from p2pfs.core.meta.ledger import MIN_VERSION, TOO_LARGE, Row, RowKey, Txn, weight
 from p2pfs.core.meta.ledger_dump import DIGEST_MASK, row_checksum
 from p2pfs.core.raft.log import AppliedState
+from p2pfs.core.raft.messages import MAX_BODY_BYTES
 from p2pfs.core.redundancy import Coding
 from p2pfs.store import age_clock
 from p2pfs.store.meta import ledger_schema as schema
-from p2pfs.store.meta.bucket_quotas import Quotas
-from p2pfs.store.meta.dead_links import DeadLinks, LinkIndex, index_links, read_links
-from p2pfs.store.meta.event_outbox import MAX_BACKLOG, Outbox
 from p2pfs.store.meta.ledger_reader import PURGED_KEY, STATEMENT_ROWS, DroppedContent, LedgerReader, WriteResult, values
 from p2pfs.store.meta.ledger_reserve import WAL_BYTES
+from p2pfs.store.meta.ledger_rules import Batch, Rules, Summary
 from p2pfs.store.meta.ledger_schema import KEY_COLUMNS, with_checksum
-from p2pfs.store.meta.promoted_buckets import PromotedBuckets
 from p2pfs.store.sqlite_shrink import shrink
 from p2pfs.store.sqlite_transaction import transaction
+
+T = TypeVar("T")
 
 PURGE_ROWS = 5000
 SPARE_PAGES = 256
@@ -52,8 +48,9 @@ class Ledger(LedgerReader):
     def __init__(self, path: Path) -> None:
         super().__init__(path, may_create=True)
         self._claims = Claims()
-        self.cached_links: LinkIndex | None = None
-        """The result of `links`, unless a link has changed since. Any thread may read it."""
+        self.summaries: dict[Summary[Any], Mapping[str, Any]] = {}
+        """The last results of `summary`. Each is replaced as a whole, so any thread may read it."""
+        self._outdated: dict[Summary[Any], set[str]] = {}
         self._purged_cid = ""
         try:
             with self._errors():
@@ -99,57 +96,47 @@ class Ledger(LedgerReader):
             {"level": json.dumps(applied[:-1])} | ({"terms": json.dumps(applied.terms)} if with_terms else {})
         )
 
-    def links(self) -> LinkIndex:
-        """Return all share links."""
-        if self.cached_links is None:
-            self.cached_links = index_links(read_links(self))
-        return self.cached_links
+    def summary(self, summary: Summary[T]) -> Mapping[str, T]:
+        """Return a summary's values by bucket. Only the buckets that have changed are read again."""
+        if summary not in self._outdated:
+            buckets = {bucket for kind, bucket in self.usage_by_bucket() if kind in summary.kinds}
+            self.summaries[summary] = {it: summary.read(self, it) for it in buckets}
+        elif buckets := self._outdated[summary]:
+            self.summaries[summary] = {**self.summaries[summary], **{it: summary.read(self, it) for it in buckets}}
+        self._outdated[summary] = set()
+        return self.summaries[summary]
+
+    def is_current(self, summary: Summary[T]) -> bool:
+        """Return whether `summaries` has what `summary` would return. Any thread may ask."""
+        return self._outdated.get(summary) == set()
 
     def decide(
-        self, changes: Sequence[Txn], seq: int, max_backlog: int = MAX_BACKLOG
+        self, changes: Sequence[Txn], seq: int, rules: Rules, is_short_of_space: bool = False
     ) -> tuple[list[Row], list[RowKey | None]]:
         """Evaluate changes in order as entry `seq`. Return the resulting rows, and why each was rejected, or None.
 
-        The rows include events, what a promoted mirror retains, and the end of dead links. If these fill the entry, the
-        remaining changes get no result. One that is too large even alone is rejected like a conflict, to be split.
+        If the rows of the triggers fill the entry, the remaining changes get no result. One that is too large even
+        alone is rejected like a conflict, to be split.
         """
-        row_keys = {row_key for change in changes for row_key, _ in change.seen}
-        existing = self.rows_at(row_keys)
-        known: dict[RowKey, Row | None] = dict.fromkeys(row_keys) | existing
-
-        def stored(row_key: RowKey) -> Row | None:
-            if row_key not in known:
-                known[row_key] = self.row(row_key)
-            return known[row_key]
-
-        overlay = Overlay({row_key: row.seq for row_key, row in existing.items()}, seq)
-        quotas = Quotas(stored, lambda *group: self.usage(*group).bytes)
-        current = functools.partial(overlay.current_value, stored=stored)
-        outbox = Outbox(self, current, max_backlog, time.time_ns())
-        promoted, retained = PromotedBuckets(self), dict[RowKey, str]()
-        dead_links, now_s = DeadLinks(self, self.links(), current), time.monotonic()
-
         def apply(change: Txn) -> RowKey | None:
             non_empty = [it for it in change.empty if self.after(RowKey(*it, "", MIN_VERSION), 1)]
-            return overlay.try_apply(change, non_empty, set(filter(self._is_preceded, change.first)))
+            return batch.overlay.try_apply(change, non_empty, set(filter(self._is_preceded, change.first)))
 
-        def evaluate(change: Txn) -> RowKey | None:
-            return violated_claim(change, current) or self._claims.decide(change, now_s, apply)
-
+        seen = {row_key for change in changes for row_key, _ in change.seen}
+        batch = Batch(self, self.summary, seen, seq, is_short_of_space)
+        triggers, entry, now_s = [make(batch) for make in rules.triggers], _EntrySize(), time.monotonic()
         rejections: list[RowKey | None] = []
         for change in changes:
-            events, replaced = outbox.events(change), promoted.retained(change)
-            ended = Txn(tuple((row_key, None) for row_key in dead_links.revived_by(change)))
-            if not outbox.reserve(change, events, sum(starmap(weight, (*replaced.items(), *ended.rows)))):
-                rejections = rejections or [RowKey(EVENT)]
+            if not entry.reserve(change, sum(it.prepare(change) for it in triggers)):
+                rejections = rejections or [TOO_LARGE]
                 break
-            rejections.append(quotas.decide(change, evaluate))
+            forbidding = next(filter(None, (it.reject(change) for it in triggers)), None)
+            rejections.append(forbidding or self._claims.decide(change, now_s, apply))
             if rejections[-1] is None:
-                outbox.add(events)
-                retained |= replaced
-                overlay.try_apply(ended)
-        kept = [Row(row_key, seq, value) for row_key, value in retained.items()]
-        return overlay.rows + kept + outbox.rows(seq), rejections
+                for trigger in triggers:
+                    trigger.accept()
+        added = [Row(row_key, seq, value) for it in triggers for row_key, value in it.rows()]
+        return batch.overlay.rows + added, rejections
 
     def _is_preceded(self, row_key: RowKey) -> bool:
         return any(row.row_key < row_key for row in self.after(row_key._replace(version=MIN_VERSION), 1))
@@ -157,8 +144,8 @@ class Ledger(LedgerReader):
     def write_rows(self, rows: Iterable[Row]) -> WriteResult:
         """Write rows, which must be ordered oldest first. Call this inside `writing`."""
         rows = list(rows)
-        if self.cached_links is not None and any(row.row_key.kind == share_links.KIND for row in rows):
-            self.cached_links = None
+        for summary, buckets in self._outdated.items():
+            buckets.update(row.row_key.bucket for row in rows if row.row_key.kind in summary.kinds)
         before = self._select_rows({row.row_key for row in rows})
         latest: dict[RowKey, Row] = {}
         usage: dict[tuple[str, str], list[int]] = collections.defaultdict(lambda: [0, 0])
@@ -206,7 +193,7 @@ class Ledger(LedgerReader):
 
     def clear(self) -> None:
         """Remove all rows. Call this inside `writing`."""
-        self.cached_links = None
+        self._outdated.clear()
         for table in ("rows", "gone", "usage"):
             self._db.execute(f"DELETE FROM {table}")
         self.set_meta({schema.DIGEST: "0", CLEARED_KEY: schema.new_id()})
@@ -243,6 +230,22 @@ class Ledger(LedgerReader):
         """Give some unused pages back to the file system, which has `free_bytes`. Call this regularly."""
         with self._errors():
             shrink(self._db, free_bytes, SPARE_PAGES)
+
+
+class _EntrySize:
+    """Keeps a Raft entry within its limit."""
+
+    def __init__(self) -> None:
+        self._unweighed: list[Txn] = []
+        self._bytes = 0
+
+    def reserve(self, change: Txn, added_bytes: int) -> bool:
+        """Take room for a change and the rows that triggers add, or return False if there is none."""
+        self._unweighed.append(change)
+        if added_bytes or self._bytes:  # a plain batch always fits, and weighing takes time
+            self._bytes += added_bytes + sum(weight(*row) for it in self._unweighed for row in it.rows)
+            self._unweighed.clear()
+        return self._bytes <= MAX_BODY_BYTES
 
 
 class _Content(NamedTuple):

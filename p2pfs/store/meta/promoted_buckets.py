@@ -1,29 +1,52 @@
-"""Retains the versions of a promoted mirror when they are first changed, in the same Raft entry as the change.
+"""Guards the buckets of mirrors, on the Raft leader.
 
-So the mirror's history stays whole whatever the source's rules and keys do, and a promotion copies nothing.
+Only its mirror may change a mirrored bucket. After a promotion, each version is retained when it is first changed. So
+the mirror's history stays whole whatever the source's rules and keys do, and a promotion copies nothing.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from p2pfs.core.buckets.read_only import violated_claim
 from p2pfs.core.buckets.rows import VERSION_KINDS
-from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, MIN_VERSION, MIRROR, Row, RowKey, Txn, value_of
+from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, MIN_VERSION, MIRROR, Row, RowKey, Txn, value_of, weight
 from p2pfs.core.mirror import history
 from p2pfs.core.mirror.records import PROMOTED, Mirror, load_record
-from p2pfs.store.meta.ledger_reader import LedgerReader
+from p2pfs.store.meta.ledger_rules import Batch, Trigger
 
 MAX_MIRRORS = 16
 """A bucket is in the history of several if it was adopted and promoted again."""
 
 
-class PromotedBuckets:
-    """Serves one batch of changes. A bucket's marker is committed before the bucket becomes writable."""
+class MirroredBuckets(Trigger):
+    """A promoted bucket's marker is committed before the bucket becomes writable."""
 
-    def __init__(self, reader: LedgerReader) -> None:
-        self._reader = reader
+    def __init__(self, batch: Batch) -> None:
+        super().__init__(batch)
+        self._reader = batch.reader
         self._markers: dict[str, list[tuple[Mirror, Row]]] = {}
+        self._replaced: dict[RowKey, str] = {}
+        self._retained: dict[RowKey, str] = {}
 
-    def retained(self, change: Txn) -> dict[RowKey, str]:
-        """Return the rows to add to a change."""
+    def prepare(self, change: Txn) -> int:
+        """See `Trigger`."""
+        self._replaced = self._to_retain(change)
+        return sum(weight(*row) for row in self._replaced.items())
+
+    def reject(self, change: Txn) -> RowKey | None:
+        """See `Trigger`."""
+        return violated_claim(change, self._batch.current)
+
+    def accept(self) -> None:
+        """See `Trigger`."""
+        self._retained |= self._replaced
+
+    def rows(self) -> Iterable[tuple[RowKey, str]]:
+        """See `Trigger`."""
+        return self._retained.items()
+
+    def _to_retain(self, change: Txn) -> dict[RowKey, str]:
         rows: dict[RowKey, str] = {}
         for row_key, _ in change.rows:
             for mirror, marker in self._of(row_key.bucket) if row_key.kind in VERSION_KINDS else ():

@@ -9,13 +9,11 @@ import contextlib
 import json
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from p2pfs import errors
-from p2pfs.core.buckets import events
-from p2pfs.core.buckets.rows import BUCKET
 from p2pfs.core.meta import ledger_conflicts
-from p2pfs.core.meta.ledger import FULL, GAP, INCIDENT, MAX_ROWS, MIRROR, Row, RowKey, Txn
+from p2pfs.core.meta.ledger import FULL, GAP, INCIDENT, MAX_ROWS, Row, RowKey, Txn
 from p2pfs.core.raft.effects import LogWrite
 from p2pfs.core.raft.log import AppliedState, LogEntry, PersistentState
 from p2pfs.store.datadir import (
@@ -27,10 +25,10 @@ from p2pfs.store.datadir import (
     upgrade_format,
 )
 from p2pfs.store.device_reads import DatabaseEvictor
-from p2pfs.store.meta.event_outbox import MAX_BACKLOG, Backlog, read_backlog
 from p2pfs.store.meta.ledger_journal import JournalDraft, JournalState, LedgerJournal, change_lines
 from p2pfs.store.meta.ledger_reader import WriteResult
 from p2pfs.store.meta.ledger_reserve import RESERVE_BYTES, TERM_RESERVE_BYTES, LedgerReserve
+from p2pfs.store.meta.ledger_rules import Rules, Summary
 from p2pfs.store.meta.ledger_schema import with_checksum
 from p2pfs.store.meta.ledger_writer import CLEARED_KEY, Ledger
 
@@ -44,8 +42,6 @@ PARTIAL_KEY = "partial"
 """A `meta` key that is `yes` while the table is salvaged and may be missing rows."""
 VERIFIED_KEY = "verified"
 """A `meta` key: the Unix time of the last verification of the whole file, and the `fingerprint` then."""
-FULL_DISK_BACKLOG = 1000
-"""The limit on a webhook's undelivered events once half of the reserve is used. Deletions need the rest."""
 
 
 class Alerts(NamedTuple):
@@ -69,8 +65,7 @@ class RaftStorage(Ledger):
         self.history = ""
         """While it stays the same, also across restarts, a row with an old seq can vanish but not appear."""
         self.alerts = Alerts()
-        self.backlogs: dict[str, Backlog] = {}
-        """The queue of each webhook that ever had an event. Replaced as a whole, so any thread may read it."""
+        self._watched: Sequence[Summary[Any]] = ()
         self.clear_count = 0
         self._terms: object = None
         self._is_dir_marked = False
@@ -84,7 +79,7 @@ class RaftStorage(Ledger):
     def reload(self) -> None:
         """Refresh the cached attributes from the database."""
         self.id, self.is_partial = self.get_meta("id") or "", self.get_meta(PARTIAL_KEY) == "yes"
-        self._read_summaries()
+        self._read_alerts()
 
     def close(self) -> None:
         """Close the journal and the database."""
@@ -179,7 +174,7 @@ class RaftStorage(Ledger):
                 self.set_meta({FULL_TRANSFER_KEY: "yes" if applied.snapshot_seq else "no"})
 
         changed = self._change(rows, applied, write, prepare)
-        self._read_summaries()
+        self._read_alerts()
         return changed
 
     def mark_partial(self) -> None:
@@ -214,10 +209,15 @@ class RaftStorage(Ledger):
         if not self._is_dir_marked and applied.voters:
             self.mark_data_dir()
         if any(row.row_key.kind.startswith((INCIDENT, ledger_conflicts.PREFIX)) for row in changed.rows):
-            self._read_summaries()
-        elif targets := {row.row_key.bucket for row in changed.rows if row.row_key.kind in events.KINDS}:
-            self.backlogs = self.backlogs | {target: read_backlog(self, target) for target in targets}
+            self._read_alerts()
+        self.watch(self._watched)
         return changed
+
+    def watch(self, summaries: Sequence[Summary[Any]]) -> None:
+        """Keep these current in `summaries`."""
+        self._watched = summaries
+        for summary in summaries:
+            self.summary(summary)
 
     def mark_data_dir(self) -> None:
         """Mark the data directory as having a ledger.
@@ -233,11 +233,10 @@ class RaftStorage(Ledger):
         self._is_dir_marked = True
         self.reserve.refill()
 
-    def _read_summaries(self) -> None:
+    def _read_alerts(self) -> None:
         self.history = f"{self.id} {self.get_meta(CLEARED_KEY)}"
         groups = self.usage_by_bucket()
         count = sum(usage.rows for (kind, _), usage in groups.items() if kind.startswith(ledger_conflicts.PREFIX))
-        self.backlogs = {target: read_backlog(self, target) for kind, target in groups if kind in events.KINDS}
         incidents, gaps = (tuple(self.after(RowKey(kind), MAX_ROWS)) for kind in (INCIDENT, GAP))
         self.alerts = Alerts(incidents, count, gaps)
 
@@ -253,19 +252,20 @@ class RaftStorage(Ledger):
     # --- a full disk ---------------------------------------------------------------------------------
 
     def decide(
-        self, changes: Sequence[Txn], seq: int, max_backlog: int = MAX_BACKLOG
+        self, changes: Sequence[Txn], seq: int, rules: Rules, is_short_of_space: bool = False
     ) -> tuple[list[Row], list[RowKey | None]]:
         """Like `Ledger.decide`, but on a full disk keep the rest of the reserve for changes that free space."""
+        def frees_space(change: Txn) -> bool:
+            is_conflict = any(row_key.kind.startswith(ledger_conflicts.PREFIX) for row_key, _ in change.rows)
+            return is_conflict or rules.frees_space(change)  # garbage collection waits until conflicts are recorded
+
         writable_bytes = self.reserve.writable_bytes()
-        if writable_bytes < RESERVE_BYTES // 2:
-            max_backlog = min(max_backlog, FULL_DISK_BACKLOG)
         fits = [
-            writable_bytes >= RESERVE_BYTES or (writable_bytes >= TERM_RESERVE_BYTES and not _only_adds(change))
+            writable_bytes >= RESERVE_BYTES or (writable_bytes >= TERM_RESERVE_BYTES and frees_space(change))
             for change in changes
         ]
-        rows, rejections = super().decide(
-            [change for change, has_space in zip(changes, fits, strict=True) if has_space], seq, max_backlog
-        )
+        fitting = [change for change, has_space in zip(changes, fits, strict=True) if has_space]
+        rows, rejections = super().decide(fitting, seq, rules, writable_bytes < RESERVE_BYTES // 2)
         undecided = [index for index, has_space in enumerate(fits) if has_space][len(rejections) :]
         outcomes = iter(rejections)
         return rows, [next(outcomes) if it else RowKey(FULL) for it in fits[: min(undecided, default=None)]]
@@ -302,16 +302,6 @@ def require_mounted(data_dir: Path) -> None:
 def has_had_ledger(data_dir: Path) -> bool:
     """Return whether `RaftStorage.mark_data_dir` has marked the data directory."""
     return has_feature(data_dir, WITH_LEDGER)
-
-
-def _only_adds(change: Txn) -> bool:
-    """Return whether a change only adds data. Bucket rows are exempt, as are conflicts, which GC waits for."""
-    if change.rows and change.rows[0][0].kind.startswith(MIRROR):  # its first row only says how the mirror is doing
-        return any(value for _, value in change.rows[1:])
-    return all(
-        value is not None and not row_key.kind.startswith((BUCKET, ledger_conflicts.PREFIX))
-        for row_key, value in change.rows
-    )
 
 
 def is_contiguous(applied: AppliedState, entries: Sequence[LogEntry]) -> bool:

@@ -12,7 +12,7 @@ from typing import Any, TypeVar, cast
 import pytest
 
 from devtools.harness.webhook import object_of
-from p2pfs import errors, metrics
+from p2pfs import errors, green, metrics
 from p2pfs.config import load
 from p2pfs.core.meta.ledger import FULL, RowKey, Txn
 from p2pfs.net.webhook_client import NotAccepted, WebhookClient
@@ -29,20 +29,23 @@ class Leader:
     """Stands in for Raft, its node and the proposer. Three events of one key wait."""
 
     is_leader, is_complete, voters = True, True, ("me/x",)
-    name = "me"
+    name, changes = "me", green.Signal()
 
     def __init__(self, table: Table) -> None:
         self.raft, self.ledger, self.has_lease, self.is_full = self, table, True, False
         self.posted: list[bytes] = []
         table.commit(settings("p2pfs:sqs::t"), put("a"), put("a"), put("a"))
-        self.notifier = Notifier(cast(Any, self), cast(Any, self))
+        self.notifier = Notifier(cast(Any, self), cast(Any, self), lambda: 100)
         self._sender = prepare_senders(load(environ={"P2PFS_S3_WEBHOOKS": "t http://127.0.0.1"}))["t"]
-        self.notifier.configure({"t": self._sender}, 100)
+        self.notifier.configure({"t": self._sender})
 
     def deliver(self) -> tuple[int, int]:
         """Deliver a page, and return the number of events that were ever posted and that still wait."""
         self.notifier._deliver_page("t", self._sender)
         return len(self.posted), self.ledger.backlogs["t"].pending
+
+    def watched(self, summary):
+        return self.ledger.summary(summary)
 
     def read_index(self, now_s: float = 0.0) -> int | None:
         return 1 if self.has_lease else None
@@ -86,7 +89,7 @@ def test_sending_stops_with_the_lease(leader: Leader, monkeypatch: pytest.Monkey
 def test_a_replica_that_is_fetched_again_does_not_look_like_new_drops(leader: Leader) -> None:
     leader.ledger.commit(put("a"), max_backlog=1)
     leader.notifier.refresh_metrics()
-    leader.is_complete, leader.ledger.backlogs = False, {}
+    leader.is_complete, leader.watched = False, lambda summary: {}
     leader.notifier.refresh_metrics()
     assert metrics.EVENTS_DROPPED.labels("t").value == 1
 

@@ -33,7 +33,7 @@ def test_batch_waits_for_previous_unknown_outcome(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(proposers, "COMMIT_S", 0.01)
     decided: list[int] = []
 
-    def decide(changes: list[Txn], seq: int, max_backlog: int) -> tuple[list[Any], list[None]]:
+    def decide(changes: list[Txn], seq: int, rules: None) -> tuple[list[Any], list[None]]:
         decided.append(seq)
         return [SimpleNamespace(row_key=ROW_KEY, value="{}")], [None]
 
@@ -41,6 +41,7 @@ def test_batch_waits_for_previous_unknown_outcome(monkeypatch: pytest.MonkeyPatc
     raft_node = SimpleNamespace(
         raft=FakeLeader(), group=green.Group("test"), ledger=SimpleNamespace(decide=decide), enqueue=lambda step: None,
         run=lambda job, *args: job(*args), wait_for=lambda seq, seconds: seq <= applied, write_error="",
+        rules=None,
     )
     proposer, change = Proposer(cast(Any, raft_node), lambda: True, str), Txn(((ROW_KEY, "{}"),), ())
     with pytest.raises(errors.Unreachable):

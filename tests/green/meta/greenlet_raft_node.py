@@ -12,6 +12,7 @@ from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.raft.state_machine import LogEntry, RaftStep
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.store.datadir import prepare_data_dir
+from p2pfs.store.meta.ledger_rules import Rules
 from p2pfs.store.meta.raft_storage import encode_command
 from tests.green.world import ScriptedCluster, no_tail
 
@@ -21,7 +22,7 @@ KEY = RowKey("parity", "bucket")
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[RaftNode]:
     prepare_data_dir(tmp_path / "data")
-    node = RaftNode(tmp_path / "data/ledger.sqlite", ScriptedCluster(1).cluster, no_tail())
+    node = RaftNode(tmp_path / "data/ledger.sqlite", ScriptedCluster(1).cluster, no_tail(), Rules())
     yield node
     node.stop()
 

@@ -15,6 +15,7 @@ from p2pfs import errors
 from p2pfs.node.keys import revocations
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.mirror.view import as_of_text
+from p2pfs.store.meta.dead_links import LINKS
 from tests.sim.nodes.access import KINDS, NotAcknowledged, http, log_in, removed_key, three_nodes
 from tests.sim.nodes.buckets import by_role, put
 from tests.sim.nodes.clusters import await_healthy, boot, stop, store
@@ -294,7 +295,7 @@ def test_a_node_without_a_complete_ledger_ends_links_too(folder, monkeypatch):
     a, b, _ = three_nodes(folder)
     store(a, b"1", "report")
     link = a.ask("share", "report")
-    until(lambda: b.services.raft_node.links(), "b has the link")
+    until(lambda: b.services.raft_node.summary(LINKS).get(""), "b has the link")
     with monkeypatch.context() as patch:
         is_complete = RaftNode.is_complete.fget
         patch.setattr(RaftNode, "is_complete", property(lambda it: it is not b.services.raft_node and is_complete(it)))

@@ -17,6 +17,7 @@ from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.gateway.common.node_api.uploads import ObjectContent
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.node.handlers.buckets.ledger_rows import run_queries
+from p2pfs.node.ledger_rules import ledger_rules
 from p2pfs.store.meta.ledger_reader import LedgerReader
 from p2pfs.store.meta.ledger_writer import Ledger
 
@@ -61,7 +62,8 @@ class LocalNode(LedgerClient):
     def change(self, change: Txn) -> int | RowKey:
         self.step()
         self._seq += 1
-        rows, [rejection] = self.store.decide([Txn.from_wire(json.loads(wire.dump_json(change.to_wire())))], self._seq)
+        sent = Txn.from_wire(json.loads(wire.dump_json(change.to_wire())))
+        rows, [rejection] = self.store.decide([sent], self._seq, ledger_rules(lambda: 100_000))
         with self.store.writing(is_synced=False):
             self.store.write_rows(rows)
         return rejection or self._seq

@@ -16,7 +16,9 @@ from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn
 from p2pfs.core.raft.log import AppliedState, LogEntry
 from p2pfs.node.buckets import orphaned_uploads
 from p2pfs.node.buckets.lifecycle_worker import LifecycleWorker
+from p2pfs.node.ledger_rules import ledger_rules
 from p2pfs.store.datadir import prepare_data_dir
+from p2pfs.store.meta.event_outbox import BACKLOGS
 from p2pfs.store.meta.raft_storage import RaftStorage, encode_command
 
 T = TypeVar("T")
@@ -32,7 +34,12 @@ class FakeRaftNode:
         self.now_ms: int | None = NOW
         self.max_backlog = 600
         self.ledger = RaftStorage(path)
-        self.worker = LifecycleWorker(cast(Any, self), cast(Any, self), lambda: 0.0, lambda: self.now_ms, lambda: NOW)
+        self.worker = LifecycleWorker(
+            cast(Any, self), cast(Any, self), lambda: 0.0, lambda: self.now_ms, lambda: self.max_backlog, lambda: NOW
+        )
+
+    def watched(self, summary):
+        return self.ledger.summary(summary)
 
     def read(self, query: Callable[[RaftStorage], T]) -> T:
         return query(self.ledger)
@@ -49,7 +56,7 @@ class FakeRaftNode:
 
     def commit(self, commit: Txn) -> int | RowKey:
         seq = self.ledger.applied.seq + 1
-        rows, failed_keys = self.ledger.decide([commit], seq, self.max_backlog)
+        rows, failed_keys = self.ledger.decide([commit], seq, ledger_rules(lambda: self.max_backlog))
         if failed_keys[0] is not None:
             return failed_keys[0]
         self.ledger.apply([LogEntry(seq, 1, encode_command(rows))], AppliedState(seq, 1, ("me/x",)))
@@ -97,7 +104,7 @@ def test_expiry_is_reported_as_such(site: FakeRaftNode) -> None:
     site.put("bucket", "b", 99, lifecycle=[RULE], notifications=[rule._asdict()])
     site.put("object", "tmp/old", 31)
     site.worker.expire()
-    assert site.ledger.backlogs["hook"].pending == 1
+    assert site.watched(BACKLOGS)["hook"].pending == 1
 
 
 def test_a_rule_that_is_disabled_does_nothing(site: FakeRaftNode) -> None:
@@ -518,4 +525,4 @@ def test_expiry_waits_for_a_slow_webhook_but_not_for_a_dead_one(site, monkeypatc
     monkeypatch.setattr("p2pfs.green.sleep", sleep)
     monkeypatch.setattr("p2pfs.node.meta.ledger_bulk.PAGE_ROWS", 200)
     assert site.worker.expire() == 1000
-    assert site.ledger.backlogs["hook"].dropped == (0 if is_alive else 400)
+    assert site.watched(BACKLOGS)["hook"].dropped == (0 if is_alive else 400)

@@ -7,6 +7,7 @@ import pytest
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.core.meta.ledger_conflicts import conflict_key
 from p2pfs.node.meta.conflict_reports import ConflictReporter
+from p2pfs.store.meta.ledger_rules import Rules
 
 KEY = RowKey("object", "bucket", "key")
 
@@ -18,6 +19,7 @@ class Ledger:
 
     def __init__(self, path):
         self.path, self.rows, self.before_commit = path, {}, []
+        self.rules = Rules()
 
     def read(self, query):
         return query(self)

@@ -10,6 +10,7 @@ from p2pfs.core.buckets.event_rules import Rule
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, Row, RowKey, Txn
 from p2pfs.core.raft.log import AppliedState, LogEntry
 from p2pfs.core.raft.messages import MAX_BODY_BYTES
+from p2pfs.node.ledger_rules import ledger_rules
 from p2pfs.store.meta import event_outbox
 from p2pfs.store.meta.raft_storage import RaftStorage, encode_command
 
@@ -34,12 +35,16 @@ def delete(*keys: str) -> Txn:
 class Table(RaftStorage):
     def commit(self, *changes: Txn, max_backlog: int = 10**6) -> list[RowKey | None]:
         seq = self.applied.seq + 1
-        rows, rejections = self.decide(changes, seq, max_backlog)
+        rows, rejections = self.decide(changes, seq, ledger_rules(lambda: max_backlog))
         body = encode_command(rows)
         assert len(body) <= MAX_BODY_BYTES
         assert all(len(row.value or "") <= MAX_VALUE_BYTES for row in rows)
         self.apply([LogEntry(seq, 1, body)], AppliedState(seq, 1, ("me/x",)))
         return rejections
+
+    @property
+    def backlogs(self):
+        return self.summary(event_outbox.BACKLOGS)
 
     def take(self, target: str = "t", limit: int = 1000) -> list[QueuedEvent]:
         rows = event_outbox.oldest(self, target, limit)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,7 +16,7 @@ from p2pfs.core.buckets.rows import bucket_of
 from p2pfs.core.meta.ledger import Origin, RowKey, Txn
 from p2pfs.node.meta.gc_roots import rows_as_pins
 from p2pfs.store.datadir import prepare_data_dir
-from p2pfs.store.meta import event_outbox, raft_storage
+from p2pfs.store.meta import event_outbox
 from p2pfs.store.meta.ledger_reserve import RESERVE_BYTES
 from tests.unit.store.meta.outbox_table import ALL, BUCKET, Table, delete, put, settings
 
@@ -101,16 +102,16 @@ def test_no_event_is_skipped_after_one_whose_slot_was_reused(table: Table, monke
 
 def test_a_full_backlog_counts_what_it_drops_across_restarts(table: Table) -> None:
     assert table.commit(*map(put, "abcde"), max_backlog=2) == [None] * 5
-    table.backlogs = {}
-    table.reload()
-    assert (table.backlogs["t"].pending, table.backlogs["t"].dropped, table.backlogs["t"].dropped_lately) == (2, 3, 3)
+    with contextlib.closing(Table(table.path)) as reopened:
+        backlog = reopened.backlogs["t"]
+    assert (backlog.pending, backlog.dropped, backlog.dropped_lately) == (2, 3, 3)
     table.take()
     table.commit(put("f"))
     assert (table.backlogs["t"].dropped, table.backlogs["t"].dropped_lately) == (3, 0)
 
 
 def test_events_leave_half_of_a_full_disks_reserve_for_deletions(table: Table, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(raft_storage, "FULL_DISK_BACKLOG", 2)
+    monkeypatch.setattr(event_outbox, "FULL_DISK_BACKLOG", 2)
     table.commit(*map(put, "abcdef"))
     table.take()
     for writable_bytes, keys in ((RESERVE_BYTES // 2, "abc"), (RESERVE_BYTES // 2 - 1, "def")):

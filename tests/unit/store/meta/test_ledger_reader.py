@@ -18,7 +18,9 @@ from p2pfs.core.raft.effects import LogWrite
 from p2pfs.core.raft.log import AppliedState, LogEntry, PersistentState
 from p2pfs.store.datadir import prepare_data_dir
 from p2pfs.store.meta import ledger_reader
+from p2pfs.store.meta.bucket_quotas import Quotas
 from p2pfs.store.meta.ledger_reader import LedgerReader
+from p2pfs.store.meta.ledger_rules import Rules
 from p2pfs.store.meta.raft_storage import RaftStorage, encode_command
 
 DAY_MS = 24 * 3600 * 1000
@@ -90,7 +92,7 @@ def test_preconditions_are_checked_against_rows(kept: RaftStorage) -> None:
     apply(kept, 1, (row_key(1), value(1)))
     first, second, third = (Txn(((row_key(2), value(it)),), ((row_key(2), ABSENT),)) for it in range(3))
     removal = Txn(((row_key(1), None),), ((row_key(1), 1),))
-    rows, rejections = kept.decide([first, removal, second, third], 2)
+    rows, rejections = kept.decide([first, removal, second, third], 2, Rules())
     assert rejections == [None, None, row_key(2), row_key(2)]
     assert rows == [Row(row_key(2), 2, value(0)), Row(row_key(1), 2, None)]
 
@@ -101,10 +103,12 @@ def test_a_bucket_holds_no_more_than_its_quota(kept: RaftStorage) -> None:
 
     full = RowKey(FULL, "b")
     apply(kept, 1, (RowKey("bucket", "", "b"), '{"quota":100}'), (RowKey("object", "b", "0"), '{"size":50}'))
-    _, rejections = kept.decide([put(1, 30), put(2, 30), put(0, 71), put(3, 20), put(0, 10), put(4, 40), put(5, 1)], 2)
+    _, rejections = kept.decide(
+        [put(1, 30), put(2, 30), put(0, 71), put(3, 20), put(0, 10), put(4, 40), put(5, 1)], 2, Rules([Quotas])
+    )
     assert rejections == [None, full, full, None, None, None, full]
     elsewhere = Txn(((RowKey("object", "c", "1"), '{"size":1000}'),), ())
-    assert kept.decide([elsewhere, Txn(((RowKey("object", "b", "0"), None),), ())], 2)[1] == [None, None]
+    assert kept.decide([elsewhere, Txn(((RowKey("object", "b", "0"), None),))], 2, Rules([Quotas]))[1] == [None, None]
 
 
 def test_raft_state_survives_reopen(tmp_path: Path) -> None:
