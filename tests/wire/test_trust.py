@@ -78,7 +78,7 @@ def test_a_connection_does_not_outlive_its_certificate(
             contextlib.closing(connect(node.address, tls.client_context(*short.files), 10.0, None)) as connection:
         assert connection.request("STATUS")
         later = time.time() + 86400 + 1
-        monkeypatch.setattr("p2pfs.net.dispatch.time", types.SimpleNamespace(
+        monkeypatch.setattr("p2pfs.net.server.time", types.SimpleNamespace(
             time=lambda: later, sleep=time.sleep, monotonic=time.monotonic
         ))
         with pytest.raises(errors.IdentityRefused, match="certificate has expired since the connection began"):

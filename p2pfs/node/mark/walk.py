@@ -2,25 +2,152 @@
 
 from __future__ import annotations
 
+import contextlib
+import json
 import logging
 import time
 from collections.abc import Callable
+from dataclasses import asdict, dataclass
 from pathlib import Path
+from typing import Any, NamedTuple
 
+from p2pfs.core.meta.ledger import MAX_SEQ
 from p2pfs.core.meta.pins import Pin
-from p2pfs.node.mark import progress
 from p2pfs.node.mark.mark import PAGE, Marker
-from p2pfs.node.mark.mark_cache import MarkCache
-from p2pfs.node.mark.progress import MarkProgress
-from p2pfs.node.meta.gc_roots import GcRoots
+from p2pfs.node.meta.gc_roots import GcRoots, Position
 from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.store.blocks.live_table import LiveTable
+from p2pfs.store.blocks.live_table import Excerpt, Flushed, LiveTable
+from p2pfs.store.json_checksum import add_checksum, has_valid_checksum
 
 log = logging.getLogger(__name__)
 
 SAVE_S = 60.0
 TABLES = "inventory-0", "inventory-1"
 """The last table stays in use until the next is complete."""
+SEGMENT_BLOCKS = 20_000
+"""Approximate blocks per segment, all of which are walked again if one row changes. A segment takes 4 KiB of memory."""
+SEGMENTS_PER_STEP = 100
+"""After this many segments, later ones grow by SEGMENT_BLOCKS. So 10^8 blocks need under 1,000 segments."""
+
+Count = Callable[[int, int], None]
+"""Gets the number of pins in each batch, and the last change that is marked."""
+PROGRESS_FORMAT = 1
+
+
+@dataclass
+class MarkProgress:
+    """How far a long mark has come, so that it goes on after a restart. In any doubt, it starts over.
+
+    A mark reads the catalog's pins, then the ledger's rows, and then the removed content.
+    """
+
+    since_ms: int
+    """Content removed before this time is not retained."""
+    began_at: float
+    """A Unix time."""
+    table: str
+    """The name of the live table's directory."""
+    begin: Position | None
+    pins: int = 0
+    last_pin: dict[str, Any] | None = None
+    seq: int | None = None
+    """The last change whose rows are marked. None while the catalog is read."""
+    files: str = ""
+    """See `GcRoots.files`."""
+    reached: Position | None = None
+    flushed: Flushed | None = None
+
+    def save(self, path: Path) -> None:
+        """Nothing is synced: after a power cut, a checksum may fail. Never raises."""
+        with contextlib.suppress(OSError):
+            line = add_checksum(json.dumps({PROGRESS_FORMAT: asdict(self)}).encode())
+            (new := path.with_suffix(".new")).write_bytes(line)
+            new.replace(path)
+
+
+def load_progress(path: Path, position: Position | None, files: str) -> MarkProgress | None:
+    """Return the saved progress if the roots have only moved on since, and remove it otherwise."""
+    with contextlib.suppress(OSError, KeyError):
+        if has_valid_checksum(line := path.read_bytes()):
+            fields = json.loads(line)[str(PROGRESS_FORMAT)]
+            begin, reached = Position(*fields.pop("begin")), Position(*fields.pop("reached"))
+            if position and files and fields["files"] == files and reached.leads_to(position):
+                return MarkProgress(begin=begin, **fields)
+    _remove_progress(path)
+    return None
+
+
+def _remove_progress(path: Path) -> None:
+    """Never raises."""
+    with contextlib.suppress(OSError):
+        path.unlink()
+
+
+class MarkSegment(NamedTuple):
+    """The live blocks that a walk found for the ledger's changes in the range (`after`, `up_to`]."""
+
+    after: int
+    up_to: int
+    rows: int
+    pins: int
+    excerpt: Excerpt
+
+
+class MarkCache:
+    """Reuses the last walk's results for unchanged ledger rows. It has the segments of one walk and its live set.
+
+    A *segment* is the rows that remain from a range of ledger changes. Overwriting or removing a row takes it out of
+    its segment, and no row ever enters an old one. A segment with the same row count as in the last walk therefore has
+    the same rows, and its blocks are copied from the last live set. Frequently written keys gather in the newest ones.
+    """
+
+    def __init__(self, local: LocalStore, gc_roots: GcRoots, live_set: LiveTable) -> None:
+        self._local = local
+        self._gc_roots = gc_roots
+        self._live_set = live_set
+        self._basis = gc_roots.basis
+        self._complete_up_to = gc_roots.complete_up_to
+        self._segments: list[MarkSegment] = []
+
+    def walk(self, previous: MarkCache | None, marker: Marker, count: Count, after: int = 0) -> None:
+        """Mark the blocks of the rows after a change. The live set of `previous` must be open."""
+        if previous is not None and previous._basis == self._basis:
+            for segment in previous._segments:
+                if (copied := self._copy(segment, previous._live_set)) is not None:
+                    self._mark_range(after, segment.after, marker, count)
+                    self._segments.append(copied)
+                    count(copied.pins, copied.up_to)
+                    after = copied.up_to
+        self._mark_range(after, MAX_SEQ, marker, count)
+
+    def _copy(self, segment: MarkSegment, source: LiveTable) -> MarkSegment | None:
+        """Copy an unchanged segment from the previous live set. Returns None if it must be read again."""
+        if self._gc_roots.count_ledger_rows(segment.after, segment.up_to) != segment.rows:
+            return None
+        excerpt = self._local.run(self._live_set.copy, source, segment.excerpt)
+        return None if excerpt is None else segment._replace(excerpt=excerpt)
+
+    def _mark_range(self, after: int, up_to: int, marker: Marker, count: Count) -> None:
+        while after < up_to:
+            after = self._mark_segment(after, up_to, marker, count)
+
+    def _mark_segment(self, after: int, up_to: int, marker: Marker, count: Count) -> int:
+        """Mark the first segment of a range, and return the sequence number at which it ends."""
+        marker.clear_visited()  # blocks shared with another segment must stay live when that one is gone
+        begin, unreadable = self._live_set.position(), len(marker.unreadable)
+        rows = pins = blocks = 0
+        for page in self._gc_roots.ledger_pages(after, up_to, PAGE):
+            marker.mark(page.pins)
+            count(len(page.pins), page.up_to)
+            rows += page.rows
+            pins += len(page.pins)
+            blocks += max(page.rows, sum(pin.blocks for pin in page.pins))
+            if blocks >= SEGMENT_BLOCKS * (1 + len(self._segments) // SEGMENTS_PER_STEP):
+                up_to = page.up_to
+                break
+        if rows and up_to <= self._complete_up_to and len(marker.unreadable) == unreadable:
+            self._segments.append(MarkSegment(after, up_to, rows, pins, self._local.run(self._live_set.since, begin)))
+        return up_to
 
 
 class Walks:
@@ -44,7 +171,7 @@ class Walks:
     def restore(self) -> None:
         """Look for an interrupted walk. Call this at the start, before another history could reach its position."""
         if self._path.exists():
-            self.interrupted = progress.load(self._path, self._gc_roots.position, self._gc_roots.files())
+            self.interrupted = load_progress(self._path, self._gc_roots.position, self._gc_roots.files())
 
     def begin(self, since_ms: int, memory_bytes: int, may_resume: bool) -> LiveTable:
         """Return the table to fill. A resumed walk keeps its `progress.since_ms`."""
@@ -113,4 +240,4 @@ class Walks:
     def end(self) -> None:
         """Keep a restart from resuming the last walk."""
         self.progress.flushed = None
-        self._local.run(progress.remove, self._path)
+        self._local.run(_remove_progress, self._path)

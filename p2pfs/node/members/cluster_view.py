@@ -13,15 +13,43 @@ from p2pfs import errors, green, metrics
 from p2pfs.core.placement import Candidate, Placement, copies_on_member
 from p2pfs.core.swim.member import STATES, Member
 from p2pfs.core.swim.membership import Membership
-from p2pfs.node.members.disk_losses import DiskLosses
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.members.peer_registry import Peers
+from p2pfs.store.age_clock import since_boot_s
 
 REPORT_TTL_S = 120.0
 """How long a member's report on its connectivity to this node stays valid. Every probe repeats the report."""
 QUERY_TIMEOUT_S = 2.0
 
 T = TypeVar("T")
+
+
+class DiskLosses:
+    """Notices that a disk of any member has gone, so that running writes can check their blocks. Takes no I/O."""
+
+    def __init__(self) -> None:
+        self.own_disks: Callable[[], set[str]] = set
+        """Returns the IDs of this node's readable disks. What it gossips about them is a moment old."""
+        self._own: set[str] = set()
+        self._working: dict[str, int] = {}
+        self._noticed_at = -math.inf
+
+    def observe(self, members: Iterable[Member]) -> None:
+        """Compare the members' working disks with those of the previous call."""
+        before, self._working = self._working, {it.id: 0 if it.fault else max(1, it.disks) for it in members}
+        if any(count < before.get(id, 0) for id, count in self._working.items()):
+            self._noticed_at = since_boot_s()
+        self._observe_own()
+
+    def _observe_own(self) -> None:
+        before, self._own = self._own, self.own_disks()
+        if before - self._own:
+            self._noticed_at = since_boot_s()
+
+    def any_since(self, since: float) -> bool:
+        """Return whether a loss was noticed at or after this time of `since_boot_s`."""
+        self._observe_own()
+        return self._noticed_at >= since
 
 
 @dataclass

@@ -8,7 +8,8 @@ from __future__ import annotations
 import logging
 import math
 import time
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Iterable
 
 from p2pfs import errors, green
 from p2pfs.core import placement
@@ -22,12 +23,14 @@ from p2pfs.core.swim.member import MAX_BROADCASTS, MAX_ROWS, Member, gossip_from
 from p2pfs.core.swim.membership import TICK_S, MemberChange
 from p2pfs.net.client_connection import Connection
 from p2pfs.node.members.cluster_view import QUERY_TIMEOUT_S, Cluster
-from p2pfs.node.members.duplicate_id import DuplicateIdCheck
-from p2pfs.node.members.membership_logging import MemberChangeLog
 from p2pfs.node.members.peer_client import CONNECT_S, HANDSHAKE_S, PeerClient
 from p2pfs.node.members.seeds import SeedDiscovery
 from p2pfs.node.worker import Worker
 
+CONCURRENT_CHECKS = 4
+"""Maximum number of concurrent checks for a duplicate identity."""
+MAX_LINES_PER_MINUTE = 6
+"""Limit for each member. Further changes are logged only with `[log] level = debug`."""
 log = logging.getLogger(__name__)
 
 ROWS_PER_PING = 24
@@ -341,3 +344,70 @@ class Gossip(Worker):
 
 def _is_refused(error: errors.P2pfsError) -> bool:
     return isinstance(error.__cause__, ConnectionRefusedError)
+
+
+class MemberChangeLog:
+    """Logs state changes, with a limit so that a flapping member does not flood the log."""
+
+    def __init__(self) -> None:
+        self._lines: Counter[str] = Counter()
+        self._window_start = -math.inf
+
+    def record(self, change: MemberChange) -> None:
+        """Log the change if the member's state differs from before."""
+        if change.old == change.new:
+            return
+        now, member = time.monotonic(), change.member
+        if now - self._window_start > 60.0:
+            self._window_start = now
+            self._lines.clear()
+        self._lines[member.id] += 1
+        level = logging.WARNING if change.new == "dead" else logging.INFO
+        log.log(
+            level if self._lines[member.id] <= MAX_LINES_PER_MINUTE else logging.DEBUG,
+            "member %s is %s", member.name, change.new,
+            extra={"id": member.id, "before": change.old, "address": ",".join(member.addresses)},
+        )
+
+
+class DuplicateIdCheck:
+    """Detects a second node with this node's identity, as after copying a data directory. The later one gives way."""
+
+    def __init__(
+        self, cluster: Cluster, group: green.Group, on_duplicate: Callable[[errors.IdentityRefused], None]
+    ) -> None:
+        """`on_duplicate` is called if a duplicate is found that started before this node."""
+        self._cluster = cluster
+        self._group = group
+        self._on_duplicate = on_duplicate
+        self._checking: set[tuple[str, ...]] = set()
+
+    def check_rows(self, rows: Iterable[Member]) -> None:
+        """Check rows that list our ID at another address: each is either stale or a second node with our key."""
+        me = self._cluster.membership.me
+        for row in rows:
+            is_new = row.id == me.id and row.addresses != me.addresses and row.addresses not in self._checking
+            if is_new and len(self._checking) < CONCURRENT_CHECKS:
+                self._checking.add(row.addresses)
+                self._group.spawn("identity", self._check_all, row.addresses)
+
+    def _check_all(self, addresses: tuple[str, ...]) -> None:
+        try:
+            for address in addresses:
+                self._check_address(address)
+        finally:
+            self._checking.discard(addresses)
+
+    def _check_address(self, address: str) -> None:
+        try:
+            response = self._cluster.peers.identify(address)
+        except errors.P2pfsError as error:
+            log.info("no second node with our identity at %s: %s", address, error)
+            return
+        # The instance ID begins with the start time, so the later node gives way, whichever one notices.
+        if response.id == self._cluster.id and response.instance < self._cluster.peers.caller.instance:
+            self._on_duplicate(errors.IdentityRefused(
+                f"{address} has this node's identity (id {self._cluster.id}) and was there first; "
+                "was the data directory copied? Run only the copy with the newer data, or move identity.pem out of the "
+                "other one to make it a new node, which needs disks of its own if it has [storage] disks"
+            ))

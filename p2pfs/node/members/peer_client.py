@@ -13,17 +13,15 @@ from typing import TypeVar
 
 from p2pfs import errors, green, metrics
 from p2pfs.batcher import Batcher
-from p2pfs.core import peer_window
 from p2pfs.core.features import Feature
 from p2pfs.core.ipld.cid import CID, DAG_JSON
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.peer_window import PeerWindow
 from p2pfs.core.protocol import block_batch, stripe_messages, wire
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.swim.membership import Member
 from p2pfs.net.client_connection import Connection
-from p2pfs.node.members.connection_pool import ConnectionPool
+from p2pfs.node.members.connection_pool import MAX_WINDOW, ConnectionPool, PeerWindow
 from p2pfs.node.members.handshake import Caller, Hello, hello
 from p2pfs.node.members.reverse_dial import ReverseConnections
 from p2pfs.store.blocks.store_interface import PutResult
@@ -34,7 +32,7 @@ Connect = Callable[[str, str | None, float], Connection]
 """Opens a connection, given the address, the ID that the peer must have, and the TLS handshake timeout."""
 
 POOL_SIZES = {"probe": 2, "catalog": 1, "ledger": 1, "learn": 1}
-"""Connections per member in each pool. The size of `bulk` follows the latency (`core/peer_window.py`)."""
+"""Connections per member in each pool. The size of `bulk` follows the latency (`node/members/connection_pool.py`)."""
 CONNECT_S = 3.0
 HANDSHAKE_S = 10.0
 """TLS handshake timeout for first contacts and probes, equal to the time that the peer allows us. Handshakes are slow
@@ -77,7 +75,7 @@ class PeerClient:
             "catalog": ConnectionPool(self._open, POOL_SIZES["catalog"]),
             "ledger": ConnectionPool(self._open, POOL_SIZES["ledger"]),
             "learn": ConnectionPool(self._open, POOL_SIZES["learn"]),
-            "bulk": ConnectionPool(self._open, peer_window.MAX_WINDOW, lambda: self.window.size_for(self.member.disks)),
+            "bulk": ConnectionPool(self._open, MAX_WINDOW, lambda: self.window.size_for(self.member.disks)),
         }
         self._renewals: Batcher[CID, bool] = Batcher(
             group, f"have-{member.name}", lambda cids: self.have("renew", cids), HAVE_BATCH

@@ -5,13 +5,18 @@ from __future__ import annotations
 from typing import Any
 
 from p2pfs import errors
+from p2pfs.core.ipld import unixfs, varint
 from p2pfs.core.ipld.cid import DAG_PB
-from p2pfs.core.ipld.root_kind import kind_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.node.meta import trash
 from p2pfs.node.services import Services
 
 MAX_PINS = 1000
+_DATA = 0x0A
+_KINDS = {
+    unixfs.TYPE_RAW: "file", unixfs.TYPE_FILE: "file", unixfs.TYPE_DIRECTORY: "directory",
+    unixfs.TYPE_SHARD: "directory", unixfs.TYPE_SYMLINK: "symlink",
+}
 
 
 def grace_start_ms(services: Services) -> int:
@@ -44,3 +49,17 @@ def pin_row(pin: Pin) -> dict[str, Any]:
         **({} if pin.expires is None else {"expires": pin.expires / 1000}),
         **({} if pin.coding is None else {"coding": str(pin.coding)}),
     }
+
+
+def kind_of(block: bytes) -> str | None:
+    """Return `file`, `directory` or `symlink` for a dag-pb block, or None for anything else."""
+    pos = 0
+    try:
+        while pos < len(block):
+            length, start = varint.decode_protobuf(block, pos + 1)
+            if block[pos] == _DATA:
+                return _KINDS.get(unixfs.decode(block[start : start + length]).type)
+            pos = start + length
+    except errors.Malformed:
+        pass
+    return None

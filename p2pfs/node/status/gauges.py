@@ -2,18 +2,33 @@
 
 from __future__ import annotations
 
+import json
 import math
+import time
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
-from p2pfs import metrics
+from p2pfs import errors, metrics
 from p2pfs.core.audit_counts import AuditCounts
+from p2pfs.core.buckets.rows import BUCKET, OBJECT, PART, VERSION
 from p2pfs.core.problems import VERDICTS
 from p2pfs.core.status.node_shortage import find_shortage
+from p2pfs.node.meta.ledger_bulk import all_rows
+from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.mirror.report import refresh_mirror_gauges
 from p2pfs.node.services import Services
-from p2pfs.node.status import bucket_gauges
 from p2pfs.node.status.health import query_health
 from p2pfs.node.status.local_problems import own_problems
 from p2pfs.node.status.report import possible_replicas
+from p2pfs.store.meta.ledger_reader import LedgerReader, LedgerUsage
+
+NAMED_BUCKETS = 200
+OTHER = "(other)"
+"""The label for the sum of all further buckets. No bucket can have this name."""
+NEAR_QUOTA = 0.8
+"""From this share of its quota, a bucket is named before larger ones."""
+REUSE_S = 30.0
+"""How long the figures of more than NAMED_BUCKETS are reused. Anyone may scrape, and each bucket costs a few rows."""
 
 
 def refresh_audit_gauges(counts: AuditCounts) -> None:
@@ -56,9 +71,9 @@ def refresh_gauges(services: Services) -> None:
     for verdict in VERDICTS[1:]:
         metrics.PROBLEMS.labels(verdict).set(sum(it.verdict == verdict for it in problems))
     if me.fault:  # the scrape that reports the failed disk must not block on it
-        bucket_gauges.export([])
+        export_buckets([])
     else:
-        bucket_gauges.BUCKET_GAUGES.refresh(services.raft_node)
+        BUCKET_GAUGES.refresh(services.raft_node)
         metrics.FREE_BYTES.set(services.local.run(services.local.store.free_bytes))
         metrics.QUARANTINED.set(services.local.run(services.local.store.quarantined))
 
@@ -124,3 +139,71 @@ def _refresh_stripe_gauges(services: Services) -> None:
     metrics.STRIPE_STORED_BYTES.set(counts.stored_bytes)
     metrics.STRIPE_LEFT_BYTES.set(counts.left_bytes)
     metrics.PENDING_CONVERSIONS.set(services.conversions.backlog.records)
+
+
+class BucketUsage(NamedTuple):
+    """What a bucket holds."""
+
+    name: str
+    bytes: int
+    objects: int
+    versions: int
+    quota: int = 0
+
+    @property
+    def quota_ratio(self) -> float:
+        """The used share of the quota, or 0 without one."""
+        return self.bytes / self.quota if self.quota else 0.0
+
+
+class BucketGauges:
+    """Sets the gauges of buckets."""
+
+    def __init__(self) -> None:
+        self._due = 0.0
+
+    def refresh(self, raft_node: RaftNode) -> None:
+        """Update the gauges. Without a complete ledger they disappear, since zeros would be wrong."""
+        if time.monotonic() < self._due:
+            return
+        try:
+            buckets = raft_node.read(_ranked_buckets)
+        except errors.P2pfsError:  # a problem reports it, in the metrics that must still be served
+            buckets = []
+        self._due = time.monotonic() + REUSE_S if len(buckets) > NAMED_BUCKETS else 0.0
+        export_buckets(buckets)
+
+
+BUCKET_GAUGES = BucketGauges()
+
+
+def export_buckets(buckets: Sequence[BucketUsage]) -> None:
+    """Replace all series with those of the first buckets, and the sum of the others."""
+    named, rest = list(buckets[:NAMED_BUCKETS]), buckets[NAMED_BUCKETS:]
+    if rest:
+        named.append(BucketUsage(
+            OTHER, sum(it.bytes for it in rest), sum(it.objects for it in rest), sum(it.versions for it in rest)
+        ))
+    for gauge in (metrics.BUCKET_BYTES, metrics.BUCKET_OBJECTS, metrics.BUCKET_VERSIONS, metrics.BUCKET_QUOTA):
+        gauge.clear()
+    for it in named:
+        metrics.BUCKET_BYTES.labels(it.name).set(it.bytes)
+        metrics.BUCKET_OBJECTS.labels(it.name).set(it.objects)
+        metrics.BUCKET_VERSIONS.labels(it.name).set(it.versions)
+        if it.quota:
+            metrics.BUCKET_QUOTA.labels(it.name).set(it.quota)
+    metrics.FULLEST_QUOTA.set(max((it.quota_ratio for it in buckets), default=0.0))
+
+
+def _ranked_buckets(reader: LedgerReader) -> list[BucketUsage]:
+    with reader.read_transaction():
+        return sorted(_read_buckets(reader), key=lambda it: (-max(it.quota_ratio, NEAR_QUOTA), -it.bytes))
+
+
+def _read_buckets(reader: LedgerReader) -> Iterator[BucketUsage]:
+    usage = reader.usage_by_bucket()
+    for row in all_rows(reader, BUCKET):
+        name, quota = row.row_key.key, json.loads(row.value or "{}").get("quota")
+        current, older, parts = (usage.get((kind, name), LedgerUsage(0, 0)) for kind in (OBJECT, VERSION, PART))
+        size = current.bytes + older.bytes + parts.bytes
+        yield BucketUsage(name, size, current.rows, older.rows, quota if type(quota) is int else 0)

@@ -13,7 +13,7 @@ from devtools.bench.__main__ import main
 from devtools.bench.delay import PORT, delayed_network, namespaced_cluster
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.processes import MIB
-from p2pfs.core.peer_window import MIN_WINDOW
+from p2pfs.node.members.connection_pool import MIN_WINDOW
 from p2pfs.node.members.peer_client import POOL_SIZES
 
 ROUND_TRIP_S = 0.06

@@ -18,10 +18,9 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.swim.member import MAX_BROADCASTS, MAX_INCARNATION, MAX_ROWS, Member, gossip_to_wire
 from p2pfs.core.swim.membership import Membership, SwimTiming
 from p2pfs.node.handlers.peers import membership
-from p2pfs.node.members import duplicate_id
 from p2pfs.node.members import seeds as members_seeds
 from p2pfs.node.members.cluster_view import Cluster
-from p2pfs.node.members.gossip import MERGE_BATCH, Gossip
+from p2pfs.node.members.gossip import CONCURRENT_CHECKS, MERGE_BATCH, Gossip
 from p2pfs.node.members.handshake import Caller
 from p2pfs.node.members.peer_registry import Peers
 
@@ -96,7 +95,7 @@ def test_future_incarnation_is_ignored(gossip: Gossip, caplog: pytest.LogCapture
 def test_duplicate_id_checks_are_bounded(gossip: Gossip) -> None:
     duplicates = [member(0)._replace(addresses=(f"127.0.0.1:{port}",)) for port in range(2000, 2000 + MAX_ROWS)]
     gossip.receive_table(message(member(1), *duplicates), "gossip-1")
-    assert len(gossip._group) <= duplicate_id.CONCURRENT_CHECKS
+    assert len(gossip._group) <= CONCURRENT_CHECKS
 
 
 @pytest.mark.parametrize("fault", [

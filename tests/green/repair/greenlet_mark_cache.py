@@ -15,7 +15,7 @@ from p2pfs.core.ipld.cid import CID, DAG_JSON, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.protocol import wire
-from p2pfs.node.mark import mark, mark_cache
+from p2pfs.node.mark import mark, walk
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair import live_set
 from p2pfs.node.repair.audit_report import AuditReport
@@ -86,8 +86,8 @@ class LedgerHarness(EmptyStore, EmptyLedger):
 @pytest.fixture
 def buckets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LedgerHarness]:
     """Forty objects in four segments, with a live set that partly spills to disk."""
-    monkeypatch.setattr(mark_cache, "SEGMENT_BLOCKS", 10)
-    monkeypatch.setattr(mark_cache, "PAGE", 5)
+    monkeypatch.setattr(walk, "SEGMENT_BLOCKS", 10)
+    monkeypatch.setattr(walk, "PAGE", 5)
     monkeypatch.setattr(mark, "SLEEP_RATIO", 0)
     monkeypatch.setattr(live_set, "MAX_MEMORY_BYTES", 1500)
     harness = LedgerHarness(tmp_path)

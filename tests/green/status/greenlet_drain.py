@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 from p2pfs import green
-from p2pfs.core.raft.status import RaftStatus
+from p2pfs.core.raft.group_view import RaftStatus
 from p2pfs.node.handlers.admin.drain_and_can_stop import drain as handle_drain
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
 from p2pfs.node.status import drain

@@ -15,7 +15,7 @@ from p2pfs.core.ipld.multihash import matches
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.core.repair.removal import Hold, Proposal
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.node.mark.mark_cache import MarkCache
+from p2pfs.node.mark.walk import MarkCache
 from p2pfs.node.repair import live_set
 from tests.sim.nodes.blocks import flip_bit
 from tests.sim.nodes.buckets import by_role, put, with_bucket, without_rows

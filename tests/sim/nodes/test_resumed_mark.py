@@ -5,7 +5,7 @@ import pytest
 
 from devtools.sim.cluster import DAY_S, pass_time, until
 from devtools.sim.gate import Gate
-from p2pfs.node.mark import mark_cache, walk
+from p2pfs.node.mark import walk
 from p2pfs.node.mark.mark import Marker
 from tests.sim.nodes.blocks import make_old
 from tests.sim.nodes.buckets import body, has_objects, put
@@ -45,7 +45,7 @@ def test_an_interrupted_mark_collects_only_garbage(folder, accident, stop_at):
     put(a, "garbage", b"garbage")
     gevent.sleep(9)
     marked, is_restarted, real_mark = [], False, Marker.mark
-    Marker.mark, walk.SAVE_S, walk.PAGE, mark_cache.PAGE = mark, 0, 1, 1
+    Marker.mark, walk.SAVE_S, walk.PAGE = mark, 0, 1
     begin_walk(a)
     until(lambda: len(marked) == stop_at, "the mark is under way")
     pin(a, "late")

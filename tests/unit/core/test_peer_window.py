@@ -5,8 +5,8 @@ import math
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs.core.peer_window import MAX_WINDOW, MIN_WINDOW, RTT_SAMPLES, PeerWindow
 from p2pfs.net.connection_limits import CONNECTIONS_PER_MEMBER
+from p2pfs.node.members.connection_pool import MAX_WINDOW, MIN_WINDOW, RTT_SAMPLES, PeerWindow
 from p2pfs.node.members.peer_client import POOL_SIZES
 
 round_trips = st.floats(0, 60)

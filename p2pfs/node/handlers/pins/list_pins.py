@@ -20,7 +20,7 @@ from p2pfs.net.server import Session
 from p2pfs.node.handlers.responses import send_rows
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.meta.pin_versions import check_pattern
-from p2pfs.node.pins.find_removed import find_to_restore
+from p2pfs.node.pins.find_version import find_to_restore
 from p2pfs.node.pins.listing import MAX_PINS, grace_start_ms, local_type, pin_row, restorable_until
 from p2pfs.node.services import Services
 

@@ -21,7 +21,7 @@ from p2pfs.node.content.ingest_setup import ingest_progress, new_ingest, open_in
 from p2pfs.node.content.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
 from p2pfs.node.handlers.responses import send_rows
 from p2pfs.node.meta import pin_versions
-from p2pfs.node.pins.find_removed import find_to_restore
+from p2pfs.node.pins.find_version import find_to_restore
 from p2pfs.node.pins.resolve_ref import Resolver
 from p2pfs.node.services import Services
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs.core.ipld import dag, dagpb, unixfs
-from p2pfs.core.ipld.root_kind import kind_of
+from p2pfs.node.pins.listing import kind_of
 from tests.unit.core.dags import node, raw
 
 LEAF = raw(b"x").cid

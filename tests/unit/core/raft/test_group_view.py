@@ -6,8 +6,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.json_records import decode
-from p2pfs.core.raft.group_view import LedgerReport, LedgerView, check_voter_stop, ledger_view
-from p2pfs.core.raft.status import RaftStatus
+from p2pfs.core.raft.group_view import LedgerReport, LedgerView, RaftStatus, check_voter_stop, ledger_view
 
 
 def view(members: str, voters: str, **differing: LedgerReport | None) -> LedgerView | None:
