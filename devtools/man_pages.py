@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 from p2pfs import daemon
-from p2pfs.cli import examples, help_pages, usage_sections
+from p2pfs.cli import help_pages, usage
 from p2pfs.config import ALL_OPTIONS
 from p2pfs.config.options import SECTIONS
 from p2pfs.version import VERSION
@@ -26,16 +26,16 @@ def cli() -> Iterator[str]:
     """p2pfs-cli(1)."""
     yield from verbatim("Synopsis", ["p2pfs-cli [OPTIONS] VERB ...", "p2pfs-cli help VERB"])
     yield ".SH VERBS"
-    for verb in usage_sections.verbs():
-        lines = [line.removeprefix("[options] ").strip() for line in usage_sections.verb_usages(verb)]
+    for verb in usage.verbs():
+        lines = [line.removeprefix("[options] ").strip() for line in usage.verb_usages(verb)]
         yield from verbatim(verb, [re.sub(r"\n +", "\n    ", f"p2pfs-cli {line}") for line in lines], ".SS")
         for name, description in help_pages.descriptions(verb):
             yield from text(description if name == verb else f"{name}: {description}")
-        yield from verbatim("", examples.EXAMPLES[verb].splitlines())
+        yield from verbatim("", help_pages.EXAMPLES[verb].splitlines())
     for scope in ("all", "some"):
-        yield from terms(f"Options of {scope} verbs", usage_sections.entries(f"Options of {scope} verbs"))
-    yield from verbatim("Names of what is stored", usage_sections.section("REF, ").splitlines())
-    yield from verbatim("Exit status", usage_sections.section("Exit codes").splitlines())
+        yield from terms(f"Options of {scope} verbs", usage.entries(f"Options of {scope} verbs"))
+    yield from verbatim("Names of what is stored", usage.section("REF, ").splitlines())
+    yield from verbatim("Exit status", usage.section("Exit codes").splitlines())
 
 
 def node() -> Iterator[str]:
@@ -43,11 +43,11 @@ def node() -> Iterator[str]:
     for block in daemon.USAGE.strip().split("\n\n")[1:]:
         title, _, rest = block.partition(":\n")
         if title in ("Options", "Signals"):
-            yield from terms(title, usage_sections.split_entries(rest))
+            yield from terms(title, usage.split_entries(rest))
         elif rest and not title.startswith(" "):
             yield from verbatim({"Usage": "Synopsis"}.get(title, title), rest.splitlines())
         elif block.startswith("  "):
-            yield from terms("Verbs", usage_sections.split_entries(block))
+            yield from terms("Verbs", usage.split_entries(block))
         else:
             yield f".SH {PARAGRAPHS[block.split()[0]]}"
             yield from text(block)
@@ -78,7 +78,7 @@ def client_ini() -> Iterator[str]:
     yield from verbatim("Files", ["$XDG_CONFIG_HOME/p2pfs/client.ini", "~/.config/p2pfs/client.ini"])
     yield ".SH DESCRIPTION"
     yield from text(PRECEDENCE)
-    yield from verbatim("Example", usage_sections.section("~/.config/p2pfs/client.ini").splitlines())
+    yield from verbatim("Example", usage.section("~/.config/p2pfs/client.ini").splitlines())
 
 
 PAGES: dict[str, tuple[str, Callable[[], Iterable[str]], str]] = {

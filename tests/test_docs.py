@@ -14,8 +14,8 @@ import pytest
 from devtools import write_metrics
 from p2pfs import daemon, errors, metrics
 from p2pfs.cli import usage
-from p2pfs.cli.command_table import COMMANDS
 from p2pfs.cli.commands.upload import SKIPPED_EXIT
+from p2pfs.cli.run_command import COMMANDS
 from p2pfs.config.options import ALL_OPTIONS
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.protocol import wire

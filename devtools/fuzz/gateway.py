@@ -8,14 +8,14 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.gateway.api import json_body
 from p2pfs.gateway.common import file_names, file_response
-from p2pfs.gateway.files.cursors import decode_cursor
+from p2pfs.gateway.files.row_sources import decode_cursor
 from p2pfs.gateway.http import conditional, proxies
 from p2pfs.gateway.http.body import Body
 from p2pfs.gateway.http.conditional import ByteRange
 from p2pfs.gateway.http.parser import Head, RequestReader
-from p2pfs.gateway.ipfs import content_path, format_negotiation
+from p2pfs.gateway.ipfs import content_path, headers
+from p2pfs.gateway.ipfs.car_response import EntityBytes
 from p2pfs.gateway.ipfs.content_path import ContentPath
-from p2pfs.gateway.ipfs.entity_bytes import EntityBytes
 from p2pfs.pacing.receiving import Inflow
 from p2pfs.s3_formats import cors_json, lifecycle_rules
 
@@ -134,9 +134,9 @@ def check_entity_bytes(parsed: EntityBytes) -> None:
     assert start == stop or 0 <= start < stop <= SIZE
 
 
-def parse_accept(data: bytes) -> format_negotiation.RequestedFormat:
+def parse_accept(data: bytes) -> headers.RequestedFormat:
     """Parse an `Accept` header."""
-    return format_negotiation.negotiate({}, data.decode("latin-1"))
+    return headers.negotiate({}, data.decode("latin-1"))
 
 
 def check_name(data: bytes) -> None:

@@ -5,8 +5,7 @@ from __future__ import annotations
 import contextlib
 
 from p2pfs import errors
-from p2pfs.client.minio_iam.export_file import Export
-from p2pfs.client.minio_iam.key_rights import Rights, greatest
+from p2pfs.client.minio_iam import Export, Rights, greatest
 from p2pfs.core.protocol import wire
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 
-from p2pfs.client.share import remote
+from p2pfs.client.share import http_reader
 from p2pfs.core.protocol import share_transfer
 from p2pfs.core.protocol.share_transfer import Head
 
@@ -21,11 +21,11 @@ def check_head(head: Head) -> None:
     assert parse_head(share_transfer.encode_head(head)) == head
 
 
-def parse_url(data: bytes) -> remote.Url:
+def parse_url(data: bytes) -> http_reader.Url:
     """Parse a link from the command line."""
-    return remote.parse_url(data.decode("utf-8", "surrogateescape"))
+    return http_reader.parse_url(data.decode("utf-8", "surrogateescape"))
 
 
-def check_url(url: remote.Url) -> None:
+def check_url(url: http_reader.Url) -> None:
     """Nothing in a link can break out of a request's line or header."""
     assert all("!" <= it <= "~" for it in url.host + url.root)

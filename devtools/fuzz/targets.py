@@ -28,7 +28,7 @@ from devtools.fuzz import (
 from devtools.fuzz.harness import Target
 from p2pfs import errors
 from p2pfs.client import credentials_file
-from p2pfs.client.minio_iam import export_file
+from p2pfs.client.minio_iam import parse as parse_iam_export
 from p2pfs.config.options import ALL_OPTIONS, SECTIONS
 from p2pfs.core import recovery_kit
 from p2pfs.core.auth import invitation, tokens
@@ -57,7 +57,7 @@ from p2pfs.node.mirror.s3.minio_account import parse_account
 from p2pfs.node.mirror.s3.server import UNREADABLE
 from p2pfs.node.status.health import NodeHealth
 from p2pfs.s3_formats.error_codes import S3Error
-from p2pfs.setup.join_request import parse_join_response
+from p2pfs.setup.join import parse_join_response
 from p2pfs.store.json_checksum import add_checksum
 from p2pfs.store.meta.clock_file import parse_checkpoint
 from p2pfs.store.metadata_copy.position import parse_starts
@@ -446,7 +446,7 @@ TARGETS: dict[str, Target] = {
             ("[bucket ", "[key ", "]\n", "_file", " = ", "\n ", '"', " #", *declarations.BUCKET_SETTINGS),
         ),
         Target("apply-setting", declarations.parse_setting, (UsageError,), declarations.check_setting, _JSON),
-        Target("iam-zip", lambda data: export_file.parse(data, "-"), (UsageError,), minio_iam.check_export),
+        Target("iam-zip", lambda data: parse_iam_export(data, "-"), (UsageError,), minio_iam.check_export),
         Target(
             "iam-documents", minio_iam.parse_documents, (UsageError, ProtocolError), minio_iam.check_export,
             ("Deny", "Not", "*", "?", "/", "${aws:username}", *_JSON),

@@ -218,6 +218,11 @@ def format_seconds(seconds: float) -> str:
     return units.format_duration(max(0.0, seconds))
 
 
+def utc_minute(seconds: float) -> str:
+    """Format a Unix time to the minute, for people."""
+    return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(seconds))
+
+
 def utc_date(seconds: float | None) -> str:
     """Format a Unix time as ISO 8601 UTC, for scripts, or `-` for None."""
     return "-" if seconds is None else units.format_time(seconds)

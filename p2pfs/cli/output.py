@@ -1,4 +1,4 @@
-"""Writes command output: results go to standard output, and everything else to standard error."""
+"""Writes command output: results go to standard output, and everything else, such as progress, to standard error."""
 
 from __future__ import annotations
 
@@ -8,18 +8,35 @@ import json
 import os
 import re
 import sys
-from collections.abc import Callable, Iterable, Iterator, Sequence
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from p2pfs import errors
-from p2pfs.cli.progress_bar import Bar
-from p2pfs.cli.stalls import Stall, once_each
 from p2pfs.terminal import message, printable
 
 if TYPE_CHECKING:
     from p2pfs.client.answers import Progress
 
 Report = TypeVar("Report")
+
+PROGRESS_AFTER_S = 0.5
+"""Operations that finish sooner show no progress bar."""
+REDRAW_INTERVAL_S = 0.1
+DEFAULT_COLUMNS = 80
+"""Width assumed when the terminal reports none, as a serial console does."""
+MIN_BAR = 10
+MIN_NAME = 16
+"""Minimum width for a long name. If it does not fit, a shorter format is used."""
+FORMATS = (
+    "{percentage:3.0f}%|{bar}| {n_fmt}/{total_fmt} [{elapsed}<{remaining}, {rate_fmt}]",
+    "{percentage:3.0f}% {n_fmt}/{total_fmt} [{remaining}, {rate_fmt}]",
+    "{percentage:3.0f}% {remaining} {rate_fmt}",
+)
+NO_TOTAL_FORMATS = ("{n_fmt} [{elapsed}, {rate_fmt}]", "{n_fmt} {rate_fmt}")
+"""Formats for an unknown total."""
+
+STALL_S = 10.0
 
 
 class ProgressStep(NamedTuple):
@@ -49,17 +66,17 @@ class Output:
             if isinstance(stream, io.TextIOWrapper):
                 stream.reconfigure(encoding="utf-8", errors="surrogateescape")
 
-    def result(self, row: dict[str, Any], text: str) -> None:
+    def result(self, row: Mapping[str, object], text: str) -> None:
         """Print one result as JSON or text, and flush it."""
         line = json.dumps(row) if self.is_json else self.sanitize(text)
         print(line, flush=True)
 
-    def rows(self, rows: Iterable[tuple[dict[str, Any], str]]) -> None:
+    def rows(self, rows: Iterable[tuple[Mapping[str, object], str]]) -> None:
         """Print results, buffered and one per line even if a name has newlines. --json gives the exact name."""
         for row, text in rows:
             print(json.dumps(row) if self.is_json else one_line(self.sanitize(text)))
 
-    def table(self, titles: Sequence[str], rows: Iterable[tuple[dict[str, Any], Sequence[str]]]) -> None:
+    def table(self, titles: Sequence[str], rows: Iterable[tuple[Mapping[str, object], Sequence[str]]]) -> None:
         """Print results in aligned columns, or as JSON lines with --json."""
         rows = list(rows)
         if self.is_json:
@@ -112,7 +129,13 @@ class Output:
             yield None
             return
         bar: Bar | None = None
-        stall, say = Stall(), once_each(self.finding)
+        stall, said = Stall(), set[str]()
+
+        def say(texts: Iterable[str]) -> None:
+            for text in texts:
+                if text not in said:
+                    said.add(text)
+                    self.finding(text)
 
         def show(report: Report) -> None:
             nonlocal bar
@@ -206,3 +229,100 @@ def silence_stdout() -> None:
 def mentions(error: Exception, name: str) -> bool:
     """Whether the message has this name as a whole word, so that it needs no prefix."""
     return re.search(rf"(?<!\w){re.escape(name)}(?!\w)", str(error)) is not None
+
+
+class Bar:
+    """A progress bar that appears only once the work is slow. Rate and time left always show; the name gives way."""
+
+    def __init__(self, label: str, unit: str = "B") -> None:
+        self.label = label
+        self._unit = unit
+        self._start_s = self._drawn_s = time.monotonic()
+        self._bar: Any = None
+
+    def show(self, progress: Progress) -> None:
+        """Draw the progress of a transfer."""
+        self.draw(progress.bytes, progress.size)
+
+    def draw(self, done: int, total: int | None) -> None:
+        """Draw the progress, or only the amount if there is no total. Terminal errors never abort the transfer."""
+        with contextlib.suppress(OSError):
+            self._draw(done, total)
+
+    def _draw(self, done: int, total: int | None) -> None:
+        now_s = time.monotonic()
+        if now_s - self._start_s < PROGRESS_AFTER_S or (
+            self._bar is not None and now_s - self._drawn_s < REDRAW_INTERVAL_S
+        ):
+            return
+        self._drawn_s = now_s
+        if self._bar is None:
+            from tqdm import tqdm
+
+            tqdm.monitor_interval = 0
+            self._bar = tqdm(
+                total=total, unit=self._unit, unit_scale=bool(self._unit), unit_divisor=1024, leave=False,
+                ncols=columns() - 1, nrows=20, mininterval=0, miniters=0, delay=1e-9, file=sys.stderr,
+            )
+            # The work started before the bar appeared, so compute the first rate from the real start.
+            self._bar.start_t = self._bar.last_print_t = time.time() - (now_s - self._start_s)
+        self._bar.total = total
+        self._fit(columns())
+        self._bar.update(done - self._bar.n)
+
+    def _fit(self, width: int) -> None:
+        """Choose the format and the length of the name for a line of `width` columns."""
+        if self._bar.ncols != width - 1:
+            # tqdm would pad over its previous output, which wraps if the terminal has become narrower.
+            self._bar.fp.write("\r\033[K")
+            self._bar.sp = self._bar.status_printer(self._bar.fp)
+        self._bar.ncols = width - 1  # some terminals wrap after a full line
+        fields = {**self._bar.format_dict, "ncols": None, "prefix": ""}
+        label = printable(self.label)
+        for template in FORMATS if self._bar.total else NO_TOTAL_FORMATS:
+            # Leave slack, because the other fields may grow by a digit or an hour before the next redraw.
+            fields["bar_format"] = template.replace("{bar}", " " * MIN_BAR)
+            name_width = width - len(self._bar.format_meter(**fields)) - 5
+            if name_width >= min(len(label), MIN_NAME):
+                break
+        name = shortened(label, name_width)
+        self._bar.desc = f"{name}: " if name else ""
+        self._bar.bar_format = "{desc}" + template
+
+    def close(self) -> None:
+        """Remove the bar from the terminal."""
+        if self._bar is not None:
+            with contextlib.suppress(OSError):
+                self._bar.close()
+
+
+def columns() -> int:
+    """Return the current width of the terminal."""
+    return os.get_terminal_size(sys.stderr.fileno())[0] or DEFAULT_COLUMNS
+
+
+def shortened(text: str, width: int) -> str:
+    """Shorten text to `width` columns by keeping its end, the most informative part of a path."""
+    from tqdm.utils import disp_len
+
+    if disp_len(text) <= width:
+        return text
+    while text and disp_len(text) > width - 1:
+        text = text[1:]
+    return f"…{text}" if text else ""
+
+
+class Stall:
+    """Notices that the progress of a command stands still."""
+
+    def __init__(self) -> None:
+        self._state: object = object()
+        self._since = 0.0
+
+    def has_lasted(self, state: object) -> bool:
+        """Return True once for every STALL_S in which each call had this state."""
+        now = time.monotonic()
+        has_lasted = state == self._state and now >= self._since + STALL_S
+        if has_lasted or state != self._state:
+            self._state, self._since = state, now
+        return has_lasted

@@ -1,31 +1,82 @@
-"""Parses the command line, runs the command, and returns its exit code. Imports are lazy to keep startup fast."""
+"""Parses the command line, runs the command, and returns its exit code. Imports are lazy to keep startup fast.
+
+Maps each command name to the function that implements it.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import functools
+import importlib
 import io
 import os
 import signal
 import sys
 from collections import defaultdict
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Callable, Sequence
+from typing import Any, cast
 
 from docopt import DocoptExit, docopt
 
 from p2pfs import errors, version
-from p2pfs.cli.command_table import COMMANDS, load
 from p2pfs.cli.invocation import Invocation
 from p2pfs.cli.output import Output, open_stderr, require_stdout, silence_stdout
-from p2pfs.cli.stalls import causes
-from p2pfs.cli.usage_sections import grammar
+from p2pfs.cli.usage import grammar
 
 PATH_OPTIONS = (
     "PATH", "FILE", "BACKUP", "DIR", "--exclude-from", "--output", "--key-file", "--passphrase-file", "--tls-dir",
     "--node",
 )
 SIGPIPE_EXIT = 128 + signal.SIGPIPE
+
+COMMANDS = {
+    "s3": "commands.buckets:s3",
+    "ledger": "commands.backup:ledger",
+    "mirror": "commands.mirror:mirror",
+    "disk": "commands.disk:disk",
+    "https": "commands.https:https",
+    "share": "commands.share:share",
+    "store": "commands.upload:store",
+    "get": "commands.download:get",
+    "cat": "commands.download:cat",
+    "mount": "commands.download:mount",
+    "ls": "commands.ls:ls",
+    "stat": "commands.pins:stat",
+    "df": "commands.pins:df",
+    "explain": "commands.explain:explain",
+    "rm": "commands.pins:remove",
+    "restore": "commands.pins:restore",
+    "id": "commands.upload:id_",
+    "import": "commands.upload:import_car",
+    "export": "commands.download:export_car",
+    "snapshot": "commands.buckets:snapshot",
+    "apply": "commands.buckets:apply",
+    "diff": "commands.diff:diff",
+    "peers": "commands.status:peers",
+    "status": "commands.status:status",
+    "doctor": "commands.doctor:doctor",
+    "test-alert": "commands.status:send_test_alert",
+    "top": "commands.top:top",
+    "audit": "commands.maintenance:audit",
+    "scrub": "commands.maintenance:scrub",
+    "gc": "commands.maintenance:gc",
+    "raise": "commands.maintenance:raise_copies",
+    "convert": "commands.maintenance:convert",
+    "can-stop": "commands.maintenance:can_stop",
+    "drain": "commands.maintenance:drain",
+    "forget": "commands.members_and_tokens:forget",
+    "grant": "commands.members_and_tokens:grant",
+    "invite": "commands.members_and_tokens:invite",
+    "token": "commands.members_and_tokens:token",
+    "web": "commands.members_and_tokens:web",
+    "recovery-kit": "commands.backup:recovery_kit",
+    "completion": "completion.scripts:completion",
+    "manual": "manual:manual",
+    "help": "help_pages:help_",
+}
+"""All commands. A test checks that the usage text names the same ones. Those with subcommands come first, because
+subcommands have the names of other commands.
+"""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -109,11 +160,20 @@ def run(options: dict[str, Any], output: Output) -> int:
 
 
 def _stall_causes(call: Invocation) -> list[str]:
+    """Return what may hold up the node's work: its problems, or without any the work in hand."""
     try:
-        return causes(call.client.status())
+        status = call.client.status()
     except errors.P2pfsError as error:  # the command itself may yet succeed
         return [f"waiting for the node, which does not tell its status: {error}"]
+    busy = [f"waiting for the node's {it.name}: {it.progress}" for it in status.workers or () if it.progress]
+    return [f"waiting, while {it}" for it in status.reasons] or busy or ["waiting for the node, which has no problem"]
 
 
 def _interrupt(signum: int, frame: object) -> None:
     raise KeyboardInterrupt
+
+
+def load(command: str) -> Callable[[Invocation], int]:
+    """Import a command's function. Importing all of them would take longer than most commands run."""
+    module, function = COMMANDS[command].split(":")
+    return cast("Callable[[Invocation], int]", getattr(importlib.import_module(f"p2pfs.cli.{module}"), function))

@@ -6,8 +6,7 @@ import difflib
 import itertools
 import re
 
-from p2pfs.cli.usage import USAGE
-from p2pfs.cli.usage_sections import PROGRAM, verb_usages
+from p2pfs.cli.usage import PROGRAM, USAGE, verb_usages
 from p2pfs.crypt import without_key
 
 SYNONYMS = {

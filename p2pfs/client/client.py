@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from p2pfs.client.api.admin import AdminApi
-from p2pfs.client.api.backup_and_conflicts import RecoveryApi
+from p2pfs.client.api.backup import RecoveryApi, RecoveryKitApi
 from p2pfs.client.api.buckets import BucketsApi
 from p2pfs.client.api.diff import DiffApi
 from p2pfs.client.api.disks import DisksApi
@@ -11,7 +11,6 @@ from p2pfs.client.api.get import GetApi
 from p2pfs.client.api.list_and_remove import NamesApi
 from p2pfs.client.api.master_keys import MasterKeysApi
 from p2pfs.client.api.mirrors import MirrorsApi
-from p2pfs.client.api.recovery_kit import RecoveryKitApi
 from p2pfs.client.api.shares import SharesApi
 from p2pfs.client.api.store import StoreApi
 

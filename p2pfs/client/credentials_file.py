@@ -11,9 +11,9 @@ import csv
 import io
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from p2pfs import errors, ini
 from p2pfs.core.auth import key_format
@@ -46,7 +46,7 @@ _FORMS = (
     "rclone.conf, or mc's --json output"
 )
 
-Records = Iterable[tuple[str, dict[str, Any]]]
+Records = Iterable[tuple[str, Mapping[str, object]]]
 """A file's fields by their names in lowercase, for each profile."""
 
 
@@ -92,7 +92,7 @@ def _format_of(text: str) -> Callable[[str], Records]:
     return _csv_records if any(map(_CSV_HEADER.search, lines)) else _env_records
 
 
-def _select(records: list[tuple[str, dict[str, Any]]], profile: str | None) -> Credentials:
+def _select(records: list[tuple[str, Mapping[str, object]]], profile: str | None) -> Credentials:
     sections = ", ".join(name[:40] for name, _ in records[:20] if name)
     chosen = [fields for name, fields in records if profile in (None, name)]
     if profile is not None and not chosen:
@@ -107,7 +107,7 @@ def _select(records: list[tuple[str, dict[str, Any]]], profile: str | None) -> C
     return found.pop()
 
 
-def _credentials(fields: dict[str, Any]) -> Iterator[Credentials]:
+def _credentials(fields: Mapping[str, object]) -> Iterator[Credentials]:
     if any(map(fields.get, _TOKENS)):
         raise errors.UsageError("this is a temporary key with a session token, which cannot be imported")
     if fields.get("accountstatus") in ("disabled", "off") or fields.get("status") == "Inactive":

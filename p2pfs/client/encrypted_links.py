@@ -6,17 +6,16 @@ import hashlib
 import os
 from collections.abc import Generator, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client import part_files
 from p2pfs.client.answers import Entry, OnProgress, Stat
 from p2pfs.client.download import decrypt, encrypted_metadata
 from p2pfs.client.download import get as download_get
-from p2pfs.client.download.access import saving
+from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs, parse_attrs, saving
 from p2pfs.client.download.get_options import GetOptions
-from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs, parse_attrs
-from p2pfs.client.download.staging_dir import is_unfinished
+from p2pfs.client.download.partial_directory import is_unfinished
 from p2pfs.client.encryption_secrets import Secrets
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
@@ -85,7 +84,8 @@ class EncryptedRef:
         """Return the Stat. `blocks` and `bytes` count ciphertext: the entry's own if it has any, else the root's."""
         target = self.resolve()
         info = self._stat(target.node_ref)._replace(
-            type=target.type, size=None, entries=None, target=target.symlink, sha256=None, **_attr_fields(target.attrs)
+            type=target.type, size=None, entries=None, target=target.symlink, sha256=None, mode=target.attrs.mode,
+            mtime=_listed_time(target.attrs),
         )
         if target.type == "file":
             return info._replace(size=self.open_file().size)
@@ -102,7 +102,10 @@ class EncryptedRef:
                 path[depth:] = [row.name]
                 link = self.link._replace(path=(*self.link.path, *path))
                 size = row.size if row.kind == "file" else None
-                yield Entry("/".join(path), self.link.cid, row.type, size, str(link), **_attr_fields(parse_attrs(row)))
+                attrs = parse_attrs(row)
+                yield Entry(
+                    "/".join(path), self.link.cid, row.type, size, str(link), mode=attrs.mode, mtime=_listed_time(attrs)
+                )
         return b""
 
     def get(self, path: str | None, options: GetOptions, progress: OnProgress | None) -> str:
@@ -218,6 +221,5 @@ class EncryptedRef:
         return directory_index.descendants(rows)
 
 
-def _attr_fields(attrs: FileAttrs) -> dict[str, Any]:
-    """Convert attributes to the `mode` and `mtime` fields of a response."""
-    return {"mode": attrs.mode, "mtime": None if attrs.mtime is None else list(attrs.mtime)}
+def _listed_time(attrs: FileAttrs) -> list[int] | None:
+    return None if attrs.mtime is None else list(attrs.mtime)

@@ -13,7 +13,7 @@ def as_json(answer: Any) -> Any:
     return encode(list(answer) if isinstance(answer, Iterator) else answer)
 
 
-def add_notebook_repr(module: dict[str, Any]) -> None:
+def add_notebook_repr(module: dict[str, object]) -> None:
     """Add notebook rendering to a module's named tuples: a table for a single one, text inside lists."""
     for cls in module.values():
         if isinstance(cls, type) and issubclass(cls, tuple) and cls.__module__ == module["__name__"]:

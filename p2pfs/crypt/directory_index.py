@@ -15,7 +15,7 @@ import base64
 import binascii
 import contextlib
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Literal, NamedTuple
 
 from p2pfs import errors
@@ -32,7 +32,7 @@ MAX_DEPTH = 256
 MAX_LINE_BYTES = 64 * 1024
 """Enough for an escaped link target of 4096 bytes."""
 MAX_SIZE = 2**53
-_HEADER: dict[str, Any] = {"p2pfs": "index", "version": 1}
+_HEADER = {"p2pfs": "index", "version": 1}
 _KINDS_BY_KEYS = {
     ("dir",): "enter", ("end",): "leave", ("file", "key", "size"): "file", ("link", "target"): "symlink",
 }
@@ -104,7 +104,7 @@ def row_line(row: IndexRow) -> bytes:
     return _line({"file": row.name, "size": row.size, "key": base64.b64encode(row.key).decode("ascii")})
 
 
-def _line(row: dict[str, Any]) -> bytes:
+def _line(row: Mapping[str, object]) -> bytes:
     return json.dumps(row, separators=(",", ":")).encode("ascii") + b"\n"
 
 
@@ -141,7 +141,7 @@ def _lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
         raise errors.Malformed("a line of an encrypted directory's index is truncated or too long")
 
 
-def _parse(line: bytes) -> dict[str, Any]:
+def _parse(line: bytes) -> dict[str, object]:
     try:
         if len(line) > MAX_LINE_BYTES:
             raise ValueError

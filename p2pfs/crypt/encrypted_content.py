@@ -96,7 +96,7 @@ class EncryptedContent:
                     raise errors.ProtocolError("the CID or the key of encrypted content is malformed") from None
         raise errors.ProtocolError(f"encrypted content needs a cid, a key, and the runs of 1 to {MAX_STREAMS} streams")
 
-    def to_wire(self) -> dict[str, Any]:
+    def to_wire(self) -> dict[str, object]:
         """Return the JSON form, which includes the key."""
         return {"cid": str(self.cid), "runs": self.runs, "key": self.key.hex(), "binding": self.binding}
 

@@ -74,7 +74,7 @@ def stored_mac_key(metadata: Mapping[str, Any]) -> bytes:
 
 def with_mac(
     metadata: Mapping[str, Any], binding: str, derived_key: bytes, cid: str, runs: Iterable[tuple[int, int]]
-) -> dict[str, Any]:
+) -> dict[str, object]:
     """Return the encryption metadata of a complete object."""
     kept = {name: value for name, value in metadata.items() if name != "mac_key"}
     return kept | {"binding": binding, "mac": mac(derived_key, cid, runs)}

@@ -11,10 +11,11 @@ import signal
 import socket
 import ssl
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from p2pfs import green, logs, out_of_memory
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.settings import GatewaySettings
 from p2pfs.gateway.common.siblings import SIBLINGS
 from p2pfs.gateway.http.access_log import ACCESS_LOG
 from p2pfs.gateway.http.proxies import Proxies
@@ -28,7 +29,7 @@ from p2pfs.pacing.spool import SpoolLimits
 if TYPE_CHECKING:
     from p2pfs.gateway.router import Router
     from p2pfs.gateway.s3.application import S3Application
-    from p2pfs.gateway.website.application import WebsiteApplication
+    from p2pfs.gateway.website import WebsiteApplication
 
 log = logging.getLogger(__name__)
 
@@ -44,12 +45,12 @@ def main() -> None:
     if config is None:
         sys.exit(0)  # the node exited before sending the configuration
     SIBLINGS.join(*config["siblings"])
-    tls = tls_context() if config["tls_cert"] or config.get("auto_https") else None  # 0.9.0 has no auto_https
+    tls = tls_context() if config["tls_cert"] or config.get("auto_https") else None
     node = NodeClient(config["control"], BODY_THREADS)
     app = _create_app(config["section"], node)
     server = HttpServer(socket.socket(fileno=LISTENER_FD), app, tls, config["requests"])
 
-    def configure(config: dict[str, Any]) -> None:
+    def configure(config: GatewaySettings) -> None:
         logs.set_up(config["log_level"], config["log_format"])
         ACCESS_LOG.configure(config["access_log"])
         app.configure(config)
@@ -92,7 +93,7 @@ def main() -> None:
     sys.exit(0)
 
 
-def _load_certificates(config: dict[str, Any]) -> ssl.SSLContext | None:
+def _load_certificates(config: GatewaySettings) -> ssl.SSLContext | None:
     """Return a new context, since the old one would go on serving a certificate with another type of key."""
     context = tls_context()
     if pem := config["tls_pem"]:  # the last pair that worked
@@ -121,7 +122,7 @@ def _create_app(section: str, node: NodeClient) -> Router | S3Application | Webs
 
         return S3Application(node)
     if section == "website":
-        from p2pfs.gateway.website.application import WebsiteApplication
+        from p2pfs.gateway.website import WebsiteApplication
 
         return WebsiteApplication(node)
     from p2pfs.gateway.router import MOUNTS, SHARE_MOUNT, Router
@@ -129,10 +130,6 @@ def _create_app(section: str, node: NodeClient) -> Router | S3Application | Webs
     return Router(node, (SHARE_MOUNT,) if section == "share" else MOUNTS)
 
 
-def _parse_config(line: bytes) -> dict[str, Any] | None:
+def _parse_config(line: bytes) -> GatewaySettings | None:
     """Parse a line of configuration from the node. Return None if the node closed the pipe."""
-    if not line.endswith(b"\n"):
-        return None
-    config = json.loads(line)
-    assert isinstance(config, dict)
-    return config
+    return json.loads(line) if line.endswith(b"\n") else None

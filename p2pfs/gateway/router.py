@@ -1,11 +1,18 @@
-"""Routes HTTP gateway requests to the first mount whose path prefix matches, and adds the common response headers."""
+"""Routes HTTP gateway requests to the first mount whose path prefix matches, and briefly caches immutable responses.
+
+A request for popular content then only has to send the body. Range requests and conditional requests bypass the cache.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import logging
+import math
 import time
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from typing import Any, NamedTuple
+from wsgiref.types import WSGIEnvironment
 
 from werkzeug.exceptions import HTTPException
 from werkzeug.wrappers import Request, Response
@@ -16,20 +23,32 @@ from p2pfs.core.auth.principal import ANONYMOUS, NO_RIGHTS, Principal
 from p2pfs.core.auth.rights import Right
 from p2pfs.gateway import api
 from p2pfs.gateway.anonymous_access import GuardedNode
-from p2pfs.gateway.common.authentication import PRINCIPAL, Authenticator
+from p2pfs.gateway.common.authentication import PRINCIPAL, Authenticator, isolate
 from p2pfs.gateway.common.caller_node import AllowAll, CallerNode
 from p2pfs.gateway.common.error_status import ERROR_TOKEN, error_response
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
-from p2pfs.gateway.common.response_cache import ResponseCache
-from p2pfs.gateway.common.session_cookie import isolate
+from p2pfs.gateway.common.settings import GatewaySettings
+from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
 from p2pfs.gateway.http import access_log, metrics
 from p2pfs.gateway.http.server import REFUSAL, refuse_overload
+from p2pfs.gateway.http.streaming import RangeBody
 from p2pfs.gateway.ipfs import handler as ipfs
 from p2pfs.gateway.share import handler as share
-from p2pfs.gateway.web import assets, event_stream, health_and_metrics, html_pages, login
+from p2pfs.gateway.web import console_pages, event_stream, health_and_metrics, login
 
 log = logging.getLogger(__name__)
+
+CACHE_TTL_S = MAX_STALE_S / 2
+"""This is half of the staleness limit, because the handler's cached data may use up the other half."""
+REFRESH_AFTER_S = 0.8 * CACHE_TTL_S
+MAX_CACHE_BYTES = 4 * 1024 * 1024
+ENTRY_OVERHEAD_BYTES = 2048
+"""The memory overhead of an entry, in addition to its key."""
+BYPASS_HEADERS = frozenset({
+    "HTTP_RANGE", "HTTP_IF_RANGE", "HTTP_IF_MATCH", "HTTP_IF_NONE_MATCH", "HTTP_IF_MODIFIED_SINCE",
+    "HTTP_IF_UNMODIFIED_SINCE", "HTTP_SERVICE_WORKER",
+})
 
 
 class Mount(NamedTuple):
@@ -58,8 +77,8 @@ MOUNTS = (
     Mount("/healthz", "health", None, health_and_metrics.healthz),
     Mount("/readyz", "health", None, health_and_metrics.readyz),
     Mount("/events", "events", Right.READ, event_stream.handle, is_for_status=True),
-    Mount("/pages/", "pages", None, assets.handle),
-    Mount("/", "pages", None, html_pages.home, is_for_status=True),
+    Mount("/pages/", "pages", None, console_pages.handle),
+    Mount("/", "pages", None, console_pages.home, is_for_status=True),
 )
 HEADERS = {"X-Content-Type-Options": "nosniff", "Referrer-Policy": "no-referrer", "Server": "p2pfs"}
 """These headers are added to every response."""
@@ -76,16 +95,16 @@ class Router:
         self._mounts = mounts
         self._cache = ResponseCache()
 
-    def configure(self, config: dict[str, Any]) -> None:
+    def configure(self, config: GatewaySettings) -> None:
         """Apply the configuration sent by the node."""
-        options = html_pages.LOGIN_OPTIONS
+        options = console_pages.LOGIN_OPTIONS
         options.accepts_keys = config["key_login"]
         options.federation.configure(config["oidc"])
         self.authenticator = Authenticator(self._node, config["anonymous"], config["names"], options.accepts_keys)
 
     def _guard(self, request: Request, principal: Principal) -> CallerNode:
         if principal.access_key:
-            from p2pfs.gateway.key_access import KeyChecks  # it imports all of S3
+            from p2pfs.gateway.console_key_checks import KeyChecks  # it imports all of S3
 
             checks = KeyChecks(self._node, request, principal, self.authenticator.credentials)
             return CallerNode(self._node, request, principal, checks)
@@ -93,7 +112,7 @@ class Router:
             return GuardedNode(self._node, request)
         return CallerNode(self._node, request, principal, AllowAll())
 
-    def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+    def __call__(self, environ: WSGIEnvironment, start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Handle one request, from the response cache if possible."""
         request = Request(environ)
         started = time.monotonic()
@@ -134,7 +153,7 @@ class Router:
             return error_response(errors.InternalError("internal error; see the node's log"), ctx.request)
 
 
-def _describe(request: Request) -> Iterator[dict[str, Any]]:
+def _describe(request: Request) -> Iterator[dict[str, str | None]]:
     """Yield the request's fields for the access log. Some routes name their file in a parameter, not in the path."""
     environ = request.environ
     name = next(filter(None, map(request.args.get, ("path", "ref", "name"))), "")
@@ -143,3 +162,54 @@ def _describe(request: Request) -> Iterator[dict[str, Any]]:
         "object": access_log.redacted(name), "version": access_log.redacted(request.args.get("version", "")),
         "error": environ.get(ERROR_TOKEN),
     }
+
+
+@dataclass(slots=True)
+class CachedResponse:
+    """A response that can be replayed."""
+
+    route: str
+    status: str
+    headers: list[tuple[str, str]]
+    content: RangeBody
+    refresh_at: float
+    """The monotonic time after which the next request refreshes the entry."""
+
+
+class ResponseCache:
+    """Caches responses by method, URI and Accept header."""
+
+    def __init__(self) -> None:
+        self._entries: TtlCache[CachedResponse] = TtlCache(MAX_CACHE_BYTES)
+
+    def get(self, ctx: RequestContext) -> CachedResponse | None:
+        """Return the cached response, if there is one and the caller may read it."""
+        entry = self._entries.get(_cache_key(ctx))
+        if entry is None or not BYPASS_HEADERS.isdisjoint(ctx.request.environ):
+            return None
+        if time.monotonic() > entry.refresh_at:
+            # this request refreshes the entry early, so that others need not wait at expiry
+            entry.refresh_at = math.inf
+            return None
+        with contextlib.suppress(errors.P2pfsError):  # the handler reports the error
+            if Right.READ in ctx.principal.cluster_rights:
+                return entry
+        return None
+
+    def put(self, ctx: RequestContext, route: str, response: Response) -> None:
+        """Cache the response if it is a complete, immutable response to a GET."""
+        content, headers = response.response, response.headers
+        if (
+            type(content) is RangeBody and response.status_code == 200 and ctx.request.method == "GET"
+            and "immutable" in headers.get("Cache-Control", "") and headers.get("Vary") == "Accept"
+        ):
+            key = _cache_key(ctx)
+            entry = CachedResponse(
+                route, response.status, headers.to_wsgi_list(), content.clone(), time.monotonic() + REFRESH_AFTER_S
+            )
+            self._entries.put(key, entry, len(key) + ENTRY_OVERHEAD_BYTES, CACHE_TTL_S)
+
+
+def _cache_key(ctx: RequestContext) -> str:
+    environ = ctx.request.environ
+    return f"{environ['REQUEST_METHOD']} {ctx.is_public} {environ['RAW_URI']} {environ.get('HTTP_ACCEPT', '')}"

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
+from p2pfs.core.buckets.object_lock import Lock
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.s3_formats.access import policies
+from p2pfs.s3_formats.cors_xml import CorsRule
 
 NO_LONGER_PUBLIC = "Public URLs will stop working, except for objects that have a public ACL of their own."
 
@@ -21,7 +23,7 @@ def of_versioning(bucket: BucketInfo, status: str) -> list[str]:
     return lost if (bucket.versioning, status) == ("Enabled", "Suspended") else []
 
 
-def of_lock(bucket: BucketInfo, lock: dict[str, Any]) -> list[str]:
+def of_lock(bucket: BucketInfo, lock: Lock) -> list[str]:
     """Say what cannot be undone."""
     lost = [] if bucket.lock else ["Object Lock can never be turned off, and versioning can no longer be suspended."]
     if "mode" in lock:
@@ -44,7 +46,7 @@ def of_encryption(bucket: BucketInfo, is_on: bool) -> list[str]:
     return ["New objects will be stored unencrypted, unless their client asks for encryption."]
 
 
-def of_cors(bucket: BucketInfo, rules: list[dict[str, Any]]) -> list[str]:
+def of_cors(bucket: BucketInfo, rules: Sequence[CorsRule]) -> list[str]:
     """Warn of rules that admit no website, or all."""
     lost = ["Scripts of other websites will no longer be able to use the bucket."] if bucket.cors and not rules else []
     if any(origin.endswith("*") for rule in rules for origin in rule["origins"]):

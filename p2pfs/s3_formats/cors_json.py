@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from typing import Any
 
 from p2pfs import errors
 from p2pfs.s3_formats import cors_xml
@@ -12,7 +11,7 @@ from p2pfs.s3_formats.error_codes import S3Error
 from p2pfs.s3_formats.s3api_json import parse_json, to_xml
 
 
-def parse(text: str | bytes) -> list[dict[str, Any]]:
+def parse(text: str | bytes) -> list[cors_xml.CorsRule]:
     """Return the rules to store. Raises UsageError."""
     try:
         return cors_xml.read_rules(to_xml("CORSConfiguration", parse_json(text)))

@@ -42,9 +42,9 @@ def parse_key_id(text: str, argument: str) -> str:
         raise invalid_argument(argument, f"names no master key: {error}") from None
 
 
-def new_default(algorithm: str, key_id: str) -> dict[str, Any]:
+def new_default(algorithm: str, key_id: str) -> dict[str, str | bool]:
     """Return the fields `sse`, `key` and `key_id`. Raises S3Error."""
-    setting = {"sse": check_algorithm(algorithm, "SSEAlgorithm")}
+    setting: dict[str, str | bool] = {"sse": check_algorithm(algorithm, "SSEAlgorithm")}
     if not key_id:
         return setting
     if algorithm != SSE_KMS:
@@ -53,12 +53,12 @@ def new_default(algorithm: str, key_id: str) -> dict[str, Any]:
     return {**setting, "key": name, **({} if key_id == name else {"key_id": key_id})}
 
 
-def from_xml(body: bytes) -> dict[str, Any]:
+def from_xml(body: bytes) -> dict[str, str | bool]:
     """Parse a ServerSideEncryptionConfiguration. Raises S3Error."""
     rule = read(body, ROOT, _ELEMENTS).find("Rule")
     if rule is None or (rule.find(_DEFAULT) is None and rule.find(_BLOCKED) is None):
         raise S3Error("MalformedXML", f"There must be one Rule, with {_DEFAULT} or {_BLOCKED}")
-    setting = {}
+    setting: dict[str, str | bool] = {}
     if (default := rule.find(_DEFAULT)) is not None:
         algorithm, key_id = value_at(default, "SSEAlgorithm"), value_at(default, "KMSMasterKeyID")
         setting = new_default(algorithm, key_id)

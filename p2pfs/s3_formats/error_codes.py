@@ -116,7 +116,7 @@ ERROR_CODES: dict[str, ErrorCode] = {
 
 
 class S3Error(errors.Refused):
-    """An S3 error response. `xml_documents.refusal` renders it as XML, with `fields` as additional elements."""
+    """An S3 error response. `xml_documents.error_document` renders it, with `fields` as additional elements."""
 
     def __init__(self, code: str, message: str = "", headers: Mapping[str, str] | None = None, **fields: str) -> None:
         self.code = code
@@ -146,3 +146,8 @@ NODE_ERROR_CODES: dict[type[errors.P2pfsError], str] = {
     errors.Interrupted: "RequestTimeout", errors.P2pfsError: "InternalError",
 }
 """Maps node errors to S3 error codes. An unlisted class gets the code of its parent."""
+
+
+def code_for(error: errors.P2pfsError) -> str:
+    """Return the S3 error code for an error of the node."""
+    return next(NODE_ERROR_CODES[kind] for kind in type(error).__mro__ if kind in NODE_ERROR_CODES)

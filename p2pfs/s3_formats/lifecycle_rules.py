@@ -81,7 +81,7 @@ def with_rule(rules: list[dict[str, Any]], rule: LifecycleRule) -> list[dict[str
     return [*rules, new] if old is None else [new if it is old else it for it in rules]
 
 
-def _to_stored(rule: LifecycleRule) -> dict[str, Any]:
+def _to_stored(rule: LifecycleRule) -> dict[str, object]:
     fields = {field: getattr(rule, name) for name, field in _NUMBERS.items()} | {
         "expire_at": None if rule.expire_date is None else lifecycle_xml.parse_midnight(rule.expire_date),
         "expire_marks": rule.expire_markers or None,

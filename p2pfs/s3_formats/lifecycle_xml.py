@@ -40,7 +40,7 @@ def read_rules(body: bytes) -> list[dict[str, Any]]:
     Unsupported elements are rejected, because a rule whose filter was ignored would delete more than intended.
     """
     rules = [_parse_rule(item) for item in read(body, "LifecycleConfiguration", _ELEMENTS)]
-    names = [rule["id"] for rule in rules if rule["id"]]
+    names = [str(rule["id"]) for rule in rules if rule["id"]]
     if not 0 < len(rules) <= MAX_RULES:
         raise S3Error("MalformedXML", f"{len(rules)} rules: expected 1 to {MAX_RULES}")
     if len(set(names)) < len(names) or any(len(name) > 255 for name in names):
@@ -50,14 +50,14 @@ def read_rules(body: bytes) -> list[dict[str, Any]]:
     return rules
 
 
-def _parse_rule(item: Element) -> dict[str, Any]:
+def _parse_rule(item: Element) -> dict[str, object]:
     if len({text for path in PREFIXES if (text := item.findtext(path))}) > 1:
         raise S3Error("MalformedXML", "A rule can have only one Prefix")
     if item.find(DATE) is not None and item.find(INT_FIELDS["expire_days"]) is not None:
         raise S3Error("MalformedXML", "An Expiration must have either Days or a Date")
     if value_at(item, "Status") not in ("Enabled", "Disabled"):
         raise S3Error("MalformedXML", "Status must be Enabled or Disabled")
-    rule: dict[str, Any] = {
+    rule: dict[str, object] = {
         "id": value_at(item, "ID"), "prefix": next(filter(None, (item.findtext(path) for path in PREFIXES)), ""),
         "is_enabled": value_at(item, "Status") == "Enabled",
     }
@@ -82,7 +82,7 @@ def _parse_rule(item: Element) -> dict[str, Any]:
     return rule
 
 
-def _parse_filter(element: Element) -> dict[str, Any]:
+def _parse_filter(element: Element) -> dict[str, object]:
     """Return the fields for a Filter's tags and sizes."""
     for it in (element, *element.iterfind("And")):
         if any(text and text.strip() for text in (it.text, *(child.tail for child in it))):
@@ -90,13 +90,12 @@ def _parse_filter(element: Element) -> dict[str, Any]:
     if sum(it.tag != "Prefix" or bool(it.text) for it in element) > 1:
         raise S3Error("MalformedXML", "A Filter has one condition; combine several with And")
     parent = next(element.iterfind("And"), element)
-    fields: dict[str, Any] = {
-        name: number_at(parent, path) for name, path in SIZES.items() if parent.find(path) is not None
-    }
-    if fields.get("size_below") == 0 or any(size > MAX_SIZE_BYTES for size in fields.values()):
+    sizes = {name: number_at(parent, path) for name, path in SIZES.items() if parent.find(path) is not None}
+    if sizes.get("size_below") == 0 or any(size > MAX_SIZE_BYTES for size in sizes.values()):
         raise S3Error("InvalidRequest", f"An object size is at most {MAX_SIZE_BYTES}, and an upper bound at least 1")
-    if len(fields) == 2 and fields["size_above"] >= fields["size_below"]:
+    if len(sizes) == 2 and sizes["size_above"] >= sizes["size_below"]:
         raise S3Error("InvalidRequest", "ObjectSizeLessThan must be greater than ObjectSizeGreaterThan")
+    fields: dict[str, object] = {**sizes}
     if pairs := [(tag.findtext("Key", ""), tag.findtext("Value", "")) for tag in parent.iterfind("Tag")]:
         if len(dict(pairs)) < len(pairs):
             raise S3Error("InvalidRequest", "Duplicate tag keys are not allowed")

@@ -33,7 +33,7 @@ _ELEMENTS = " ".join(
 )
 
 
-def bucket_fields(rules: list[Rule]) -> dict[str, Any]:
+def bucket_fields(rules: list[Rule]) -> dict[str, object]:
     """Return the fields of `BucketInfo` for rules as they were written."""
     return {"notifications": [decoded(it)._asdict() for it in rules], "notification_spellings": spellings(rules)}
 

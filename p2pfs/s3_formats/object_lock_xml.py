@@ -15,7 +15,7 @@ BYPASS = "x-amz-bypass-governance-retention"
 MAX_DAYS = 100 * DAYS_PER_YEAR
 MAX_DATE_MS = 253_402_300_799_999
 """The end of the year 9999. Parsing can round a date just before it upward."""
-_HOLDS = {"ON": {"hold": True}, "OFF": {}}
+_HOLDS: dict[str, dict[str, str | int]] = {"ON": {"hold": True}, "OFF": {}}
 
 
 def from_headers(headers: Mapping[str, str], now_ms: int) -> dict[str, Any]:
@@ -39,7 +39,7 @@ def to_headers(lock: Mapping[str, Any]) -> dict[str, str]:
     return {**headers, HOLD: "ON"} if lock.get("hold") else headers
 
 
-def read_configuration(body: bytes) -> dict[str, Any]:
+def read_configuration(body: bytes) -> dict[str, str | int]:
     """Parse a bucket's ObjectLockConfiguration. Raises S3Error MalformedXML or InvalidRetentionPeriod."""
     root = read(body, "ObjectLockConfiguration", "ObjectLockEnabled Rule Rule/DefaultRetention "
                 "Rule/DefaultRetention/Mode Rule/DefaultRetention/Days Rule/DefaultRetention/Years")
@@ -59,7 +59,7 @@ def read_configuration(body: bytes) -> dict[str, Any]:
     return {"is_on": True, "mode": value_at(rule, "Mode"), units[0].lower(): length}
 
 
-def read_retention(body: bytes, now_ms: int) -> dict[str, Any]:
+def read_retention(body: bytes, now_ms: int) -> dict[str, str | int]:
     """Parse a Retention document; the result is empty for no retention. Raises S3Error MalformedXML."""
     root = read(body, "Retention", "Mode RetainUntilDate")
     if not len(root):
@@ -70,7 +70,7 @@ def read_retention(body: bytes, now_ms: int) -> dict[str, Any]:
         raise S3Error("MalformedXML", str(error)) from None
 
 
-def read_hold(body: bytes) -> dict[str, Any]:
+def read_hold(body: bytes) -> dict[str, str | int]:
     """Parse a LegalHold document; the result is empty for OFF. Raises S3Error MalformedXML."""
     status = value_at(read(body, "LegalHold", "Status"), "Status")
     if status not in _HOLDS:
@@ -78,7 +78,7 @@ def read_hold(body: bytes) -> dict[str, Any]:
     return _HOLDS[status]
 
 
-def _parse_retention(mode: str, until: str, now_ms: int) -> dict[str, Any]:
+def _parse_retention(mode: str, until: str, now_ms: int) -> dict[str, str | int]:
     """Validate a retention mode and date. Raises ValueError."""
     if mode not in MODES:
         raise ValueError(f"The retention mode must be {' or '.join(MODES)}")

@@ -6,7 +6,7 @@ import shlex
 
 from p2pfs.config import is_loopback, new_secret, split_address
 from p2pfs.node.members.invitations import DEFAULT_TTL_S, Invitations
-from p2pfs.setup import client_ports
+from p2pfs.setup import listen_addresses
 from p2pfs.setup.node_files import NodeFiles
 from p2pfs.setup.service_user import is_service_config
 
@@ -17,14 +17,14 @@ def init(path: str, options: list[str], is_confirmed: bool = False) -> list[str]
     `is_confirmed` opens the proposed ports for clients without asking. Raises ConfigError, and Refused if a node
     already exists.
     """
-    files = NodeFiles(path, client_ports.with_https(options))
+    files = NodeFiles(path, listen_addresses.with_https(options))
     with files.locked():
         draft = files.draft()
-        proposed = client_ports.usual(draft, options)
-        config, identity = files.write([new_secret()], client_ports.offer(proposed, draft, is_confirmed))
+        proposed = listen_addresses.usual(draft, options)
+        config, identity = files.write([new_secret()], listen_addresses.offer(proposed, draft, is_confirmed))
         address = config.node.advertise or config.node.listen
         lines = [f"{config.node.name} {identity.id[:12]} is the first node of the cluster {identity.clusters[0][:16]}:"]
-        lines += [*files.summary(config), *client_ports.summary(config, proposed)]
+        lines += [*files.summary(config), *listen_addresses.summary(config, proposed)]
         if split_address(address)[1] == 0:
             return lines  # the port is unknown until the node runs; use `p2pfs-cli invite` then
         token, _ = Invitations(config.node.data_dir).invite(address, identity.clusters[0], DEFAULT_TTL_S, is_once=False)

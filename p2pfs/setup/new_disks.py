@@ -14,8 +14,7 @@ from typing import NamedTuple
 from p2pfs import errors, ini
 from p2pfs.config.value_types import PATHS
 from p2pfs.core.status.capacity import DiskSpace
-from p2pfs.setup.service_user import DATA_DIR, UNIT
-from p2pfs.setup.system_files import HIDDEN_DIRS
+from p2pfs.setup.service_user import DATA_DIR, HIDDEN_DIRS, UNIT
 from p2pfs.store.datadir import disk_error, disk_errors, sync_folder
 from p2pfs.store.disks.drives import Mount, bind_source, mount_of, read_mounts, volume_of
 from p2pfs.store.disks.registry import mount_point, read_marker

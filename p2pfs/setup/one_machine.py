@@ -10,9 +10,7 @@ import os
 import shlex
 import sys
 from collections.abc import Generator, Iterator
-from typing import Any
-
-import docopt
+from typing import NamedTuple
 
 from p2pfs import errors, linux
 from p2pfs.client.client import Client
@@ -24,8 +22,8 @@ from p2pfs.core.status.redundancy_choices import Choice, choices
 from p2pfs.net.listen import listen_tcp
 from p2pfs.node.members.identity import check_disks_unused
 from p2pfs.setup import new_disks, s3_quickstart, system_service
-from p2pfs.setup.addresses import with_port
-from p2pfs.setup.install import InstallStep, command_step
+from p2pfs.setup.install import InstallStep, command_step, parse_arguments
+from p2pfs.setup.listen_addresses import with_port
 from p2pfs.setup.new_disks import NewDisk
 from p2pfs.setup.service_user import UNIT, USER, has_systemd
 from p2pfs.setup.system_service import CONFIG
@@ -63,43 +61,54 @@ CIDs than IPFS tools give them.
 _CHOSEN = ("storage.disks", "cluster.parity", "cluster.replicas", "node.control")
 
 
+class _Request(NamedTuple):
+    """The arguments of `setup`."""
+
+    disks: list[str]
+    parity: str | None
+    replicas: str | None
+    host: str | None
+    options: list[str]
+    is_confirmed: bool
+    is_dry_run: bool
+
+
 def setup(argv: list[str]) -> Iterator[str]:
     """Run `setup` with these arguments, and yield its output. Raises P2pfsError."""
-    if {"-h", "--help"} & set(argv):
+    if (arguments := parse_arguments(USAGE, ["setup", *argv])) is None:
         yield USAGE.rstrip()
         return
-    try:
-        arguments = docopt.docopt(USAGE, ["setup", *argv])
-    except docopt.DocoptExit as error:
-        raise errors.UsageError(f"invalid arguments\n{error.usage.strip()}") from None
-    if not arguments["--dry-run"] and os.geteuid() != 0:
+    request = _Request(*(
+        arguments[it] for it in ("DISK", "--parity", "--replicas", "--host", "-o", "--yes", "--dry-run")
+    ))
+    if not request.is_dry_run and os.geteuid() != 0:
         raise errors.Refused("this requires root; with --dry-run, it only shows the choices")
-    options = _options(arguments)
+    options = _options(request)
     if os.path.exists(CONFIG):
-        _check_same(arguments, options)
+        _check_same(request, options)
         yield f"{CONFIG} has these disks already."
     else:
-        yield from _create(arguments, options)
-    if not arguments["--dry-run"]:
+        yield from _create(request, options)
+    if not request.is_dry_run:
         yield from _start(system_service.load_config([f"node.control={SYSTEM_SOCKET}"]))
 
 
-def _options(arguments: dict[str, Any]) -> list[str]:
-    for name in (it.partition("=")[0].strip() for it in arguments["-o"]):
+def _options(request: _Request) -> list[str]:
+    for name in (it.partition("=")[0].strip() for it in request.options):
         if name in _CHOSEN:
             raise errors.UsageError(f"-o {name}: setup sets that itself; see setup --help")
-    if (host := arguments["--host"]) is None:
-        return list(arguments["-o"])
+    if (host := request.host) is None:
+        return list(request.options)
     is_wildcard = value_types.is_wildcard(with_port(host, 1))
     listens = [f"{it}.listen={with_port(host, n)}" for it, n in PORTS.items() if not (is_wildcard and it == "node")]
-    return [*listens, *arguments["-o"]]
+    return [*listens, *request.options]
 
 
-def _requested(arguments: dict[str, Any]) -> Redundancy | None:
-    if arguments["--parity"] is not None:
-        return Redundancy.parse(arguments["--parity"])
-    if arguments["--replicas"] is not None:
-        return Redundancy.of_replicas(ALL_OPTIONS["cluster.replicas"].kind.parse(arguments["--replicas"]))
+def _requested(request: _Request) -> Redundancy | None:
+    if request.parity is not None:
+        return Redundancy.parse(request.parity)
+    if request.replicas is not None:
+        return Redundancy.of_replicas(ALL_OPTIONS["cluster.replicas"].kind.parse(request.replicas))
     return None
 
 
@@ -107,9 +116,9 @@ def _policy_options(policy: Redundancy) -> list[str]:
     return [f"cluster.parity={policy if policy.is_coded else 'off'}", f"cluster.replicas={policy.replicas}"]
 
 
-def _check_same(arguments: dict[str, Any], options: list[str]) -> None:
-    config, policy = load(CONFIG), _requested(arguments)
-    folders = {new_disks.inspect(it, 0).folder for it in arguments["DISK"]}
+def _check_same(request: _Request, options: list[str]) -> None:
+    config, policy = load(CONFIG), _requested(request)
+    folders = {new_disks.inspect(it, 0).folder for it in request.disks}
     wanted = load(CONFIG, [*options, *(_policy_options(policy) if policy else ())])
     if folders != set(config.storage.disks) or wanted != config:
         raise errors.Refused(
@@ -118,23 +127,23 @@ def _check_same(arguments: dict[str, Any], options: list[str]) -> None:
         )
 
 
-def _create(arguments: dict[str, Any], options: list[str]) -> Iterator[str]:
+def _create(request: _Request, options: list[str]) -> Iterator[str]:
     draft = load(None, [*options, f"cluster.secret={value_types.new_secret()}"])
-    disks = [new_disks.inspect(it, draft.storage.reserve_free) for it in arguments["DISK"]]
+    disks = [new_disks.inspect(it, draft.storage.reserve_free) for it in request.disks]
     new_disks.check_separate(disks)
     new_disks.check_empty(disks)
     new_disks.check_space(disks)
     for section in PORTS:
         if address := getattr(draft, section).listen:
             listen_tcp(address, f"[{section}] listen")[0].close()
-    steps = [] if arguments["--dry-run"] else system_service.missing_steps()
+    steps = [] if request.is_dry_run else system_service.missing_steps()
     if draft.storage.hash == "sha2-256" and linux.lacks_sha_instructions():
         yield BLAKE3_HINT
-    policy = yield from _choose(arguments, disks)
+    policy = yield from _choose(request, disks)
     chosen = [f"storage.disks={value_types.PATHS.show(tuple(it.folder for it in disks))}", *_policy_options(policy)]
     if any(map(value_types.is_wildcard, draft.http_addresses)) and (name := _host_name()):
         chosen.append(f"gateway.names={name}")  # for its certificate
-    if arguments["--dry-run"]:
+    if request.is_dry_run:
         yield f"Nothing was changed. Choice 1 means: {' '.join(f'-o {shlex.quote(it)}' for it in chosen)}"
         return
     for step in (*steps, *_node_steps(disks, [*chosen, *options])):
@@ -157,16 +166,16 @@ def _node_steps(disks: list[NewDisk], options: list[str]) -> Iterator[InstallSte
     yield command_step(sys.executable, sys.argv[0], "init", "-c", CONFIG, *(f"-o{it}" for it in options))
 
 
-def _choose(arguments: dict[str, Any], disks: list[NewDisk]) -> Generator[str, None, Redundancy]:
+def _choose(request: _Request, disks: list[NewDisk]) -> Generator[str, None, Redundancy]:
     spaces = [it.space for it in disks]
-    if (requested := _requested(arguments)) and not 1 <= requested.width <= len(disks):
+    if (requested := _requested(request)) and not 1 <= requested.width <= len(disks):
         raise errors.UsageError(f"{len(disks)} disks cannot keep {requested.title}; leave it out to see the choices")
     offered = [Choice.of(requested, spaces)] if requested else choices(spaces)
     yield from (f"{it.folder}  {format_size(int(it.space.free))} free" for it in disks)
     yield from ("", *_table(offered), "")
     if advice := new_disks.boot_advice(disks):
         yield f"{advice}\n"
-    if arguments["--yes"] or arguments["--dry-run"]:
+    if request.is_confirmed or request.is_dry_run:
         return offered[0].policy
     by_answer = {str(number): it for number, it in enumerate(offered, 1)} | dict.fromkeys(("", "y", "yes"), offered[0])
     try:

@@ -8,33 +8,43 @@ from __future__ import annotations
 import contextlib
 import os
 import shlex
+import time
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
 from p2pfs import errors, ini
+from p2pfs.client.client import Client
 from p2pfs.client.encryption_secrets import Secrets, ask_passphrase
 from p2pfs.client.kit_file import read_kit
 from p2pfs.client.rpc.connection_pool import SOCKET_NAME, SYSTEM_SOCKET
 from p2pfs.config import Config, load
+from p2pfs.core.json_records import encode
+from p2pfs.core.protocol.doubts import CLOCK
 from p2pfs.core.recovery_kit import Kit
-from p2pfs.setup import new_disks, system_service
-from p2pfs.setup.addresses import has_host
+from p2pfs.core.status.digest import digest
+from p2pfs.setup import accept, new_disks, system_service
+from p2pfs.setup.listen_addresses import has_host
+from p2pfs.setup.node_files import SECRET_FILE
 from p2pfs.setup.questions import ask, is_terminal
 from p2pfs.setup.restore_config import RestoredConfig
 from p2pfs.setup.restore_data import DataRestore, unrecovered
-from p2pfs.setup.restore_owner import hand_over, usual_owner
-from p2pfs.setup.restore_start import next_steps, start_service
 from p2pfs.setup.s3_quickstart import CONFIG
-from p2pfs.setup.service_user import CONFIG_DIR, DATA_DIR, Account, acting_as, has_user, is_service_config
-from p2pfs.store.datadir import disk_errors, lock_data_dir
+from p2pfs.setup.service_user import CONFIG_DIR, DATA_DIR, Account, acting_as, has_systemd, has_user, is_service_config
+from p2pfs.store.datadir import FORMAT_FILE, LOCK_FILE, disk_errors, lock_data_dir
 from p2pfs.store.disks import registry
 from p2pfs.store.disks.disk_identity import user_name
+from p2pfs.store.disks.registry import MARKER_FILES
+from p2pfs.store.meta.members_file import has_other_members
 from p2pfs.store.metadata_copy import restore as metadata_restore
-from p2pfs.store.metadata_copy.disk_copy import FOLDER
+from p2pfs.store.metadata_copy.disk_copy import FOLDER, LEDGER
+from p2pfs.store.metadata_copy.restore import is_unused
 
 MIN_TIMEOUT_S = 30.0
 """Long enough for a disk to spin up."""
+
+HEALTH_WAIT_S = 20.0
+POLL_S = 0.5
 
 
 class RestoreRequest(NamedTuple):
@@ -278,3 +288,102 @@ def _marker(path: str) -> registry.DiskList | None:
 
 def _refuse_current(data_dir: Path) -> list[str]:
     raise errors.Refused(f"{data_dir} holds the data of a node, and its disks have nothing newer; start that node")
+
+
+def start_service(data_dir: Path, disks: list[str], are_buckets_open: bool, is_confirmed: bool) -> Iterator[str]:
+    """Start the node, offer to accept its state, and report its health. `is_confirmed` accepts without asking."""
+    yield from _check_fstab(disks)
+    yield ""
+    yield from system_service.start()
+    if not has_systemd():
+        yield from next_steps(data_dir, are_buckets_open, SYSTEM_SOCKET)
+        return
+    if not has_other_members(data_dir):  # otherwise they confirm its state
+        yield from _offer_to_accept(is_confirmed)
+    yield "\nRepeat any backup that the failure has interrupted, and make a new kit with `p2pfs-cli recovery-kit FILE`."
+    yield from _health()
+
+
+def _check_fstab(paths: list[str]) -> Iterator[str]:
+    disks = []
+    for path in paths:
+        with contextlib.suppress(errors.P2pfsError):  # the node reports a disk that it cannot use
+            disks.append(new_disks.inspect(path, 0))
+    yield from filter(None, [new_disks.boot_advice(disks)])
+
+
+def _offer_to_accept(is_confirmed: bool) -> Iterator[str]:
+    for is_for_clock in sorted({it.kind == CLOCK for it in accept.request(SYSTEM_SOCKET).doubts if it.is_reported}):
+        if not (is_for_clock and is_confirmed):  # --yes does not vouch for the date
+            yield ""
+            if refusal := (yield from accept.offer(SYSTEM_SOCKET, is_for_clock, is_confirmed)):
+                yield f"The node runs, but {refusal}."
+
+
+def _health() -> Iterator[str]:
+    """Wait a moment for the node's first checks."""
+    end = time.monotonic() + HEALTH_WAIT_S
+    with Client(SYSTEM_SOCKET) as client:
+        while (status := client.status()).verdict != "healthy" and time.monotonic() < end:
+            time.sleep(POLL_S)
+    yield f"p2pfs-cli status says: {status.verdict}"
+    yield from (f"  {it}" for it in digest(encode(status)).lines())
+
+
+def next_steps(data_dir: Path, are_buckets_open: bool, socket: str) -> Iterator[str]:
+    """Say what a restored node needs after the operator has started it."""
+    yield "\nIt may have run without these disks, so it frees no space until its state is confirmed."
+    if (data_dir / LEDGER).exists():
+        yield "Buckets open at once." if are_buckets_open else "Buckets are closed until then."
+    if has_other_members(data_dir):
+        yield "Another member confirms it."
+    else:
+        yield "Once it runs, this command shows what it has, and asks you to confirm that:"
+        yield f"  {accept.accept_command(socket)}"
+
+
+def usual_owner(data_dir: Path, owned: Path, may_give: bool) -> Account | None:
+    """Return for whom root restores: the user who has `owned`, a file of the node. None means no switch.
+
+    If `data_dir` is another user's, that user gets the disks. Unless `may_give`, this raises Refused instead.
+    """
+    with disk_errors(f"cannot use {data_dir}"):
+        owner, previous = Account.owning(data_dir), Account.owning(owned)
+        if owner.uid not in (0, previous.uid) and not may_give:
+            raise errors.Refused(
+                f"{data_dir} and the disks belong to different users. To give the disks to {user_name(owner.uid)}, "
+                "run this as root with --yes; or name another directory"
+            )
+        if owner.uid == 0 and is_unused(data_dir):  # otherwise its node has run as root
+            owner = previous
+    return owner if os.geteuid() == 0 and owner.uid != 0 else None
+
+
+def hand_over(owner: Account, data_dir: Path, disks: list[str]) -> Iterator[str]:
+    """Give the directories to `owner`, whose number may differ on a new system, and say which take time.
+
+    Raises Refused, NoSpace.
+    """
+    for folder, marks in ((str(data_dir), (FORMAT_FILE,)), *((it, MARKER_FILES) for it in disks)):
+        with disk_errors(f"cannot give {folder} to the user {user_name(owner.uid)}"):
+            real = Path(folder).resolve()
+            marked = [real / it for it in marks if os.path.lexists(real / it)]
+            if old := {it.lstat().st_uid for it in marked} - {owner.uid}:
+                yield f"Giving {folder} to the user {user_name(owner.uid)}."
+                _change_tree(real, old, owner, marks)
+            # The marks come last, so that an interrupted run is repeated.
+            for path in (real, real / SECRET_FILE, real / LOCK_FILE, *marked):
+                if os.path.lexists(path) and path.lstat().st_uid != owner.uid:
+                    os.chown(path, *owner, follow_symlinks=False)
+
+
+def _change_tree(top: Path, old_uids: set[int], owner: Account, marks: tuple[str, ...]) -> None:
+    """Like `chown -R --from`, since a disk may have other users' files too. It follows no link."""
+    def fail(error: OSError) -> None:
+        raise error
+
+    for folder, folders, files, fd in os.fwalk(top, onerror=fail):
+        for name in (*folders, *files):
+            is_mark = name in marks and Path(folder) == top
+            if not is_mark and os.lstat(name, dir_fd=fd).st_uid in old_uids:
+                os.chown(name, *owner, dir_fd=fd, follow_symlinks=False)

@@ -21,7 +21,7 @@ from p2pfs.net.pem import read_file
 from p2pfs.node.keys.recovery_keys import RESTORED_FILE, own_secret_path
 from p2pfs.node.members import fallback_secret
 from p2pfs.node.members.identity import CLUSTER_FILE, KEY_FILE
-from p2pfs.setup.addresses import has_host, with_port
+from p2pfs.setup.listen_addresses import has_host, with_port
 from p2pfs.setup.node_files import SECRET_FILE
 from p2pfs.setup.s3_quickstart import CONFIG, unsaved_options
 from p2pfs.store import master_key_file

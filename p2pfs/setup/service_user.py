@@ -17,6 +17,8 @@ KEYS_FOLDER = "keys"
 DATA_DIR = "/var/lib/p2pfs"
 ENVIRONMENT = {"HOME": DATA_DIR, "XDG_DATA_HOME": os.path.dirname(DATA_DIR)}
 """As in the unit file. The default of `[node] data_dir` depends on it."""
+HIDDEN_DIRS = ("/home/", "/root/", "/run/user/", "/tmp/", "/var/tmp/")  # noqa: S108 - nothing is written there
+"""Directories that ProtectHome and PrivateTmp hide from the service."""
 
 
 def has_systemd() -> bool:

@@ -6,25 +6,25 @@ import gevent
 import pytest
 
 from p2pfs import errors
-from p2pfs.gateway.http import turns
+from p2pfs.gateway.http import memory_turns
 
-LARGE = turns.LARGE_BYTES + 1
+LARGE = memory_turns.LARGE_BYTES + 1
 
 
 def test_large_documents_wait_only_for_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
-    running: list[dict] = [{} for _ in range(turns.LARGE_DOCUMENTS)]
+    running: list[dict] = [{} for _ in range(memory_turns.LARGE_DOCUMENTS)]
     for environ in running * 2:  # a request has one turn, however often it asks
-        turns.take_for_document(environ, LARGE)
-    waiting = gevent.spawn(turns.take_for_document, late := {}, LARGE)
+        memory_turns.take_for_document(environ, LARGE)
+    waiting = gevent.spawn(memory_turns.take_for_document, late := {}, LARGE)
     gevent.sleep(0)
-    turns.take_for_listing(listing := {})
-    turns.take_for_document(smaller := {}, turns.LARGE_BYTES)
-    monkeypatch.setattr(turns, "WAIT_S", 0.001)
+    memory_turns.take_for_listing(listing := {})
+    memory_turns.take_for_document(smaller := {}, memory_turns.LARGE_BYTES)
+    monkeypatch.setattr(memory_turns, "WAIT_S", 0.001)
     with pytest.raises(errors.Busy):
-        turns.take_for_document(refused := {}, LARGE)
-    turns.release(refused)
+        memory_turns.take_for_document(refused := {}, LARGE)
+    memory_turns.release(refused)
     assert not waiting.dead
-    turns.release(running.pop())
+    memory_turns.release(running.pop())
     waiting.get(timeout=5)
     for environ in (*running, late, listing, smaller):
-        turns.release(environ)
+        memory_turns.release(environ)

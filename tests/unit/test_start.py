@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from p2pfs.cli.command_table import COMMANDS, load
+from p2pfs.cli.run_command import COMMANDS, load
 
 ROOT = Path(__file__).parents[2]
 WAIT_S = 60

@@ -27,8 +27,7 @@ from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.access import join
 from p2pfs.node.members.invitations import Invitations
-from p2pfs.setup import join_request
-from p2pfs.setup.join_request import request_join
+from p2pfs.setup.join import _context, request_join
 from tests.sockets import RunningServer, TlsFiles, issue_tls_files, running
 
 SECRET = "a" * 64
@@ -94,7 +93,7 @@ def host(tmp_path: Path) -> Iterator[InvitingNode]:
 def connect_guest(text: str, *, name: str | None = None, files: TlsFiles | None = None) -> Connection:
     """Connect as a guest with a genuine or forged token."""
     authority = certificates.derive_authority(text, certificates.INVITATION)
-    context = join_request._context(authority) if files is None else tls.client_context(*files.files)
+    context = _context(authority) if files is None else tls.client_context(*files.files)
     return connect(parse_token(text).address, context, 10.0, None, name=name or server_name(authority.id))
 
 
@@ -259,7 +258,7 @@ def test_server_rejects_certificates_of_other_cas(host: InvitingNode, tmp_path: 
 def test_guest_certificate_without_sni_is_refused(host: InvitingNode) -> None:
     text = host.invite()
     authority = certificates.derive_authority(text, certificates.INVITATION)
-    context = join_request._context(authority)
+    context = _context(authority)
     context.load_verify_locations(cadata=certificates.derive_authority(SECRET).pem.decode())
     for name in (None, "example.com", authority.id, server_name("a" * 31)):
         with contextlib.closing(connect(host.running.address, context, 10.0, None, name=name)) as connection, \

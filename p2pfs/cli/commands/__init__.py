@@ -1,1 +1,1 @@
-"""The commands of `p2pfs-cli`. `cli/command_table.py` maps their names to these functions."""
+"""The commands of `p2pfs-cli`. `COMMANDS` in `cli/run_command.py` maps their names to these functions."""

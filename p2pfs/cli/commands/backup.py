@@ -1,4 +1,4 @@
-"""Implements the backup and recovery commands: `s3 export`, `s3 import` and `ledger`."""
+"""Implements the backup and recovery commands: `s3 export`, `s3 import`, `ledger` and `recovery-kit`."""
 
 from __future__ import annotations
 
@@ -127,3 +127,17 @@ def _summarize(call: Invocation, result: Merged) -> None:
             f"what was replaced or removed is kept as {plural(result.displaced, 'conflict')}; after checking the "
             f"result, run: p2pfs-cli ledger discard --history={result.displaced_history}"
         )
+
+
+def recovery_kit(call: Invocation) -> int:
+    """Write the kit. Exits with 1 if it lacks a master key."""
+    if call.options["FILE"] == "-":
+        raise errors.UsageError("a recovery kit does not go through a pipe: name a file; --passphrase encrypts it")
+    encrypt = call.options["--passphrase"] or call.options["--passphrase-file"] is not None
+    kit = call.client.write_recovery_kit(call.options["FILE"], encrypt=encrypt)
+    form = "under your passphrase" if encrypt else "not encrypted"
+    call.output.result(jsonable(kit), f"{kit.path}: {', '.join(['the configuration', *kit.contents])}; {form}")
+    call.output.remark("keep it on another machine; `p2pfs-node restore DISK...` asks for it")
+    if kit.missing:
+        call.output.finding(f"the kit lacks the master key {', '.join(kit.missing)}, which no reachable member has")
+    return int(bool(kit.missing))

@@ -1,12 +1,12 @@
-"""Implements the bucket commands: `s3 quota`, `s3 parity`, `apply`, `snapshot` and `ls s3://`."""
+"""Implements the bucket commands: `s3 mb`, `s3 rb`, `s3 quota`, `s3 parity`, `apply` and `snapshot`."""
 
 from __future__ import annotations
 
 from p2pfs import units
 from p2pfs.cli.commands.backup import export_buckets, import_buckets
 from p2pfs.cli.commands.kms import kms
-from p2pfs.cli.commands.s3_keys.access_keys import key
-from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, number, plural
+from p2pfs.cli.commands.s3_keys import key
+from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, plural
 from p2pfs.core.buckets.rows import DEFAULT_PARITY
 from p2pfs.core.protocol.declarations import Applied
 
@@ -67,15 +67,6 @@ def apply(call: Invocation) -> int:
         call.output.result(jsonable(it) | {"dry_run": is_dry_run}, "\n".join(lines))
 
     call.client.apply(call.options["FILE"], dry_run=is_dry_run, on_result=show)
-    return 0
-
-
-def list_buckets(call: Invocation) -> int:
-    """List the buckets, each with its object count and the total size of all versions."""
-    call.output.table(("BUCKET", "OBJECTS", "BYTES"), (
-        (jsonable(bucket), (f"s3://{bucket.name}", number(bucket.objects), number(bucket.bytes)))
-        for bucket in call.client.buckets()
-    ))
     return 0
 
 

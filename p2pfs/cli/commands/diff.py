@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections
 import os
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from p2pfs.cli.invocation import Invocation, jsonable
 
@@ -19,7 +19,7 @@ def diff(call: Invocation) -> int:
     changes = call.client.diff(old, new, exclude=call.options["--exclude"], exclude_from=call.options["--exclude-from"])
     counts: collections.Counter[str] = collections.Counter()
 
-    def rows() -> Iterator[tuple[dict[str, Any], str]]:
+    def rows() -> Iterator[tuple[dict[str, object], str]]:
         for change in changes:
             counts[change.change] += 1
             yield jsonable(change), change_line(change)

@@ -25,7 +25,7 @@ MAX_IMPACT_S = 10.0
 def disk(call: Invocation) -> int:
     """Run a `disk` subcommand."""
     if call.options["add"] or call.options["replace"]:
-        from p2pfs.cli.commands.disk_changes.commands import add, replace  # imported late: `status` needs none of it
+        from p2pfs.cli.commands.disk_changes import add, replace  # imported late: `status` needs none of it
 
         return add(call) if call.options["add"] else replace(call)
     if call.options["drain"]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, number, plural
 
@@ -15,23 +15,26 @@ if TYPE_CHECKING:
 def explain(call: Invocation) -> int:
     """Print a line for each block, then the totals. Exits with 1 if a block or stripe has too little redundancy."""
     explained = call.client.explain(call.ref)
-    call.output.rows(((jsonable(block), "") for block in explained) if call.output.is_json else _lines(explained))
+    if call.output.is_json:
+        call.output.rows((jsonable(block), "") for block in explained)
+    else:
+        call.output.rows(({}, line) for line in _lines(explained))
     end = explained.end
     call.output.result(jsonable(end), "\n".join(_summary(end)))
     return 1 if end.below_wanted or end.lost or _weak_stripes(end) else 0
 
 
-def _lines(blocks: Iterable[Placement]) -> Iterator[tuple[dict[str, Any], str]]:
+def _lines(blocks: Iterable[Placement]) -> Iterator[str]:
     """Yield the lines of the blocks. A whole stripe is shown in place of its first leaf."""
     shown = 0
     for block in blocks:
         if block.stripe is None:
             places = ", ".join(block.holders) if block.copies is None else _places(block.copies)
             missing = f"; {block.missing} missing, owners {', '.join(block.owners)}" if block.missing else ""
-            yield {}, f"{block.cid!s:<59}  {block.kind:<6}  {number(block.bytes):>8}  on {places or 'nobody'}{missing}"
+            yield f"{block.cid!s:<59}  {block.kind:<6}  {number(block.bytes):>8}  on {places or 'nobody'}{missing}"
         elif block.stripe.number > shown:
             shown = block.stripe.number
-            yield from (({}, line) for line in _stripe_lines(block.stripe))
+            yield from _stripe_lines(block.stripe)
 
 
 def _stripe_lines(stripe: StripePlacement) -> Iterator[str]:

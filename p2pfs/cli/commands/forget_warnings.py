@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from p2pfs import errors
 from p2pfs.cli.invocation import Invocation, jsonable
@@ -21,7 +21,7 @@ def dry_run(call: Invocation, impact: Impact) -> int:
     return 0
 
 
-def warn(call: Invocation, ask: Callable[[], Impact]) -> dict[str, Any]:
+def warn(call: Invocation, ask: Callable[[], Impact]) -> dict[str, object]:
     """Print the warnings, and return their fields for --json. A node that cannot tell does not stop the command."""
     try:
         impact = ask()

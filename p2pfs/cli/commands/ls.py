@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from p2pfs import errors
-from p2pfs.cli.commands.buckets import list_buckets
 from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size, utc_date
 from p2pfs.core.buckets.names import SCHEME, is_bucket_name, is_folder_name, split_name
 from p2pfs.terminal import printable
@@ -41,7 +40,7 @@ def ls(call: Invocation) -> int:
         return _removed(call)
     ref = call.refs[0] if options["REF"] else None
     if ref == SCHEME and not options["--recursive"]:
-        return list_buckets(call)
+        return _buckets(call)
     if options["--versions"]:
         if ref is not None and call.client.is_in_bucket(ref):
             return _object_versions(call, ref)
@@ -174,6 +173,15 @@ def fit_width(text: str, width: int) -> str:
             head, tail = (head[:-1], tail) if cell_width(head) > cell_width(tail) else (head, tail[1:])
         text = f"{head}{ELLIPSIS}{tail}"
     return text + " " * (width - cell_width(text))
+
+
+def _buckets(call: Invocation) -> int:
+    """List the buckets, each with its object count and the total size of all versions."""
+    call.output.table(("BUCKET", "OBJECTS", "BYTES"), (
+        (jsonable(bucket), (f"s3://{bucket.name}", number(bucket.objects), number(bucket.bytes)))
+        for bucket in call.client.buckets()
+    ))
+    return 0
 
 
 def _versions(call: Invocation, name: str) -> int:

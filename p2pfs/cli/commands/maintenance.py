@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from p2pfs.cli.invocation import Invocation, format_blocks, format_seconds, jsonable, plural
 from p2pfs.cli.output import ProgressStep
+from p2pfs.units import format_size
 
 if TYPE_CHECKING:
     from p2pfs.client.reports import Audited, AuditStep, ScrubStep
@@ -111,7 +112,7 @@ def raise_copies(call: Invocation) -> int:
     ref = call.ref if call.options["REF"] else None
     with call.output.steps(audit_steps()) as progress:
         raised = call.client.raise_copies(ref, replicas=call.count("--replicas"), progress=progress)
-    replicas_text = f"{raised.replicas} {'replica' if raised.replicas == 1 else 'replicas'}"
+    replicas_text = plural(raised.replicas, "replica")
     done = f"{plural(raised.pins, 'pin')} raised to {replicas_text}; {STATUS_HINT}"
     call.output.result(jsonable(raised), done if raised.pins else f"no pin is set to fewer than {replicas_text}")
     return 0
@@ -148,3 +149,20 @@ def drain(call: Invocation) -> int:
         text = "not draining: this node keeps its shards"
     call.output.result(jsonable(drained), text)
     return 1 if wait and not is_done else 0
+
+
+def convert(call: Invocation) -> int:
+    """Start a conversion. With --wait, return once it has ended."""
+    with call.output.countdown("convert", "waiting:", lambda step: (step.pending_bytes, step.waits_for)) as progress:
+        converted = call.client.convert(
+            call.refs or None, parity=call.options["--parity"], replicas=call.count("--replicas"),
+            wait=call.options["--wait"], progress=progress,
+        )
+    text = f"{plural(converted.changed, 'version')} set to {converted.policy}"
+    if converted.pending:
+        text += (
+            f"; {converted.pending} with {format_size(converted.pending_bytes)} still to convert; p2pfs-cli status "
+            "shows the progress"
+        )
+    call.output.result(jsonable(converted), text)
+    return 0

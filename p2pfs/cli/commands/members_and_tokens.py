@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from p2pfs import errors
 from p2pfs.cli.commands import forget_warnings
-from p2pfs.cli.invocation import Invocation, format_seconds, jsonable
+from p2pfs.cli.invocation import Invocation, format_seconds, jsonable, utc_minute
 from p2pfs.core.auth import https_trust
 
 if TYPE_CHECKING:
@@ -56,10 +56,9 @@ def grant(call: Invocation) -> int:
         call.options["NAME"], call.options["--output"], role=call.options["--role"],
         expires_s=YEAR_S if seconds is None else seconds,
     )
-    until = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(granted.expires))
     call.output.result(
         jsonable(granted),
-        f"{granted.path}: {granted.name} may {granted.role} until {until}; id {granted.id}",
+        f"{granted.path}: {granted.name} may {granted.role} until {utc_minute(granted.expires)}; id {granted.id}",
     )
     call.output.remark(
         f"use it with --node=HOST:PORT --tls-dir={granted.path}; p2pfs-cli forget --revoke {granted.id} revokes it"
@@ -131,5 +130,4 @@ def _issue_token(call: Invocation, lifetime_s: float) -> AccessToken:
 
 
 def _describe_token(issued: AccessToken) -> str:
-    until = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(issued.expires))
-    return f"role {issued.role}, until {until}; p2pfs-cli forget --revoke {issued.id} revokes it"
+    return f"role {issued.role}, until {utc_minute(issued.expires)}; p2pfs-cli forget --revoke {issued.id} revokes it"

@@ -1,4 +1,4 @@
-"""Implements the commands for stored names: `stat`, `df`, `rm` and `restore`. See `ls.py` for `ls`."""
+"""Implements the commands for stored names: `stat`, `df`, `rm` and `restore`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 
 from p2pfs.cli.commands.disk import disk_space
 from p2pfs.cli.commands.ls import date
-from p2pfs.cli.commands.ls import ls as ls
 from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, number, plural, size
 from p2pfs.cli.output import one_line
 from p2pfs.crypt import is_link, without_key
@@ -73,20 +72,16 @@ def df(call: Invocation) -> int:
         call.output.result(jsonable(space), "")
         return 0
     call.output.table(("NODE", "STATE", "USED", "FREE", "OF REMOVED FILES", "FREE INODES"), (
-        ({}, (it.name, it.state, size(it.used), size(it.free), size(it.held), _count(it.free_inodes)))
+        ({}, (it.name, it.state, size(it.used), size(it.free), size(it.held), number(it.free_inodes)))
         for it in space.members
     ))
     if space.disks:
         print()
         call.output.table(("NODE", "DISK", "STATE", "USED", "FREE", "FREE INODES"), (
-            ({}, (it.node, it.path, it.state, *disk_space(it), _count(it.free_inodes))) for it in space.disks
+            ({}, (it.node, it.path, it.state, *disk_space(it), number(it.free_inodes))) for it in space.disks
         ))
     call.output.result({}, "\n".join(_room_summary(space)))
     return 0
-
-
-def _count(number: int | None) -> str:
-    return "-" if number is None else str(number)
 
 
 def _room_summary(space: Room) -> Iterator[str]:

@@ -2,23 +2,17 @@
 
 from __future__ import annotations
 
-import time
-from typing import TYPE_CHECKING
-
 from p2pfs import errors
-from p2pfs.cli.invocation import Invocation, jsonable
+from p2pfs.cli.invocation import Invocation, jsonable, utc_minute
 from p2pfs.cli.output import print_stderr
 from p2pfs.core.auth.https_trust import FRAGMENT
-
-if TYPE_CHECKING:
-    from p2pfs.client.api.shares import Share
 
 
 def share(call: Invocation) -> int:
     """Print a new link alone on standard output, or list or revoke links."""
     if call.options["ls"]:
         call.output.table(("ID", "EXPIRES", "REF", "LINK"), (
-            (jsonable(it), (it.id, _until(it), it.ref, it.url or it.path)) for it in call.client.shares()
+            (jsonable(it), (it.id, utc_minute(it.expires), it.ref, it.url or it.path)) for it in call.client.shares()
         ))
     elif call.options["revoke"]:
         _revoke(call)
@@ -38,7 +32,7 @@ def _create(call: Invocation) -> None:
     made = call.client.share(call.ref) if lifetime_s is None else call.client.share(call.ref, expires_s=lifetime_s)
     call.output.result(jsonable(made), made.url or made.path)
     later = "" if not made.follows else ", with later versions" if made.type == "file" else ", with all that is added"
-    call.output.remark(f"anyone with the link can read {made.ref}{later}, until {_until(made)}")
+    call.output.remark(f"anyone with the link can read {made.ref}{later}, until {utc_minute(made.expires)}")
     call.output.remark(f"p2pfs-cli share revoke {made.id} revokes it")
     if not made.url:
         _warn(call, "this node has no HTTP gateway: put the address of one that has before the path")
@@ -64,7 +58,3 @@ def _revoke(call: Invocation) -> None:
         call.output.result(jsonable(revoked), f"the link {revoked.share.id} to {revoked.share.ref} is revoked")
         if not revoked.is_permanent:
             call.output.remark("the revocation list is half full, so a ledger from an old backup would bring it back")
-
-
-def _until(share: Share) -> str:
-    return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(share.expires))

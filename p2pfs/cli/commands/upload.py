@@ -7,13 +7,13 @@ import io
 import os
 import sys
 import warnings
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, TypedDict
 
 from p2pfs import errors
-from p2pfs.cli.commands.store_folder import is_store_into_bucket, store_folder
-from p2pfs.cli.invocation import Invocation, jsonable, number, size
+from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size
 from p2pfs.cli.output import one_line, print_stderr
+from p2pfs.core.buckets.names import SCHEME
 from p2pfs.terminal import printable
 
 if TYPE_CHECKING:
@@ -26,6 +26,20 @@ STDIN = "-"
 SKIPPED_EXIT = 10
 MAX_LISTED = 20
 """Maximum number of skipped entries in text output."""
+
+NOT_FOR_OBJECTS = {
+    "--replicas": "redundancy is a setting of the bucket", "--parity": "redundancy is a setting of the bucket",
+    "--keep": "a lifecycle rule of the bucket limits versions", "--expires": "a lifecycle rule of the bucket does that",
+    "--preserve": "objects have no modes and times",
+}
+
+
+class Exclusions(TypedDict):
+    """The arguments of `Client.store` that leave files out."""
+
+    exclude: Sequence[str]
+    exclude_from: Sequence[str]
+    one_file_system: bool
 
 
 def store(call: Invocation) -> int:
@@ -40,8 +54,8 @@ def store(call: Invocation) -> int:
 
     def store_path(path: str) -> None:
         nonlocal is_complete
-        if is_store_into_bucket(call, path):
-            objects = store_folder(call, path, **exclude_options(call))
+        if name is not None and path != STDIN and os.path.isdir(path) and call.client.is_in_bucket(name):
+            objects = _store_folder(call, path)
             report_excluded(call, path, objects)
             is_complete &= report_skipped(call, path, objects.left_out)
             return
@@ -54,7 +68,7 @@ def store(call: Invocation) -> int:
                 dry_run=call.options["--dry-run"], encrypt=call.encrypt, progress=progress,
                 strict=bool(call.options["--strict"]), preserve=preserve, keep=call.count("--keep"),
                 expires_s=call.age("--expires"), sha256=not call.options["--no-sha256"],
-                parity=call.options["--parity"], **exclude_options(call),
+                parity=call.options["--parity"], **_exclusions(call),
             )
         call.output.result({**jsonable(stored), "path": path}, f"{stored.link or stored.cid}  {path}")
         new = f"{stored.new_blocks} of them new ({size(stored.new_bytes)})"
@@ -70,6 +84,27 @@ def store(call: Invocation) -> int:
         hint = "this is preserved only inside a directory" if preserve else "--preserve keeps it"
         call.output.remark(f"some files are {kinds}, which they will not be when you get them back; {hint}")
     return code or (0 if is_complete else SKIPPED_EXIT)
+
+
+def _store_folder(call: Invocation, path: str) -> StoredObjects:
+    """Store each file of a directory as an object of a bucket, and print how many there are."""
+    options = call.options
+    for option, reason in NOT_FOR_OBJECTS.items():
+        if options[option] not in (None, False):
+            raise errors.UsageError(f"{option} cannot be used with --name={SCHEME}...: {reason}")
+    # The caller prints the warnings about patterns.
+    with call.output.progress(path) as progress, warnings.catch_warnings(action="ignore", category=UserWarning):
+        stored = call.client.store_objects(
+            path, options["--name"], chunker=options["--chunker"], hash=options["--hash"], dry_run=options["--dry-run"],
+            encrypt=call.encrypt, progress=progress, strict=bool(options["--strict"]), **_exclusions(call),
+        )
+    text = f"{stored.name}: {plural(stored.objects, 'object')}, {size(stored.size)}"
+    if stored.empty_directories:
+        text += f"; {plural(stored.empty_directories, 'empty folder')} not stored"
+    call.output.result(
+        {**jsonable(stored), "path": path, "dry_run": options["--dry-run"]}, text + " (dry run)" * options["--dry-run"]
+    )
+    return stored
 
 
 def _report_fallback(call: Invocation, path: str, result: Stored | Imported) -> None:
@@ -170,8 +205,7 @@ def open_source(path: str) -> Iterator[str | io.FileIO]:
         yield stdin
 
 
-def exclude_options(call: Invocation) -> dict[str, Any]:
-    """Return the exclusion options as keyword arguments for `Client.store` and `exclude.choose`."""
+def _exclusions(call: Invocation) -> Exclusions:
     return {
         "exclude": call.options["--exclude"] or (), "exclude_from": call.options["--exclude-from"] or (),
         "one_file_system": bool(call.options["--one-file-system"]),
@@ -211,7 +245,7 @@ def id_(call: Invocation) -> int:
     def identify_path(path: str) -> None:
         nonlocal is_complete
         with open_source(path) as source:
-            selection = build_selection(source, strict=False, **exclude_options(call))
+            selection = build_selection(source, strict=False, **_exclusions(call))
             result = identify(source, dag_profile, selection=selection)
         call.output.result({
             "cid": str(result.cid), "size": result.size, "path": path, "excluded": selection.excluded,

@@ -1,28 +1,55 @@
-"""Implements the hidden command that the completion scripts run on every Tab.
+"""Implements the hidden command that the completion scripts run on every Tab: finds the candidates for a word.
 
 It is called as `p2pfs-cli __complete bash LINE REPLACED` or `p2pfs-cli __complete words WORD...`. The first output line
 is `files` if the shell should add local files, otherwise `names`. The candidates follow, one per line.
+
+bash passes raw text to a completion function and expects raw text back; zsh and fish handle quoting themselves.
 """
 
 from __future__ import annotations
 
+import re
 import sys
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, NamedTuple
 
 from p2pfs import errors
-from p2pfs.cli.completion import bash_line, candidates
+from p2pfs.cli import usage
 
 if TYPE_CHECKING:
     from p2pfs.client.api.list_and_remove import NamesApi
+
+FIXED_VALUES = {
+    "--chunker": ("fixed-1MiB", "fixed-256KiB", "fastcdc-1MiB", "fastcdc-256KiB"),
+    "--hash": ("sha2-256", "blake3"), "--role": ("read", "store", "admin"), "--sort": ("name", "size", "date"),
+    "SHELL": ("bash", "zsh", "fish"), "VERB": tuple(usage.verbs()),
+}
+"""Options and placeholders that have a fixed list of values."""
+CERTIFICATE_ROLES = ("read", "store", "admin", "mirror")
+KEY_ROLES = ("read", "backup", "restic", "store", "admin")
+NAME_KINDS = {"--name": "NAME", "--cluster": "CLUSTER", "--bucket": "BUCKET", "OLD": "REF", "NEW": "REF"} | {
+    word: word for word in ("REF", "NODE", "DISK", "BUCKET", "ACCESS_KEY", "REMOVED")
+}
+"""Options and placeholders whose values come from the node or client.ini, mapped to the kind passed to `NameLookup`."""
+LOCAL_PATHS = {
+    "--output", "--key-file", "--passphrase-file", "--exclude-from", "--tls-dir", "--node", "PATH", "FILE", "TARGET",
+    "BACKUP", "DIR", "OLD", "NEW",
+}
+
+NameLookup = Callable[[str, str], Iterable[str]]
+"""Returns the names of a given kind that have a given prefix."""
+
+_SPECIAL = {"": r"""[\s\\'"`$&|;<>()\[\]{}*?~#!]""", '"': r'[\\"`$]'}
+"""The characters that need a backslash, keyed by the open quote."""
 
 
 def main(mode: str, *words: str) -> int:
     """Print the completion candidates."""
     if mode == "bash":
         line, replaced = words
-        typed = bash_line.parse(line)
+        typed = parse_bash_line(line)
         result = _find(typed.before, typed.current)
-        result = result._replace(words=[bash_line.completion(line, replaced, word) for word in result.words])
+        result = result._replace(words=[bash_completion(line, replaced, word) for word in result.words])
     else:
         result = _find(list(words[:-1]), words[-1])
     lines = ["files" if result.are_files else "names", *result.words]
@@ -30,9 +57,9 @@ def main(mode: str, *words: str) -> int:
     return 0
 
 
-def _find(before: list[str], current: str) -> candidates.Candidates:
+def _find(before: list[str], current: str) -> Candidates:
     if before and before[-1] in ("<", ">"):
-        return candidates.Candidates([], are_files=True)
+        return Candidates([], are_files=True)
 
     def lookup(kind: str, prefix: str) -> list[str]:
         from p2pfs.cli.completion import remote_names
@@ -46,7 +73,7 @@ def _find(before: list[str], current: str) -> candidates.Candidates:
         except errors.P2pfsError:
             return []
 
-    return candidates.find(before, current, lookup)
+    return find(before, current, lookup)
 
 
 def _client(before: list[str], kind: str) -> NamesApi:
@@ -69,3 +96,157 @@ def _client(before: list[str], kind: str) -> NamesApi:
         return None
 
     return Asked(value("--node"), tls_dir=value("--tls-dir"), cluster=value("--cluster"), timeout_s=REQUEST_TIMEOUT_S)
+
+
+class Candidates(NamedTuple):
+    """The possible completions. No space is appended to one that ends in / or =."""
+
+    words: list[str]
+    are_files: bool = False
+    """Whether local file names are candidates too. The shell supplies them."""
+
+
+def find(before: list[str], current: str, lookup: NameLookup) -> Candidates:
+    """Return the completions of the current word, given the words before it."""
+    positional, option = _split_positional(before)
+    roles = {"s3": KEY_ROLES, "grant": CERTIFICATE_ROLES}.get("".join(positional[:1]))
+    if roles and (option == "--role" or current.startswith("--role=")):
+        return _with_prefix(current, [f"{'' if option else '--role='}{it}" for it in roles])
+    if option:
+        return _value_candidates(option, current, lookup)
+    name, equals, value = current.partition("=")
+    is_literal = "--" in before
+    if equals and name.startswith("--") and not is_literal:
+        result = _value_candidates(name, value, lookup)
+        return result._replace(words=[f"{name}={word}" for word in result.words])
+    if not positional and not current.startswith("-"):
+        return _with_prefix(current, usage.verbs())
+    lines = [line for line in _usage_words() if _matches(line, positional)]
+    if current.startswith("-") and not is_literal:
+        return _with_prefix(current, _options(positional[:1]))
+    slots = {line[min(len(positional), len(line) - 1)].strip("[].") for line in lines}
+    if positional[:1] == ["restore"] or "--removed" in before:
+        slots = {"REMOVED"}  # names that no other command accepts
+    if positional[:1] == ["disk"]:
+        slots = {{"OLD": "DISK", "NEW": "DIR"}.get(it, it) for it in slots}  # not REFs, as for `diff`
+    result = Candidates([])
+    for slot in sorted(slots):
+        more = _value_candidates(slot, current, lookup) if slot.isupper() else _with_prefix(current, [slot])
+        result = Candidates(result.words + more.words, result.are_files or more.are_files)
+    if not is_literal and any(word.startswith("-") for word in result.words):
+        # These would be parsed as options, so offer them only after `--`.
+        result = result._replace(words=[*(word for word in result.words if not word.startswith("-")), "--"])
+    return result
+
+
+def _split_positional(before: list[str]) -> tuple[list[str], str]:
+    """Return the positional words, and the option whose value comes next, if any."""
+    with_value = {
+        name
+        for text in usage.all_options()
+        for name in usage.option_names(text)
+        if _takes_value(text)
+    }
+    positional: list[str] = []
+    words = iter(before)
+    for word in words:
+        if word == "--":
+            return [*positional, *words], ""
+        if word in with_value:
+            if next(words, None) is None:
+                return positional, "--output" if word == "-o" else word
+        elif not word.startswith("-") or word == "-":
+            positional.append(word)
+    return positional, ""
+
+
+def _usage_words() -> list[list[str]]:
+    """Return each usage line's words without options, such as `s3 key rm ACCESS_KEY` or `store PATH...`."""
+    option = re.compile(r"\[-[^]]*\](\.\.\.)?|--\S+|\[options\]")
+    return [
+        option.sub("", form).split()
+        for line in usage.usages()
+        if line.strip() not in usage.BARE_USAGES
+        for form in _alternatives(line)
+    ]
+
+
+def _alternatives(line: str) -> list[str]:
+    """Expand a choice of placeholders, such as `(REF DIR | DIR)`."""
+    choice = re.search(r"\(([A-Z |]+)\)", line)
+    return [line.replace(choice[0], it) for it in choice[1].split("|")] if choice else [line]
+
+
+def _matches(line: list[str], positional: list[str]) -> bool:
+    if len(positional) >= len(line) and not line[-1].endswith("..."):
+        return False
+    return all(slot.strip("[].").isupper() or slot == word for slot, word in zip(line, positional, strict=False))
+
+
+def _options(verb: list[str]) -> list[str]:
+    lines = [line for line in usage.usages() if usage.usage_verb(line) in verb]
+    texts = [*usage.usage_options(lines), *usage.global_options()]
+    return [usage.option_names(text)[-1] + ("=" if _takes_value(text) else "") for text in texts]
+
+
+def _takes_value(option: str) -> bool:
+    return "=" in option.strip().partition("  ")[0]
+
+
+def _value_candidates(slot: str, current: str, lookup: NameLookup) -> Candidates:
+    """Return the candidates for an option's value or an uppercase placeholder."""
+    if slot in FIXED_VALUES:
+        return _with_prefix(current, FIXED_VALUES[slot])
+    if slot in NAME_KINDS:
+        return Candidates(list(lookup(NAME_KINDS[slot], current)), are_files=slot in LOCAL_PATHS)
+    return Candidates([], are_files=slot in LOCAL_PATHS)
+
+
+def _with_prefix(current: str, words: Iterable[str]) -> Candidates:
+    return Candidates([word for word in words if word.startswith(current)])
+
+
+class PartialLine(NamedTuple):
+    """A parsed command line, up to the cursor."""
+
+    before: list[str]
+    """The unquoted words after the program name. > and < are separate words."""
+    current: str
+    """The word that is being typed."""
+    quote: str
+    """The quote that is open at the cursor, or an empty string."""
+
+
+def parse_bash_line(line: str) -> PartialLine:
+    """Split a line into words as bash would, but without expansions."""
+    words, word, quote = [], "", ""
+    is_word = False
+    chars = iter(line)
+    for char in chars:
+        if char == "\\" and quote != "'":
+            following = next(chars, "")
+            word += following if not quote or following in '\\"`$' else char + following
+        elif quote:
+            quote, word = ("", word) if char == quote else (quote, word + char)
+        elif char in "'\"":
+            quote = char
+        elif char in " \t\n<>":
+            words += [word] * is_word + [char] * (char in "<>")
+            word, is_word = "", False
+            continue
+        else:
+            word += char
+        is_word = True
+    return PartialLine(words[1:], word, quote)
+
+
+def bash_completion(line: str, replaced: str, word: str) -> str:
+    """Return the raw text that must replace `replaced`, the end of the line, to complete it to `word`."""
+    prefix = parse_bash_line(line.removesuffix(replaced))
+    rest = word.removeprefix(prefix.current)
+    if prefix.quote == "'":
+        raw = rest.replace("'", r"'\''")
+    else:
+        raw = re.sub(_SPECIAL[prefix.quote], lambda match: "\\" + match[0], rest)
+    # bash closes the quote itself, unless it mistakes the last character for the closing quote.
+    return raw + prefix.quote if prefix.quote and raw.endswith(prefix.quote) else raw

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.answers import Peer, Transfer
-from p2pfs.client.api.shared_state import ClientBase
+from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import check_finite, checks_arguments, ref_text
 from p2pfs.client.parity_answers import ConvertStep
 from p2pfs.client.part_files import local_path
@@ -66,10 +66,8 @@ class AdminApi(ClientBase):
     def facts(self) -> list[Facts]:
         """Collect diagnostics from every node, the connected node first. This takes a few seconds.
 
-        `p2pfs.client.doctor_findings` interprets the result.
+        `p2pfs.client.doctor` interprets the result.
         """
-        from p2pfs.client.doctor_findings import read_facts
-
         parts = self._calls.stream(self._deadline(), "FACTS", body=wire.dump_json({"all": True}))
         others = [read_facts(line) for part in parts for line in part.splitlines()]
         return [wire.decode_body(Facts, parts.end), *others]
@@ -265,3 +263,16 @@ def _reject_link(member: str) -> str:
     if is_link(member):
         raise errors.UsageError("that is a link, not a member; use rm to remove its content")
     return member
+
+
+def read_facts(line: bytes) -> Facts:
+    """Parse one member's relayed diagnostics. Invalid data becomes that member's `error` instead of failing them all.
+
+    Raises ProtocolError if the line does not even identify the member.
+    """
+    try:
+        return wire.decode_body(Facts, line)
+    except errors.ProtocolError as error:
+        row = wire.parse_json(line, dict)
+        identity: dict[str, object] = {name: row[name] for name in ("name", "id", "version", "state") if name in row}
+        return decode(Facts, identity | {"error": f"its response is invalid: {error}"})

@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Sequence
 
 from p2pfs import errors
-from p2pfs.client.api.shared_state import ClientBase
+from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.reports import DiskChange, DiskRecovery, DiskSettings, DiskUpgrade, Impact
 from p2pfs.client.rpc.calls import Tick

@@ -10,7 +10,7 @@ from typing import IO, TYPE_CHECKING, Literal, overload
 
 from p2pfs import errors
 from p2pfs.client.answers import OnProgress, ReadEnd
-from p2pfs.client.api.shared_state import ClientBase
+from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.download import special_files
 from p2pfs.client.part_files import Sha256, local_errors, local_path
@@ -163,17 +163,17 @@ class GetApi(ClientBase):
         by default 30 s, gives the program EIO and `on_error` the cause. Only other processes may use the mount: a page
         fault in this one would wait for itself.
         """
-        from p2pfs.client.mount import blocks, device, remote, roots, server
+        from p2pfs.client.mount import block_cache, roots, server
 
         if cache_bytes is not None and cache_bytes < MIN_MOUNT_CACHE_BYTES:
             raise errors.UsageError(f"the cache of a mount must have at least {MIN_MOUNT_CACHE_BYTES >> 20} MiB")
         self._calls.pool.max_idle = MOUNT_CONNECTIONS
-        node = remote.Remote(self._calls, self.timeout_s or MOUNT_TIMEOUT_S)
+        node = block_cache.Remote(self._calls, self.timeout_s or MOUNT_TIMEOUT_S)
         text = None if ref is None else ref_text(ref)
         source = self._encrypted(text) if text and is_link(text) else text
-        root = roots.find_root(blocks.Blocks(node, cache_bytes or MOUNT_CACHE_BYTES), source)
+        root = roots.find_root(block_cache.Blocks(node, cache_bytes or MOUNT_CACHE_BYTES), source)
         node.is_patient = True
-        with device.mounted(local_path(path), allow_other) as fd:
+        with server.mounted(local_path(path), allow_other) as fd:
             server.Server(fd, root, on_error or (lambda text: None)).run(on_ready or (lambda: None))
 
     def _decrypt(self, file: EncryptedContent, offset: int, length: int | None) -> Iterator[memoryview]:
@@ -192,9 +192,9 @@ class GetApi(ClientBase):
             raise errors.UsageError(f"offset {offset}, length {length}: both must be 0 or more; omit length for all")
         ref = ref_text(ref)
         if is_share_link(ref):
-            from p2pfs.client.share import remote
+            from p2pfs.client.share import http_reader
 
-            yield from remote.read(ref, offset, length, self._deadline())
+            yield from http_reader.read(ref, offset, length, self._deadline())
             return
         if is_link(ref):
             yield from map(bytes, self._decrypt(self._encrypted(ref).file(), offset, length))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Mapping
 from typing import Any, TypeVar
 
 from p2pfs import errors
@@ -23,7 +23,7 @@ from p2pfs.client.answers import (
     Unpinned,
     Version,
 )
-from p2pfs.client.api.shared_state import ClientBase
+from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.client.rpc.deadline import Deadline
@@ -122,7 +122,7 @@ class NamesApi(ClientBase):
         """
         return ResponseStream(self._pages(Listed, {"pattern": pattern, "removed": True}))
 
-    def _pages(self, row_type: type[Row], request: dict[str, Any]) -> Generator[Row, None, None]:
+    def _pages(self, row_type: type[Row], request: Mapping[str, object]) -> Generator[Row, None, None]:
         """Yield the rows of successive PAGE requests."""
         deadline, after, limit = self._deadline(), None, FIRST_PAGE_ROWS
         while True:
@@ -130,11 +130,7 @@ class NamesApi(ClientBase):
             rows, after = response.get("pins"), response.get("next")
             if not isinstance(rows, list):
                 raise errors.ProtocolError("invalid PAGE response: it has no pins")
-            for row in rows:
-                ignores_pattern = request.get("pattern") is not None and "versions" not in row
-                if ignores_pattern or (request.get("removed") and "until" not in row):  # these would be the wrong pins
-                    raise errors.UnknownVerb("the node is of an older version, which cannot filter pins; upgrade it")
-                yield decode(row_type, row)
+            yield from (decode(row_type, row) for row in rows)
             if after is None:
                 return
             limit = PAGE

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client import part_files
-from p2pfs.client.api.shared_state import ClientBase
+from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.reports import KeyWarning

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from p2pfs.client.answers import OnProgress, Progress
-from p2pfs.client.api.shared_state import ClientBase
+from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import check_finite, checks_arguments
 from p2pfs.core.json_records import decode
 from p2pfs.core.mirror.reports import MirrorEntry, MirrorResult, MirrorState

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.client.api.shared_state import ClientBase
+from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import Ref, check_finite, checks_arguments, ref_text
 from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire

@@ -10,8 +10,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
-from p2pfs.client.answers import OnProgress, Progress, ReadEnd
-from p2pfs.client.download.get_file import write_at
+from p2pfs.client.answers import OnProgress, ReadEnd
+from p2pfs.client.download.get_file import ByteCounter, write_at
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.thread_map import THREADS, map_ordered
@@ -90,25 +90,17 @@ def read_into(
 
     After a failure, calling it again resumes the download.
     """
-    done = flushed = 0
+    counter, flushed = ByteCounter(file.size, deadline, progress), 0
     flush: Future[None] | None = None
-
-    def advance(count: int) -> None:
-        nonlocal done
-        deadline.wait_s()
-        done += count
-        if progress is not None:
-            progress(Progress(done, file.size))
-
     try:
         # The thread starts with the first flush, so small files never need it.
         with ThreadPoolExecutor(1, "flush") as pool:
-            for start, stop in _missing_ranges(calls, file, fd, deadline, advance):
+            for start, stop in _missing_ranges(calls, file, fd, deadline, counter.advance):
                 for piece in read(calls, file, start, stop - start, deadline, fd, threads):
-                    advance(len(piece))
-                    if done - flushed >= FLUSH_BYTES and (flush is None or flush.done()):
+                    counter.advance(len(piece))
+                    if counter.done - flushed >= FLUSH_BYTES and (flush is None or flush.done()):
                         _check_flush(flush)
-                        flush, flushed = pool.submit(os.fdatasync, fd), done
+                        flush, flushed = pool.submit(os.fdatasync, fd), counter.done
         _check_flush(flush)
         os.ftruncate(fd, file.size)
     except BaseException as error:

@@ -8,9 +8,8 @@ from collections.abc import Iterator
 from p2pfs import errors
 from p2pfs.client.answers import Entry, OnProgress
 from p2pfs.client.download import decrypt, encrypted_metadata
-from p2pfs.client.download.directory_job_types import FileJob, TreeBuilder
-from p2pfs.client.download.get_directory import DirDownload
-from p2pfs.client.download.modes_and_times import parse_attrs
+from p2pfs.client.download.file_attributes import parse_attrs
+from p2pfs.client.download.get_directory import DirDownload, FileJob, TreeBuilder
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.ipld.cid import CID

@@ -9,7 +9,7 @@ from typing import IO
 from p2pfs import errors
 from p2pfs.client.answers import Entry
 from p2pfs.client.download import decrypt
-from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs
+from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.ipld.cid import CID

@@ -10,9 +10,8 @@ from p2pfs import errors
 from p2pfs.client import part_files
 from p2pfs.client.answers import ExportEnd, OnProgress, Progress
 from p2pfs.client.download import special_files
-from p2pfs.client.download.access import saving
+from p2pfs.client.download.file_attributes import NO_ATTRS, saving
 from p2pfs.client.download.get_options import GetOptions
-from p2pfs.client.download.modes_and_times import NO_ATTRS
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 

@@ -8,12 +8,10 @@ from typing import TYPE_CHECKING, NamedTuple
 from p2pfs import errors
 from p2pfs.client import part_files
 from p2pfs.client.answers import OnProgress, Stat
-from p2pfs.client.download.access import saving
-from p2pfs.client.download.failures import UNDELIVERED
+from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs, parse_attrs, saving
 from p2pfs.client.download.get_file import fetch_into, read_into, symlink_target
 from p2pfs.client.download.get_options import GetOptions
-from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs, parse_attrs
-from p2pfs.client.download.staging_dir import is_unfinished
+from p2pfs.client.download.partial_directory import UNDELIVERED, is_unfinished
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.buckets.names import split_version

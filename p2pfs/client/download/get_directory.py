@@ -11,24 +11,30 @@ import os
 import queue
 import threading
 from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from p2pfs import errors
 from p2pfs.client import part_files
 from p2pfs.client.answers import OnProgress, Progress
 from p2pfs.client.download.dir_blocks import DirectoryBlocks
-from p2pfs.client.download.dir_cache import DirectoryCache
-from p2pfs.client.download.directory_job_types import Batch, FileJob, TreeBuilder, close_batch, write_small
-from p2pfs.client.download.failures import UNDELIVERED, Missing, listed
+from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs
 from p2pfs.client.download.get_file import fetch_into, read_into
-from p2pfs.client.download.hash_cache import HashCache, content_tag
-from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs
-from p2pfs.client.download.staging_dir import TREE, mark_finished, mark_unfinished, staging_folder
+from p2pfs.client.download.local_caches import DirectoryCache, HashCache, content_tag
+from p2pfs.client.download.partial_directory import (
+    TREE,
+    UNDELIVERED,
+    Missing,
+    listed,
+    mark_finished,
+    mark_unfinished,
+    staging_folder,
+)
 from p2pfs.client.download.tree_writer import TreeWriter
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.connection_pool import AbortablePool
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.ipld import branch
-from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.dagpb import PBLink
 from p2pfs.core.ipld.directory import quote_name
 from p2pfs.core.ipld.unixfs import TYPE_DIRECTORY, UnixFs
@@ -36,12 +42,64 @@ from p2pfs.core.meta.pins import MAX_COUNT
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.source.origin import Origin
 
+if TYPE_CHECKING:
+    from p2pfs.client.download.update.atomic_replace import Destination
+    from p2pfs.crypt.directory_index import IndexRow
+    from p2pfs.crypt.encrypted_content import EncryptedContent
+
 CONCURRENT_FETCHES = 4
 """Number of concurrent fetches, each over its own connection."""
 MAX_QUEUED_BATCHES = 4
 """Maximum number of queued batches of open files."""
 BATCH_SIZE = 64
 """Small files per request. All files of a batch are open at the same time."""
+
+
+class TreeBuilder(Protocol):
+    """Creates local entries as a directory listing is walked."""
+
+    @property
+    def names(self) -> tuple[bytes, ...]:
+        """The path components from the target to the current directory."""
+
+    def enter(self, name: bytes, attrs: FileAttrs = NO_ATTRS) -> None:
+        """Enter a directory, creating it if necessary."""
+
+    def leave(self) -> None:
+        """Return to the parent directory."""
+
+    def symlink(self, name: bytes, target: bytes, attrs: FileAttrs = NO_ATTRS) -> None:
+        """Create a symbolic link."""
+
+    def sync(self) -> None:
+        """Signal that all entries of the current directory have been created."""
+
+
+class FileJob(NamedTuple):
+    """A file that is still to be fetched."""
+
+    fd: int
+    cid: CID
+    size: int | None
+    """The size according to the directory."""
+    row: IndexRow | None = None
+    """The file's index row, if the directory is encrypted."""
+    attrs: FileAttrs = NO_ATTRS
+    dest: Destination | None = None
+    """The destination in an update. `fd` is then opened only if the file differs."""
+    encrypted: EncryptedContent | None = None
+    """Set for an encrypted object. `size` is then that of the plaintext."""
+    names: tuple[bytes, ...] = ()
+    """The path components from the target to the file."""
+
+    @property
+    def is_small(self) -> bool:
+        """Whether the file is a single leaf that is small enough to fetch in a batch."""
+        return self.cid.codec == RAW and self.size is not None and self.size <= wire.MAX_SMALL
+
+
+Batch = list[FileJob]
+"""Several small files, or a single file of any size."""
 
 
 class DirDownload:
@@ -322,3 +380,25 @@ class DirDownload:
             if self._progress is not None:
                 size = None if self._total_bytes is None else max(self._total_bytes, self._done_bytes)
                 self._progress(Progress(self._done_bytes, size))
+
+
+def write_small(fd: int, data: memoryview) -> None:
+    """Write a small file's content, unless the file already has it."""
+    size = os.fstat(fd).st_size
+    if size:
+        if os.pread(fd, len(data) + 1, 0) == data:
+            return
+        os.ftruncate(fd, 0)
+    done = 0
+    while done < len(data):
+        done += os.pwrite(fd, data[done:], done)
+    # Start writeback now, together with the rest of the batch, instead of at the sync.
+    with contextlib.suppress(OSError):
+        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def close_batch(batch: Batch) -> None:
+    """Close the open descriptors of a batch."""
+    for job in batch:
+        if job.fd >= 0:
+            os.close(job.fd)

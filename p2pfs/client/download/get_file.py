@@ -15,6 +15,21 @@ from p2pfs.core.protocol import wire
 from p2pfs.sparse import is_hole, is_zero
 
 
+class ByteCounter:
+    """Counts the bytes of a file that are in place, and reports them. It raises once the deadline has passed."""
+
+    def __init__(self, size: int | None, deadline: Deadline, progress: OnProgress | None) -> None:
+        self.done = 0
+        self._size, self._deadline, self._progress = size, deadline, progress
+
+    def advance(self, count: int) -> None:
+        """Add bytes."""
+        self._deadline.wait_s()
+        self.done += count
+        if self._progress is not None:
+            self._progress(Progress(self.done, self._size))
+
+
 def fetch_into(
     calls: Calls, fd: int, cid: CID, target: str, deadline: Deadline, progress: OnProgress | None
 ) -> None:
@@ -40,27 +55,19 @@ def read_into(
     calls: Calls, fd: int, cid: CID, size: int | None, deadline: Deadline, progress: OnProgress | None
 ) -> None:
     """Like `fetch_into`, but for a remote node: verify existing data locally and request the rest."""
-    done = 0
-
-    def advance(count: int) -> None:
-        nonlocal done
-        deadline.wait_s()
-        done += count
-        if progress is not None:
-            progress(Progress(done, size))
-
+    counter = ByteCounter(size, deadline, progress)
     try:
-        for start, stop in _missing_ranges(calls, fd, cid, size, deadline, advance):
+        for start, stop in _missing_ranges(calls, fd, cid, size, deadline, counter.advance):
             parts = calls.parts(deadline, ReadEnd, "READ", str(cid), start, None if stop is None else stop - start)
             offset = start
             for part in parts:
                 write_at(fd, memoryview(part), offset)
                 offset += len(part)
-                advance(len(part))
+                counter.advance(len(part))
             check_cid(parts.end.cid, cid)
             if offset != (parts.end.size if stop is None else stop):
                 raise errors.ProtocolError(f"{cid}: {parts.end.size} bytes were announced, {offset} arrived")
-        os.ftruncate(fd, done)
+        os.ftruncate(fd, counter.done)
     except BaseException:
         if cid.is_leaf:  # a partial block cannot be verified
             os.ftruncate(fd, 0)

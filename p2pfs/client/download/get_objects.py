@@ -14,12 +14,11 @@ from p2pfs.client import part_files
 from p2pfs.client.answers import OnProgress
 from p2pfs.client.bucket_answers import FetchedObjects, ObjectVersion
 from p2pfs.client.download import decrypt
-from p2pfs.client.download.directory_job_types import FileJob, TreeBuilder
-from p2pfs.client.download.get_directory import DirDownload
+from p2pfs.client.download.get_directory import DirDownload, FileJob, TreeBuilder
 from p2pfs.client.download.get_options import GetOptions
-from p2pfs.client.download.hash_cache import content_tag
+from p2pfs.client.download.local_caches import content_tag
 from p2pfs.client.download.matching_ranges import BlockRange
-from p2pfs.client.download.staging_dir import is_unfinished
+from p2pfs.client.download.partial_directory import is_unfinished
 from p2pfs.client.download.update_directory import DirUpdate, Updated, should_update
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline

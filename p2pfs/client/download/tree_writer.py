@@ -14,8 +14,8 @@ from collections.abc import Iterable, Iterator
 from typing import Self
 
 from p2pfs import errors
-from p2pfs.client.download.hash_cache import clock_ns
-from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs, close_to_others
+from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs, close_to_others
+from p2pfs.client.download.local_caches import clock_ns
 from p2pfs.client.part_files import PRIVATE_MODE, grant_owner_access
 from p2pfs.core.ipld.directory import check_name, quote_name
 from p2pfs.core.source.origin import Origin

@@ -11,16 +11,13 @@ from p2pfs import errors, linux
 from p2pfs.client.answers import Entry
 from p2pfs.client.download import decrypt, matching_ranges
 from p2pfs.client.download.dir_blocks import DirectoryBlocks
-from p2pfs.client.download.dir_cache import DirectoryCache
-from p2pfs.client.download.directory_job_types import Batch, FileJob, TreeBuilder, write_small
 from p2pfs.client.download.encrypted_dir import EncryptedDirDownload
-from p2pfs.client.download.failures import UNDELIVERED, listed
-from p2pfs.client.download.get_directory import DirDownload
+from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs
+from p2pfs.client.download.get_directory import Batch, DirDownload, FileJob, TreeBuilder, write_small
 from p2pfs.client.download.get_options import GetOptions
-from p2pfs.client.download.hash_cache import HashCache
+from p2pfs.client.download.local_caches import DirectoryCache, HashCache
 from p2pfs.client.download.matching_ranges import BlockRange
-from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs
-from p2pfs.client.download.staging_dir import mark_finished
+from p2pfs.client.download.partial_directory import UNDELIVERED, listed, mark_finished
 from p2pfs.client.download.update.tree_updater import TreeUpdater
 from p2pfs.core.file_selection import SkippedEntry
 from p2pfs.core.ipld import branch, dag

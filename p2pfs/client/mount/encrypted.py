@@ -8,11 +8,17 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 
 from p2pfs import errors
-from p2pfs.client.mount import names
-from p2pfs.client.mount.blocks import Blocks
-from p2pfs.client.mount.nodes import Attributes, Chunk, Directory, File, FixedDirectory, Node
-from p2pfs.client.mount.stored_directories import symlink
-from p2pfs.client.mount.stored_files import StoredFile
+from p2pfs.client.mount.block_cache import Blocks
+from p2pfs.client.mount.stored_content import StoredFile, symlink
+from p2pfs.client.mount.tree_nodes import (
+    Attributes,
+    Chunk,
+    Directory,
+    File,
+    FixedDirectory,
+    Node,
+    mounted_name,
+)
 from p2pfs.crypt import directory_index, segments
 from p2pfs.crypt.directory_index import IndexRow
 from p2pfs.crypt.encrypted_content import EncryptedContent
@@ -70,7 +76,7 @@ def encrypted_directory(blocks: Blocks, root: Directory, attributes: Attributes,
 
     stack: list[dict[bytes, Node]] = [{}]
     for row in rows:
-        name, own = names.shown(os.fsencode(row.name)), Attributes.stored(row.mode, row.mtime, root.mtime_ns)
+        name, own = mounted_name(os.fsencode(row.name)), Attributes.stored(row.mode, row.mtime, root.mtime_ns)
         if row.kind == "leave":
             stack.pop()
         elif row.kind == "enter":

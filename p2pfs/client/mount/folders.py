@@ -4,12 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from p2pfs.client.mount import names
-from p2pfs.client.mount.blocks import Blocks
+from p2pfs.client.mount.block_cache import Blocks
 from p2pfs.client.mount.encrypted import EncryptedFile
-from p2pfs.client.mount.nodes import FRESH_S, Attributes, Directory, Node, Unreadable
-from p2pfs.client.mount.stored_directories import stored_nodes
-from p2pfs.client.mount.stored_files import Neighbours, StoredFile
+from p2pfs.client.mount.stored_content import Neighbours, StoredFile, stored_nodes
+from p2pfs.client.mount.tree_nodes import (
+    FRESH_S,
+    Attributes,
+    Directory,
+    Node,
+    Unreadable,
+    alias_stem,
+    is_alias,
+    mounted_name,
+)
 from p2pfs.core.buckets.names import is_utf8
 from p2pfs.core.json_records import encode
 from p2pfs.core.protocol import wire
@@ -60,8 +67,8 @@ class Folder(Directory):
             return node
         if not is_utf8(text := name.decode(errors="surrogateescape")):
             return None
-        if names.is_alias(name):
-            return next((it for shown, it in self._beginning_with(names.stem(name).decode()) if shown == name), None)
+        if is_alias(name):
+            return next((it for shown, it in self._beginning_with(alias_stem(name).decode()) if shown == name), None)
         grown = self._window * 4 if self._hits * 4 >= self._window else self._window // 4
         self._window, self._hits = max(MIN_WINDOW, min(grown, MAX_ENTRIES)), 0
         page, following = self._page(self._prefix + text, self._window, is_lookup=True)
@@ -90,7 +97,7 @@ class Folder(Directory):
         page: dict[bytes, Node] = {}
         for entry in entries:
             name = entry.name.removeprefix(self._prefix).removesuffix("/").encode()
-            name = names.shown(name, b"file" if entry.has_folder else b"")
+            name = mounted_name(name, b"file" if entry.has_folder else b"")
             page[name] = self._subfolder(entry.name) if entry.is_folder else next(items)
             self._blocks.recent.put((self, name), page[name])
         return page, following

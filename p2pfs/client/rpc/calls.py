@@ -118,7 +118,7 @@ class Calls:
         return ResponseStream(source())
 
     def run_task(
-        self, deadline: Deadline, verb: str, options: dict[str, Any], step_type: type[Step],
+        self, deadline: Deadline, verb: str, options: Mapping[str, Any], step_type: type[Step],
         progress: Callable[[Step], None] | None, result_type: type[Shape],
     ) -> Shape:
         """Send a long-running request with JSON options, pass each part to `progress`, and return the final result."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import select
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from p2pfs import errors
@@ -30,7 +30,7 @@ class RequestStream:
     """A streaming request whose records are being sent."""
 
     def __init__(
-        self, connection: Connection, deadline: Deadline, verb: str, options: dict[str, Any],
+        self, connection: Connection, deadline: Deadline, verb: str, options: Mapping[str, object],
         progress: OnProgress | None, is_local: bool, clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self.is_local = is_local
@@ -132,7 +132,7 @@ class RequestStream:
 
 @contextlib.contextmanager
 def open_request(
-    calls: Calls, verb: str, options: dict[str, Any], deadline: Deadline, progress: OnProgress | None
+    calls: Calls, verb: str, options: Mapping[str, object], deadline: Deadline, progress: OnProgress | None
 ) -> Iterator[RequestStream]:
     """Open a streaming request. On an exception the connection is closed, and nothing becomes visible."""
     with calls.pool.connection(deadline) as connection:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, Literal, NamedTuple
+from collections.abc import Callable, Mapping
+from typing import Literal, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right
@@ -19,7 +19,7 @@ from p2pfs.gateway.s3.auth.policy_context import HEADER_KEYS, decide_for, global
 from p2pfs.gateway.s3.handlers.access_control import read_policy
 from p2pfs.s3_formats import bucket_losses, checks, cors_json, encryption_config, lifecycle_rules, object_lock_xml
 from p2pfs.s3_formats.access import public_access
-from p2pfs.s3_formats.access.policy_actions import LISTINGS
+from p2pfs.s3_formats.access.policies import LISTINGS
 from p2pfs.s3_formats.access.policy_conditions import Value
 from p2pfs.s3_formats.access.public_access import public_policy
 from p2pfs.s3_formats.checks import check_bucket_name
@@ -113,7 +113,7 @@ class RedundancySetting(NamedTuple):
     """Also convert the existing objects, in the background."""
 
 
-_Planned = tuple[list[str], dict[str, Any]]
+_Planned = tuple[list[str], Mapping[str, object]]
 """What a change would lose, and the new settings."""
 
 
@@ -189,10 +189,10 @@ def _update(plan: Callable[[ApiCall, BucketInfo], _Planned]) -> Callable[[ApiCal
     def handle(call: ApiCall) -> BucketChange:
         lost: list[str] = []
 
-        def decide(bucket: BucketInfo) -> dict[str, Any]:
+        def decide(bucket: BucketInfo) -> dict[str, object]:
             lost[:], settings = plan(call, bucket)
             checks.check_size(write_bucket(bucket.replace(**settings)))  # so that a dry run fails too
-            return settings
+            return dict(settings)
 
         bucket = _read(call)
         if call.is_dry_run:

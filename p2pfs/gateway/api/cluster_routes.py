@@ -1,23 +1,72 @@
-"""The API's routes for the cluster: its health, its members and their maintenance."""
+"""The API's routes for the cluster: its health, its members and disks, and their maintenance."""
 
 from __future__ import annotations
 
+import re
 import shlex
 from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.answers import Peer, Transfer
-from p2pfs.client.reports import Audited, Drained, Scrubbed, Status
+from p2pfs.client.doctor import Finding, beyond_status, diagnose
+from p2pfs.client.reports import Audited, DiskChange, Drained, Impact, Scrubbed, ScrubState, Status
 from p2pfs.config import is_loopback
 from p2pfs.core.auth.rights import Right
+from p2pfs.core.disk_report import DiskReport
 from p2pfs.core.status.capacity_trend import ClusterUsage
 from p2pfs.core.status.history import Events
-from p2pfs.gateway.api.cluster_overview import ClusterOverview, Diagnosis, doctor, overview
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
 from p2pfs.units import format_size
 
+_URL = re.compile(r"https?://((?:[\w.-]+|\[[0-9a-fA-F:.]+\]):[0-9]{1,5})/")
+"""The form of a console's URL. It comes from another member, and ends up in a link."""
+
 READ, ADMINISTER = Right.READ, Right.ADMINISTER
 NODE = Parameter("node", str, "the ID of the node that is meant; any other node refuses the request")
+
+
+class ClusterNode(NamedTuple):
+    """A member of the cluster."""
+
+    name: str
+    id: str
+    address: str | None
+    state: str
+    is_self: bool
+    zone: str
+    version: str
+    used_bytes: int | None
+    free_bytes: int | None
+    last_seen: float | None
+    raft_role: str | None
+    """`leader`, `voter` or `learner`; null until the first bucket or access key is created."""
+    disks: list[DiskReport]
+    """Empty if the node keeps its blocks in `data_dir` alone."""
+
+
+class ClusterOverview(NamedTuple):
+    """The cluster as the node that responds sees it."""
+
+    node: str
+    node_id: str
+    verdict: str
+    reasons: list[str]
+    leader: str | None
+    """The name of the Raft leader, if there is one."""
+    nodes: list[ClusterNode]
+    scrub: ScrubState | None
+    """The scrub of the node that responds."""
+
+
+class Diagnosis(NamedTuple):
+    """What `p2pfs-cli doctor` finds."""
+
+    is_well: bool
+    findings: list[Finding]
+    consoles: dict[str, str]
+    """The URL of each node's console, by node ID, as far as it is known and can be reached from this node."""
+    beyond_status: list[Finding]
+    """The findings that are not among the reasons of `status`."""
 
 
 class NewInvitation(NamedTuple):
@@ -64,6 +113,45 @@ class ForgottenPeer(NamedTuple):
     name: str
     lost: list[str]
     dry_run: bool
+
+
+class ForgottenDisk(NamedTuple):
+    """The result of forgetting a disk."""
+
+    impact: Impact | None
+    """What would be lost. Only a dry run has it, because it looks up every block."""
+    dry_run: bool
+
+
+def _overview(call: ApiCall) -> ClusterOverview:
+    """Combine the status and the members."""
+    status = call.ctx.node.status()
+    roles = {it.id: it.role for it in status.ledger.nodes} if status.ledger else {}
+    nodes = [
+        ClusterNode(
+            it.name, it.id, it.address, it.state, it.self, it.zone, it.version, it.used, it.free, it.last_seen,
+            roles.get(it.id), [disk for disk in status.disks or [] if disk.node_id == it.id],
+        )
+        for it in call.ctx.node.peers()
+    ]
+    leader = status.ledger.leader if status.ledger else None
+    return ClusterOverview(status.node, status.id, status.verdict, status.reasons, leader, nodes, status.scrub)
+
+
+def _doctor(call: ApiCall) -> Diagnosis:
+    """Check all members, which takes a few seconds."""
+    call.ctx.node.require_token("the findings of doctor")  # it writes to every disk, and describes the machines
+    status = call.ctx.node.status()
+    nodes, findings = diagnose(call.ctx.node, status)
+    # Another machine's loopback URL would lead the browser to the wrong node.
+    here = {it.id for it in call.ctx.node.peers() if it.self or (it.address and is_loopback(it.address))}
+    consoles = {
+        it.id: it.console_url for it in nodes
+        if it.console_url and (match := _URL.fullmatch(it.console_url)) and (it.id in here or not is_loopback(match[1]))
+    }
+    return Diagnosis(
+        not any(it.is_wrong for it in findings), findings, consoles, beyond_status(findings, status.reasons)
+    )
 
 
 def _this_node(call: ApiCall) -> Peer:
@@ -117,7 +205,7 @@ def _invite(call: ApiCall) -> Invitation:
     )
 
 
-def _forget(call: ApiCall) -> ForgottenPeer:
+def _forget_peer(call: ApiCall) -> ForgottenPeer:
     peer = next((it for it in call.ctx.node.peers() if it.id == call.path_arg), None)
     if peer is None:
         raise errors.NotFound(f"no member has the ID {call.path_arg[:80]!r}")
@@ -132,18 +220,29 @@ def _forget(call: ApiCall) -> ForgottenPeer:
     return ForgottenPeer(peer.id, peer.name, lost, call.is_dry_run)
 
 
+def _forget_disk(call: ApiCall) -> ForgottenDisk:
+    if not call.is_dry_run:
+        call.ctx.node.forget_disk(call.path_arg)
+        return ForgottenDisk(None, False)
+    try:
+        impact = call.ctx.node.forget_disk_impact(call.path_arg)
+    except (errors.Unready, errors.Corrupt, errors.NoSpace, errors.Busy) as error:  # as in `p2pfs-cli disk forget`
+        impact = Impact([f"what this may lose cannot be determined: {error}"], None, [], 0)
+    return ForgottenDisk(impact, True)
+
+
 ROUTES = (
     Route("GET", "status", READ, lambda call: call.ctx.node.status(),
           "cluster health (lost, at-risk or under-replicated blocks) and repair progress", Status),
     Route("GET", "peers", READ, lambda call: call.ctx.node.peers(), "every member of the cluster", list[Peer]),
     Route("GET", "transfers", READ, lambda call: call.ctx.node.transfers(),
           "uploads and downloads in progress on this node", list[Transfer]),
-    Route("GET", "cluster", READ, overview, "the nodes with their disks, and the Raft leader", ClusterOverview),
+    Route("GET", "cluster", READ, _overview, "the nodes with their disks, and the Raft leader", ClusterOverview),
     Route("GET", "usage", READ, lambda call: call.ctx.node.dashboard.cluster_usage(),
           "totals, the used space over time, and when the cluster will be full", ClusterUsage),
     Route("GET", "activity", READ, lambda call: call.ctx.node.dashboard.history(),
           "this node's last failures, repairs, scrubs and alerts", Events),
-    Route("GET", "doctor", READ, doctor, "check all nodes, and list the findings with advice", Diagnosis),
+    Route("GET", "doctor", READ, _doctor, "check all nodes, and list the findings with advice", Diagnosis),
     Route("POST", "audit", ADMINISTER, _audit, "start an audit: compare the node's disk with the live set", Audited,
           (NODE,), status=202),
     Route("POST", "scrub", ADMINISTER, _scrub, "start a scrub: re-read and verify all of the node's blocks", Scrubbed,
@@ -154,5 +253,11 @@ ROUTES = (
     Route("DELETE", "drain", ADMINISTER, _cancel_drain, "cancel this node's drain", DrainState, (NODE,)),
     Route("POST", "invitations", ADMINISTER, _invite, "invite machines to join the cluster", Invitation, status=201,
           json_body=NewInvitation),
-    Route("DELETE", "peers/{id}", ADMINISTER, _forget, "forget a dead member", ForgottenPeer, (DRY_RUN,)),
+    Route("DELETE", "peers/{id}", ADMINISTER, _forget_peer, "forget a dead member", ForgottenPeer, (DRY_RUN,)),
+    Route("POST", "disks/{id}/drain", ADMINISTER, lambda call: call.ctx.node.drain_disk(call.path_arg),
+          "start moving a disk's blocks to this node's other disks", DiskChange),
+    Route("DELETE", "disks/{id}/drain", ADMINISTER, lambda call: call.ctx.node.drain_disk(call.path_arg, cancel=True),
+          "cancel a disk's drain, and use it again", DiskChange),
+    Route("DELETE", "disks/{id}", ADMINISTER, _forget_disk, "forget a drained, failed or missing disk of this node",
+          ForgottenDisk, (DRY_RUN,)),
 )

@@ -12,15 +12,31 @@ from p2pfs import errors
 from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.core.auth.principal import NO_RIGHTS
 from p2pfs.core.json_records import encode
-from p2pfs.gateway.api import openapi
+from p2pfs.gateway.api import (
+    bucket_routes,
+    cluster_routes,
+    content_routes,
+    file_routes,
+    key_routes,
+    openapi,
+    share_routes,
+)
 from p2pfs.gateway.api.json_body import read_body
 from p2pfs.gateway.api.route_types import ApiCall, Route, StreamedRows
-from p2pfs.gateway.api.routes import ROUTES
 from p2pfs.gateway.common.error_status import error_response
 from p2pfs.gateway.common.request_context import RequestContext
-from p2pfs.gateway.http import turns
+from p2pfs.gateway.http import memory_turns
 from p2pfs.s3_formats.error_codes import S3Error
 
+ROUTES = (
+    *content_routes.ROUTES,
+    *file_routes.ROUTES,
+    *bucket_routes.ROUTES,
+    *key_routes.ROUTES,
+    *share_routes.ROUTES,
+    *cluster_routes.ROUTES,
+)
+"""The route table. Each subject has a module."""
 CHUNK_BYTES = 64 * 1024
 JSON = "application/json"
 _DOC_ENDPOINTS = {"": openapi.page, "openapi.json": openapi.openapi}
@@ -54,14 +70,14 @@ def handle(ctx: RequestContext) -> Response:
     if route.json_body is not None:
         ctx.confirm_caller()
     if any(it.name == "limit" for it in route.parameters):
-        turns.take_for_listing(ctx.request.environ)
+        memory_turns.take_for_listing(ctx.request.environ)
     try:
         return _respond(route, route.handler(ApiCall(ctx, path_arg, query, body)))
     except errors.Corrupt as error:
         # If the corrupt data came in the request body, it is a client error.
         return error_response(error, ctx.request, 400 if route.body_types else None)
     except errors.Unavailable as error:
-        raise error.about(path_arg or query.get("path") or ctx.request.path) from None
+        raise error.about(path_arg or str(query.get("path") or ctx.request.path)) from None
     except S3Error as error:
         raise _S3_ERRORS.get(error.status, errors.Refused)(error.message) from None
 
@@ -76,10 +92,10 @@ def _unrouted_method(ctx: RequestContext, allowed: list[str]) -> Response:
     return response
 
 
-def _parse_query(route: Route, ctx: RequestContext) -> dict[str, Any]:
+def _parse_query(route: Route, ctx: RequestContext) -> dict[str, str | int | bool]:
     """Parse the query. An unknown or repeated parameter raises UsageError, since it would be silently ignored."""
     known = {parameter.name: parameter for parameter in route.parameters}
-    values: dict[str, Any] = {}
+    values: dict[str, str | int | bool] = {}
     for name, text in ctx.request.args.items(multi=True):
         if name not in known or name in values:
             problem = "is given twice" if name in values else "is no parameter of this"

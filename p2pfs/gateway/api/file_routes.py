@@ -16,20 +16,8 @@ from p2pfs.core.json_records import encode
 from p2pfs.core.protocol.wire import dump_json
 from p2pfs.gateway.api.json_body import parse_body, read_document
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
-from p2pfs.gateway.files import (
-    deletion,
-    download,
-    history,
-    listing,
-    lookup,
-    metadata,
-    move,
-    restore,
-    tar_download,
-    upload,
-)
-from p2pfs.gateway.files.file_rows import FileRow
-from p2pfs.gateway.files.redaction import redact
+from p2pfs.gateway.files import deletion, download, listing, lookup, metadata, move, upload, versions
+from p2pfs.gateway.files.file_rows import FileRow, redact
 from p2pfs.gateway.http.conditional import Validators, matches
 
 PATH = Parameter("path", str, "a pin's name, `s3://BUCKET/KEY` or `ipfs://CID`; a folder's ends with a slash")
@@ -77,7 +65,7 @@ def _archive(call: ApiCall) -> Response:
         text = form["select"]
     strings: Any = list[str]
     select = None if text is None else parse_body(text.encode("utf-8", "surrogateescape"), strings)
-    return tar_download.respond(request, call.ctx.node, call.query.get("path", ""), select)
+    return download.tar_of_selection(request, call.ctx.node, call.query.get("path", ""), select)
 
 
 def _upload(call: ApiCall) -> upload.Uploaded:
@@ -88,9 +76,9 @@ def _upload(call: ApiCall) -> upload.Uploaded:
     return uploaded._replace(cid=None) if ctx.principal.is_limited else uploaded
 
 
-def _history(call: ApiCall) -> history.History:
+def _history(call: ApiCall) -> versions.History:
     query = call.query
-    page = history.list_versions(call.ctx.node, query["path"], query.get("limit", 100), query.get("after"))
+    page = versions.list_versions(call.ctx.node, query["path"], query.get("limit", 100), query.get("after"))
     return page._replace(rows=[redact(call.ctx.node, it) for it in page.rows])
 
 
@@ -132,7 +120,7 @@ _ROUTES = (
     ),
     Route(
         "GET", "history", Right.READ, _history, "the versions of a pin, an object or a file in a stored directory",
-        history.History, (FILE, LIMIT, AFTER),
+        versions.History, (FILE, LIMIT, AFTER),
     ),
     Route(
         "POST", "delete", Right.ADMINISTER, lambda call: deletion.delete(call.ctx.node, call.body, call.is_dry_run),
@@ -141,9 +129,9 @@ _ROUTES = (
     ),
     Route(
         "POST", "recover", Right.STORE,
-        lambda call: restore.recover(call.ctx.node, call.body, call.ctx.role, call.is_dry_run),
-        "restore removed files, or make a version the current one", restore.Recovered, (DRY_RUN,),
-        json_body=restore.RecoverRequest,
+        lambda call: versions.recover(call.ctx.node, call.body, call.ctx.role, call.is_dry_run),
+        "restore removed files, or make a version the current one", versions.Recovered, (DRY_RUN,),
+        json_body=versions.RecoverRequest,
     ),
     Route(
         "POST", "move", Right.ADMINISTER, lambda call: move.move(call.ctx.node, call.body, call.is_dry_run),

@@ -39,7 +39,7 @@ def parse_body(data: bytes, body_type: type) -> Any:
     return decode(body_type, value, strict=True, error=errors.UsageError)
 
 
-def _without_repeats(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _without_repeats(pairs: list[tuple[str, Any]]) -> dict[str, object]:
     if len(fields := dict(pairs)) < len(pairs):
         raise errors.UsageError("a field of the body is given twice")
     return fields

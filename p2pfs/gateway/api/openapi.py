@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import ast
 import functools
 import html
+import inspect
 import json
+import sys
+import types
+import typing
 from http import HTTPStatus
 from typing import Any
 
 from p2pfs.core.auth.rights import ROLES, Right
-from p2pfs.gateway.api.json_schema import schema
+from p2pfs.core.ipld.cid import CID
 from p2pfs.gateway.api.route_types import REST_PLACEHOLDERS, Parameter, Route, StreamedRows
 
 CSP = "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'; base-uri 'none'"
@@ -36,6 +41,11 @@ REF in a path may have slashes; other characters are percent-encoded. Errors are
 <a href="openapi.json">openapi.json</a> has all schemas.
 <table><tr><th>request<th>role<th>what it does{rows}</table></html>
 """
+
+PRIMITIVES: dict[type, dict[str, object]] = {
+    str: {"type": "string"}, int: {"type": "integer"}, float: {"type": "number"}, bool: {"type": "boolean"},
+    CID: {"type": "string", "description": "a CID"},
+}
 
 
 def role_for(required: Right) -> str:
@@ -67,8 +77,8 @@ def options(route: Route) -> list[tuple[str, str]]:
 @functools.cache
 def openapi(routes: tuple[Route, ...]) -> tuple[str, str]:
     """Return the OpenAPI document and its content type."""
-    components: dict[str, Any] = {"Error": ERROR}
-    paths: dict[str, dict[str, Any]] = {}
+    components: dict[str, object] = {"Error": ERROR}
+    paths: dict[str, dict[str, object]] = {}
     for route in routes:
         paths.setdefault(f"/{route.path}", {})[route.method.lower()] = _operation(route, components)
     return json.dumps({
@@ -84,14 +94,14 @@ def openapi(routes: tuple[Route, ...]) -> tuple[str, str]:
     }, indent=1), "application/json"
 
 
-def _operation(route: Route, components: dict[str, Any]) -> dict[str, Any]:
+def _operation(route: Route, components: dict[str, object]) -> dict[str, object]:
     path_params = [{
         "name": route.placeholder, "in": "path", "required": True, "schema": {"type": "string", "minLength": 1},
         "description": PLACEHOLDERS.get(route.placeholder, f"the {route.placeholder}"),
     }] if route.placeholder else []
     error = {"application/json": {"schema": {"$ref": "#/components/schemas/Error"}}}
     unsatisfiable = {"description": "no byte is in the range", "content": error | {"text/plain": {}}}
-    operation = {
+    operation: dict[str, object] = {
         "operationId": _operation_id(route), "summary": route.summary,
         "description": f"Requires the role {role_for(route.required)} or higher.",
         "parameters": [*path_params, *map(_parameter, route.parameters), *(
@@ -111,7 +121,7 @@ def _operation(route: Route, components: dict[str, Any]) -> dict[str, Any]:
         # The body is optional, because HTTP does not distinguish an empty file from no body.
         operation["requestBody"] = {"content": {kind: {"schema": BINARY} for kind in route.body_types}}
     if route.json_body is not None:
-        body = schema(route.json_body, components, is_request=True)
+        body = _schema(route.json_body, components, is_request=True)
         # No body counts as an empty object.
         is_required = len(route.json_body._field_defaults) < len(route.json_body._fields)
         operation["requestBody"] = {"required": is_required, "content": {"application/json": {"schema": body}}}
@@ -123,8 +133,8 @@ def _operation_id(route: Route) -> str:
     return "_".join((route.method.lower(), *words))
 
 
-def _parameter(param: Parameter) -> dict[str, Any]:
-    spec: dict[str, Any] = {"type": {str: "string", int: "integer", bool: "boolean"}[param.kind]}
+def _parameter(param: Parameter) -> dict[str, object]:
+    spec: dict[str, object] = {"type": {str: "string", int: "integer", bool: "boolean"}[param.kind]}
     if param.kind is int:
         spec |= {"minimum": param.minimum} | ({} if param.maximum is None else {"maximum": param.maximum})
     if param.pattern is not None:
@@ -138,13 +148,63 @@ def _parameter(param: Parameter) -> dict[str, Any]:
     }
 
 
-def _content(returns: Any, components: dict[str, Any]) -> dict[str, Any]:
+def _content(returns: Any, components: dict[str, object]) -> dict[str, object]:
     if isinstance(returns, str):
         return {returns: {"schema": BINARY}}
     if not isinstance(returns, StreamedRows):
-        return {"application/json": {"schema": schema(returns, components)}}
-    rows = {"type": "array", "items": schema(returns.row_type, components)}
+        return {"application/json": {"schema": _schema(returns, components)}}
+    rows = {"type": "array", "items": _schema(returns.row_type, components)}
     if returns.summary_type is None:
         return {"application/json": {"schema": rows}}
     with_rows = {"type": "object", "required": [returns.rows_key], "properties": {returns.rows_key: rows}}
-    return {"application/json": {"schema": {"allOf": [with_rows, schema(returns.summary_type, components)]}}}
+    return {"application/json": {"schema": {"allOf": [with_rows, _schema(returns.summary_type, components)]}}}
+
+
+def _schema(hint: Any, components: dict[str, object], is_request: bool = False) -> dict[str, object]:
+    """Return the schema of a type. Schemas of named tuples are added to `components` by class name and referenced.
+
+    A request may omit the fields that have a default, and may have no unknown ones.
+    """
+    if hint in PRIMITIVES:
+        return PRIMITIVES[hint] | ({"minimum": 0} if is_request and hint is int else {})
+    origin, inner = typing.get_origin(hint), typing.get_args(hint)
+    if origin is typing.Literal:
+        return {"type": "string", "enum": list(inner)}
+    if origin is list or (origin is tuple and inner[1:] == (...,)):
+        return {"type": "array", "items": _schema(inner[0], components, is_request)}
+    if origin is dict:
+        return {"type": "object", "additionalProperties": _schema(inner[1], components, is_request)}
+    if origin in (types.UnionType, typing.Union):
+        return {"anyOf": [_schema(inner[0], components, is_request), {"type": "null"}]}
+    name = hint.__name__ + ("Input" if is_request else "")
+    if name not in components:
+        components[name] = {}  # placeholder that stops recursive types
+        docs = _field_docs(hint.__module__).get(hint.__name__, {})
+        fields = {field: _schema(kind, components, is_request) for field, kind in typing.get_type_hints(hint).items()}
+        components[name] = {
+            "type": "object", "description": inspect.cleandoc(hint.__doc__ or ""),
+            "required": [field for field in fields if not (is_request and field in hint._field_defaults)],
+            "properties": {
+                field: sub | {"description": docs[field]} if field in docs else sub for field, sub in fields.items()
+            },
+            **({"additionalProperties": False} if is_request else {}),
+        }
+    return {"$ref": f"#/components/schemas/{name}"}
+
+
+@functools.cache
+def _field_docs(module: str) -> dict[str, dict[str, str]]:
+    """Return the field docstrings in a module's source, by class name and field name."""
+    try:
+        tree = ast.parse(inspect.getsource(sys.modules[module]))
+    except OSError:  # installed without its source
+        return {}
+    return {
+        cls.name: {
+            field.target.id: inspect.cleandoc(text.value.value)
+            for field, text in zip(cls.body, cls.body[1:], strict=False)
+            if isinstance(field, ast.AnnAssign) and isinstance(field.target, ast.Name) and isinstance(text, ast.Expr)
+            and isinstance(text.value, ast.Constant) and isinstance(text.value.value, str)
+        }
+        for cls in tree.body if isinstance(cls, ast.ClassDef)
+    }

@@ -1,4 +1,4 @@
-"""The one row shape of pins, objects and directory entries, and the paths that name them.
+"""The one row shape of pins, objects and directory entries, the paths that name them, and what a limited key sees.
 
 A folder's path is empty or ends with a slash. `s3://BUCKET/KEY` is an object, and `ipfs://CID[/path]` is content by its
 CID. Any other path is a pin's name, which may continue into the pinned directory. Paths are literal: `..` is a name.
@@ -12,13 +12,15 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.buckets import encryption, object_lock
-from p2pfs.core.buckets.names import SCHEME
+from p2pfs.core.buckets.names import SCHEME, split_name
 from p2pfs.core.buckets.rows import Object
 from p2pfs.core.ipld import branch, dag
 from p2pfs.core.ipld.cid import CID, DAG_PB
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.gateway.buckets.encrypted_content import content_of
 from p2pfs.gateway.common import block_loader, file_names
+from p2pfs.gateway.common.caller_node import CallerNode
+from p2pfs.gateway.common.file_names import type_by_name
 from p2pfs.gateway.common.node_client import NodeClient
 
 BY_CID = "ipfs://"
@@ -159,3 +161,26 @@ def _describe(node: NodeClient, cid: CID) -> dict[str, Any]:
         with contextlib.suppress(errors.NotFound, errors.Unavailable, errors.Corrupt, errors.Malformed):
             return dag.describe(cid, branch.fetch(partial(block_loader.load, node), cid))
     return {}
+
+
+def redact(node: CallerNode, row: FileRow, is_readable: bool = False) -> FileRow:
+    """Remove what S3 would not tell a limited access key. `is_readable` says that GetObject has been authorized.
+
+    The CID would open the content wherever anonymous clients may read. An ordinary row needs no further check.
+    """
+    if not node.principal.is_limited or row.kind != "object":
+        return row
+    bucket, key = split_name(name_in(row.path))
+
+    def may(*actions: str) -> bool:
+        return all(node.checks.may(action, bucket, key, row.version or "") for action in actions)
+
+    if not is_readable:
+        row = row._replace(content_type=type_by_name(key), content_encoding=None)
+        if row.encryption and not may("GetObject"):
+            row = row._replace(encrypted=False, encryption=None)
+    has_history = (row.versions or 0) > 1 and node.checks.may_list_all("ListBucketVersions", bucket, key)
+    return row._replace(
+        cid=None, versions=row.versions if has_history else None,
+        locked=row.locked and may("GetObjectRetention", "GetObjectLegalHold"),
+    )

@@ -5,15 +5,28 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import islice
 from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.directory import DirEntry
+from p2pfs.core.ipld.directory_pages import entries_from
+from p2pfs.core.meta.folder_scan import MAX_WORK
+from p2pfs.gateway.common import block_loader
 from p2pfs.gateway.common.caller_node import CallerNode
-from p2pfs.gateway.files import lookup, removed_entries, row_sources
-from p2pfs.gateway.files.cursors import Page, Source, decode_cursor, encode_cursor, read_page
-from p2pfs.gateway.files.file_rows import BY_CID, FILE_MARK, FileRow, is_folder, pin_name, relative_to
-from p2pfs.gateway.files.row_sources import Filter
+from p2pfs.gateway.files import lookup, row_sources
+from p2pfs.gateway.files.file_rows import BY_CID, FILE_MARK, FileRow, entry_row, is_folder, pin_name, relative_to
+from p2pfs.gateway.files.row_sources import (
+    Filter,
+    Page,
+    Source,
+    decode_cursor,
+    encode_cursor,
+    parse_position,
+    read_page,
+)
 
 MAX_ROWS = 1000
 MAX_SORTED_ROWS = 2000
@@ -24,6 +37,9 @@ ORDERS: dict[str, Callable[[FileRow], float]] = {
 }
 
 Sources = list[tuple[str, Source]]
+
+MAX_VERSIONS = 100
+"""How many versions of a pin are searched for removed entries."""
 
 
 class Query(NamedTuple):
@@ -125,7 +141,7 @@ def _open(node: CallerNode, path: str, selected: Filter) -> tuple[Folder, Source
         return Folder(path, "prefix", True), found
     name = pin_name(pinned.pin)
     if name and selected.state == "removed":
-        found.insert(0, ("entries", partial(removed_entries.page, node, pinned, path, selected)))
+        found.insert(0, ("entries", partial(_removed_entries, node, pinned, path, selected)))
     return Folder(path, "directory", bool(name), name or None), found
 
 
@@ -151,3 +167,38 @@ def _buckets(node: CallerNode, selected: Filter, pins: Source) -> Iterator[tuple
         with contextlib.suppress(errors.Unready):
             for bucket in row_sources.visible_buckets(node):
                 yield f"objects/{bucket.name}", partial(objects, bucket.name)
+
+
+def _removed_entries(
+    node: CallerNode, place: lookup.InPin, folder: str, selected: Filter, position: str, limit: int
+) -> Page:
+    """Return a page of the entries that a stored folder had in recent versions of its pin, the last removed first.
+
+    Each has the last version of the pin that contains it.
+    """
+    start = parse_position(position or "0")
+    found = list(islice((it for it in _removed(node, place) if selected.matches(it[0])), start, start + limit + 1))
+    rows = [
+        entry_row(node, folder + name, entry.cid, entry.tsize)._replace(removed=True, version=version)
+        for name, entry, version in found[:limit]
+    ]
+    return rows, str(start + limit) if len(found) > limit else None
+
+
+def _removed(node: CallerNode, place: lookup.InPin) -> Iterator[tuple[str, DirEntry, str]]:
+    seen: set[bytes] = set()
+    for entry, version in islice(_all_entries(node, place), MAX_WORK):
+        if entry.name not in seen and version != str(place.pin.cid):
+            yield entry.name.decode("utf-8", "surrogateescape"), entry, version
+        seen.add(entry.name)
+
+
+def _all_entries(node: CallerNode, place: lookup.InPin) -> Iterator[tuple[DirEntry, str]]:
+    """Yield the folder's entries in each version in which it differs, the current one first."""
+    read: set[CID] = set()
+    for pin in node.catalog.versions_page(pin_name(place.pin), MAX_VERSIONS, None, False)[0]:
+        root = entry_row(node, pin_name(place.pin), CID.parse(pin["cid"]), None)
+        row = root.type == "folder" and lookup.entry_at(node, place._replace(pin=root))
+        if row and row.cid and row.type == "folder" and row.cid not in read:
+            read.add(row.cid)
+            yield from ((it, pin["cid"]) for it in entries_from(partial(block_loader.load, node), row.cid, b""))

@@ -1,10 +1,14 @@
-"""The sources of a folder's rows: buckets, names of pins or objects, unnamed pins, and stored directories."""
+"""The sources of a folder's rows: buckets, names of pins or objects, unnamed pins, and stored directories.
+
+One opaque cursor pages through several of them, one after the other.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import base64
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME
@@ -22,11 +26,65 @@ from p2pfs.core.meta.folder_scan import (
 )
 from p2pfs.gateway.common import block_loader
 from p2pfs.gateway.common.caller_node import CallerNode
-from p2pfs.gateway.files.cursors import Page
 from p2pfs.gateway.files.file_rows import FileRow, entry_row, last_segment, object_row, pin_row
+
+MAX_SOURCES = 10
+"""A page ends after this many sources, even if they had no rows."""
+
+Page = tuple[list[FileRow], str | None]
+"""Rows, and the position of the next page or None."""
+Source = Callable[[str, int], Page]
+"""Returns at most that many rows from a position on. The first position is empty."""
 
 MAX_HIDDEN_PAGES, HIDDEN_PAGE_ROWS = 10, 1000
 """How far a request reads to get past objects that the caller may not see."""
+
+
+def encode_cursor(source: str, position: str) -> str:
+    """Encode the name of a source, which has no space, and a position in it."""
+    return base64.urlsafe_b64encode(f"{source} {position}".encode("utf-8", "surrogateescape")).decode()
+
+
+def decode_cursor(cursor: str | None) -> tuple[str, str]:
+    """Return the source and the position. Without a cursor both are empty. Raises UsageError."""
+    if not cursor:
+        return "", ""
+    try:
+        source, position = base64.b64decode(cursor, b"-_", validate=True).split(b" ", 1)
+        return source.decode("ascii"), position.decode("utf-8", "surrogateescape")
+    except ValueError:
+        raise errors.UsageError("after must be the `next` value of the previous page") from None
+
+
+def parse_position(text: str, max_digits: int = 9) -> int:
+    """Parse a position that is a number. Raises UsageError."""
+    if not (text.isascii() and text.isdigit() and len(text) <= max_digits):
+        raise errors.UsageError("after must be the `next` value of the previous page")
+    return int(text)
+
+
+def read_page(
+    sources: Iterable[tuple[str, Source]], cursor: str | None, limit: int, max_sources: int = MAX_SOURCES
+) -> Page:
+    """Return a page and the next cursor. The sources are ordered by their names."""
+    first, start = decode_cursor(cursor)
+    rows: list[FileRow] = []
+    for number, (name, source) in enumerate(it for it in sources if it[0] >= first):
+        if len(rows) >= limit or number == max_sources:
+            return rows, encode_cursor(name, "")
+        page, position = source(start if name == first else "", limit - len(rows))
+        rows += page
+        if position is not None:
+            return rows, encode_cursor(name, position)
+    return rows, None
+
+
+def all_rows(source: Source, page_rows: int = 500) -> Iterator[FileRow]:
+    """Yield every row of a source."""
+    position: str | None = ""
+    while position is not None:
+        rows, position = source(position, page_rows)
+        yield from rows
 
 
 class Filter(NamedTuple):
@@ -70,7 +128,7 @@ def names(node: CallerNode, bucket: str, folder: str, selected: Filter, position
     entries, following = _browse_visible(node, scan, bucket, selected.state)
     base, now_ms = (f"{SCHEME}{bucket}/", node.ledger.stamp_ms()) if bucket else ("", 0)
 
-    def row(entry: dict[str, Any]) -> FileRow:
+    def row(entry: Entry) -> FileRow:
         key = entry["key"]
         if "cid" in entry:
             return pin_row(node, key, entry)

@@ -9,8 +9,8 @@ from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files import lookup, row_sources
-from p2pfs.gateway.files.cursors import Page, Source, read_page
 from p2pfs.gateway.files.file_rows import BY_CID, FileRow, is_folder, name_in
+from p2pfs.gateway.files.row_sources import Page, Source, read_page
 
 MAX_PATHS = 1000
 ROWS_PER_REQUEST = 1000

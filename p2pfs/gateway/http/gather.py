@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
-from typing import Any
+from wsgiref.types import WSGIEnvironment
 
-from p2pfs.gateway.http import turns
+from p2pfs.gateway.http import memory_turns
 from p2pfs.gateway.http.threads import SPOOL
 from p2pfs.pacing.spool import Backlog
 
@@ -35,10 +35,10 @@ def gather(read: Callable[[int], bytes], size: int, on_arrival: Callable[[], obj
         return backlog.take(size)
 
 
-def gather_document(environ: dict[str, Any], read: Callable[[int], bytes], size: int) -> bytes:
+def gather_document(environ: WSGIEnvironment, read: Callable[[int], bytes], size: int) -> bytes:
     """Like `gather`, for a request's body that will be parsed. It stays in the spool until it is the request's turn."""
     def take_turn() -> None:
-        turns.take_for_document(environ, environ["wsgi.input"].received)
+        memory_turns.take_for_document(environ, environ["wsgi.input"].received)
 
     document = gather(read, size, take_turn)
     take_turn()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from wsgiref.types import WSGIEnvironment
 
 from p2pfs import metrics
 
@@ -21,7 +21,7 @@ def record_request(route: str, method: str, status: int, seconds: float) -> None
     metrics.HTTP_LATENCY[route].observe(seconds)
 
 
-def record_sent(environ: dict[str, Any], size: int) -> None:
+def record_sent(environ: WSGIEnvironment, size: int) -> None:
     """Record the bytes sent for a response, whether or not it was completed."""
     metrics.HTTP_SENT_BYTES.labels(environ.get(ROUTE_KEY, "none")).inc(size)
 

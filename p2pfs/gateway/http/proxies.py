@@ -39,7 +39,7 @@ class Proxies:
         self._networks = [ip_network(network) for network in networks]
         self._has_warned = False
 
-    def origin(self, peer: str, fields: Mapping[str, str]) -> dict[str, Any]:
+    def origin(self, peer: str, fields: Mapping[str, str]) -> Mapping[str, str | tuple[str, ...]]:
         """Return the WSGI environ entries that describe the origin of a request with these headers."""
         if self._is_trusted(peer):
             return self._forwarded(peer, fields)
@@ -52,7 +52,7 @@ class Proxies:
         ]
         return {"REMOTE_ADDR": _normalize(peer), _CLAIMED: tuple(dict.fromkeys(map(_normalize, claimed)))}
 
-    def _forwarded(self, peer: str, fields: Mapping[str, str]) -> dict[str, Any]:
+    def _forwarded(self, peer: str, fields: Mapping[str, str]) -> dict[str, str]:
         hops, scheme = fields.get("x-forwarded-for"), fields.get("x-forwarded-proto")
         if hops is None:
             self._warn("the trusted proxy %s sends no X-Forwarded-For: aws:SourceIp matches no network", peer)

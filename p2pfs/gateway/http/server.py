@@ -22,13 +22,14 @@ from collections.abc import Callable, Iterable
 from ipaddress import ip_address
 from typing import Any
 from urllib.parse import quote, unquote_to_bytes
+from wsgiref.types import WSGIEnvironment
 
 from werkzeug.http import http_date
 
 from p2pfs import errors, green
 from p2pfs.core.auth import share_links
 from p2pfs.core.fair_share import FairShare
-from p2pfs.gateway.http import metrics, turns
+from p2pfs.gateway.http import memory_turns, metrics
 from p2pfs.gateway.http.access_log import ACCESS_LOG
 from p2pfs.gateway.http.body import Body
 from p2pfs.gateway.http.gather import SMALL_BYTES
@@ -72,11 +73,11 @@ _IPV4_MAPPED = re.compile(r"^::ffff:(?=\d+\.)")  # how a listener on [::] sees c
 _NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 
 Headers = list[tuple[str, str]]
-Application = Callable[[dict[str, Any], Callable[..., Any]], Iterable[bytes]]
+Application = Callable[[WSGIEnvironment, Callable[..., Any]], Iterable[bytes]]
 _party = functools.lru_cache(1024)(host_key)
 
 
-def refuse_overload(environ: dict[str, Any]) -> None:
+def refuse_overload(environ: WSGIEnvironment) -> None:
     """Raise Busy if the client has its share of requests. An application calls this first, and responds with 503.
 
     If its body fails before the first byte, the application is called again, and this raises Unready.
@@ -230,7 +231,7 @@ class HttpConnection:
             self.refuse(status, str(error))
             return False
         environ = self._environ(head, body)
-        writer = ResponseWriter(self._sock, head, body, functools.partial(turns.release, environ))
+        writer = ResponseWriter(self._sock, head, body, functools.partial(memory_turns.release, environ))
         party = _party(environ["REMOTE_ADDR"] or self._client)
         if is_refused := not self._server.requests.try_acquire(party):
             environ[REFUSAL] = errors.Busy("too many requests are in progress, and this address has its share of them")
@@ -243,7 +244,7 @@ class HttpConnection:
             if not isinstance(error, Exception):
                 raise
         finally:
-            turns.release(environ)
+            memory_turns.release(environ)
             if not is_refused:
                 self._server.requests.release(party)
             metrics.record_sent(environ, writer.sent)
@@ -251,7 +252,10 @@ class HttpConnection:
                 metrics.record_s3(outcome, body.received, writer.body_bytes, writer.is_cut_off)
             log.debug("%s: %s", self._client, writer)
             if ACCESS_LOG.is_on:
-                ACCESS_LOG.record(environ, self._client, started, bytes_in=body.received, **writer.outcome())
+                ACCESS_LOG.record(
+                    environ, self._client, started, bytes_in=body.received, status=writer.status_code,
+                    bytes_out=writer.body_bytes, aborted=writer.is_cut_off or None,
+                )
         if not writer.must_close:
             if body.is_eof:
                 return True
@@ -262,7 +266,7 @@ class HttpConnection:
             self._linger(LINGER_S)
         return False
 
-    def _respond(self, environ: dict[str, Any], writer: ResponseWriter, started: float) -> None:
+    def _respond(self, environ: WSGIEnvironment, writer: ResponseWriter, started: float) -> None:
         try:
             writer.write(self._call_application(environ, writer, started))
         except errors.P2pfsError as error:
@@ -272,13 +276,13 @@ class HttpConnection:
             environ[REFUSAL] = errors.Unavailable("the content cannot be read at the moment; try again later")
             writer.write(self._call_application(environ, writer, started))
 
-    def _call_application(self, environ: dict[str, Any], writer: ResponseWriter, started: float) -> Iterable[bytes]:
+    def _call_application(self, environ: WSGIEnvironment, writer: ResponseWriter, started: float) -> Iterable[bytes]:
         result = self._server.application(environ, writer.start)
         if ACCESS_LOG.is_on:
-            ACCESS_LOG.settle(environ, self._client, started, writer.outcome()["status"])
+            ACCESS_LOG.settle(environ, self._client, started, writer.status_code)
         return result
 
-    def _environ(self, head: Head, body: Body) -> dict[str, Any]:
+    def _environ(self, head: Head, body: Body) -> WSGIEnvironment:
         """Build the WSGI environ, adding the raw request target (RAW_URI) and the headers by their real names (FIELDS).
         """
         path, _, query = head.target.partition("?")
@@ -418,12 +422,10 @@ class ResponseWriter:
         self.sent += len(head) + len(data)
         self.head_bytes += len(head)
 
-    def outcome(self) -> dict[str, Any]:
-        """Return the fields of the access log that describe the response."""
-        return {
-            "status": int(self._status[:3] or 0), "bytes_out": self.body_bytes,
-            "aborted": self.is_cut_off or None,
-        }
+    @property
+    def status_code(self) -> int:
+        """The status of the response, or 0 if there is none yet."""
+        return int(self._status[:3] or 0)
 
     def __str__(self) -> str:
         """Describe the request for the log, without a share link's secret, or the query, which may contain a token."""

@@ -19,12 +19,12 @@ from p2pfs.gateway.common.file_response import add_sandbox, set_etag
 from p2pfs.gateway.common.html_template import accepts_html
 from p2pfs.gateway.common.node_client import Resolved
 from p2pfs.gateway.common.request_context import RequestContext
-from p2pfs.gateway.http import turns
+from p2pfs.gateway.http import memory_turns
 from p2pfs.gateway.http.conditional import NOT_MODIFIED, Validators, failed_precondition, matches
 from p2pfs.gateway.http.streaming import CompositeBody
-from p2pfs.gateway.ipfs import car_response, content_path, dag_preview, dag_scope, headers, listing
+from p2pfs.gateway.ipfs import car_response, content_path, headers, html_pages
 from p2pfs.gateway.ipfs.content_path import ContentPath
-from p2pfs.gateway.ipfs.format_negotiation import MEDIA_TYPES, RequestedFormat, negotiate
+from p2pfs.gateway.ipfs.headers import MEDIA_TYPES, RequestedFormat, negotiate
 
 INDEX = "index.html"
 _CODEC_FORMATS = {JSON: "json", CBOR: "cbor", DAG_JSON: "dag-json", DAG_CBOR: "dag-cbor"}
@@ -144,7 +144,7 @@ def _car(req: _IpfsRequest) -> _Draft:
 def _raw(req: _IpfsRequest) -> _Draft:
     node, address = req.ctx.node, req.address
     load = partial(block_loader.load, node)
-    trail, _ = dag_scope.resolve_path(
+    trail, _ = car_response.resolve_path(
         load, address.root, [name.encode("utf-8", "surrogateescape") for name in address.names]
     )
     cid = trail[-1]
@@ -222,14 +222,14 @@ def _wants_preview(req: _IpfsRequest, resolved: Resolved) -> bool:
     return (
         accepts_html(request.headers.get("Accept", ""))
         and not is_download
-        and (resolved.size or 0) <= dag_preview.MAX_BYTES
+        and (resolved.size or 0) <= html_pages.MAX_DOCUMENT_BYTES
     )
 
 
 def _preview(req: _IpfsRequest, resolved: Resolved) -> _Draft:
-    text = dag_preview.render(resolved.cid, block_loader.load(req.ctx.node, resolved.cid), req.address)
+    text = html_pages.render_document(resolved.cid, block_loader.load(req.ctx.node, resolved.cid), req.address)
     response = Response(text, content_type=html_template.HTML, headers={"Content-Security-Policy": html_template.CSP})
-    return _Draft(response, resolved.trail, dag_preview.etag(resolved.cid), is_cacheable=False)
+    return _Draft(response, resolved.trail, html_pages.document_etag(resolved.cid), is_cacheable=False)
 
 
 def _file(req: _IpfsRequest, resolved: Resolved) -> _Draft:
@@ -265,14 +265,13 @@ def _directory(req: _IpfsRequest, resolved: Resolved) -> _Draft | Response:
         read, etag = partial(ctx.node.read, index.cid), str(resolved.cid)
         response = file_response.respond(ctx.request, read, index.size or 0, html_template.HTML, etag)
         return _Draft(response, resolved.trail, etag)
-    number = listing.number(ctx.request.args.get("page"))
-    turns.take_for_listing(ctx.request.environ)
-    response = Response(listing.render(ctx.node, resolved.cid, address, number))
+    number = html_pages.page_number(ctx.request.args.get("page"))
+    memory_turns.take_for_listing(ctx.request.environ)
+    response = Response(html_pages.render_listing(ctx.node, resolved.cid, address, number))
     response.content_type = html_template.HTML
     response.headers["Content-Security-Policy"] = html_template.CSP
-    return _Draft(
-        response, resolved.trail, listing.etag(resolved.cid, number), alt_etag=str(resolved.cid), is_cacheable=False
-    )
+    etag = html_pages.listing_etag(resolved.cid, number)
+    return _Draft(response, resolved.trail, etag, alt_etag=str(resolved.cid), is_cacheable=False)
 
 
 _FORMAT_HANDLERS: dict[str, Callable[[_IpfsRequest], _Draft | Response]] = {

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.config.oidc import Provider, Rule
 from p2pfs.core.auth.principal import subject_name, user_name
 from p2pfs.core.disk_report import printable_text
+from p2pfs.gateway.common.settings import OidcSettings
 from p2pfs.gateway.oidc.provider import Json, ProviderClient
-from p2pfs.s3_formats.access.wildcards import as_pattern, matches
+from p2pfs.s3_formats.access.policy_conditions import as_pattern, matches
 
 _UNVERIFIED = (
     ". Rules with email= need an address with email_verified, which providers such as Entra ID and Authentik omit or "
@@ -99,7 +100,7 @@ class Federation:
         """Those of this gateway: for S3, or for the console."""
         self.console_url = ""
 
-    def configure(self, section: Mapping[str, Any]) -> None:
+    def configure(self, section: OidcSettings) -> None:
         """Apply what the node sent. An unchanged provider keeps the keys that it sent, since it may be down."""
         known = {it.settings: it for it in self.providers.values() if not it.settings.jwks_file}
         self.rules = [Rule(*it) for it in section.get("rules", ())]

@@ -1,33 +1,44 @@
-"""The S3 gateway's WSGI application: parses a request, checks its inputs, authorizes it, and calls its handler."""
+"""The S3 gateway's WSGI application: parses a request, checks its inputs, authorizes it, handles it and logs it."""
 
 from __future__ import annotations
 
+import contextlib
 import logging
+import re
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
+from urllib.parse import unquote
+from wsgiref.types import WSGIEnvironment
 
 from p2pfs import errors
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.credentials import Credentials
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.http import access_log, metrics, turns
+from p2pfs.gateway.common.settings import GatewaySettings
+from p2pfs.gateway.http import access_log, memory_turns, metrics
+from p2pfs.gateway.http.access_log import caller_fields, redacted
 from p2pfs.gateway.http.server import refuse_overload
 from p2pfs.gateway.oidc.federation import Federation
-from p2pfs.gateway.s3 import access_log_fields, minio_endpoints, routing, sts
+from p2pfs.gateway.s3 import minio_endpoints, operations, sts
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
 from p2pfs.gateway.s3.auth import authorization
 from p2pfs.gateway.s3.handlers import copy_object, cors, post_object
+from p2pfs.gateway.s3.handlers.copy_object import SOURCE, parse_source
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
 from p2pfs.s3_formats import xml_documents
-from p2pfs.s3_formats.error_codes import NODE_ERROR_CODES, S3Error
+from p2pfs.s3_formats.error_codes import S3Error, code_for
 
 log = logging.getLogger(__name__)
 
 ROUTE = "s3"
 OPERATION = "p2pfs.operation"
 """The WSGI environ key for the name of the operation, once the request is routed."""
+
+_CLAIM = re.compile(r"(?:Credential=|AWSAccessKeyId=|^AWS )([^/:&, ]*)")
+_GENERATED_KEY = re.compile("[A-Z0-9]{20}")
+HIDDEN = "(hidden)"
 
 
 class S3Application:
@@ -41,12 +52,12 @@ class S3Application:
         self._domains: list[str] = []
         self._minio = minio_endpoints.MinioEndpoints()
 
-    def configure(self, config: dict[str, Any]) -> None:
+    def configure(self, config: GatewaySettings) -> None:
         """Apply the configuration sent by the node."""
         self._domains = config["domains"].split()
         self._federation.configure(config["oidc"])
 
-    def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+    def __call__(self, environ: WSGIEnvironment, start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Handle one request, add the common response headers and record metrics."""
         started = time.monotonic()
         request = S3Request(environ, self._node, self._backend, self._credentials, self._domains)
@@ -56,14 +67,14 @@ class S3Application:
         response.headers.update(cors.headers(request))
         environ[metrics.ROUTE_KEY] = ROUTE
         if access_log.ACCESS_LOG.is_on:
-            environ[access_log.DETAILS] = access_log_fields.describe(request, response)
+            environ[access_log.DETAILS] = _log_fields(request, response)
         seconds = time.monotonic() - started
         metrics.record_request(ROUTE, request.method, response.status_code, seconds)
         operation = environ.get(OPERATION) or response.operation or request.sts_action or "Unknown"
         environ[metrics.S3_KEY] = operation, str(response.status_code), response.error_code, seconds
         return response(environ, start_response)
 
-    def _respond(self, request: S3Request, environ: dict[str, Any]) -> S3Response:
+    def _respond(self, request: S3Request, environ: WSGIEnvironment) -> S3Response:
         try:
             refuse_overload(environ)
             if request.path.startswith(minio_endpoints.PREFIX) and (response := self._minio.respond(request)):
@@ -72,22 +83,21 @@ class S3Application:
         except S3Error as error:
             return _error_response(request, _with_hint(request, error))
         except errors.P2pfsError as error:
-            code = next(NODE_ERROR_CODES[kind] for kind in type(error).__mro__ if kind in NODE_ERROR_CODES)
             log.warning("request %s: %s", request.id, error)
-            return _error_response(request, S3Error(code, str(error)))
+            return _error_response(request, S3Error(code_for(error), str(error)))
         except Exception:
             log.exception("request %s: %s %s failed", request.id, request.method, request.path[:200])
             return _error_response(request, S3Error("InternalError"))
 
 
-def _handle(request: S3Request, environ: dict[str, Any]) -> S3Response:
+def _handle(request: S3Request, environ: WSGIEnvironment) -> S3Response:
     request.read_query()
-    operation = routing.find_operation(request.method, request.address, request.query, request.headers)
+    operation = operations.find_operation(request.method, request.address, request.query, request.headers)
     environ[OPERATION] = operation.name
-    routing.check_inputs(operation, request.query, request.headers)
+    operations.check_inputs(operation, request.query, request.headers)
     if operation.handler is post_object.post:
         post_object.read_form(request)
-        routing.check_inputs(operation, request.query, request.headers)
+        operations.check_inputs(operation, request.query, request.headers)
     if operation.right:
         if operation.name in ("CopyObject", "UploadPartCopy"):
             copy_object.choose_source(request)
@@ -97,7 +107,7 @@ def _handle(request: S3Request, environ: dict[str, Any]) -> S3Response:
     if request.method in ("PUT", "POST", "DELETE"):
         request.backend = request.backend.for_origin(request.origin(operation.name))
     if operation.name.startswith("List"):
-        turns.take_for_listing(environ)
+        memory_turns.take_for_listing(environ)
     return operation.handler(request)
 
 
@@ -125,3 +135,39 @@ def _error_response(request: S3Request, error: S3Error) -> S3Response:
     if error.status == 503:
         response.headers["Retry-After"] = "1"
     return response
+
+
+def _log_fields(request: S3Request, response: S3Response) -> Iterator[dict[str, str]]:
+    """Yield the fields of the request's line in the access log, and of one for each object of a DeleteObjects."""
+    fields = {"request_id": request.id, **_caller(request, response.error_code), "error": response.error_code}
+    if operation := response.operation or request.sts_action:
+        yield fields | {"operation": operation}
+        return
+    with contextlib.suppress(S3Error):  # a malformed request has only some of these
+        fields |= {"bucket": request.bucket, "object": request.key, **({"path": ""} if request.bucket else {})}
+        fields["version"] = response.headers.get("x-amz-version-id") or redacted(request.query.get("versionId", ""))
+        address = request.address._replace(key="") if request.form else request.address  # the key is not in its URL
+        fields["operation"] = operations.find_operation(request.method, address, request.query, request.headers).name
+        if SOURCE in request.headers:
+            source = parse_source(request.headers[SOURCE])
+            version = response.headers.get("x-amz-copy-source-version-id") or redacted(source.version_id)
+            fields |= {"source_bucket": source.bucket, "source_object": source.key, "source_version": version}
+    if response.error_code:  # the name of an object that exists is always logged in full
+        for prefix in ("", "source_"):
+            if bucket := fields.get(f"{prefix}bucket"):
+                path = redacted(f"{bucket}/{fields[f'{prefix}object']}")
+                fields[f"{prefix}bucket"], _, fields[f"{prefix}object"] = path.partition("/")
+    yield fields
+    for key, version_id, error_code in response.deletions:
+        yield fields | {"operation": "DeleteObjects.Object", "object": key, "version": version_id, "error": error_code}
+
+
+def _caller(request: S3Request, error_code: str) -> dict[str, str]:
+    if any(principal := request.verified_principal):
+        return caller_fields(principal)
+    match = _CLAIM.search(request.headers.get("authorization", "")) or _CLAIM.search(unquote(request.raw_query))
+    if match is None:
+        return {"claimed_key": HIDDEN if error_code in ("SignatureDoesNotMatch", "InvalidAccessKeyId") else ""}
+    # What is not known to be an access key may be a secret that was given in its place.
+    is_key = error_code == "SignatureDoesNotMatch" or _GENERATED_KEY.fullmatch(match[1])
+    return {"claimed_key": match[1] if is_key else HIDDEN}

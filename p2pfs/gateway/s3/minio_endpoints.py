@@ -36,7 +36,7 @@ class MinioEndpoints:
     """The endpoints below /minio/."""
 
     def __init__(self) -> None:
-        self._cache: TtlCache[dict[str, Any]] = TtlCache(2)
+        self._cache: TtlCache[dict[str, int]] = TtlCache(2)
 
     def respond(self, request: S3Request) -> S3Response | None:
         """Answer a request whose path begins with PREFIX, or return None if it is an S3 request. Raises S3Error."""
@@ -61,13 +61,13 @@ class MinioEndpoints:
             headers["X-Minio-Write-Quorum"] = str(state["write_quorum"])
         is_up = not state.get("is_down") and not state.get("is_provisioning")
         if request.path == WRITE:
-            is_up = is_up and state["can_write"]
+            is_up = is_up and bool(state["can_write"])
         if request.path != READY and parse_qs(request.raw_query).get("maintenance") == ["true"]:
             may_stop = is_up and state.get("others_can_write" if request.path == WRITE else "others_can_read")
             return S3Response(status=200 if may_stop else 412, headers=headers)
         return S3Response(status=200 if is_up else 503, headers=headers)
 
-    def _readiness(self, request: S3Request, is_local: bool) -> dict[str, Any]:
+    def _readiness(self, request: S3Request, is_local: bool) -> dict[str, int]:
         def fetch() -> Any:
             try:
                 with green.deadline(PROBE_S, "a health check"):

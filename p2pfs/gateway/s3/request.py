@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import random
 from datetime import UTC, datetime
-from typing import Any
+from wsgiref.types import WSGIEnvironment
 
 from werkzeug.wrappers import Request
 
@@ -40,7 +40,7 @@ class S3Request:
     _signing_key: SigningKey | None = None
 
     def __init__(
-        self, environ: dict[str, Any], node: NodeClient, backend: Backend, credentials: Credentials, domains: list[str]
+        self, environ: WSGIEnvironment, node: NodeClient, backend: Backend, credentials: Credentials, domains: list[str]
     ) -> None:
         self.environ = environ
         self.body: Body = environ["wsgi.input"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from http import HTTPStatus
 from typing import Any
+from wsgiref.types import WSGIEnvironment
 
 from p2pfs.gateway.http.streaming import RangeBody
 from p2pfs.s3_formats.xml_documents import document
@@ -35,7 +36,7 @@ class S3Response:
             self.headers["Content-Length"] = str(content.length if isinstance(content, RangeBody) else len(content))
         self.content = content
 
-    def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+    def __call__(self, environ: WSGIEnvironment, start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Start the response and return its body."""
         start_response(_STATUS_LINES[self.status_code], [*self.headers.items()])
         return self.content if isinstance(self.content, RangeBody) else (self.content,)

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import hmac
+import ipaddress
 import logging
 import secrets
 import time
+from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from werkzeug.wrappers import Request, Response
@@ -14,17 +17,15 @@ from werkzeug.wrappers import Request, Response
 from p2pfs import errors
 from p2pfs.core.auth.key_format import ACCESS_KEY
 from p2pfs.core.auth.principal import Principal
-from p2pfs.gateway.common.authentication import PRINCIPAL, check_origin
+from p2pfs.gateway.common.authentication import PRINCIPAL, check_origin, cookie_name, is_embedded, session_token
 from p2pfs.gateway.common.credentials import UnknownKey
 from p2pfs.gateway.common.error_status import error_response
 from p2pfs.gateway.common.request_context import RequestContext
-from p2pfs.gateway.common.session_cookie import cookie_name, is_embedded, session_token
+from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.oidc.provider import ProviderClient
-from p2pfs.gateway.web.guess_limit import GuessLimit
-from p2pfs.gateway.web.html_pages import LOGIN_OPTIONS, console_address, login_page
+from p2pfs.gateway.web.console_pages import LOGIN_OPTIONS, console_address, login_page
 
 log = logging.getLogger(__name__)
-
 MAX_FORM_BYTES = 4096
 """The size limit of the login form. A larger body gets a 413."""
 KEY_SESSION_S = 12 * 3600
@@ -34,6 +35,57 @@ HEADERS = {
     "Cache-Control": "no-store",
     "Content-Security-Policy": "default-src 'none'; form-action 'self'; frame-ancestors 'none'; base-uri 'none'",
 }
+WINDOW_S = 300
+PER_CLIENT = 10
+PER_KEY = 100
+"""Higher, so that one client cannot lock the key's owner out."""
+MAX_COUNTERS = 50_000
+
+
+@dataclass(slots=True)
+class _Allowance:
+    left: int
+
+
+class GuessLimit:
+    """Bounds the wrong secrets from one client, and for one access key, in windows of WINDOW_S."""
+
+    def __init__(self) -> None:
+        self._allowances: TtlCache[_Allowance] = TtlCache(MAX_COUNTERS)
+
+    @contextlib.contextmanager
+    def attempt(self, address: str, access_key: str) -> Iterator[None]:
+        """Count an attempt if the block raises IdentityRefused. Raises Busy if there were too many."""
+        charged = [self._allowance(f"client {_network(address)}", PER_CLIENT)]
+        charged.append(self._allowance(f"key {access_key[:128]}", PER_KEY))
+        for it in charged:  # in advance, so that concurrent attempts count too
+            it.left -= 1
+        try:
+            yield
+        except errors.IdentityRefused:
+            charged.clear()
+            raise
+        finally:
+            for it in charged:
+                it.left += 1
+
+    def _allowance(self, name: str, limit: int) -> _Allowance:
+        if (allowance := self._allowances.get(name)) is None:
+            self._allowances.put(name, allowance := _Allowance(limit), ttl_s=WINDOW_S)
+        if allowance.left <= 0:
+            raise errors.Busy(f"too many wrong secrets; wait {WINDOW_S // 60} minutes, or log in with a token")
+        return allowance
+
+
+def _network(address: str) -> str:
+    """One IPv6 client has a whole /64."""
+    try:
+        ip = ipaddress.IPv6Address(address)
+    except ValueError:
+        return address
+    return str(ip.ipv4_mapped or ip.packed[:8].hex())
+
+
 GUESSES = GuessLimit()
 
 

@@ -1,5 +1,7 @@
 """Bucket and session policies, evaluated as IAM defines them. `identities.py` says who the callers are.
 
+Source: "Actions, resources, and condition keys for Amazon S3" in AWS's Service Authorization Reference.
+
 `validate` refuses a new policy that would not be enforced as written. A stored one may come from another version, so
 evaluation accepts anything: what it cannot evaluate counts as a match in a Deny, and as a mismatch in an Allow.
 
@@ -18,10 +20,62 @@ from typing import Any, NamedTuple
 from p2pfs.core.auth.sessions import MAX_POLICY_BYTES
 from p2pfs.s3_formats.access import identities
 from p2pfs.s3_formats.access.acls import OWNER_ID
-from p2pfs.s3_formats.access.policy_actions import BUCKET_ACTIONS, BUCKET_CHANGES, OBJECT_ACTIONS, undefined_for
-from p2pfs.s3_formats.access.policy_conditions import Condition, Context, PolicyValue, any_of, negate
-from p2pfs.s3_formats.access.wildcards import as_pattern, matches
+from p2pfs.s3_formats.access.policy_conditions import (
+    Condition,
+    Context,
+    PolicyValue,
+    any_of,
+    as_pattern,
+    matches,
+    negate,
+)
 from p2pfs.s3_formats.error_codes import S3Error
+
+_SETTINGS = (
+    "AccelerateConfiguration", "AnalyticsConfiguration", "BucketAbac", "BucketAcl", "BucketCORS", "BucketLogging",
+    "BucketNotification", "BucketObjectLockConfiguration", "BucketOwnershipControls", "BucketPolicy",
+    "BucketPublicAccessBlock", "BucketRequestPayment", "BucketTagging", "BucketVersioning", "BucketWebsite",
+    "EncryptionConfiguration", "IntelligentTieringConfiguration", "InventoryConfiguration", "LifecycleConfiguration",
+    "MetricsConfiguration", "ReplicationConfiguration",
+)
+LISTINGS = frozenset(("ListBucket", "ListBucketMultipartUploads", "ListBucketVersions"))
+BUCKET_CHANGES = frozenset((
+    *(f"Put{name}" for name in _SETTINGS), "CreateBucket", "CreateBucketMetadataTableConfiguration", "DeleteBucket",
+    "DeleteBucketMetadataTableConfiguration", "DeleteBucketPolicy", "DeleteBucketWebsite", "PauseReplication",
+    "TagResource", "UntagResource", "UpdateBucketMetadataAnnotationTableConfiguration",
+    "UpdateBucketMetadataInventoryTableConfiguration", "UpdateBucketMetadataJournalTableConfiguration",
+))
+"""Only a role can allow these actions."""
+BUCKET_ACTIONS = BUCKET_CHANGES | LISTINGS | {
+    *(f"Get{name}" for name in _SETTINGS), "GetBucketLocation", "GetBucketMetadataTableConfiguration",
+    "GetBucketPolicyStatus", "ListTagsForResource",
+}
+OBJECT_ACTIONS = frozenset((
+    "AbortMultipartUpload", "BypassGovernanceRetention", "DeleteObject", "DeleteObjectAnnotation",
+    "DeleteObjectTagging", "DeleteObjectVersion", "DeleteObjectVersionTagging", "GetObject", "GetObjectAcl",
+    "GetObjectAnnotation", "GetObjectAttributes", "GetObjectLegalHold", "GetObjectRetention", "GetObjectTagging",
+    "GetObjectTorrent", "GetObjectVersion", "GetObjectVersionAcl", "GetObjectVersionAttributes",
+    "GetObjectVersionForReplication", "GetObjectVersionTagging", "GetObjectVersionTorrent", "InitiateReplication",
+    "ListMultipartUploadParts", "ListObjectAnnotations", "ObjectOwnerOverrideToBucketOwner", "PutObject",
+    "PutObjectAcl", "PutObjectAnnotation", "PutObjectLegalHold", "PutObjectRetention", "PutObjectTagging",
+    "PutObjectVersionAcl", "PutObjectVersionTagging", "ReplicateDelete", "ReplicateObject", "ReplicateTags",
+    "RestoreObject", "UpdateObjectEncryption",
+))
+_LOCK_ACTIONS = frozenset((
+    "BypassGovernanceRetention", "GetObjectLegalHold", "GetObjectRetention", "PutObjectLegalHold", "PutObjectRetention",
+))
+_UNDEFINED_FOR = {
+    "s3:existingobjecttag": _LOCK_ACTIONS | {
+        "AbortMultipartUpload", "DeleteObject", "DeleteObjectVersion", "ListMultipartUploadParts", "PutObject",
+    },
+    "s3:versionid": _LOCK_ACTIONS,
+    "s3:prefix": frozenset(("ListBucketMultipartUploads",)),
+    "s3:delimiter": frozenset(("ListBucketMultipartUploads",)),
+    "s3:x-amz-server-side-encryption-customer-algorithm": frozenset((
+        "GetObject", "GetObjectAttributes", "GetObjectVersion", "GetObjectVersionAttributes",
+        "ListMultipartUploadParts",
+    )),
+}
 
 ARN = "arn:aws:s3:::"
 MAX_BYTES = 12 * 1024
@@ -38,6 +92,11 @@ _OTHER_SERVICE = re.compile("(?!s3:)[a-z0-9-]+:")
 
 RoleLookup = Callable[[str], str | None]
 """Returns the role of an access key, or None if the key does not exist."""
+
+
+def undefined_for(key: str) -> frozenset[str]:
+    """Return the actions for which IAM gives a condition key no value, although their requests have one."""
+    return _UNDEFINED_FOR.get(key.partition("/")[0], frozenset())
 
 
 class Statement(NamedTuple):
@@ -312,9 +371,9 @@ def _malformed(message: str) -> S3Error:
     return S3Error("MalformedPolicy", message[:500])
 
 
-def _load(policy: str, choice: int | None) -> dict[str, Any]:
+def _load(policy: str, choice: int | None) -> dict[str, object]:
     """Parse the JSON. `choice` selects among a duplicate key's values, counting from the last; None rejects them."""
-    def to_dict(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    def to_dict(pairs: list[tuple[str, Any]]) -> dict[str, object]:
         by_key: dict[str, list[Any]] = {}
         for name, value in pairs:
             if choice is None and name in by_key:
@@ -328,7 +387,7 @@ def _load(policy: str, choice: int | None) -> dict[str, Any]:
         raise _malformed("The policy is not valid JSON") from None
 
 
-def _parse_statements(document: dict[str, Any], has_principals: bool = True) -> tuple[Statement, ...]:
+def _parse_statements(document: dict[str, object], has_principals: bool = True) -> tuple[Statement, ...]:
     if "Statement" not in document:
         raise _malformed("The policy has no Statement")
     has_variables = document.get("Version", VERSIONS[0]) != VERSIONS[0]
@@ -340,7 +399,7 @@ def _parse_statements(document: dict[str, Any], has_principals: bool = True) -> 
     return tuple(_parse_statement(it, has_variables) for it in elements)
 
 
-def _parse_statement(element: dict[str, Any], has_variables: bool) -> Statement:
+def _parse_statement(element: dict[str, object], has_variables: bool) -> Statement:
     if unknown := element.keys() - _ELEMENTS:
         raise _malformed(f"Unsupported element {min(unknown)} in a statement")
     if element.get("Effect") not in ("Allow", "Deny"):
@@ -367,7 +426,7 @@ def _parse_statement(element: dict[str, Any], has_variables: bool) -> Statement:
     )
 
 
-def _element_or_negation(statement: dict[str, Any], name: str) -> list[tuple[bool, list[str]]]:
+def _element_or_negation(statement: dict[str, object], name: str) -> list[tuple[bool, list[str]]]:
     """Return whichever of an element and its `Not` form are present."""
     present = [(it != name, _as_strings(statement[it], it)) for it in (name, f"Not{name}") if it in statement]
     if not present:
@@ -375,7 +434,7 @@ def _element_or_negation(statement: dict[str, Any], name: str) -> list[tuple[boo
     return present
 
 
-def _as_dict(value: Any, name: str) -> dict[str, Any]:
+def _as_dict(value: Any, name: str) -> dict[str, object]:
     if not isinstance(value, dict):
         raise _malformed(f"{name} must be a JSON object")
     return value

@@ -7,6 +7,7 @@ Source: "IAM JSON policy elements: Condition operators" and "Variables and tags"
 
 from __future__ import annotations
 
+import functools
 import operator
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -17,7 +18,6 @@ from typing import Any, NamedTuple
 
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.s3_formats.access.identities import ACCOUNT_ARN
-from p2pfs.s3_formats.access.wildcards import as_pattern, matches
 
 Value = str | list[str] | frozenset[str | None] | None
 """A list holds the values of a multivalued key. A set holds alternatives: a condition must agree on all of them."""
@@ -46,6 +46,30 @@ _IDENTITY_KEYS = frozenset(("aws:username", "aws:userid", "aws:principalarn"))
 _VARIABLE = re.compile(r"\$\{([^}]*)\}")
 _DEFAULT = re.compile(r"\s*(.*?)\s*,\s*'(.*)'\s*")
 _OPERATOR = re.compile("(?:(ForAllValues|ForAnyValue):)?(.*?)(IfExists)?", re.DOTALL)
+
+
+def matches(text: str, pattern: str) -> bool:
+    """Match a pattern in which `*` is any characters, `?` is one, and a backslash escapes the next character."""
+    return _compile(pattern).fullmatch(text) is not None
+
+
+@functools.lru_cache(1024)
+def _compile(pattern: str) -> re.Pattern[str]:
+    runs = [""]
+    for token in re.findall(r"\\.|.", pattern, re.DOTALL):
+        if token == "*":
+            runs.append("")
+        else:
+            runs[-1] += "." if token == "?" else re.escape(token[-1])
+    first, *middle = runs
+    last = [".*" + middle.pop()] if middle else []
+    # Atomic groups: backtracking over several stars takes exponential time.
+    return re.compile("".join([first, *(f"(?>.*?{run})" for run in middle), *last]), re.DOTALL)
+
+
+def as_pattern(text: str) -> str:
+    """Convert policy text to a pattern by escaping backslashes, since policies have no escape character."""
+    return text.replace("\\", "\\\\")
 
 
 def normalize_key(text: str) -> str:

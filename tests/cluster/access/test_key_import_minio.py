@@ -20,7 +20,7 @@ import pytest
 from devtools.harness import minio
 from devtools.harness.cluster import Node
 from devtools.harness.s3 import ACCESS, SECRET, S3Client
-from p2pfs.client.minio_iam.key_rights import Rights
+from p2pfs.client.minio_iam import Rights
 from p2pfs.gateway.s3.operations import BUCKET, OBJECT, OPERATIONS
 from tests.cluster.buckets import serving
 from tests.unit.client.iam_cases import CASES, ONE

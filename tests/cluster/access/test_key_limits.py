@@ -18,7 +18,7 @@ from botocore.exceptions import ClientError
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.s3 import S3Client, post_form, send
 from p2pfs import Client, errors
-from p2pfs.cli.commands.s3_keys import access_keys
+from p2pfs.cli.commands import s3_keys
 from p2pfs.cli.output import Output
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
@@ -263,7 +263,7 @@ def test_key_ls_shows_the_last_use_on_a_terminal(
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
     with Client(node.control) as client:
         call: Any = SimpleNamespace(client=client, options=defaultdict(bool), output=Output(False, False))
-        access_keys.key(call)
+        s3_keys.key(call)
     assert re.search(rf"EXPIRES +LAST USED +NAME\n.*{access_key}[^\n]* no record +idle", capsys.readouterr().out, re.S)
 
 

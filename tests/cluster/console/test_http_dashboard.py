@@ -20,8 +20,7 @@ from p2pfs import Client
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.status.dashboard_stats import HEALTHY, UNKNOWN
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.web.assets import FOLDER
-from p2pfs.gateway.web.html_pages import PAGES, console_address
+from p2pfs.gateway.web.console_pages import FOLDER, PAGES, console_address
 from tests.cluster.http.api_client import Api
 from tests.cluster.http.http_client import http_request
 

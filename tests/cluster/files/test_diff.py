@@ -13,7 +13,7 @@ import pytest
 
 from devtools.harness.cluster import Cluster, Node
 from p2pfs import Client, errors
-from p2pfs.client.download import hash_cache
+from p2pfs.client.download import local_caches
 from p2pfs.client.download.matching_ranges import BlockRange
 from p2pfs.client.download.update import tree_updater
 from p2pfs.core.ipld.tree_change import Change
@@ -37,7 +37,7 @@ def client(node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Itera
     for name in ("CONFIG", "CACHE"):
         monkeypatch.setenv(f"XDG_{name}_HOME", str(tmp_path / name))
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(hash_cache, "MIN_AGE_NS", -10**9)
+    monkeypatch.setattr(local_caches, "MIN_AGE_NS", -10**9)
     write("old", {"big": BIG, "gone/x": b"x", "sub/small": b"1", "sub/same": b"s", "turns": b"t"})
     write("new", {"big": BIG[:-1] + b"!", "new/y": b"y", "sub/small": b"2", "sub/same": b"s", "turns/z": b""})
     os.mkdir("new/new/empty")

@@ -15,7 +15,7 @@ from devtools.demo import is_same_tree
 from devtools.harness.cluster import Cluster, Node
 from p2pfs import Client, errors
 from p2pfs.client import part_files
-from p2pfs.client.download import hash_cache
+from p2pfs.client.download import local_caches
 from p2pfs.client.download import update_directory as download_update
 from p2pfs.client.download.update.atomic_replace import PART_SUFFIX
 from p2pfs.client.download.update_directory import Updated
@@ -46,7 +46,7 @@ def _own_folders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("CONFIG", "CACHE"):
         monkeypatch.setenv(f"XDG_{name}_HOME", str(tmp_path / name))
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(hash_cache, "MIN_AGE_NS", 0)
+    monkeypatch.setattr(local_caches, "MIN_AGE_NS", 0)
 
 
 def data(size: int) -> bytes:

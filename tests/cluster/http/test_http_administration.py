@@ -14,9 +14,9 @@ from botocore.exceptions import ClientError
 
 from devtools.harness.cluster import Cluster, wait_until
 from p2pfs.core.meta.ledger import RowKey, Txn
-from p2pfs.gateway.api import bucket_routes, cluster_disks, cluster_routes, key_routes
+from p2pfs.gateway.api import bucket_routes, cluster_routes, key_routes
+from p2pfs.gateway.api.dispatch import ROUTES
 from p2pfs.gateway.api.route_types import Route
-from p2pfs.gateway.api.routes import ROUTES
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.node.keys.access_keys import row_keys
 from tests.cluster.buckets import boto, change, listed_keys, rows, serving
@@ -62,7 +62,7 @@ def s3_status(api: Api, access_key: str, secret_key: str, bucket: str) -> str:
 
 
 @pytest.mark.parametrize(
-    "route", [*bucket_routes.ROUTES, *key_routes.ROUTES, *cluster_routes.ROUTES, *cluster_disks.ROUTES],
+    "route", [*bucket_routes.ROUTES, *key_routes.ROUTES, *cluster_routes.ROUTES],
     ids=lambda route: f"{route.method} {route.path}",
 )
 def test_route_needs_its_role(api: Api, route: Route) -> None:

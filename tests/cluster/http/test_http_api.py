@@ -18,8 +18,8 @@ from devtools.harness.cluster import ROOT, Cluster, wait_until
 from p2pfs import Client
 from p2pfs.client import Stored, reports
 from p2pfs.core.json_records import decode, encode
+from p2pfs.gateway.api.dispatch import ROUTES
 from p2pfs.gateway.api.openapi import role_for
-from p2pfs.gateway.api.routes import ROUTES
 from tests.cluster.http.api_client import MIB, Api
 from tests.cluster.http.http_client import http_request
 from tests.cluster.operations.documented_commands import code_blocks, shell

@@ -13,8 +13,8 @@ import pytest
 from devtools.harness.cluster import Cluster
 from p2pfs import Client
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.files.cursors import decode_cursor
 from p2pfs.gateway.files.file_rows import pin_row
+from p2pfs.gateway.files.row_sources import decode_cursor
 from tests.cluster.http.files_client import Files, files, tar_of, unpacked  # noqa: F401 - files is a fixture
 from tests.cluster.http.http_client import HttpResponse, http_request
 

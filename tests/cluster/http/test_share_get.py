@@ -16,13 +16,13 @@ import pytest
 
 from devtools.harness.cluster import CLI, Node, run
 from p2pfs import Client, errors
-from p2pfs.client.share import listing, remote
+from p2pfs.client.share import get, http_reader
 from p2pfs.core.file_selection import SkippedEntry
 from p2pfs.core.ipld import car, dagpb
 from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.core.protocol.share_transfer import PIECE_BYTES, Entry, Head, encode_head
-from p2pfs.gateway.files.cursors import encode_cursor
-from p2pfs.gateway.share.folder_listing import ROWS_PER_PAGE
+from p2pfs.gateway.files.row_sources import encode_cursor
+from p2pfs.gateway.share.folders import ROWS_PER_PAGE
 from tests.cluster import buckets
 from tests.cluster.http.http_client import http_request
 from tests.cluster.http.share_fixtures import ODD, put
@@ -66,7 +66,7 @@ class Forwarder(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def proxy(monkeypatch: pytest.MonkeyPatch) -> Iterator[Proxy]:
-    monkeypatch.setattr(remote, "RETRY_PAUSES_S", (0.0,))
+    monkeypatch.setattr(http_reader, "RETRY_PAUSES_S", (0.0,))
     with Proxy(("127.0.0.1", 0), Forwarder) as proxy:
         threading.Thread(target=proxy.serve_forever, args=(0.01,), daemon=True).start()
         yield proxy
@@ -136,7 +136,7 @@ def test_outages(client: Client, proxy: Proxy, monkeypatch: pytest.MonkeyPatch) 
     url, lengths = proxy.to(client.share("tree/pub/big").url), iter([PIECE_BYTES + 1000, 0, 0, 0, None])
     proxy.alter = lambda body: body[: next(lengths, 0)]
     assert b"".join(client.read(url)) == BIG
-    monkeypatch.setattr(remote, "OUTAGE_S", 0.1)
+    monkeypatch.setattr(http_reader, "OUTAGE_S", 0.1)
     with pytest.raises(errors.Unreachable):
         list(client.read(url))
 
@@ -192,7 +192,7 @@ def test_an_imported_directory_that_states_no_sizes(client: Client, tmp_path: Pa
 
 
 def test_bad_servers(client: Client, proxy: Proxy, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listing, "MAX_LISTING_BYTES", 5000)
+    monkeypatch.setattr(get, "MAX_LISTING_BYTES", 5000)
     url, numbers = proxy.to(client.share("tree/pub").url), itertools.count()
     cases: dict[str, Callable[[bytes], bytes]] = {
         "the limit is": lambda _: b"\xff" * 100,

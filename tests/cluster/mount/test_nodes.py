@@ -17,16 +17,15 @@ import pytest
 
 from devtools.harness import cluster as harness
 from p2pfs import Client, errors
-from p2pfs.client.mount import folders, names, views
-from p2pfs.client.mount.blocks import Blocks
-from p2pfs.client.mount.nodes import Directory, File, Node, Symlink
-from p2pfs.client.mount.remote import Remote
+from p2pfs.client.mount import folders, roots, tree_nodes
+from p2pfs.client.mount.block_cache import Blocks, Remote
 from p2pfs.client.mount.roots import find_root
+from p2pfs.client.mount.tree_nodes import Directory, File, Node, Symlink
 from p2pfs.client.rpc.calls import Calls, ResponseStream
 
 VECTORS = harness.ROOT / "tests/vectors/public"
 WORDS = ["a", "a", "a", "a.txt", "a b", "a0", "a-", "", ".", "..", "_", "\U0010ffff", "é" * 128, "é" * 129, "x" * 255,
-         names.shown(b"a", b"file").decode()]
+         tree_nodes.mounted_name(b"a", b"file").decode()]
 
 
 def find(client: Client, ref: str | None, path: str | bytes = "") -> Any:
@@ -92,7 +91,7 @@ def test_every_form_of_ref(client: Client, tree: Path) -> None:
         with pytest.raises(errors.NotFound):
             find(client, ref)
     for folder in ("pins", "buckets", "buckets/forms", "cid", "versions/pins", "pins/refs/tree"):
-        for name in (b"su", b"\xff", b"x" * 1024, names.shown(b"")):
+        for name in (b"su", b"\xff", b"x" * 1024, tree_nodes.mounted_name(b"")):
             assert find(client, None, folder).lookup(name) is None
 
 
@@ -123,7 +122,7 @@ def test_every_key_is_reachable_exactly_once(
 
 
 def test_versions_are_named_by_date(client: Client, s3: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(views, "MAX_ENTRIES", 2)
+    monkeypatch.setattr(roots, "MAX_ENTRIES", 2)
     client.create_bucket("history", object_lock=True)
     for data in (b"first", b"", b"third"):
         for name in ("note", "notes", "s3://history/note", "s3://history/notes"):

@@ -27,7 +27,7 @@ from p2pfs.core.meta.ledger import MAX_KEY_BYTES, MAX_VALUE_BYTES
 from p2pfs.gateway.api.content_routes import MAX_PINS
 from p2pfs.gateway.common import file_response, tar_upload
 from p2pfs.gateway.http import parser, server
-from p2pfs.gateway.ipfs import listing
+from p2pfs.gateway.ipfs import html_pages
 from p2pfs.gateway.s3 import paging
 from p2pfs.gateway.s3.handlers import put_object
 from p2pfs.pacing import receiving
@@ -186,7 +186,7 @@ def test_pages(s3: S3Client, gateway: Port, node: Node, tmp_path: Path) -> None:
     for number in range(paging.MAX_ENTRIES + 1):
         s3("PUT", f"/pages/{number}")
     assert len(s3("GET", "/pages").texts("}Key")) == paging.MAX_ENTRIES
-    for number in range(listing.ROWS_PER_PAGE):
+    for number in range(html_pages.ROWS_PER_PAGE):
         (tmp_path / f"entry-{number:04}").touch()
     status, page = gateway.request(gateway.head(target=f"/ipfs/{node.json('store', str(tmp_path))[0]['cid']}/"))
     assert status == 200 and b"entry-0999" in page and b"page=2" not in page

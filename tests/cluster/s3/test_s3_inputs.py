@@ -20,7 +20,7 @@ from devtools.harness.cluster import Node
 from devtools.harness.s3 import ACCESS, SECRET, S3Client, S3Response, post_form, send
 from p2pfs.core.buckets.rows import object_of
 from p2pfs.core.meta.ledger import RowKey
-from p2pfs.gateway.s3 import routing, signing
+from p2pfs.gateway.s3 import operations, signing
 from tests.cluster import buckets
 from tests.unit.gateway.buckets.sse_c_headers import headers as customer_headers
 
@@ -260,7 +260,7 @@ def test_legacy_form_metadata_is_readable(client: S3Client, node: Node) -> None:
 
 
 def test_version_2_signs_every_selector(s3: Any, port: int) -> None:
-    assert routing.SUBRESOURCES - routing.NOT_IMPLEMENTED <= signing.SUBRESOURCES
+    assert operations.SUBRESOURCES - operations.NOT_IMPLEMENTED <= signing.SUBRESOURCES
     target = url_v2(s3, "put_object", Key="held")
     assert send(port, "PUT", target, b"content").status == 200
     for more in ("legal-hold", "retention", "x-amz-object-lock-legal-hold=ON"):

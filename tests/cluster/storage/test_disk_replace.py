@@ -18,7 +18,7 @@ from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import NODE, Node, run
 from p2pfs import Client, errors
 from p2pfs.cli import run_command
-from p2pfs.cli.commands.disk_changes import local_node, old_disk
+from p2pfs.cli.commands import disk_changes
 from p2pfs.cli.output import Output
 from p2pfs.client.reports import Impact, KnownDisk
 from p2pfs.config import load
@@ -86,7 +86,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Machine
     machine, ismount = Machine(tmp_path.resolve()), os.path.ismount
     monkeypatch.setattr(os.path, "ismount", lambda path: Path(path) in machine.mounted or ismount(path))
     monkeypatch.setattr(new_disks, "_drives", lambda point: {point.name.removesuffix("2")})
-    monkeypatch.setattr(local_node, "POLL_S", 0.1)
+    monkeypatch.setattr(disk_changes, "POLL_S", 0.1)
     monkeypatch.setattr(run_command.Invocation, "alarm", run_command.Invocation.deadline)  # pytest owns SIGALRM
     yield machine
     machine.node.kill()
@@ -190,8 +190,8 @@ def test_no_disk_is_forgotten_while_it_may_be_read(states: tuple[str, ...], monk
     node.call.client.forget_disk_impact = impact
     node.set_listed.side_effect = lambda *_: left.pop(0)
     node.call.client.forget_disk.side_effect = lambda id: left.remove(states[-1])
-    monkeypatch.setattr(old_disk, "POLL_S", 0)
-    old_disk.OldDisk(node, "a").retire("new")
+    monkeypatch.setattr(disk_changes, "POLL_S", 0)
+    disk_changes.OldDisk(node, "a").retire("new")
     steps = [name for name, *_ in node.mock_calls if name in ("settle", "set_listed", "call.client.forget_disk")]
     assert steps == ["settle", "set_listed"] * states.count("read-only") + ["call.client.forget_disk"] and not left
 
@@ -234,7 +234,7 @@ def test_add_takes_only_an_empty_disk_of_its_own(machine: Machine) -> None:
 def test_a_restored_machine_is_told_that_the_filling_waits_for_accept(
     machine: Machine, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("p2pfs.cli.stalls.STALL_S", 2.0)
+    monkeypatch.setattr("p2pfs.cli.output.STALL_S", 2.0)
     machine.start("abcd", cluster__parity="2+2")
     node = machine.node
     node.cli("s3", "mb", "bucket")

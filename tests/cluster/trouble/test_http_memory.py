@@ -15,8 +15,8 @@ from devtools.harness.cluster import Cluster
 from devtools.harness.processes import peak_mib, reset_peak
 from p2pfs import Client
 from p2pfs.gateway.api.json_body import MAX_BYTES
-from p2pfs.gateway.ipfs import listing
-from p2pfs.gateway.share.folder_listing import ROWS_PER_PAGE
+from p2pfs.gateway.ipfs import html_pages
+from p2pfs.gateway.share.folders import ROWS_PER_PAGE
 from tests.cluster.http.files_client import Files, tar_of, unpacked
 from tests.cluster.http.http_client import connect_slowly, http_request
 
@@ -67,7 +67,7 @@ def test_slow_senders_of_a_selection(files: Files) -> None:
 def test_pages_of_a_directory(files: Files) -> None:
     """Its blocks are cached, so nothing else runs while a page is made."""
     folder = "/".join(["é" * 100] * 2)
-    cid = files.put("large/", tar_of({f"{folder}/{it:0245}": b"" for it in range(listing.ROWS_PER_PAGE)}))["cid"]
+    cid = files.put("large/", tar_of({f"{folder}/{it:0245}": b"" for it in range(html_pages.ROWS_PER_PAGE)}))["cid"]
     url = files.url.replace("api/v1/", f"ipfs/{cid}/{quote(folder)}/")
     with ThreadPoolExecutor(150) as threads, bounded(files):
         assert set(threads.map(lambda _: http_request(url).status, range(150))) - {503} == {200}

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from p2pfs import daemon
 from p2pfs.cli import usage
-from p2pfs.cli.command_table import COMMANDS
-from p2pfs.cli.completion import bash_line, candidates, scripts
+from p2pfs.cli.completion import complete, scripts
+from p2pfs.cli.run_command import COMMANDS
 from tests.unit.cli.runner import Runner
 from tests.unit.client.fake_node import FakeNode
 
@@ -37,7 +37,7 @@ QUOTES = ["", "'", '"']
 )
 def test_candidates(line: str, words: list[str], are_files: bool) -> None:
     *before, current = line.split(" ")
-    assert candidates.find(before, current, lambda kind, start: ["a", "-c", "b"]) == (words, are_files)
+    assert complete.find(before, current, lambda kind, start: ["a", "-c", "b"]) == (words, are_files)
 
 
 @pytest.mark.parametrize(
@@ -45,12 +45,12 @@ def test_candidates(line: str, words: list[str], are_files: bool) -> None:
     [("restore ", ["REMOVED"]), ("restore a ", ["REMOVED"]), ("ls --removed ", ["REMOVED"]), ("ls ", ["REF"])],
 )
 def test_removed_names_are_offered_for_restore_and_ls(line: str, kinds: list[str]) -> None:
-    assert candidates.find(line.split(" ")[:-1], "", lambda kind, start: [kind]).words == kinds
+    assert complete.find(line.split(" ")[:-1], "", lambda kind, start: [kind]).words == kinds
 
 
 def test_completion_matches_usage_texts() -> None:
-    assert set(candidates.find([], "", lambda kind, start: []).words) == set(COMMANDS)
-    for name, values in candidates.FIXED_VALUES.items():
+    assert set(complete.find([], "", lambda kind, start: []).words) == set(COMMANDS)
+    for name, values in complete.FIXED_VALUES.items():
         assert name == "VERB" or all(value in usage.USAGE for value in values)
     for word in scripts.NODE_FLAGS.split():
         assert word in daemon.USAGE
@@ -61,11 +61,11 @@ def test_completion_matches_usage_texts() -> None:
     st.integers(0, 3),
 )
 def test_completed_line_parses_to_the_word(word: str, quote: str, typed: int) -> None:
-    start = bash_line.completion(f"x get {quote}", "", word[:typed]).removesuffix(quote or "\0")
-    if bash_line.parse(f"x get {quote}{start}").current != word[:typed]:
+    start = complete.bash_completion(f"x get {quote}", "", word[:typed]).removesuffix(quote or "\0")
+    if complete.parse_bash_line(f"x get {quote}{start}").current != word[:typed]:
         return  # the trailing quote was part of the word
-    done = bash_line.completion(f"x get {quote}{start}", start, word)
-    closed = bash_line.parse(f"x get {quote}{done}")
+    done = complete.bash_completion(f"x get {quote}{start}", start, word)
+    closed = complete.parse_bash_line(f"x get {quote}{done}")
     assert (closed.before, closed.current) == (["get"], word)
 
 
@@ -74,7 +74,7 @@ def test_bash_reads_what_was_completed_as_the_name() -> None:
     cases = [(name, quote) for name in NAMES for quote in QUOTES if quote != '"' or "!" not in name]
     lines = []
     for name, quote in cases:
-        done = quote + bash_line.completion(f"x get {quote}", "", name)
+        done = quote + complete.bash_completion(f"x get {quote}", "", name)
         lines.append(f"printf '%s\\n' {done}{'' if done[1:].endswith(quote) else quote}")
     result = subprocess.run(
         ["bash", "--norc"], input="\n".join(lines), capture_output=True, text=True, timeout=20, check=True

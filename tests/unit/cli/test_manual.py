@@ -4,8 +4,7 @@ import json
 
 import pytest
 
-from p2pfs.cli.command_table import COMMANDS
-from p2pfs.cli.run_command import main
+from p2pfs.cli.run_command import COMMANDS, main
 from p2pfs.cli.usage import OVERVIEW
 
 

@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterator
 import pytest
 from tqdm.utils import disp_len
 
-from p2pfs.cli import progress_bar
-from p2pfs.cli.progress_bar import Bar, shortened
+from p2pfs.cli import output
+from p2pfs.cli.output import Bar, shortened
 
 NAME = "/home/me/photos/2024/größe/IMG_日本_0001.raw"
 GIB = 1024**3
@@ -26,8 +26,8 @@ Draw = Callable[[Bar, int, int | None], str]
 def draw(monkeypatch: pytest.MonkeyPatch) -> Iterator[Draw]:
     """A function that draws a bar at a given width and returns the line that the terminal shows."""
     master, slave = pty.openpty()
-    monkeypatch.setattr(progress_bar, "PROGRESS_AFTER_S", 0)
-    monkeypatch.setattr(progress_bar, "REDRAW_INTERVAL_S", 0)
+    monkeypatch.setattr(output, "PROGRESS_AFTER_S", 0)
+    monkeypatch.setattr(output, "REDRAW_INTERVAL_S", 0)
 
     def draw(bar: Bar, width: int, total: int | None) -> str:
         monkeypatch.setattr(sys, "stderr", terminal)

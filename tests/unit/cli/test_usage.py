@@ -14,9 +14,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.cli import examples, help_pages, usage
-from p2pfs.cli.command_table import COMMANDS
-from p2pfs.cli.usage_sections import PROGRAM, grammar
+from p2pfs.cli import help_pages, usage
+from p2pfs.cli.run_command import COMMANDS
+from p2pfs.cli.usage import PROGRAM, grammar
 
 OPTIONS = sorted(set(re.findall(r"--?[a-z][a-z-]*(?:=[A-Z]+)?", usage.USAGE.partition("\n\nREF,")[0])))
 WORDS = st.one_of(
@@ -64,7 +64,7 @@ def test_help_page_has_options_and_valid_examples(verb: str) -> None:
     explained = re.findall(r"^  (?:-\w \w* ?)?(--[a-z-]+)", options, re.M)
     assert sorted(set(named)) == sorted(explained)
     assert max(map(len, page.splitlines())) <= 120
-    typed = re.findall(rf"{PROGRAM} (.*?)(?:   |$|[|)<]|\|\||&&|2>)", examples.EXAMPLES[verb], re.MULTILINE)
+    typed = re.findall(rf"{PROGRAM} (.*?)(?:   |$|[|)<]|\|\||&&|2>)", help_pages.EXAMPLES[verb], re.MULTILINE)
     assert typed
     for line in typed:
         words = shlex.split(line)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from p2pfs.client.minio_iam.key_rights import Rights
+from p2pfs.client.minio_iam import Rights
 
 
 def allow(actions: str, resources: str, **more: Any) -> dict[str, Any]:

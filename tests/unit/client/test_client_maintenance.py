@@ -44,18 +44,6 @@ def test_pattern_restore_continues_after_lost_name(node: FakeNode, client: Clien
     assert sorted(node.pinned) == ["logs/1", "logs/3"]
 
 
-def test_older_node_cannot_list_removed_names(node: FakeNode, client: Client) -> None:
-    def page(conn: FakeConnection, line: wire.Line) -> None:
-        conn.body(line.length)
-        conn.ok({"pins": [{**row, "versions": 1} for row in node._rows()], "next": None})
-
-    node.hooks["PAGE"] = page
-    node.put(b"live", "live")
-    for call in (lambda: next(client.removed()), lambda: client.restore("live", dry_run=True)):
-        with pytest.raises(errors.UnknownVerb, match=r"older version.*upgrade it"):
-            call()
-
-
 def test_audit_with_and_without_wait(node: FakeNode, client: Client) -> None:
     node.responses["AUDIT"]["unreadable"] = [fake_cid(b"x")]
     begun = client.audit()

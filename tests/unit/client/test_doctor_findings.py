@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from p2pfs import errors
-from p2pfs.client.doctor_findings import findings, read_facts
+from p2pfs.client.api.admin import read_facts
+from p2pfs.client.doctor import findings
 from p2pfs.client.reports import Facts, Reach
 
 GIB = 1024**3

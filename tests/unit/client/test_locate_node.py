@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from p2pfs import Client, errors
-from p2pfs.cli import usage_sections
+from p2pfs.cli import usage
 from p2pfs.client.locate_node import find
 from p2pfs.client.settings import NodeLocation, Settings, read_settings
 
@@ -94,7 +94,7 @@ def test_client_ini_error_names_its_line(settings: Path, text: str, says: str) -
 
 
 def test_the_example_of_the_usage_text_can_be_copied(settings: Path) -> None:
-    settings.write_text(usage_sections.section("~/.config/p2pfs/client.ini"))
+    settings.write_text(usage.section("~/.config/p2pfs/client.ini"))
     loaded = read_settings()
     assert (loaded.client.node, [*loaded.clusters], loaded.encrypt) == ("nas:4801", ["work"], "never")
 

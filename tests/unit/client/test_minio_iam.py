@@ -9,8 +9,7 @@ from typing import Any
 
 import pytest
 
-from p2pfs.client.minio_iam.export_file import MAX_BYTES, parse
-from p2pfs.client.minio_iam.key_rights import Rights, greatest
+from p2pfs.client.minio_iam import MAX_BYTES, Rights, greatest, parse
 from p2pfs.errors import UsageError
 from tests.unit.client.iam_cases import ALL, CASES, ONE, allow, deny
 

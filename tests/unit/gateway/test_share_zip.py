@@ -15,9 +15,9 @@ import pytest
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.gateway.http.streaming import CompositeBody
-from p2pfs.gateway.share import folder_walk, zip_download
-from p2pfs.gateway.share.folder_walk import Found
-from p2pfs.gateway.share.zip_format import MAX_32
+from p2pfs.gateway.share import folders, zip_download
+from p2pfs.gateway.share.folders import Found
+from p2pfs.gateway.share.zip_download import MAX_32
 from tests.unit.gateway.zip_entries import ONE
 
 OTHER = CID.parse("QmbFMke1KXqnYyBBWxB74N4c5SBnJMVAiMNRcGu6x1AwQH")
@@ -64,9 +64,9 @@ def test_work_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(zip_download, "MAX_ENTRIES", 5)
     with pytest.raises(zip_download.TooLarge):
         download([file("a")] * 5)
-    monkeypatch.setattr(folder_walk, "MAX_COUNTED", 5)
-    monkeypatch.setattr(folder_walk, "walk", lambda *_: [file("a")] * 6)
-    assert folder_walk.total(mock.Mock(), mock.Mock()) == (5, 15, 0, False)
+    monkeypatch.setattr(folders, "MAX_COUNTED", 5)
+    monkeypatch.setattr(folders, "walk", lambda *_: [file("a")] * 6)
+    assert folders.total(mock.Mock(), mock.Mock()) == (5, 15, 0, False)
 
 
 @pytest.mark.trouble

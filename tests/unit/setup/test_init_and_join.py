@@ -21,8 +21,7 @@ from p2pfs.core.auth.invitation import InvitationToken, format_token
 from p2pfs.node.members.identity import Identity, warn_if_id_unset
 from p2pfs.setup import node_files, s3_quickstart
 from p2pfs.setup.init import init
-from p2pfs.setup.join import _listen_address, join
-from p2pfs.setup.join_request import JoinResponse, parse_join_response
+from p2pfs.setup.join import JoinResponse, _listen_address, join, parse_join_response
 
 SECRET = "s" * 40
 EXPIRES = 1_800_000_000
@@ -62,7 +61,7 @@ def test_init_writes_a_configuration_that_can_be_used(tmp_path: Path) -> None:
     (["node.listen=127.0.0.1:4801"], "y", ""),
 ])
 def test_init_offers_s3_and_links(tmp_path: Path, monkeypatch, options: list[str], answer: str, served: str) -> None:
-    monkeypatch.setattr("p2pfs.setup.client_ports.is_terminal", lambda: answer is not None)
+    monkeypatch.setattr("p2pfs.setup.listen_addresses.is_terminal", lambda: answer is not None)
     monkeypatch.setattr("builtins.input", lambda _: answer)
     lines = init(str(tmp_path / "node.ini"), [f"node.data_dir={tmp_path}/data", "node.listen=10.0.0.1:4801", *options])
     assert [it for it in lines if it.startswith("It serves")] == [f"It serves {served}."] * bool(served)
@@ -307,7 +306,7 @@ def test_join_proposes_to_serve_like_the_inviter(
 ) -> None:
     sent = json.dumps(GOOD | {"listeners": {"s3.listen": theirs, "gateway.listen": ""}, "has_https": has_https})
     monkeypatch.setattr("p2pfs.setup.join.request_join", lambda *_: parse_join_response(sent.encode()))
-    monkeypatch.setattr("p2pfs.setup.client_ports.is_terminal", lambda: False)
+    monkeypatch.setattr("p2pfs.setup.listen_addresses.is_terminal", lambda: False)
     monkeypatch.setenv("P2PFS_NODE_LISTEN", "10.0.0.2:4801")
     path, options = str(tmp_path / "node.ini"), [f"node.data_dir={tmp_path / 'data'}", *options]
     text = "\n".join(join(format_token(TOKEN), path, options, lambda: 0.0, is_confirmed))

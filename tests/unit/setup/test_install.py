@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from p2pfs import daemon, errors
-from p2pfs.setup import command, install, system_files
+from p2pfs.setup import command, install
 from tests.unit.setup.shared_files import SHARED
 
 PROGRAMS = Path("/opt/p2pfs/bin")
@@ -55,14 +55,14 @@ def test_all_that_is_written_and_removed(
         site = tmp_path_factory.mktemp("share") / "env/lib/python3/site-packages"
         listed = [
             "p2pfs/gateway/share/pages.py", "p2pfs/client/share/__pycache__/get.pyc", "../../../bin/p2pfs-cli",
-            *(f"../../../share/{it}" for it in (*shared, system_files.SERVICE, "doc/p2pfs/docs/__pycache__/a.pyc")),
+            *(f"../../../share/{it}" for it in (*shared, install.SERVICE, "doc/p2pfs/docs/__pycache__/a.pyc")),
         ]
         (site / "p2pfs-1.dist-info").mkdir(parents=True)
         (site / "p2pfs-1.dist-info/RECORD").write_text("".join(f"{it},,\n" for it in listed))
         for path in (site / it for it in listed):
             path.resolve().parent.mkdir(parents=True, exist_ok=True)
             path.touch()
-        monkeypatch.setattr(system_files, "__file__", str(site / "p2pfs/setup/system_files.py"))
+        monkeypatch.setattr(install, "__file__", str(site / "p2pfs/setup/install.py"))
         monkeypatch.setattr(metadata, "files", lambda _: metadata.Distribution.at(site / "p2pfs-1.dist-info").files)
     (home / ".local/share").mkdir(parents=True)
     (home / ".local/share/pages.py").write_text("mine")
@@ -71,7 +71,7 @@ def test_all_that_is_written_and_removed(
         ".local/bin/p2pfs-cli", ".local/bin/p2pfs-node", ".config/systemd/user/p2pfs-node.service",
         *(f".local/share/{it}" for it in (*shared, "pages.py")),
     }
-    assert set(map(str, system_files.files(PROGRAMS, per_user=False))) == {
+    assert set(map(str, install.target_files(PROGRAMS, per_user=False))) == {
         "/usr/local/bin/p2pfs-cli", "/usr/local/bin/p2pfs-node", "/etc/systemd/system/p2pfs-node.service",
         *(f"/usr/local/share/{it}" for it in shared),
     }
@@ -80,10 +80,10 @@ def test_all_that_is_written_and_removed(
 
 
 def test_system_and_user_units(home: Path) -> None:
-    text = system_files.packaged_files()[system_files.SERVICE].read_text()
-    unit = system_files.unit(text, PROGRAMS / "p2pfs-node", per_user=False)
+    text = install.packaged_files()[install.SERVICE].read_text()
+    unit = install.unit_file(text, PROGRAMS / "p2pfs-node", per_user=False)
     assert "\nExecStart=/opt/p2pfs/bin/p2pfs-node -c /etc/p2pfs/node.ini\n" in unit and "\nUser=p2pfs\n" in unit
-    unit = system_files.unit(text, Path("/a%b/p2pfs-node"), per_user=True)
+    unit = install.unit_file(text, Path("/a%b/p2pfs-node"), per_user=True)
     assert "\nExecStart=/a%%b/p2pfs-node -c %E/p2pfs/node.ini\n" in unit
     assert "\nExecReload=/a%%b/p2pfs-node -c %E/p2pfs/node.ini --check-config\n" in unit
     assert "User=" not in unit and "Protect" not in unit and unit.endswith("\nWantedBy=default.target\n")

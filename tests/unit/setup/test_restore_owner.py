@@ -6,7 +6,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.setup import system_service
-from p2pfs.setup.restore_owner import usual_owner
+from p2pfs.setup.restore import usual_owner
 from p2pfs.setup.service_user import Account
 
 

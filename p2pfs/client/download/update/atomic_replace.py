@@ -16,8 +16,7 @@ from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from p2pfs.client import part_files
-from p2pfs.client.download.access import take_access, take_owner
-from p2pfs.client.download.modes_and_times import FileAttrs
+from p2pfs.client.download.file_attributes import FileAttrs, take_access, take_owner
 from p2pfs.client.download.tree_writer import LINK_ERRNOS, NAME_ERRNOS, NO_LINKS, open_below
 from p2pfs.client.download.update.deletion_guard import Guard
 from p2pfs.core.file_selection import SkippedEntry

@@ -12,9 +12,9 @@ from collections.abc import Iterable, Iterator
 
 from p2pfs import errors
 from p2pfs.client import part_files
+from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs, set_mode
 from p2pfs.client.download.get_options import GetOptions
-from p2pfs.client.download.hash_cache import TAG_BYTES, HashCache, content_tag
-from p2pfs.client.download.modes_and_times import NO_ATTRS, FileAttrs, set_mode
+from p2pfs.client.download.local_caches import TAG_BYTES, HashCache, content_tag
 from p2pfs.client.download.tree_writer import SAME_NAME, check_entry
 from p2pfs.client.download.update.atomic_replace import (
     PART_NAME,

@@ -15,7 +15,7 @@ from p2pfs.gateway.s3.paging import ListRequest
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.s3_formats import object_lock_xml
 from p2pfs.s3_formats.access import acls, policies, public_access
-from p2pfs.s3_formats.access.policy_actions import BUCKET_CHANGES
+from p2pfs.s3_formats.access.policies import BUCKET_CHANGES
 from p2pfs.s3_formats.error_codes import S3Error
 
 BUCKET_ACL_ACTIONS = {

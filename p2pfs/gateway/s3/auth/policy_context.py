@@ -24,7 +24,7 @@ from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.signing import UNSIGNED_PAYLOAD
 from p2pfs.s3_formats import encryption_config, object_lock_xml
 from p2pfs.s3_formats.access import acls, identities, policies
-from p2pfs.s3_formats.access.policy_actions import LISTINGS, undefined_for
+from p2pfs.s3_formats.access.policies import LISTINGS, undefined_for
 from p2pfs.s3_formats.access.policy_conditions import (
     MASTER_KEY,
     MASTER_KEY_ARN,
@@ -183,10 +183,11 @@ class AccessCheck(NamedTuple):
             lock = object_lock_xml.from_headers(request.headers, now_ms)
         if "mode" not in lock:
             return None
+        until_ms = int(lock["until"])
         return {
             "object-lock-mode": str(lock["mode"]),
-            "object-lock-retain-until-date": object_lock_xml.format_date(lock["until"]),
-            "object-lock-remaining-retention-days": str(math.ceil((lock["until"] - now_ms) / DAY_MS)),
+            "object-lock-retain-until-date": object_lock_xml.format_date(until_ms),
+            "object-lock-remaining-retention-days": str(math.ceil((until_ms - now_ms) / DAY_MS)),
         }[name]
 
     def _header(self, name: str) -> str | None:

@@ -280,7 +280,7 @@ def test_repair_progress_starts_at_zero() -> None:
 
 
 def test_each_phase_has_its_bar(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
-    monkeypatch.setattr("p2pfs.cli.progress_bar.PROGRESS_AFTER_S", 0)
+    monkeypatch.setattr("p2pfs.cli.output.PROGRESS_AFTER_S", 0)
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     monkeypatch.setattr("os.get_terminal_size", lambda fd: (0, 0))
     with Output(is_json=False, is_quiet=False).steps(lambda step: step) as show:

@@ -7,9 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from p2pfs.client.download import cache_dir
-from p2pfs.client.download.dir_cache import DirectoryCache
-from p2pfs.client.download.hash_cache import HashCache, clock_ns, content_tag
+from p2pfs.client.download import local_caches
+from p2pfs.client.download.local_caches import DirectoryCache, HashCache, clock_ns, content_tag
 from p2pfs.core.ipld import hamt
 from p2pfs.core.ipld.cid import CID, DAG_PB
 from p2pfs.core.ipld.dagpb import PBLink
@@ -33,7 +32,7 @@ def test_block_is_fetched_once_unless_cache_is_corrupt(here: Path) -> None:
 
     for damage, expected in ((b"", [ONE, TWO]), (b"", []), (b"one", [ONE, TWO]), (b"cut", [ONE, TWO])):
         requested.clear()
-        path = Path(cache_dir.path_for("copy", "directories"))
+        path = Path(local_caches.path_for("copy", "directories"))
         if damage == b"cut":
             path.write_bytes(path.read_bytes()[:7])
         elif damage:
@@ -89,16 +88,16 @@ def test_any_stat_change_invalidates_cached_hash(here: Path) -> None:
 def test_no_cache_without_home_directory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", "relative")
     monkeypatch.setattr(os.path, "expanduser", lambda path: path)
-    cache_dir.write(cache_dir.path_for("x", "files"), b"1")
-    assert cache_dir.read(cache_dir.path_for("x", "files")) == b""
+    local_caches._write_file(local_caches.path_for("x", "files"), b"1")
+    assert local_caches._read_file(local_caches.path_for("x", "files")) == b""
 
 
 def test_the_cache_does_not_grow_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
-    paths = [cache_dir.path_for(name, "files") for name in "abc"]
+    paths = [local_caches.path_for(name, "files") for name in "abc"]
     for age, path in enumerate(paths):
-        cache_dir.write(path, b"0123456789")
+        local_caches._write_file(path, b"0123456789")
         os.utime(path, (age, age))
-    monkeypatch.setattr(cache_dir, "MAX_BYTES", 25)
-    cache_dir.write(paths[0], None)
-    cache_dir.write(cache_dir.path_for("d", "files"), b"1")
-    assert [bool(cache_dir.read(path)) for path in paths] == [True, False, True]
+    monkeypatch.setattr(local_caches, "MAX_BYTES", 25)
+    local_caches._write_file(paths[0], None)
+    local_caches._write_file(local_caches.path_for("d", "files"), b"1")
+    assert [bool(local_caches._read_file(path)) for path in paths] == [True, False, True]

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
+from p2pfs.client.download.file_attributes import NO_ATTRS
 from p2pfs.client.download.get_options import GetOptions
-from p2pfs.client.download.hash_cache import HashCache, content_tag
-from p2pfs.client.download.modes_and_times import NO_ATTRS
+from p2pfs.client.download.local_caches import HashCache, content_tag
 from p2pfs.client.download.update import atomic_replace, tree_updater
 from p2pfs.client.download.update.tree_updater import TreeUpdater
 from p2pfs.core.ipld.cid import CID, RAW

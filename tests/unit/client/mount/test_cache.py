@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 
-from p2pfs.client.mount.cache import Cache
+from p2pfs.client.mount.block_cache import Cache
 
 
 def test_the_least_recently_used_value_makes_room() -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
-from p2pfs.client.mount import device
+from p2pfs.client.mount import server
 
 
 @pytest.mark.parametrize(("program", "path", "message"), [
@@ -21,6 +21,6 @@ def test_the_message_names_the_cause(
     (tmp_path / program).write_text("#!/bin/sh\necho its own words >&2; exit 1")
     (tmp_path / program).chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr(device, "DEVICE", path)
-    with pytest.raises(errors.P2pfsError, match=message), device.mounted(str(tmp_path / "m"), allow_other=False):
+    monkeypatch.setattr(server, "DEVICE", path)
+    with pytest.raises(errors.P2pfsError, match=message), server.mounted(str(tmp_path / "m"), allow_other=False):
         pass

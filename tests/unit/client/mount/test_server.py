@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from p2pfs import errors
-from p2pfs.client.mount import file_system, inodes
+from p2pfs.client.mount import file_system
 from p2pfs.client.mount.abi import Opcode
-from p2pfs.client.mount.nodes import Attributes, File, FixedDirectory, Node, Unreadable
 from p2pfs.client.mount.server import Server
+from p2pfs.client.mount.tree_nodes import Attributes, File, FixedDirectory, Node, Unreadable
 
 
 class Text(File):
@@ -128,12 +128,12 @@ def test_sorting_a_large_directory_by_inode_keeps_its_order(kernel: Kernel) -> N
 def test_the_kernel_is_asked_to_drop_the_oldest_inodes(kernel: Kernel, monkeypatch: pytest.MonkeyPatch) -> None:
     kernel.files |= {b"a": FixedDirectory(Attributes(0), {}), b"b": Text(b"abc"), b"c": Text(b"abc")}
     numbers = list(map(kernel.lookup, kernel.files))
-    monkeypatch.setattr(inodes, "MAX_INODES", 1)
+    monkeypatch.setattr(file_system, "MAX_INODES", 1)
     assert struct.unpack("=IiQI12xQQ", kernel.channel.recv(99)) == (48, 9, 0, 2, *numbers[:2])
 
 
 def test_an_inode_stays_until_every_lookup_is_forgotten() -> None:
-    table = inodes.Inodes(FixedDirectory(Attributes(0), {}))
+    table = file_system.Inodes(FixedDirectory(Attributes(0), {}))
     (number,) = {table.remember(1, b"a", Text(b"abc")) for _ in range(3)}
     handlers = file_system.FileSystem(table).handlers
     assert handlers[Opcode.FORGET](number, struct.pack("=Q", 1)) is None

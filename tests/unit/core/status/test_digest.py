@@ -9,8 +9,7 @@ from typing import Any
 import pytest
 
 import p2pfs
-from p2pfs.client.doctor_diagnosis import beyond_status
-from p2pfs.client.doctor_findings import findings
+from p2pfs.client.doctor import beyond_status, findings
 from p2pfs.client.parity_answers import Parity, Survives
 from p2pfs.client.reports import Facts
 from p2pfs.core.audit_counts import AuditCounts

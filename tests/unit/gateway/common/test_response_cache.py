@@ -10,11 +10,11 @@ import pytest
 from werkzeug.test import Client
 
 from p2pfs.core.ipld.cid import CID
-from p2pfs.gateway.common import response_cache, ttl_cache
+from p2pfs.gateway.common import ttl_cache
 from p2pfs.gateway.common.authentication import Authenticator
 from p2pfs.gateway.common.node_api.access import Admitted
 from p2pfs.gateway.common.node_client import NodeClient, Resolved
-from p2pfs.gateway.router import Router
+from p2pfs.gateway.router import CACHE_TTL_S, REFRESH_AFTER_S, Router
 
 DATA = b"0123456789"
 FILE = CID.parse("bafkreiepinbumzepnoln7co5vea4kf3lcctnqolb3u6bvsellgznymt2uq")
@@ -26,7 +26,7 @@ def now(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     """A fake monotonic clock that the test can advance."""
     now = [100.0]
     clock = SimpleNamespace(monotonic=lambda: now[0])
-    monkeypatch.setattr(response_cache, "time", clock)
+    monkeypatch.setattr("p2pfs.gateway.router.time", clock)
     monkeypatch.setattr(ttl_cache, "now_s", clock.monotonic)
     return now
 
@@ -77,7 +77,7 @@ def test_cacheable_response_is_reused_until_expiry(now: list[float]) -> None:
     assert client.get(PATH, headers={"Accept": "application/vnd.ipld.raw"}).headers["Etag"] == f'"{FILE}.raw"'
     assert client.head(PATH).data == b""
     node.calls = 0
-    now[0] += response_cache.TTL_S + 0.1
+    now[0] += CACHE_TTL_S + 0.1
     assert (client.get(PATH).data, node.calls) == (DATA, 1)
 
 
@@ -87,7 +87,7 @@ def test_refresh_does_not_block_other_requests(now: list[float]) -> None:
     client.get(PATH)
     others: list[bytes] = []
     node.on_resolve = lambda: others.append(client.get(PATH).data)
-    now[0] += response_cache.REFRESH_AFTER_S + 0.1
+    now[0] += REFRESH_AFTER_S + 0.1
     assert client.get(PATH).data == DATA
     assert (others, node.calls) == ([DATA], 2)
 

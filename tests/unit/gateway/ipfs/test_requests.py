@@ -13,9 +13,9 @@ from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CID
 from p2pfs.gateway.common import file_names, file_response
 from p2pfs.gateway.http.conditional import ByteRange
-from p2pfs.gateway.ipfs import dag_scope, format_negotiation, listing
+from p2pfs.gateway.ipfs import car_response, headers, html_pages
+from p2pfs.gateway.ipfs.car_response import EntityBytes
 from p2pfs.gateway.ipfs.content_path import ContentPath
-from p2pfs.gateway.ipfs.entity_bytes import EntityBytes
 from tests.unit.core.dags import BlockDict, file_node, node, raw
 
 
@@ -63,8 +63,8 @@ def test_entity_bytes_select_overlapping_blocks(data: st.DataObject) -> None:
         if offset <= last and first < offset + size:
             wanted += [cid for cid in (parents[leaf.cid].cid, leaf.cid) if cid not in wanted]
         offset += size
-    found = dag_scope.filter_blocks(
-        dag_scope.scope_blocks(store.load, root.cid, "entity", EntityBytes(first, last), False), False
+    found = car_response.filter_blocks(
+        car_response.scope_blocks(store.load, root.cid, "entity", EntityBytes(first, last), False), False
     )
     assert [visit.cid for visit in found] == wanted
 
@@ -76,7 +76,8 @@ def test_repeated_subtrees_are_walked_once() -> None:
         block, size = file_node([(block.cid, size)] * 2), 2 * size
         store.put(block)
     for part in (None, EntityBytes(15, -15)):
-        found = dag_scope.filter_blocks(dag_scope.scope_blocks(store.load, block.cid, "entity", part, False), False)
+        blocks = car_response.scope_blocks(store.load, block.cid, "entity", part, False)
+        found = car_response.filter_blocks(blocks, False)
         assert len(list(found)) == 41
 
 
@@ -86,8 +87,8 @@ def test_huge_directory_is_listed_unsorted(monkeypatch: pytest.MonkeyPatch) -> N
     store: Any = BlockDict([folder, leaf])
     store.downloads = store
     for limit, order in ((3, "aBc"), (2, "Bac")):
-        monkeypatch.setattr(listing, "MAX_SORTED_ENTRIES", limit)
-        page = listing.render(store, folder.cid, ContentPath("/ipfs/x", folder.cid), 1).decode()
+        monkeypatch.setattr(html_pages, "MAX_SORTED_ENTRIES", limit)
+        page = html_pages.render_listing(store, folder.cid, ContentPath("/ipfs/x", folder.cid), 1).decode()
         assert [page.index(f">{name}</a>") for name in order] == sorted(page.index(f">{name}</a>") for name in "aBc")
 
 
@@ -102,7 +103,7 @@ def test_huge_directory_is_listed_unsorted(monkeypatch: pytest.MonkeyPatch) -> N
 def test_format_negotiation(
     query: dict[str, str], accept: str, format: str | None, parameters: dict[str, str]
 ) -> None:
-    choice = format_negotiation.negotiate(query, accept)
+    choice = headers.negotiate(query, accept)
     assert (choice.format, choice.parameters) == (format, parameters)
 
 

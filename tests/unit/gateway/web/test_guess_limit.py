@@ -8,7 +8,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.gateway.common import ttl_cache
-from p2pfs.gateway.web.guess_limit import PER_CLIENT, PER_KEY, WINDOW_S, GuessLimit
+from p2pfs.gateway.web.login import PER_CLIENT, PER_KEY, WINDOW_S, GuessLimit
 
 
 def is_heard(limit: GuessLimit, address: str, key: str, error: type[Exception] | None = errors.IdentityRefused) -> bool:

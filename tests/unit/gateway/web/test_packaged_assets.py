@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from p2pfs.gateway.web.assets import CONTENT_TYPES, FOLDER
+from p2pfs.gateway.web.console_pages import CONTENT_TYPES, FOLDER
 
 ROOT = Path(__file__).parents[4]
 

@@ -1,1 +1,0 @@
-"""`disk add` and `disk replace`, which work on the files of the node's machine too."""

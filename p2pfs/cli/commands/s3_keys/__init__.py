@@ -1,1 +1,0 @@
-"""Implements `s3 key`."""

@@ -1,0 +1,232 @@
+"""Reads files and listings from the untrusted server of a share link, over one connection."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import os
+import re
+import socket
+import ssl
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, NamedTuple
+from urllib.parse import quote, unquote, urlencode, urlsplit
+
+from p2pfs import errors
+from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.client.share import URL_PATTERN
+from p2pfs.core.auth import https_trust, share_links
+from p2pfs.core.auth.https_trust import fingerprint
+from p2pfs.core.protocol import share_transfer
+from p2pfs.core.protocol.share_transfer import Head
+
+RETRY_PAUSES_S = (0.0, 0.5, 2.0)
+"""The pauses after successive failures without progress. The first is often just an idle connection that was closed."""
+OUTAGE_S = 30.0
+"""A server that has answered before is tried for this long, so that a download outlasts its restart."""
+
+
+class Url(NamedTuple):
+    """The parts of a share link."""
+
+    is_tls: bool
+    host: str
+    port: int
+    root: str
+    """Ends with the secret, and is percent-encoded."""
+    path: str
+
+
+def parse_url(link: str) -> Url:
+    """Raises UsageError, which does not repeat the link."""
+    with contextlib.suppress(ValueError):
+        if (match := re.fullmatch(URL_PATTERN, link.strip())) and match[2].isprintable():
+            is_tls, address = match[1].lower() == "https", urlsplit(f"//{match[2]}")
+            host = (address.hostname or "").encode("idna").decode()
+            if re.fullmatch(r"[\w.:%-]+", host) and address.username is None:
+                path = unquote(match[4] or "", errors="surrogateescape")
+                return Url(is_tls, host, address.port or (443 if is_tls else 80), quote(match[3], "/%"), path)
+    raise errors.UsageError("the share link has an invalid address; expected http[s]://HOST[:PORT]/share/...")
+
+
+def is_expired(error: errors.NotFound) -> bool:
+    """Return whether the whole link has ended, and not only one path is missing."""
+    return str(error) == str(share_links.invalid_link())
+
+
+class Remote:
+    """The server of a link.
+
+    Methods raise NotFound, Refused, Unsupported, and after retries Corrupt, Unavailable and Unreachable.
+    """
+
+    def __init__(self, link: str, deadline: Deadline) -> None:
+        self.url = url = parse_url(link)
+        self.received_bytes = 0
+        self._deadline = deadline
+        self._failures = 0
+        self._failing_since = 0.0
+        self._connection = (
+            LinkConnection(url.host, url.port, link.strip().partition(https_trust.FRAGMENT)[2])
+            if url.is_tls else http.client.HTTPConnection(url.host, url.port)
+        )
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._connection.close()
+
+    def head(self, path: str, after: str = "") -> Head:
+        """Describe a file, or return a page of a folder."""
+        while True:
+            with self._attempt(), self._request(path, stop=0, after=after) as read:
+                return share_transfer.read_head(read)
+
+    def pieces(
+        self, path: str, start: int = 0, stop: int | None = None, part: int | None = None,
+        on_private: Callable[[], object] | None = None,
+    ) -> Iterator[bytes]:
+        """Yield a verified range of one version of a file.
+
+        Pieces are taken from the open file `part` for as long as they match the server's digests. So a resumed download
+        needs no record of where its bytes came from. If the file was private, `on_private` is called before any piece.
+        """
+        have, version = 0 if part is None else os.fstat(part).st_size, None
+        while True:
+            with self._attempt(), self._request(path, start=start, stop=stop, have=have) as read:
+                head = share_transfer.read_head(read)
+                if head.size is None:
+                    raise errors.UsageError(f"{head.name[:255]!r} is a folder, not a file; get it with -o PATH")
+                if version not in (None, head.version):
+                    raise errors.Refused(f"{head.name[:255]!r} changed during the download; get it again")
+                version = head.version
+                if head.is_private and on_private:
+                    on_private()
+                for offset, length in share_transfer.spans(start, head.size if stop is None else min(stop, head.size)):
+                    if part is not None and offset + length <= have:
+                        data = os.pread(part, length, offset)
+                        if read(share_transfer.DIGEST_BYTES) != share_transfer.digest(offset, data):
+                            have = 0
+                            break
+                    else:
+                        data = share_transfer.read_piece(read, offset, length)
+                    start, self._failures = offset + length, 0
+                    yield data
+                else:
+                    return
+
+    @contextlib.contextmanager
+    def _attempt(self) -> Iterator[None]:
+        """Suppress a failure that deserves another try."""
+        try:
+            yield
+            self._failures = 0
+        except (errors.Corrupt, errors.Unavailable, errors.Unreachable) as error:
+            if not self._failures:
+                self._failing_since = time.monotonic()
+            patience_s = OUTAGE_S if self.received_bytes and not isinstance(error, errors.Corrupt) else 0
+            if self._failures >= len(RETRY_PAUSES_S) and time.monotonic() - self._failing_since >= patience_s:
+                raise type(error)(f"{self.url.host}:{self.url.port}: {error}") from None
+            time.sleep(self._deadline.wait_s(RETRY_PAUSES_S[min(self._failures, len(RETRY_PAUSES_S) - 1)]))
+            self._failures += 1
+
+    @contextlib.contextmanager
+    def _request(self, path: str, **query: int | str | None) -> Iterator[Callable[[int], bytes]]:
+        """Yield a function that reads exactly so many bytes of the response."""
+        given = urlencode({name: it for name, it in query.items() if it is not None}, errors="surrogateescape")
+        connection, response = self._connection, None
+        try:
+            with self._network():
+                connection.request("GET", f"{self.url.root}/{quote(path, errors='surrogateescape')}?transfer&{given}")
+                response = connection.getresponse()
+                _check_status(response)
+            yield partial(self._read, response)
+        finally:
+            if response is None or response.length != 0:  # the rest may be endless
+                connection.close()
+            if response is not None:
+                response.close()
+
+    def _read(self, response: http.client.HTTPResponse, count: int) -> bytes:
+        chunks = []
+        self.received_bytes += count
+        while count:  # one wait at a time, so that a trickle cannot outlast the deadline
+            with self._network():
+                chunks.append(response.read1(count))
+            if not chunks[-1]:
+                raise errors.Unreachable("the connection closed in the middle of a response")
+            count -= len(chunks[-1])
+        return b"".join(chunks)
+
+    @contextlib.contextmanager
+    def _network(self) -> Iterator[None]:
+        """Limit the waits, and replace errors, whose texts may quote the server or the link."""
+        self._connection.timeout = self._deadline.wait_s()
+        try:
+            if self._connection.sock is not None:
+                self._connection.sock.settimeout(self._connection.timeout)
+            yield
+        except ssl.SSLCertVerificationError as error:
+            raise errors.IdentityRefused(
+                f"{self.url.host} is not trusted: {error.verify_message}; for a private CA, set SSL_CERT_FILE"
+            ) from None
+        except OSError as error:
+            self._deadline.wait_s()
+            raise errors.Unreachable(error.strerror or "no response") from None
+        except (http.client.HTTPException, ValueError):
+            raise errors.Unreachable("the response is incomplete, or is not HTTP") from None
+
+
+def _check_status(response: http.client.HTTPResponse) -> None:
+    status = response.status
+    if status == 200 and response.headers.get_content_type() == share_transfer.CONTENT_TYPE:
+        return
+    if status in (414, 431):  # one path that is too long for a request must not end a whole download
+        raise share_links.no_such_file()
+    if status == 404:
+        text = response.read(1024).decode("latin-1").strip()
+        for error in (share_links.invalid_link(), share_links.no_such_file()):
+            if text == str(error):
+                raise error
+    if status in (200, 404) or response.headers.get("Location", "").startswith("./"):
+        raise errors.Unsupported("the link's server is an older p2pfs, or is not p2pfs; try a browser or curl")
+    if status == 429 or status >= 500:
+        kind = errors.Unavailable if status == 503 else errors.Unreachable
+        raise kind(f"the files cannot be read now (HTTP {status}); try again later")
+    hint = "; redirects are not followed, so give the address that a browser ends at" if status // 100 == 3 else ""
+    raise errors.Refused(f"the link's server answered with HTTP {status}{hint}")
+
+
+def read(link: str, offset: int, length: int | None, deadline: Deadline) -> Iterator[bytes]:
+    """Yield a verified range of a shared file."""
+    with contextlib.closing(Remote(link, deadline)) as remote:
+        yield from remote.pieces(remote.url.path, offset, None if length is None else offset + length)
+
+
+class LinkConnection(http.client.HTTPSConnection):
+    """Trusts the system's authorities, and the one with the link's fingerprint."""
+
+    def __init__(self, host: str, port: int, ca_fingerprint: str) -> None:
+        self._trust, self._missing = ssl.create_default_context(), ca_fingerprint
+        super().__init__(host, port, context=self._trust)
+
+    def connect(self) -> None:
+        """Connect, and verify the server as usual. Raises OSError."""
+        if self._missing:
+            for certificate in self._chain():
+                if fingerprint(certificate) == self._missing:
+                    self._trust.load_verify_locations(cadata=certificate)
+            self._missing = ""
+        super().connect()
+
+    def _chain(self) -> list[bytes]:
+        """Return the certificates that the server presents, unverified. Nothing is sent on this connection."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        with (
+            socket.create_connection((self.host, self.port), self.timeout) as plain,
+            context.wrap_socket(plain, server_hostname=self.host) as sock,
+        ):
+            session: Any = vars(sock)["_sslobj"]  # the method is public from Python 3.13 on
+            return [ssl.PEM_cert_to_DER_cert(it.public_bytes()) for it in session.get_unverified_chain() or ()]
