@@ -175,62 +175,6 @@ class Output:
         return self.steps(to_step)
 
 
-def notes(error: BaseException | None) -> Iterator[str]:
-    """Yield the notes attached to an exception and to its chain of causes."""
-    while error is not None:
-        yield from getattr(error, "__notes__", ())
-        error = error.__cause__ or error.__context__
-
-
-def without_secrets(text: str) -> str:
-    """Cut the share links in a text after their ids."""
-    if "/share/" not in text:
-        return text
-    from p2pfs.core.auth.share_links import redacted
-
-    return redacted(text)
-
-
-def print_stderr(text: str) -> None:
-    """Print a line on standard error. A write error is ignored, so it cannot affect the results or exit code."""
-    if "JOURNAL_STREAM" in os.environ:
-        from p2pfs.logs import mark_as_error
-
-        text = mark_as_error(text)  # remarks are not printed to the journal, so this is a failure
-    try:
-        print(text, file=sys.stderr, flush=True)
-    except OSError:
-        # Keep buffered output from failing again at exit.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), 2)
-
-
-def one_line(text: str) -> str:
-    """Replace line breaks, so that a name containing one cannot pass for two results."""
-    return text.replace("\n", "?").replace("\r", "?")
-
-
-def open_stderr() -> None:
-    """If standard error is closed (`2>&-`), discard messages. They would otherwise go to standard output."""
-    if sys.stderr is None:
-        sys.stderr = open(os.devnull, "w")  # noqa: SIM115 - for as long as the process lives
-
-
-def require_stdout() -> None:
-    """Raise UsageError if standard output is closed (`>&-`), because results such as a CID would be lost."""
-    if sys.stdout is None:
-        raise errors.UsageError("standard output is closed; give it a file, a pipe or /dev/null")
-
-
-def silence_stdout() -> None:
-    """Redirect standard output to /dev/null after a failure, so that buffered data does not fail again at exit."""
-    os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
-
-
-def mentions(error: Exception, name: str) -> bool:
-    """Whether the message has this name as a whole word, so that it needs no prefix."""
-    return re.search(rf"(?<!\w){re.escape(name)}(?!\w)", str(error)) is not None
-
-
 class Bar:
     """A progress bar that appears only once the work is slow. Rate and time left always show; the name gives way."""
 
@@ -326,3 +270,59 @@ class Stall:
         if has_lasted or state != self._state:
             self._state, self._since = state, now
         return has_lasted
+
+
+def notes(error: BaseException | None) -> Iterator[str]:
+    """Yield the notes attached to an exception and to its chain of causes."""
+    while error is not None:
+        yield from getattr(error, "__notes__", ())
+        error = error.__cause__ or error.__context__
+
+
+def without_secrets(text: str) -> str:
+    """Cut the share links in a text after their ids."""
+    if "/share/" not in text:
+        return text
+    from p2pfs.core.auth.share_links import redacted
+
+    return redacted(text)
+
+
+def print_stderr(text: str) -> None:
+    """Print a line on standard error. A write error is ignored, so it cannot affect the results or exit code."""
+    if "JOURNAL_STREAM" in os.environ:
+        from p2pfs.logs import mark_as_error
+
+        text = mark_as_error(text)  # remarks are not printed to the journal, so this is a failure
+    try:
+        print(text, file=sys.stderr, flush=True)
+    except OSError:
+        # Keep buffered output from failing again at exit.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 2)
+
+
+def one_line(text: str) -> str:
+    """Replace line breaks, so that a name containing one cannot pass for two results."""
+    return text.replace("\n", "?").replace("\r", "?")
+
+
+def open_stderr() -> None:
+    """If standard error is closed (`2>&-`), discard messages. They would otherwise go to standard output."""
+    if sys.stderr is None:
+        sys.stderr = open(os.devnull, "w")  # noqa: SIM115 - for as long as the process lives
+
+
+def require_stdout() -> None:
+    """Raise UsageError if standard output is closed (`>&-`), because results such as a CID would be lost."""
+    if sys.stdout is None:
+        raise errors.UsageError("standard output is closed; give it a file, a pipe or /dev/null")
+
+
+def silence_stdout() -> None:
+    """Redirect standard output to /dev/null after a failure, so that buffered data does not fail again at exit."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+
+
+def mentions(error: Exception, name: str) -> bool:
+    """Whether the message has this name as a whole word, so that it needs no prefix."""
+    return re.search(rf"(?<!\w){re.escape(name)}(?!\w)", str(error)) is not None

@@ -35,7 +35,7 @@ class Attributes(NamedTuple):
 
 
 class Node:
-    """An entry of a directory. Its methods are thread-safe."""
+    """An entry of a directory. Its methods are thread-safe and raise P2pfsError."""
 
     __slots__ = ("_content", "mode", "mtime_ns", "size")
     DEFAULT_MODE = 0

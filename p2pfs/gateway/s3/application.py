@@ -138,7 +138,10 @@ def _error_response(request: S3Request, error: S3Error) -> S3Response:
 
 
 def _log_fields(request: S3Request, response: S3Response) -> Iterator[dict[str, str]]:
-    """Yield the fields of the request's line in the access log, and of one for each object of a DeleteObjects."""
+    """Yield the fields of the request's line in the access log, and of one for each object of a DeleteObjects.
+
+    It uses only what handling the request has left behind, and asks the node nothing.
+    """
     fields = {"request_id": request.id, **_caller(request, response.error_code), "error": response.error_code}
     if operation := response.operation or request.sts_action:
         yield fields | {"operation": operation}

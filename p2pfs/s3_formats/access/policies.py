@@ -1,11 +1,10 @@
 """Bucket and session policies, evaluated as IAM defines them. `identities.py` says who the callers are.
 
-Source: "Actions, resources, and condition keys for Amazon S3" in AWS's Service Authorization Reference.
-
 `validate` refuses a new policy that would not be enforced as written. A stored one may come from another version, so
 evaluation accepts anything: what it cannot evaluate counts as a match in a Deny, and as a mismatch in an Allow.
 
-Source: "Policies and permissions in Amazon S3", and "IAM JSON policy elements" in AWS's documentation.
+Sources: "Policies and permissions in Amazon S3", and "IAM JSON policy elements" in AWS's documentation;
+for the actions, "Actions, resources, and condition keys for Amazon S3" in its Service Authorization Reference.
 """
 
 from __future__ import annotations
@@ -31,6 +30,7 @@ from p2pfs.s3_formats.access.policy_conditions import (
 )
 from p2pfs.s3_formats.error_codes import S3Error
 
+# The actions that a policy may name, implemented here or not.
 _SETTINGS = (
     "AccelerateConfiguration", "AnalyticsConfiguration", "BucketAbac", "BucketAcl", "BucketCORS", "BucketLogging",
     "BucketNotification", "BucketObjectLockConfiguration", "BucketOwnershipControls", "BucketPolicy",
