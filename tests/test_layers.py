@@ -101,8 +101,8 @@ ORDER = {
     "client": "answers reports minio_iam < rpc < download < encrypted_links < upload mount share < backup "
     "< api < client",
     "gateway": "http < common < buckets oidc < ipfs s3 < files website < api web < share "
-    "< anonymous_access key_access < router < main",
-    "gateway/s3": "signing < request < auth < handlers < operations < routing sts < application",
+    "< anonymous_access console_key_checks < router < main",
+    "gateway/s3": "signing < request < auth < handlers < operations < sts < application",
 }
 """The order within each package, lowest first. A part may import only those to the left of its `<`."""
 
