@@ -12,8 +12,23 @@ from p2pfs.store.blocks.reflink import Clone
 from p2pfs.store.blocks.store_interface import BlockStat, PutResult, Usage, check_buffer, invalid_puts
 
 
+class _Index:
+    """What the callers of a disk's store ask of its index."""
+
+    is_complete = True
+
+    def __init__(self, store: MemoryStore) -> None:
+        self._store = store
+
+    def __contains__(self, block):
+        return self._store.has(block)
+
+    def among(self, blocks):
+        return self._store.indexed_among(blocks)
+
+
 class MemoryStore:
-    """A `BlockStore` that keeps its blocks in a dict."""
+    """A `BlockStore` that keeps its blocks in a dict. It stands for the store of a node, and for its only disk."""
 
     def __init__(self, max_size: int | None = None) -> None:
         """`max_size` is in bytes, or None for no limit."""
@@ -23,6 +38,7 @@ class MemoryStore:
         self._last_token = 0
         self._blocks: dict[Multihash, tuple[bytes, int]] = {}
         self._quarantined: list[bytes] = []
+        self.index = _Index(self)
 
     def _next_token(self) -> int:
         # Tokens are strictly increasing nanoseconds, so even an immediate renewal changes the token.
@@ -39,6 +55,12 @@ class MemoryStore:
 
     def search(self, block):
         return self.has(block)
+
+    def count_copies(self, block):
+        return int(self.has(block))
+
+    def indexed_among(self, blocks):
+        return set(filter(self.has, blocks))
 
     def verify(self, block, into):
         return self.read(block, into)
@@ -66,10 +88,6 @@ class MemoryStore:
         with self._lock:
             entry = self._blocks.get(block)
             return BlockStat(len(entry[0]), entry[1]) if entry else None
-
-    def size(self, block: Multihash) -> int:
-        """See `BlockStore.size`."""
-        return len(self._data(block))
 
     def read(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.read`."""
@@ -145,7 +163,9 @@ class MemoryStore:
             self._bytes += len(data)
             return token
 
-    def put_many(self, blocks: Sequence[tuple[Multihash, memoryview]], is_verified: bool = False) -> list[PutResult]:
+    def put_many(
+        self, blocks: Sequence[tuple[Multihash, memoryview]], is_verified: bool = False, copies: int = 0
+    ) -> list[PutResult]:
         """See `BlockStore.put_many`."""
         outcomes: list[PutResult] = []
         for block, data in blocks:
@@ -164,7 +184,7 @@ class MemoryStore:
             return True
 
     def delete(self, block: Multihash) -> bool:
-        """See `BlockStore.delete`."""
+        """Lose a block."""
         with self._lock:
             if block not in self._blocks:
                 return False

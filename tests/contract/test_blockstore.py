@@ -23,6 +23,7 @@ from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, digest_of, multihash, sh
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.store_interface import BlockStat, BlockStore
+from tests.contract.deletion import delete
 from tests.contract.memory_store import MemoryStore
 from tests.unit.store.disks.machine import Machine
 from tests.unit.store.packs.packed_disk import PackedDisk
@@ -31,7 +32,7 @@ OpenStore = Callable[..., BlockStore]
 BUFFER = memoryview(bytearray(MAX_BLOCK))
 
 
-@pytest.fixture(params=["memory", "disk", "dedicated disk", "three disks", "packs"])
+@pytest.fixture(params=["memory", "disk", "dedicated disk", "data_dir alone", "three disks", "packs"])
 def open_store(request: pytest.FixtureRequest, tmp_path: Path) -> OpenStore:
     if request.param == "memory":
         return MemoryStore
@@ -39,6 +40,8 @@ def open_store(request: pytest.FixtureRequest, tmp_path: Path) -> OpenStore:
         return lambda **options: PackedDisk(tmp_path, **options).store
     if request.param == "dedicated disk":
         return lambda **options: DiskStore(tmp_path, index_path=str(tmp_path / "index.sqlite"), **options)
+    if request.param == "data_dir alone":
+        return lambda **options: Machine(tmp_path, 0, **options).store
     if request.param == "three disks":
         return lambda **options: Machine(tmp_path, 1 if options else 3, **options).store
     return lambda **options: DiskStore(tmp_path, **options)
@@ -72,7 +75,7 @@ def test_put_read_round_trip(store: BlockStore, code: int, length: int) -> None:
     block, data = make_block(bytes(range(251)) * (length // 251) + bytes(length % 251), code)
     assert not store.has(block)
     assert store.put(block, data)
-    assert store.has(block) and store.size(block) == length
+    assert store.has(block) and store.stat_block(block).size == length
     assert store.read(block, BUFFER) == length
     assert BUFFER[:length] == data
     assert store.usage() == (1, length, True)
@@ -96,10 +99,8 @@ def test_absent_blocks_are_not_found(store: BlockStore) -> None:
     block, _ = make_block(b"nowhere")
     with pytest.raises(errors.NotFound, match=digest_of(block).hex()):
         store.read(block, BUFFER)
-    with pytest.raises(errors.NotFound):
-        store.size(block)
     assert not store.has(block) and not store.has(block, renew=True)
-    assert not store.delete(block) and not store.discard(block, 1)
+    assert not delete(store, block) and not store.discard(block, 1)
     assert store.stat_block(block) is None
 
 
@@ -272,7 +273,7 @@ def test_reads_do_not_renew(store: BlockStore) -> None:
     block, data = make_block(b"looked at")
     token = store.put(block, data)
     assert token
-    assert store.has(block) and store.read(block, BUFFER) and store.size(block) and store.stat_block(block)
+    assert store.has(block) and store.read(block, BUFFER) and store.stat_block(block)
     assert store.discard(block, token)
 
 
@@ -280,8 +281,8 @@ def test_delete_removes_whatever_its_age(store: BlockStore) -> None:
     block, data = make_block(b"deleted")
     store.put(block, data)
     store.has(block, renew=True)
-    assert store.delete(block)
-    assert not store.delete(block)
+    assert delete(store, block)
+    assert not delete(store, block)
     assert store.usage() == (0, 0, True)
 
 
@@ -306,7 +307,7 @@ def test_max_size_is_enforced_and_delete_frees_space(open_store: OpenStore) -> N
     assert store.put(*first) is None, "what is here needs no room"
     assert store.put(*make_block(b"abcde"))
     assert store.free_bytes() == 0
-    assert store.delete(first[0]) and store.free_bytes() == 5
+    assert delete(store, first[0]) and store.free_bytes() == 5
 
 
 def test_limits_can_change(open_store: OpenStore) -> None:
@@ -415,7 +416,7 @@ def test_successful_renewal_prevents_concurrent_discard(store: BlockStore) -> No
 
         in_threads(3, run)
         assert store.has(block) or not promised.is_set()
-        store.delete(block)
+        delete(store, block)
 
 
 @pytest.mark.trouble
@@ -434,7 +435,7 @@ def test_recount_is_exact_under_concurrent_changes(store: BlockStore) -> None:
             block, data = make_block(b"%d %d" % (number, turn))
             store.put(block, data)
             if turn % 3:
-                store.delete(block)
+                delete(store, block)
 
     in_threads(3, run)
     counted = store.usage()
@@ -498,7 +499,6 @@ class Model(RuleBasedStateMachine):
         block, _ = make_block(data)
         if block in self.model:
             assert BUFFER[: self.store.read(block, BUFFER)] == data
-            assert self.store.size(block) == len(data)
         else:
             with pytest.raises(errors.NotFound):
                 self.store.read(block, BUFFER)
@@ -514,7 +514,7 @@ class Model(RuleBasedStateMachine):
     @rule(data=DATA)
     def delete(self, data: bytes) -> None:
         block, _ = make_block(data)
-        assert self.store.delete(block) == (block in self.model)
+        assert delete(self.store, block) == (block in self.model)
         self.model.pop(block, None)
         self.renewed(block)
 
@@ -556,7 +556,7 @@ def test_disk_against_a_dict(tmp_path: Path) -> None:
             self.store = DiskStore(tmp_path)
             for shard in range(4096):  # runs share one directory, because creating it takes longer than a run
                 for block in list(self.store.iterate(shard)):
-                    self.store.delete(block)
+                    delete(self.store, block)
             self.store.recount()
 
         @rule()

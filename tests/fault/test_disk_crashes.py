@@ -20,6 +20,7 @@ from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.store import datadir
 from p2pfs.store.blocks import blockfile
 from p2pfs.store.blocks.disk_store import DiskStore
+from tests.contract.deletion import delete
 
 BUFFER = memoryview(bytearray(MAX_BLOCK))
 WRITER = Path(__file__).with_name("crashing_writer.py")
@@ -88,7 +89,7 @@ def test_a_crash_in_a_batch_leaves_whole_blocks_only(tmp_path: Path, step: str, 
     payloads = [memoryview(b"one of five blocks: %d" % number * 50) for number in range(5)]
     blocks = [(multihash(SHA2_256, data), data) for data in payloads]
     store.put_many(blocks)
-    assert all(store.delete(block) for block, _ in blocks)  # only their shard directories remain
+    assert all(delete(store, block) for block, _ in blocks)  # only their shard directories remain
 
     def die_at_step() -> None:
         real: Callable[..., Any] = getattr(os, step)

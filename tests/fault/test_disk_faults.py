@@ -15,6 +15,7 @@ from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.store.blocks import block_reader
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.mount_check import MountCheck
+from tests.contract.deletion import delete
 from tests.fault.small_disk import run_on_failing_disk, run_on_small_disk
 
 BUFFER = memoryview(bytearray(MAX_BLOCK))
@@ -91,7 +92,7 @@ def test_trailing_bytes_after_max_block_are_detected(tmp_path: Path) -> None:
 
 def test_a_file_that_vanished_is_not_found(store: DiskStore, path: Path) -> None:
     path.unlink()
-    assert not store.has(BLOCK) and not store.delete(BLOCK)
+    assert not store.has(BLOCK) and not delete(store, BLOCK)
     with pytest.raises(errors.NotFound):
         store.read(BLOCK, BUFFER)
 
@@ -302,7 +303,7 @@ assert not [name for _, _, files in os.walk(folder + "/temp") for name in files]
 assert store.usage() == (len(names), 200_000 * len(names), True) == store.recount()
 for name in names:
     store.read(name, into)
-assert store.delete(names[0]) and store.delete(names[1])
+assert all(store.discard(it, store.stat_block(it).token) for it in names[:2])
 put(number)
 store.close()
 assert DiskStore(folder).usage().is_exact

@@ -8,6 +8,7 @@ import pytest
 from devtools.harness import loop_disk
 from p2pfs.store.meta.catalog import Catalog
 from p2pfs.store.meta.ledger_reserve import SLICE_BYTES, LedgerReserve
+from tests.contract.deletion import delete
 from tests.unit.store.meta.catalog_records import pin
 from tests.unit.store.packs.packed_disk import PackedDisk
 
@@ -80,7 +81,7 @@ def test_the_ledger_gets_its_reserve_a_slice_at_a_time(disk):
 def test_a_crash_only_undoes_removals(disk):
     blocks = disk.put(500, 8350)
     fill(disk.folder)
-    assert all(map(disk.store.delete, blocks[::2]))
+    assert all(delete(disk.store, it) for it in blocks[::2])
     disk.restart("kill")
     disk.scrub()
     assert disk.unreadable() <= set(blocks[::2])

@@ -7,6 +7,7 @@ import pytest
 
 from devtools.harness.loop_disk import NoDisk
 from devtools.harness.slow_disk import SlowDisk
+from tests.contract.deletion import delete
 from tests.unit.store.packs.packed_disk import PackedDisk
 
 pytestmark = pytest.mark.trouble
@@ -26,7 +27,7 @@ def test_a_record_that_was_found_again_stays_found(system_disk, tmp_path):
     disk = PackedDisk(folder, index_path=str(system_disk.path / "index.sqlite"))
     blocks, (pack,) = disk.put(10), disk.packs
     unmarked = pack.read_bytes()
-    assert all(map(disk.store.delete, blocks))
+    assert all(delete(disk.store, it) for it in blocks)
     disk.store.index.flush()
     os.sync()
     pack.write_bytes(unmarked)  # a crash has undone the marks

@@ -33,7 +33,7 @@ from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.pacing.spool import Spool, SpoolLimits
 from p2pfs.store.blocks.store_interface import PutResult
 from p2pfs.store.datadir import prepare_data_dir
-from p2pfs.store.disks.disk_sleep import DiskSleep
+from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.layout import INDEX, TEMP
 from p2pfs.store.meta.ledger_reader import DroppedContent, LedgerUsage, WriteResult
 from tests.contract.memory_store import MemoryStore
@@ -153,10 +153,7 @@ class ScriptedCluster:
         prepare_data_dir(folder)
         for name in (TEMP, INDEX):
             (folder / name).mkdir(exist_ok=True)
-        disks: Any = SimpleNamespace(
-            layout=str, contents=list, sleep=DiskSleep(),
-            is_used=False, disks=[], readable=list, topology=tuple, pressures=tuple, active_count=lambda: 1
-        )
+        disks = DiskSet(str(folder), self.local.store, "me")
         return StripeStore(self.local, disks, self.cluster, self.fetcher, folder)
 
     def intake(self, ingest: Any = None) -> Intake:

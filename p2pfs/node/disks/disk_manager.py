@@ -29,7 +29,6 @@ from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.live_index import LiveIndexLost
 from p2pfs.store.dirty_blocks import DirtyBlocks, Scope
 from p2pfs.store.disks.disk_set import DiskSet
-from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.pack_walk import PackWalk, is_worth_walking, repairs
 from p2pfs.store.disks.rebalance import Move, Rebalancer, ShardPlan
 from p2pfs.store.index.stripe_index import StripeIndexLost
@@ -55,15 +54,13 @@ _ExtraCopies = Counter[tuple[int, tuple[str, ...]]]
 
 
 def use_disks(local: LocalStore, disks: DiskSet, config: Config) -> None:
-    """Apply `[storage] disks`, and switch the local store to all disks once there are some."""
+    """Apply `[storage] disks`, and allow the threads that they need."""
     storage = config.storage
     disks.set_limits(storage.max_size or None, storage.reserve_free)
     disks.sleep.configure(storage.wake_at)
     local.run(disks.configure, [str(it) for it in storage.disks], storage.disk_timeout)
     if disks.is_used:
         local.grow(config.node.disk_threads + CONCURRENT_MOVES + extra_threads(len(disks.disks) - 1))
-        if not isinstance(local.store, MultiDiskStore):
-            local.store = MultiDiskStore(disks)
 
 
 class DiskManager(Worker):
@@ -166,9 +163,9 @@ class DiskManager(Worker):
         """Whether `short_blocks` may be too low: a disk or copy was lost, more are due, or a write got too few."""
         (disks, copies), (checked_disks, checked_copies) = self._redundancy(), self._checked
         store = self._local.store
-        if isinstance(store, MultiDiskStore) and store.short_write_at > self._counted_write_at:
+        if store.short_write_at > self._counted_write_at:
             return True
-        has_losses = bool(self._losses) or (isinstance(store, MultiDiskStore) and store.has_losses)
+        has_losses = bool(self._losses) or store.has_losses
         in_use = {0, parity_replicas(self._config().cluster.parity), *self._stripes.loader.seen_replicas}
         copies = Counter({key: count for key, count in copies.items() if key[0] in in_use})
         return bool(copies) and (has_losses or not (checked_disks <= disks and copies <= checked_copies))
@@ -246,9 +243,9 @@ class DiskManager(Worker):
     def remaining_work(self) -> dict[str, Any]:
         """See `Rebalancing.remaining_work`."""
         self.notice_changes()
-        if not isinstance(store := self._local.store, MultiDiskStore) or self._pressures != self.disks.pressures():
+        if self._pressures != self.disks.pressures():  # no pass has been planned for these disks
             return {}
-        work = DirtyBlocks()
+        work, store = DirtyBlocks(), self._local.store
         work.shards.update(self._pending, self._losses, store.lost_shards)
         for scope in (self._open(self._unsettled), self._running):
             work.include(scope)
@@ -278,9 +275,9 @@ class DiskManager(Worker):
 
     def _rebalance_some(self) -> float:
         store = self._local.store
-        if not isinstance(store, MultiDiskStore) or any(disk.is_starting for disk in self.disks.disks):
+        if self.disks.sole or any(disk.is_starting for disk in self.disks.disks):
             return CHECK_INTERVAL_S
-        rebalancer, pending = Rebalancer(self.disks, store, self._needs), self._pending
+        rebalancer, pending = Rebalancer(self.disks, self._needs), self._pending
         if self._are_empty_shards_pending and pending:
             self._are_empty_shards_pending = False
             pending &= self._local.run(rebalancer.occupied_shards) | self._unsettled.keys()

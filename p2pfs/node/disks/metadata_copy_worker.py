@@ -58,7 +58,7 @@ class MetadataCopyWorker(Worker):
             return [Problem("degraded", (
                 f"{name} is still copying its metadata to its disks, so the loss of its data_dir could lose files"
             ), (Advice("inspect", name),))]
-        if not self._disks.is_used or not (reason := self._copier.problem):
+        if not (reason := self._copier.problem):
             return []
         return [Problem("degraded", (
             f"{name} {reason}, so the loss of its data_dir could lose recent changes; repair a disk, or free some "

@@ -8,6 +8,7 @@ from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.datadir import WITH_DISKS
 from p2pfs.store.disks.disk_set import DiskSet
+from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.meta.ledger_recovery import keeping_vote
 
 
@@ -16,8 +17,8 @@ def open_disks(config: Config, node_id: str) -> tuple[LocalStore, DiskSet]:
     data_dir, storage = config.node.data_dir, config.storage
     is_direct = storage.page_cache == "reread"
     store = DiskStore(data_dir, storage.max_size or None, storage.reserve_free, is_direct=is_direct)
-    local = LocalStore(store, config.node.disk_threads)
     disks = DiskSet(str(data_dir), store, node_id, is_direct)
+    local = LocalStore(MultiDiskStore(disks), config.node.disk_threads)
     with keeping_vote(data_dir / "ledger.sqlite", node_id, WITH_DISKS if storage.disks else 0):
         use_disks(local, disks, config)
     return local, disks

@@ -66,12 +66,12 @@ class PackWorker(Worker):
     def _work(self, disk: Disk, store: DiskStore) -> None:
         try:
             dead_bytes = store.index.packs.dead_bytes
-            self._run(disk, store, DiskStore.maintain_packs)
+            self._run(disk, DiskStore.maintain_packs)
             if store.index.packs.dead_bytes < dead_bytes:
                 self._audit.passes.space_freed()
             until = time.monotonic() + ROUND_S  # then compaction has its turn again
             while _unpacked(disk) and disk.store is store and time.monotonic() < until:
-                self._run(disk, store, lambda it: it.packer.steps())
+                self._run(disk, lambda it: it.packer.steps())
         except errors.P2pfsError as error:
             self._errors[disk] = f"the packs of {disk.path} have to wait: {error}"
             log.info("%s", self._errors[disk])
@@ -81,20 +81,11 @@ class PackWorker(Worker):
         finally:
             self._busy.discard(disk)
 
-    def _run(self, disk: Disk, store: DiskStore, begin: Callable[[DiskStore], Iterator[int]]) -> None:
-        steps = disk.steps(begin) if self._disks.is_used else _while_mounted(store, begin(store))
-        for moved_bytes in self._local.steps(steps):
+    def _run(self, disk: Disk, begin: Callable[[DiskStore], Iterator[int]]) -> None:
+        for moved_bytes in self._local.steps(disk.steps(begin)):
             self._audit.pace.throttle(moved_bytes)
 
 
 def _unpacked(disk: Disk) -> int:
     """A disk that takes no blocks, such as an unlisted `data_dir`, packs none."""
     return len(store.index.unpacked_shards) if (store := disk.store) and store.is_packing and disk.is_writable else 0
-
-
-def _while_mounted(store: DiskStore, steps: Iterator[int]) -> Iterator[int]:
-    while store.is_mounted:
-        if (step := next(steps, None)) is None:
-            return
-        yield step
-    raise errors.NoSpace("it is not mounted any more")

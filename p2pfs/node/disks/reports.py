@@ -72,7 +72,7 @@ class DiskReports:
             for name, value in self.hardware.table.by_id.get(report.id, Hardware())._asdict().items()
         }
         report = report._replace(**hardware, failing=self._disks.failing_reasons().get(report.id))
-        store = next((it.store for it in self._disks.readable() if it.id == report.id), None)
+        store = disk.store if (disk := self._disks.with_id(report.id)) else None
         if store is None:
             return report
         inodes, free_inodes = store.inodes

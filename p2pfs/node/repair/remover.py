@@ -27,7 +27,7 @@ from p2pfs.node.stripes.components import StripeStore
 from p2pfs.store.blocks.live_index import LiveIndexLost
 from p2pfs.store.blocks.live_table import LiveTable
 from p2pfs.store.blocks.store_interface import BlockStat
-from p2pfs.store.disks.multi_store import MultiDiskStore
+from p2pfs.store.disks.disk_copies import confirm_on, stat_on
 from p2pfs.store.disks.registry import DRAINED, DRAINING
 from p2pfs.store.index.stripe_index import StripeIndexLost
 
@@ -169,7 +169,7 @@ class Remover:
         tokens = {}
         for copy in proposals:
             if copy.disk:
-                info = self._several.stat_on(copy.disk, copy.block)
+                info = stat_on(disk, copy.block) if (disk := self._here.disks.with_id(copy.disk)) else None
                 exists = bool(info) or copy.disk in self._disks_with(copy.block)
             else:
                 info = self._local.store.stat_block(copy.block)
@@ -178,14 +178,8 @@ class Remover:
                 tokens[copy] = info.token if info else NO_TOKEN
         return tokens
 
-    @property
-    def _several(self) -> MultiDiskStore:
-        assert isinstance(self._local.store, MultiDiskStore), "only such a node is asked to remove from one disk"
-        return self._local.store
-
     def _disks_with(self, block: Multihash) -> set[str]:
-        disks = self._here.several_disks
-        return {disk.id for disk in disks.holders(block) if not disk.fault} if disks else set()
+        return {disk.id for disk in self._here.on_disks.holders(block) if not disk.fault}
 
     def _find_here(self, view: View, proposals: Iterable[Proposal]) -> dict[Multihash, set[str]]:
         """Return this node's disks with each block that is to leave a disk, and with the rest of its stripes."""
@@ -237,10 +231,10 @@ class Remover:
 
     def _unconfirmed_here(self, proposals: Collection[Proposal]) -> list[Proposal]:
         """Like `_confirm`, for the copies that stay on this node's disks. Returns the proposals that lack one."""
-        intact = {
-            disk: self._several.confirm_on(disk, [copy.block for copy in proposals if disk in copy.kept])
-            for disk in sorted({disk for copy in proposals for disk in copy.kept})
-        }
+        intact: dict[str, set[Multihash]] = {}
+        for id in sorted({id for copy in proposals for id in copy.kept}):
+            blocks = [copy.block for copy in proposals if id in copy.kept]
+            intact[id] = confirm_on(disk, blocks) if (disk := self._here.disks.with_id(id)) else set()
         return [copy for copy in proposals if not all(copy.block in intact[disk] for disk in copy.kept)]
 
     def _discard(self, view: View, tokens: Mapping[Proposal, int], confirmed: Found) -> dict[Proposal, Hold]:
@@ -253,7 +247,7 @@ class Remover:
             if self._generation() != view.generation:
                 return Hold.CHANGED
             if copy.disk:
-                return None if self._several.discard_from(copy.disk, copy.block, token) else Hold.CHANGED
+                return None if self._local.store.discard_from(copy.disk, copy.block, token) else Hold.CHANGED
             if not self._local.store.discard(copy.block, token):
                 return Hold.CHANGED
             metrics.BLOCKS_RELEASED.inc()

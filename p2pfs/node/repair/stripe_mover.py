@@ -65,14 +65,15 @@ class StripeMover:
     def view(self, topology: Topology, indexed: IndexedStripe) -> LocalView:
         """Look up a stripe in this node's indexes. Runs in a native thread."""
         stripe, is_live = indexed
-        disks, members = self._here.several_disks, place(topology, stripe)
+        disks, members = self._here.on_disks, place(topology, stripe)
         held = {position: block for position, block in enumerate(stripe.contents) if self._here.is_indexed(block)}
         local, blocks = list(held), list(held.values())
         # The blocks of a stripe that is not live only have to leave a draining disk.
         group = group_on(self._me, stripe, members) if is_live else []
         others = [block for block in blocks if block not in group]
-        is_arranged = disks is None or not local or disks.is_arranged(group, others)
-        if is_arranged and disks is not None:  # a pin without parity, or on its way there, needs replicas too
+        if self._here.disks.sole or not local:
+            return LocalView(stripe, is_live, members, local, is_arranged=True)
+        if is_arranged := disks.is_arranged(group, others):  # a pin without parity, or on its way, needs replicas too
             is_arranged = all(
                 disk_copies(self._exchange.cluster, shard_of(block), count) <= len(disks.holders(block))
                 for block, count in self._live_set.coded_replicas(blocks).items()
@@ -88,7 +89,7 @@ class StripeMover:
         self, topology: Topology, view: LocalView, members: list[str], locations: Locations, is_in_place: bool
     ) -> tuple[list[int], bool]:
         """Put the blocks on the right disks. Also returns whether each is on its final one."""
-        if not (disks := self._here.several_disks):
+        if self._here.disks.sole:
             return [], True
         index, cluster, run = self._here.index, self._exchange.cluster, self._here.local.run
         blocks = view.blocks
@@ -110,7 +111,7 @@ class StripeMover:
             # No old copy can go while the stripe is not in place, however old it is.
             removable_until_ns = self._horizon.cutoff_ns if is_in_place else 0
             # The old copies of a removed pin's blocks would stay, so those move only if they have to.
-            arranged = run(disks.arrange, groups, copies, removable_until_ns, view.is_live)
+            arranged = run(self._here.on_disks.arrange, groups, copies, removable_until_ns, view.is_live)
             # The rule compares with the copies from before the move, so those of all rounds count as new.
             fresh |= {copy.block: copy.fresh.union(fresh.get(copy.block, ())) for copy in arranged.surplus}
             surplus = [copy._replace(fresh=fresh[copy.block]) for copy in arranged.surplus]

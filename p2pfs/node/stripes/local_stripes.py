@@ -1,9 +1,8 @@
-"""Gives greenlets access to the blocks of stripes on this node, whether it has one disk or several."""
+"""Gives greenlets access to the blocks of stripes on this node."""
 
 from __future__ import annotations
 
 import contextlib
-import itertools
 from collections.abc import Callable, Collection, Iterable, Sequence
 from pathlib import Path
 
@@ -13,14 +12,11 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.stripes.recent_cuts import RecentCuts
 from p2pfs.node.transfer.local_store import LocalStore, count_write
 from p2pfs.store.blocks.direct_io import SpareBuffers
-from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.io_jobs import IngestedLeaf
 from p2pfs.store.datadir import WITH_CUTS, WITH_PARITY, has_feature, upgrade_format
 from p2pfs.store.dirty_blocks import DirtyBlocks
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import DiskSet
-from p2pfs.store.disks.mounted_disk import DATA_DIR_ID
-from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.stripe_disks import Placed, StripeBlock, StripeDisks
 from p2pfs.store.index.stripe_index import IndexedStripe, StripeIndex, StripeIndexLost
 from p2pfs.store.layout import INDEX
@@ -34,6 +30,7 @@ class LocalStripes:
     def __init__(self, local: LocalStore, disks: DiskSet, data_dir: Path) -> None:
         self.local = local
         self.disks = disks
+        self.on_disks = StripeDisks(disks)
         self.index = StripeIndex(data_dir / INDEX / "stripes.sqlite")
         self._data_dir = str(data_dir)
         self.has_parity = has_feature(data_dir, WITH_PARITY)
@@ -104,31 +101,19 @@ class LocalStripes:
         self.local.run(upgrade_format, self._data_dir, feature)
         self.on_upgrade()
 
-    @property
-    def several_disks(self) -> StripeDisks | None:
-        """The placement on this node's disks, or None if it keeps all blocks in `data_dir`."""
-        store = self.local.store
-        return StripeDisks(self.disks, store) if isinstance(store, MultiDiskStore) else None
-
     def is_indexed(self, block: Multihash) -> bool:
         """Return whether a block index lists the block. It blocks, but normally without access to the block disks."""
-        store = self.local.store
-        if disks := self.several_disks:
-            return bool(disks.holders(block))
-        return block in store.index if isinstance(store, DiskStore) and store.index.is_complete else store.has(block)
+        return bool(self.on_disks.holders(block))
 
     def locate(self, blocks: Sequence[Multihash], mode: str) -> list[list[str]]:
         """Return the ids of the disks that have each block, in one of the modes of LOCATE."""
         if mode == "index" and not self.local.run(self.local.store.fault):
-            return self.local.run(self._listing_disks, blocks)
+            return self.local.run(self.on_disks.locate_indexed, blocks)
         if mode == "verify":
             intact = [it for it in blocks if self._is_intact(it)]
             found = dict(zip(intact, self.locate(intact, "renew"), strict=True))
             return [found.get(it, []) for it in blocks]
-        renew = mode == "renew"
-        if not (disks := self.several_disks):
-            return [[DATA_DIR_ID] * is_here for is_here in self.local.have(blocks, renew)]
-        return self.local.run(disks.locate, blocks, renew)
+        return self.local.run(self.on_disks.locate, blocks, mode == "renew")
 
     def _is_intact(self, block: Multihash) -> bool:
         with contextlib.suppress(errors.P2pfsError), self.buffers.borrowed() as buffer:
@@ -136,22 +121,10 @@ class LocalStripes:
             return True
         return False
 
-    def _listing_disks(self, blocks: Sequence[Multihash]) -> list[list[str]]:
-        if isinstance(store := self.local.store, MultiDiskStore):
-            held = {disk.id: store.held_by(disk, blocks) for disk in self.disks.readable()}
-        else:
-            held = {DATA_DIR_ID: self.local.indexed(blocks)}
-        return [[id for id in held if block in held[id]] for block in blocks]
-
     def read_pieces(self, groups: Iterable[Sequence[Multihash]], use: Callable[[Multihash, memoryview], None]) -> None:
         """Pass this node's pieces of some leaves to `use`, unverified, as far as that goes well. It blocks."""
         with contextlib.suppress(errors.P2pfsError, DiskStalled):
-            if disks := self.several_disks:
-                disks.read_groups(groups, self.buffers, use)
-                return
-            with self.buffers.borrowed() as buffer:
-                for piece in itertools.chain(*groups):
-                    use(piece, buffer[: self.local.store.read_unchecked(piece, buffer)])
+            self.on_disks.read_groups(groups, self.buffers, use)
 
     def put_many(self, blocks: Sequence[StripeBlock], is_verified: bool) -> list[Placed | errors.P2pfsError]:
         """Store each block on one disk, avoiding those of its earlier blocks. They are hashed and synced together.
@@ -161,11 +134,7 @@ class LocalStripes:
         self.record_parity()
         self._has_stripes = True
         self.local.await_recount()
-        if disks := self.several_disks:
-            outcomes = self.local.run(disks.put_many, blocks, is_verified)
-        else:
-            tokens = self.local.run(self.local.store.put_many, [it[:2] for it in blocks], is_verified)
-            outcomes = [it if isinstance(it, errors.P2pfsError) else Placed(DATA_DIR_ID, it) for it in tokens]
+        outcomes = self.local.run(self.on_disks.put_many, blocks, is_verified)
         for it, outcome in zip(blocks, outcomes, strict=True):
             if isinstance(outcome, Placed):
                 count_write(outcome.token, len(it.data))
@@ -174,10 +143,10 @@ class LocalStripes:
 
     def put_replicas(self, block: Multihash, data: memoryview, copies: int) -> IngestedLeaf | None:
         """Store a verified block on this many disks. Returns None, and does nothing, if this node has only one."""
-        if not isinstance(store := self.local.store, MultiDiskStore):
+        if self.disks.sole:  # the usual write then does the same, and shares its sync with others
             return None
         try:
-            token = self.local.run(store.put, block, data, True, copies=copies)
+            token = self.local.run(self.local.store.put, block, data, True, copies=copies)
         except errors.NoSpace as error:
             return IngestedLeaf(block, False, None, error)
         count_write(token, len(data))

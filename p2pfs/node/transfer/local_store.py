@@ -10,9 +10,8 @@ from p2pfs import errors, green, metrics
 from p2pfs.batcher import Batcher
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.node.transfer.buffers import SMALL
-from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.io_jobs import IngestedLeaf, ingest_file_leaf, ingest_leaf, read_each, read_small
-from p2pfs.store.blocks.store_interface import BlockStore, PutResult, Usage
+from p2pfs.store.blocks.store_interface import PutResult, Usage
 from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.packs.pack_check import Checked
 
@@ -31,9 +30,9 @@ DISK_TIMEOUT_S = 300.0
 
 
 class LocalStore:
-    """A block store, and the native threads that its calls run in."""
+    """The node's block store, and the native threads that its calls run in."""
 
-    def __init__(self, store: BlockStore, threads: int) -> None:
+    def __init__(self, store: MultiDiskStore, threads: int) -> None:
         self.store = store
         self.disks = 0
         """See `busy_disks`."""
@@ -165,10 +164,7 @@ class LocalStore:
                 f"{MAX_WRITE_JOBS} batches of small blocks have been waiting for the disk for {DISK_TIMEOUT_S:g} s"
             )
         try:
-            if isinstance(self.store, MultiDiskStore):
-                outcomes = self._disk.run(self.store.put_many, blocks, is_verified, copies)
-            else:
-                outcomes = self._disk.run(self.store.put_many, blocks, is_verified)
+            outcomes = self._disk.run(self.store.put_many, blocks, is_verified, copies=copies)
         finally:
             self._batches.release()
         for (_, data), outcome in zip(blocks, outcomes, strict=True):
@@ -205,16 +201,11 @@ class LocalStore:
 
     def indexed(self, blocks: Collection[Multihash]) -> set[Multihash]:
         """Return those of the blocks that a block index lists, or whose files exist if there is none. This blocks."""
-        if isinstance(store := self.store, MultiDiskStore):
-            return store.indexed_among(blocks)
-        if isinstance(store, DiskStore) and store.index.is_complete:
-            return store.index.among(blocks)
-        return set(filter(store.has, blocks))
+        return self.store.indexed_among(blocks)
 
     def count_copies(self, blocks: Sequence[Multihash]) -> list[int]:
         """Return on how many of this node's disks each block is, in one job."""
-        count = self.store.count_copies if isinstance(self.store, MultiDiskStore) else self.store.has
-        return self._disk.run(lambda: [int(count(block)) for block in blocks])
+        return self._disk.run(lambda: list(map(self.store.count_copies, blocks)))
 
     def discard(self, blocks: Sequence[tuple[Multihash, int]]) -> int:
         """Delete the blocks that were not renewed since their tokens were issued, in one job. Returns the number."""

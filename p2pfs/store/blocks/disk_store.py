@@ -21,7 +21,7 @@ from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.store import layout
 from p2pfs.store.blocks import blockfile, group_commit, shard_folders
 from p2pfs.store.blocks.block_locks import BlockLocks
-from p2pfs.store.blocks.block_reader import BlockReader, not_found
+from p2pfs.store.blocks.block_reader import BlockReader
 from p2pfs.store.blocks.block_writer import BlockWriter
 from p2pfs.store.blocks.blockfile import NOT_FOUND_ERRORS
 from p2pfs.store.blocks.crash_recovery import Recovery
@@ -115,10 +115,6 @@ class DiskStore:
         # Here and below: the file may have been packed since the first look.
         return bool(self.packs.stat(block, is_final=info is None and not renew, renew=renew) or info)
 
-    def search(self, block: Multihash) -> bool:
-        """See `BlockStore.search`."""
-        return self.has(block)
-
     def stat_block(self, block: Multihash) -> BlockStat | None:
         """See `BlockStore.stat_block`. Only a regular file counts as a block."""
         if packed := self.packs.stat(block):
@@ -144,14 +140,6 @@ class DiskStore:
             # A lock does not mean that the block is absent: renewals and corrections of the index take it too.
             if not self._locks.wait_for_block(block) and self._locks.version(shard) is version:
                 return result
-
-    def size(self, block: Multihash) -> int:
-        """See `BlockStore.size`."""
-        if not self.index.place(block) and (info := self._listing.stat(block)):
-            return info.st_size
-        if packed := self.packs.stat(block, is_final=True):
-            return packed[0]
-        raise not_found(block)
 
     def read(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.read`."""
@@ -261,20 +249,13 @@ class DiskStore:
 
     def discard(self, block: Multihash, token: int) -> bool:
         """See `BlockStore.discard`."""
-        return self._remove(block, token)
-
-    def delete(self, block: Multihash) -> bool:
-        """See `BlockStore.delete`."""
-        return self._remove(block, None)
-
-    def _remove(self, block: Multihash, token: int | None) -> bool:
         path = self._path(block)
         try:
             with self._locks.lock_block(block) as shard:
                 if (is_removed := self.packs.remove(block, token)) is not None:
                     return is_removed
                 info = os.stat(path)
-                if token is not None and self._leases.renewed_ns(block, info) != token:
+                if self._leases.renewed_ns(block, info) != token:
                     return False
                 if not stat.S_ISREG(info.st_mode):
                     self._quarantine.add(block, path)

@@ -57,14 +57,8 @@ class BlockStore(Protocol):
         file exists while another thread changes the block, this waits for the outcome.
         """
 
-    def search(self, block: Multihash) -> bool:
-        """Like `has`, but also look on disks where the block is not expected. If it is found, `read` finds it too."""
-
     def stat_block(self, block: Multihash) -> BlockStat | None:
         """Return the size and age token of a block without renewing it, or None if `has` would return False."""
-
-    def size(self, block: Multihash) -> int:
-        """Return the length of the block in bytes. Raises NotFound."""
 
     def read(self, block: Multihash, into: memoryview) -> int:
         """Read and verify the block into the start of a buffer of at least 2 MiB, and return its length.
@@ -129,15 +123,12 @@ class BlockStore(Protocol):
 
     def discard(self, block: Multihash, token: int) -> bool:
         """Remove a block unless it was renewed since `put` or `stat_block` returned `token`. Return True if it was
-        removed.
+        removed. Works on a full disk. A power loss may undo the removal.
 
         On a file system with whole-second timestamps, a renewal in the same second would be invisible. There a token
         from `put` never removes the block, and one from `stat_block` does only if the block was then at least 2 s
         old.
         """
-
-    def delete(self, block: Multihash) -> bool:
-        """Remove a block and return True if it existed. Works on a full disk. A power loss may undo the removal."""
 
     def iterate(self, shard: int) -> Iterator[Multihash]:
         """Yield the blocks of one shard (0 to 4095) in ascending digest order.

@@ -66,20 +66,28 @@ class DiskSet:
         self.sleep = DiskSleep()
         self.failing = FailingDisks(data_dir)
         self._context = DiskContext(data_dir, self.registry, is_direct, self._claim, self._limits_of, self.sleep)
-        self.data_dir = DataDirDisk(store, self._context, 0.0)
+        self.data_dir = DataDirDisk(store, self._context, is_sole=not self._known())
         self.disks: tuple[Disk, ...] = (self.data_dir,)
         self._closing: tuple[Disk, ...] = ()
         """Disks that are no longer listed, and may still be open because they stall."""
-        self._was_used = False
         self._lock = threading.Lock()
         self._limits: tuple[int | None, int] = (None, 0)
         self._placement = Placement(())
         self._is_configured = False
 
     @property
+    def sole(self) -> DiskStore | None:
+        """The store in `data_dir`, unless the node has other disks, should have some, or had some since its start.
+
+        With no other disk to turn to, a caller waits for this one. So its calls need neither a queue nor a copy of the
+        caller's buffer. It is not checked either: its faults are those of the node (`DiskMonitor`).
+        """
+        return self.data_dir.store if self.data_dir.is_sole else None
+
+    @property
     def is_used(self) -> bool:
-        """Whether the node has, or should have, disks other than `data_dir`, or had some since its start."""
-        return self._was_used or len(self.disks) > 1 or bool(self._known())
+        """Whether `[storage] disks` is in use, so that there is no `sole` disk."""
+        return not self.data_dir.is_sole
 
     def _known(self) -> list[DiskRecord]:
         return [it for it in self.registry.records.values() if it.mode != FORGOTTEN]
@@ -106,9 +114,11 @@ class DiskSet:
         for disk in self.disks:
             disk.queue.timeout_s = timeout_s
         _wait({disk: disk.close() for disk in previous.values()}, timeout_s)
-        if self.is_used:
-            self._was_used = True
-            self._open_all(timeout_s)
+        if disks or self.is_used:
+            try:
+                self._open_all(timeout_s)
+            finally:
+                data_dir.is_sole = False  # only now, since it takes the writes until the others are open
             for record in self._known():
                 is_removed = record.path not in listed and not any(disk.id == record.id for disk in disks)
                 if record.mode == DRAINED and is_removed:
@@ -163,8 +173,7 @@ class DiskSet:
     def set_limits(self, max_size: int | None, reserve_free: int) -> None:
         """Set the node's limits. The disks share `max_size` by their sizes, and each keeps `reserve_free`."""
         self._limits = (max_size, reserve_free)
-        if self.is_used:
-            self.refresh()
+        self.refresh()
 
     @property
     def has_max_size(self) -> bool:
@@ -227,6 +236,10 @@ class DiskSet:
     def readable(self) -> list[Disk]:
         """Return the disks whose blocks count as replicas."""
         return [disk for disk in self.disks if disk.is_readable]
+
+    def with_id(self, id: str) -> Disk | None:
+        """Return the readable disk with this id."""
+        return next((disk for disk in self.disks if disk.id == id and disk.is_readable), None)
 
     def readable_ids(self) -> set[str]:
         """Return the ids of those disks."""
@@ -291,8 +304,8 @@ class DiskSet:
         assert self.data_dir.store is not None
         self.registry.has_packs = self.data_dir.store.is_packing = True
         self.sleep.note_use()
-        for _ in range(2 * self.is_used):  # the first check may have begun earlier
-            _wait({disk: disk.check() for disk in self.readable()}, self.data_dir.queue.timeout_s)
+        for _ in range(2):  # the first check may have begun earlier
+            _wait({disk: disk.check() for disk in self.readable() if not disk.is_sole}, self.data_dir.queue.timeout_s)
 
     def without_packs(self) -> list[str]:
         """Return the paths of the disks that take blocks, and give each small one a file."""
@@ -329,7 +342,7 @@ class DiskSet:
     def forgettable(self, name: str) -> DiskRecord:
         """Return the disk that `forget` would give up. Raises NotFound, Refused."""
         record = self._find(name, with_forgotten=False)
-        store = next((disk.store for disk in self.readable() if disk.id == record.id), None)
+        store = disk.store if (disk := self.with_id(record.id)) else None
         if store is not None and (record.mode != DRAINED or store.usage().blocks):
             raise errors.Refused(f"{record.path} still holds readable blocks; drain it first")
         return record

@@ -1,4 +1,4 @@
-"""One directory of `[storage] disks`: finds the disk that is mounted there, opens it, and watches it."""
+"""One disk of a node: finds what is mounted at its directory, opens it, watches it, and runs the calls to it."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import itertools
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple, TypeVar
 
 from p2pfs import errors
@@ -68,6 +68,8 @@ class Disk:
         """Whether the directory has no marker, so that it may be a new disk or an empty mount point."""
         self.owner: str | None = None
         """If the directory is another node's disk, `ForeignDisk.owner`."""
+        self.is_sole = False
+        """Whether it is `data_dir`, and the node has no other disk. See `DiskSet.sole`."""
         self.device = 0
         self.size = self.quarantined = 0
         self._probed = Fill(0, 0)
@@ -128,6 +130,11 @@ class Disk:
         return self.is_readable and not self.fault and self.mode == ACTIVE
 
     @property
+    def may_sleep(self) -> bool:
+        """Whether `[storage] wake_at` applies to it."""
+        return self._context.sleep.is_enabled
+
+    @property
     def is_resting(self) -> bool:
         """Whether the disk is to be left alone. One with a fault is not, so that its return is noticed."""
         return self._context.sleep.is_resting() and not (self.fault or self._calls or self.queue.stalled_s)
@@ -168,6 +175,9 @@ class Disk:
                 raise DiskStalled
             return list(itertools.islice(items, 1))
 
+        if self.is_sole and self.store:
+            yield from _while_mounted(self.store, begin(self.store))
+            return
         try:
             opened, items = self.submit(lambda store: (store, begin(store)), is_patient=True).result()
             while step := self.submit(advance, is_long=True, is_patient=True).result():
@@ -180,6 +190,8 @@ class Disk:
 
         A pass over all shards then lists `blocks` about once a second, instead of queueing a job for every shard.
         """
+        if self.is_sole:  # it takes no job
+            return True
         listed_at, names = self._shard_folders
         if shard == 0 or time.monotonic() - listed_at > SHARD_FOLDERS_TTL_S:
             job = self.submit(lambda _: frozenset(os.listdir(os.path.join(self.path, layout.BLOCKS))), is_long=True)
@@ -392,6 +404,31 @@ class Disk:
         return self.queue.submit(lambda: self._run_check(may_adopt=False), is_long=True)
 
 
+def on_each(disks: Iterable[Disk], call: Callable[[DiskStore], T], is_long: bool = False) -> dict[Disk, T]:
+    """Make a call on these disks in parallel. Return the results of those that respond without an error.
+
+    A sole disk is not skipped: its call runs in this thread, and raises its error.
+    """
+    results, jobs = {}, {}
+    for disk in disks:
+        if disk.is_sole and disk.store:
+            results[disk] = call(disk.store)
+        else:
+            jobs[disk] = disk.submit(call, is_long)
+    for disk, job in jobs.items():
+        with contextlib.suppress(DiskStalled, errors.NoSpace, errors.Refused):
+            results[disk] = job.result()
+    return results
+
+
+def _while_mounted(store: DiskStore, items: Iterator[T]) -> Iterator[T]:
+    while store.is_mounted:
+        if not (step := list(itertools.islice(items, 1))):
+            return
+        yield from step
+    raise errors.NoSpace(_UNMOUNTED)
+
+
 def _is_read_only(path: str) -> bool:
     """After an error, ext4 may reject writes although the mount's flags allow them, so a write is tried too."""
     check = MountCheck(path)
@@ -402,15 +439,15 @@ def _is_read_only(path: str) -> bool:
 class DataDirDisk(Disk):
     """The blocks in `data_dir`. They move to the other disks unless `data_dir` is listed too."""
 
-    def __init__(self, store: DiskStore, context: DiskContext, timeout_s: float) -> None:
-        super().__init__(context.data_dir, context._replace(sleep=DiskSleep()), timeout_s)  # it never sleeps
+    def __init__(self, store: DiskStore, context: DiskContext, is_sole: bool) -> None:
+        super().__init__(context.data_dir, context._replace(sleep=DiskSleep()), 0.0)  # it never sleeps
         self.id, self.store, self.fault = DATA_DIR_ID, store, ""
-        self.is_listed = True
+        self.is_listed, self.is_sole = True, is_sole
 
     @property
     def mode(self) -> str:
         """See `Disk.mode`."""
-        return ACTIVE if self.is_listed else registry.DRAINING
+        return ACTIVE if self.is_listed or self.is_sole else registry.DRAINING
 
     def _is_same_disk(self) -> bool:
         return True  # `DiskMonitor` stops the node if another data directory appears

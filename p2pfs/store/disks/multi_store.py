@@ -1,45 +1,36 @@
-"""A block store over the disks of a node, with each block on as many of them as `DiskSet.copies` says.
+"""The block store of a node: its disks as one, with each block on as many of them as `DiskSet.copies` says.
 
-A block is looked for where the indexes list it and where it belongs, and its file has the last word. A job on a disk
-may go on after the caller has stopped waiting, so it writes from a copy and, except in `read_many`, reads into its own.
+A block is looked for where the indexes list it and where it belongs, and its file has the last word. `data_dir` alone
+is a set of one disk. Content then goes straight between it and the caller's buffer or file (`DiskSet.sole`).
 """
 
 from __future__ import annotations
 
 import collections
 import contextlib
-import functools
 import logging
 import math
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from operator import methodcaller
-from typing import TypeVar
 
 from p2pfs import errors, metrics
 from p2pfs.core.disk_report import NO_WRITABLE_DISK
 from p2pfs.core.ipld.multihash import Multihash, shard_of
-from p2pfs.core.placement import SHARDS
 from p2pfs.store import layout
 from p2pfs.store.age_clock import stamp_ns
-from p2pfs.store.blocks import direct_io
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.reflink import Clone
 from p2pfs.store.blocks.store_interface import BlockStat, PutResult, Usage, check_buffer, invalid_puts
 from p2pfs.store.dirty_blocks import DirtyBlocks
-from p2pfs.store.disks.copy_writes import CopyWrite, plan_write, write_copies
+from p2pfs.store.disks.disk_copies import CopyWrite, Read, content_on, held_by, indexed_on, occupied_on, write_copies
 from p2pfs.store.disks.disk_queue import DiskStalled, Job
 from p2pfs.store.disks.disk_set import DiskSet
-from p2pfs.store.disks.mounted_disk import Disk
+from p2pfs.store.disks.mounted_disk import Disk, on_each
 from p2pfs.store.packs.pack_check import Checked
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
-Read = Callable[[DiskStore, Multihash, memoryview], int]
-MAX_SPARE_BUFFERS = 16
-RECORDS_PER_JOB = 64
-"""Few enough that a hard disk can seek to each within `disk_timeout`."""
 MAX_ATTEMPTS = 3
 """A block moves once, so the second attempt finds it even if other blocks of its shard keep moving."""
 
@@ -49,7 +40,6 @@ class MultiDiskStore:
 
     def __init__(self, disks: DiskSet) -> None:
         self._disks = disks
-        self._spare_buffers = direct_io.SpareBuffers(MAX_SPARE_BUFFERS)
         self.misplaced = DirtyBlocks()
         """Blocks that were seen on the wrong disks, or on too few. `DiskManager` takes them."""
         self.lost_shards: set[int] = set()
@@ -72,16 +62,9 @@ class MultiDiskStore:
         return self._disks.ranked(shard)[: self._disks.copies(shard).target]
 
     def _likely(self, block: Multihash) -> list[Disk]:
+        if len(self._disks.disks) == 1 and self._disks.data_dir.is_writable:  # there is nothing to choose from
+            return [self._disks.data_dir]
         return list(dict.fromkeys(self._listed(block, self._disks.readable()) + self._targets(block)))
-
-    @staticmethod
-    def _on_each(disks: Iterable[Disk], call: Callable[[DiskStore], T]) -> dict[Disk, T]:
-        """Make a call on several disks in parallel. Return the results of those that respond without an error."""
-        results = {}
-        for disk, job in [(disk, disk.submit(call)) for disk in disks]:
-            with contextlib.suppress(DiskStalled, errors.NoSpace, errors.Refused):
-                results[disk] = job.result()
-        return results
 
     def _attempts(self, shard: int) -> Iterator[None]:
         """Yield once, and again whenever a move in the shard may have hidden a block from the previous attempt."""
@@ -98,7 +81,7 @@ class MultiDiskStore:
         for _ in self._attempts(shard_of(block)):
             disks = self._likely(block)
             indexed = [disk for disk in disks if len(disks) > 1 and (it := disk.store) and block in it.index]
-            results = self._on_each(disks, lambda store: store.has(block, renew))
+            results = on_each(disks, lambda store: store.has(block, renew))
             if any(results.values()):
                 if any(results.get(disk) is False for disk in indexed):
                     self.misplaced.add(block)
@@ -106,28 +89,23 @@ class MultiDiskStore:
         return False
 
     def search(self, block: Multihash) -> bool:
-        """See `BlockStore.search`."""
-        return self.has(block) or any(self._on_each(self._disks.readable(), lambda store: store.has(block)).values())
+        """Like `has`, but also look on disks where the block is not expected. If it is found, `read` finds it too."""
+        disks = self._disks.readable()
+        return self.has(block) or (len(disks) > 1 and any(on_each(disks, lambda store: store.has(block)).values()))
 
     def count_copies(self, block: Multihash) -> int:
         """Return on how many disks the block's file is."""
-        return sum(self._on_each(self._likely(block), lambda store: store.has(block)).values())
+        return sum(on_each(self._likely(block), lambda store: store.has(block)).values())
 
     def _stat_copies(self, block: Multihash) -> dict[Disk, BlockStat]:
         for _ in self._attempts(shard_of(block)):
-            stats = self._on_each(self._likely(block), lambda store: store.stat_block(block))
+            stats = on_each(self._likely(block), lambda store: store.stat_block(block))
         return {disk: it for disk, it in stats.items() if it is not None}
 
     def stat_block(self, block: Multihash) -> BlockStat | None:
         """See `BlockStore.stat_block`. The token is one more than that of the youngest copy; see `discard`."""
         youngest = max(self._stat_copies(block).values(), key=lambda it: it.token, default=None)
         return youngest and BlockStat(youngest.size, youngest.token + 1)
-
-    def size(self, block: Multihash) -> int:
-        """See `BlockStore.size`."""
-        if (info := self.stat_block(block)) is None:
-            raise _not_found(block)
-        return info.size
 
     def read(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.read`. A corrupt copy is an error only if there is no good one."""
@@ -139,7 +117,9 @@ class MultiDiskStore:
 
     def prefetch(self, blocks: Sequence[Multihash], is_final: bool = False) -> None:
         """See `BlockStore.prefetch`."""
-        stores = {disk: store for disk in self._disks.readable() if (store := disk.store)} if len(blocks) > 1 else {}
+        if len(blocks) < 2:
+            return
+        stores = {disk: store for disk in self._disks.readable() if (store := disk.store)}
         for store in stores.values():
             store.prefetch(blocks)
         if is_final:
@@ -155,6 +135,8 @@ class MultiDiskStore:
                 return errors.Busy("a disk does not respond") if listed else _not_found(block)
             return listed[0].submit(lambda store: store.read_many([(block, into)]))
 
+        if sole := self._disks.sole:
+            return sole.read_many(slots)
         readable = self._disks.readable()
         self.prefetch([block for block, _ in slots])
         try:
@@ -173,6 +155,8 @@ class MultiDiskStore:
         return sorted(disks, key=lambda it: (not it.is_readable, targets.index(it) if it in targets else len(targets)))
 
     def _read_any(self, read: Read, block: Multihash, into: memoryview) -> int:
+        if sole := self._disks.sole:
+            return read(sole, block, into)
         check_buffer(into)
         layout.block_name(block)
         for _ in self._attempts(shard_of(block)):
@@ -185,7 +169,8 @@ class MultiDiskStore:
         corrupt: errors.Corrupt | None = None
         for disk in listed + [it for it in targets if it not in listed]:
             try:
-                length = self.read_from(disk, block, into, read)
+                with content_on(disk, block, read) as data:
+                    into[: (length := len(data))] = data
             except errors.Corrupt as error:
                 corrupt = error
             except (DiskStalled, errors.NotFound, errors.NoSpace, errors.Refused):
@@ -201,23 +186,14 @@ class MultiDiskStore:
             raise corrupt
         return None
 
-    def read_from(self, disk: Disk, block: Multihash, into: memoryview, read: Read = DiskStore.read) -> int:
-        """Read a block from one disk. Raises DiskStalled, and as `read` does."""
-        with self._content(disk, block, read) as data:
-            into[: len(data)] = data
-            return len(data)
-
-    @contextlib.contextmanager
-    def _content(self, disk: Disk, block: Multihash, read: Read, is_patient: bool = False) -> Iterator[memoryview]:
-        with self._spare_buffers.borrowed() as buffer:
-            yield buffer[: disk.submit(lambda store: read(store, block, buffer), is_patient=is_patient).result()]
-
     def verify(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.verify`. Raises Busy if a disk hangs."""
+        if sole := self._disks.sole:
+            return sole.verify(block, into)
         lengths, corrupt = [], None
         for disk in self._listed(block, self._disks.readable()):
             try:
-                with self._content(disk, block, DiskStore.verify, is_patient=True) as data:
+                with content_on(disk, block, DiskStore.verify, is_patient=True) as data:
                     into[: len(data)] = data
                     lengths.append(len(data))
             except errors.NotFound:
@@ -244,22 +220,20 @@ class MultiDiskStore:
         for number, disk in enumerate(disks := self._disks.readable()):
             if (store := disk.store) and store.packs.ids(shard):
                 for step in disk.steps(lambda it: it.verify_packs(shard)):
-                    seen = set[Multihash]().union(*(self.held_by(it, step.intact) for it in disks[:number]))
+                    seen = set[Multihash]().union(*(held_by(it, step.intact) for it in disks[:number]))
                     yield step._replace(intact={it: data for it, data in step.intact.items() if it not in seen})
 
     def _list(
         self, shard: int, call: Callable[[DiskStore, int], Iterable[Multihash]], only_files: bool = False
     ) -> list[Multihash]:
-        jobs = [
-            (disk, disk.submit(lambda it: call(it, shard), is_long=True))
-            for disk in self._disks.readable() if disk.may_have(shard, only_files)
-        ]
+        disks = [disk for disk in self._disks.readable() if disk.may_have(shard, only_files)]
+        listings = on_each(disks, lambda it: call(it, shard), is_long=True)
         blocks: list[Multihash] = []
-        for disk, job in jobs:
-            try:
-                blocks += job.result()
-            except (DiskStalled, errors.NoSpace, errors.Refused):
-                blocks += ((store := disk.store) and store.index.blocks(shard)) or ()
+        for disk in disks:
+            if disk in listings:
+                blocks += listings[disk]
+            elif store := disk.store:
+                blocks += store.index.blocks(shard) or ()
         if blocks:
             self.misplaced.shards.add(shard)  # the listing may have corrected an index
         return list(dict.fromkeys(blocks))
@@ -268,85 +242,63 @@ class MultiDiskStore:
         """See `BlockStore.indexed`."""
         blocks: set[Multihash] = set()
         for _ in self._attempts(shard):
-            blocks.update(*(self.indexed_on(disk, shard) for disk in self._disks.readable()))
+            blocks.update(*(indexed_on(disk, shard) for disk in self._disks.readable()))
         return blocks
-
-    @staticmethod
-    def indexed_on(disk: Disk, shard: int) -> set[Multihash]:
-        """Return the blocks of a shard on one disk. It has none if it would have to be listed, and cannot be."""
-        if (store := disk.store) is None:
-            return set()
-        if store.index.is_complete and (blocks := store.index.blocks(shard)) is not None:
-            return blocks
-        try:
-            return disk.submit(lambda it: it.indexed(shard), is_long=True).result()
-        except (DiskStalled, errors.NoSpace, errors.Refused):
-            return set()
 
     def indexed_among(self, blocks: Collection[Multihash]) -> set[Multihash]:
         """Like `indexed`, for some blocks."""
         absent = set(blocks)
         for disk in self._disks.readable():
-            absent -= self.held_by(disk, absent)
+            absent -= held_by(disk, absent)
         return set(blocks) - absent
-
-    def held_by(self, disk: Disk, blocks: Collection[Multihash]) -> set[Multihash]:
-        """Like `indexed_on`, for some blocks."""
-        if (store := disk.store) is not None:
-            indexed = store.index.among(blocks)
-            if store.index.is_complete:
-                return indexed
-        return self._on_each([disk], lambda it: set(filter(it.has, blocks))).get(disk, set())
 
     def occupied_shards(self, is_listing: bool = False) -> set[int]:
         """See `BlockStore.occupied_shards`."""
-        return set().union(*(self.occupied_on(disk, is_listing) for disk in self._disks.readable()))
-
-    @staticmethod
-    def occupied_on(disk: Disk, is_listing: bool = False) -> set[int]:
-        """Like `occupied_shards`, for one disk. One that cannot be listed may have blocks anywhere."""
-        if (store := disk.store) is None:
-            return set()
-        shards = store.index.shards()
-        if store.index.is_complete and not is_listing:
-            return shards
-        try:
-            return disk.submit(lambda it: it.occupied_shards(is_listing), is_long=True).result()
-        except (DiskStalled, errors.NoSpace, errors.Refused):
-            return set(range(SHARDS))
+        return set().union(*(occupied_on(disk, is_listing) for disk in self._disks.readable()))
 
     def reflink_into(self, block: Multihash, fd: int, offset: int) -> bool:
-        """See `BlockStore.reflink_into`. Never, because a stalled job must not write to the caller's file later."""
-        return False
+        """See `BlockStore.reflink_into`. Not in a disk's queue: a stalled job would write to the file later."""
+        return sole.reflink_into(block, fd, offset) if (sole := self._disks.sole) else False
 
     # --- writes --------------------------------------------------------------------------------------
 
     def clone_range(self, fd: int, offset: int, size: int) -> Clone | None:
-        """See `BlockStore.clone_range`. Never, because the disk depends on a hash that is not known yet."""
-        return None
+        """See `BlockStore.clone_range`. Not with a choice of disks, which depends on a hash that is not known yet."""
+        return sole.clone_range(fd, offset, size) if (sole := self._disks.sole) else None
 
     def put(
         self, block: Multihash, data: memoryview, is_verified: bool = False, clone: Clone | None = None, copies: int = 0
     ) -> int | None:
         """See `BlockStore.put`."""
-        (outcome,) = self.put_many([(block, data)], is_verified, copies)
+        (outcome,) = self.put_many([(block, data)], is_verified, clone, copies)
         if isinstance(outcome, errors.P2pfsError):
             raise outcome
         return outcome
 
     def put_many(
-        self, blocks: Sequence[tuple[Multihash, memoryview]], is_verified: bool = False, copies: int = 0
+        self, blocks: Sequence[tuple[Multihash, memoryview]], is_verified: bool = False, clone: Clone | None = None,
+        copies: int = 0,
     ) -> list[PutResult]:
         """See `BlockStore.put_many`. A disk that is full, fails or stalls is replaced by the next in rank.
 
         `copies` replaces the number of copies that the blocks' shards get.
         """
+        if sole := self._disks.sole:
+            return sole.put_many(blocks, is_verified, clone)
         for store in filter(None, (disk.store for disk in self._disks.disks)) if len(blocks) > 1 else ():
             store.index.prefetch(block for block, _ in blocks)
         refusals, stamp = invalid_puts(blocks, is_verified), stamp_ns()
-        plans = [refusal or plan_write(self._disks, *it, copies) for it, refusal in zip(blocks, refusals, strict=True)]
+        plans = [refusal or self._plan_write(*it, copies) for it, refusal in zip(blocks, refusals, strict=True)]
         write_copies([it for it in plans if isinstance(it, CopyWrite)], stamp)
         return [self._outcome(it, stamp) if isinstance(it, CopyWrite) else it for it in plans]
+
+    def _plan_write(self, block: Multihash, data: memoryview, copies: int) -> CopyWrite:
+        disks, shard = self._disks, shard_of(block)
+        holders = [disk for disk in disks.disks if (store := disk.store) and block in store.index]
+        # Prefer the disks that already have the block: `Rebalancer` moves it if necessary.
+        order = sorted(disks.preferred(shard, holders), key=lambda it: it not in holders)
+        order += [it for it in disks.ranked(shard) if it not in order]  # a small block may still fit
+        return CopyWrite(block, data, order, copies or disks.copies(shard).target)
 
     def _outcome(self, write: CopyWrite, stamp: int) -> PutResult:
         shard, holders = shard_of(write.block), write.holders
@@ -361,7 +313,7 @@ class MultiDiskStore:
             if len(holders) < write.target and len(holders) < self._disks.active_count():
                 self.short_write_at = time.monotonic()
             return None if write.existing else stamp
-        self._on_each(write.created, lambda store: store.discard(write.block, stamp))
+        on_each(write.created, lambda store: store.discard(write.block, stamp))
         reason = write.errors[0] if write.errors else "see `p2pfs-cli disk ls`"
         return errors.NoSpace(f"{len(holders)} of the {needed} disks needed took the block: {reason}")
 
@@ -378,74 +330,16 @@ class MultiDiskStore:
         results: dict[Disk, bool] = {}
         for disk, it in copies.items():
             if all(results.values()):  # a renewal keeps the other copies, but a disk that refuses does not
-                results |= self._on_each([disk], methodcaller("discard", block, it.token))
+                results |= on_each([disk], methodcaller("discard", block, it.token))
         if sum(results.values()) < len(copies):
             self.misplaced.add(block)
         return 0 < sum(results.values()) == len(copies)
 
-    def delete(self, block: Multihash) -> bool:
-        """See `BlockStore.delete`."""
-        return any(self._on_each(self._disks.readable(), lambda store: store.delete(block)).values())
-
-    # --- the copy on one disk ------------------------------------------------------------------------
-
-    def _with_id(self, id: str) -> list[Disk]:
-        return [it for it in self._disks.readable() if it.id == id]
-
-    def stat_on(self, disk_id: str, block: Multihash) -> BlockStat | None:
-        """Like `stat_block`. The result is also None if the disk does not answer."""
-        return next(iter(self._on_each(self._with_id(disk_id), lambda store: store.stat_block(block)).values()), None)
-
-    def stat_all_on(self, disk: Disk, blocks: Collection[Multihash]) -> dict[Multihash, BlockStat]:
-        """Like `stat_on`, for a few blocks. Those that are absent are left out."""
-        packed = self._for_packed(disk, blocks, DiskStore.stat_block) if disk.is_readable else {}
-        return {block: info for block in blocks if (info := packed.get(block) or self.stat_on(disk.id, block))}
-
-    def read_all_intact(self, disk: Disk, blocks: Collection[Multihash]) -> dict[Multihash, bytes]:
-        """Like `read_intact`, for a few blocks. Those that are absent or corrupt are left out."""
-        packed = self._for_packed(disk, blocks, lambda store, block: store.packs.read_intact(block))
-        contents = {block: packed.get(block) or self.read_intact(disk, block) for block in blocks}
-        return {block: bytes(data) for block, data in contents.items() if data is not None}
-
-    def _for_packed(
-        self, disk: Disk, blocks: Collection[Multihash], call: Callable[[DiskStore, Multihash], T]
-    ) -> dict[Multihash, T]:
-        """Packed blocks share a job. Files do not, or a busy hard disk would seem to hang."""
-        if (store := disk.store) is None or not store.index.packs.states:
-            return {}
-        store.index.prefetch(blocks)
-        disks = [disk] if (packed := list(filter(store.index.place, blocks))) else []
-        return self._on_each(disks, lambda it: {block: call(it, block) for block in packed}).get(disk, {})
-
-    def confirm_on(self, disk_id: str, blocks: Collection[Multihash]) -> set[Multihash]:
-        """Renew some copies, and return those that are intact on the device."""
-        intact: set[Multihash] = set()
-        for disk in self._with_id(disk_id):
-            renewed = [it for it in blocks if self._on_each([disk], methodcaller("has", it, renew=True)).get(disk)]
-            for first in range(0, len(renewed), RECORDS_PER_JOB):
-                batch = renewed[first : first + RECORDS_PER_JOB]
-                intact.update(*self._on_each([disk], functools.partial(_intact_records, batch)).values())
-            intact.update(
-                [it for it in renewed if it not in intact and self.read_intact(disk, it, DiskStore.verify) is not None]
-            )
-        return intact
-
-    def read_intact(self, disk: Disk, block: Multihash, read: Read = DiskStore.read) -> bytes | None:
-        """Return the content of a copy, or None if it is absent or corrupt."""
-        try:
-            with self._content(disk, block, read) as data:
-                return bytes(data)
-        except errors.Corrupt as error:
-            metrics.BLOCKS_CORRUPT.inc()
-            log.warning("%s", error)
-        except (DiskStalled, errors.P2pfsError):
-            pass
-        return None
-
     def discard_from(self, disk_id: str, block: Multihash, token: int) -> bool:
         """Like `discard`, with a token from `stat_on`. A lookup that runs meanwhile still finds the other copies."""
         self._move_versions[shard_of(block)] = object()
-        return any(self._on_each(self._with_id(disk_id), methodcaller("discard", block, token)).values())
+        disk = self._disks.with_id(disk_id)
+        return disk is not None and any(on_each([disk], methodcaller("discard", block, token)).values())
 
     # --- usage ---------------------------------------------------------------------------------------
 
@@ -464,6 +358,8 @@ class MultiDiskStore:
 
     def recount(self) -> Usage:
         """See `BlockStore.recount`."""
+        if sole := self._disks.sole:
+            return sole.recount()
         for job in [disk.start_recount() for disk in self._disks.readable()]:
             with contextlib.suppress(DiskStalled, errors.NoSpace, errors.Refused):  # that disk retries by itself
                 job.result()
@@ -482,8 +378,8 @@ class MultiDiskStore:
         return bool(self.lost_shards) or any(store.index.lost_shards for store in self._stores())
 
     def check_index(self) -> bool:
-        """See `BlockStore.check_index`. Each disk checks and rebuilds its own."""
-        return True
+        """See `BlockStore.check_index`. The check of a disk includes its index, but a sole disk has no such check."""
+        return sole.check_index() if (sole := self._disks.sole) else True
 
     def stop_recount(self) -> None:
         """See `BlockStore.stop_recount`."""
@@ -502,7 +398,8 @@ class MultiDiskStore:
         self, disks: list[Disk], call: Callable[[DiskStore], int], as_checked: Callable[[Disk], int]
     ) -> dict[Disk, int]:
         """Where disks may sleep, their last check has to do, or whoever watches the node would keep them awake."""
-        return {it: as_checked(it) for it in disks} if self._disks.sleep.is_enabled else self._on_each(disks, call)
+        checked = {disk: as_checked(disk) for disk in disks if disk.may_sleep}
+        return checked | on_each((disk for disk in disks if disk not in checked), call)
 
     def fault(self) -> str:
         """See `BlockStore.fault`. Single disks do not count, as long as `data_dir` and one of them work."""
@@ -522,10 +419,6 @@ class MultiDiskStore:
         """See `BlockStore.close`."""
         self._disks.close()
         self._primary.close()
-
-
-def _intact_records(blocks: Collection[Multihash], store: DiskStore) -> set[Multihash]:
-    return store.packs.intact(blocks)
 
 
 def _not_found(block: Multihash) -> errors.NotFound:

@@ -13,11 +13,20 @@ from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.repair.removal import Proposal
 from p2pfs.store.blocks.store_interface import BlockStat
 from p2pfs.store.dirty_blocks import DirtyBlocks, Scope
-from p2pfs.store.disks.disk_copies import Copy, copy_blocks, surplus_of, write_copies
+from p2pfs.store.disks.disk_copies import (
+    Copy,
+    copy_blocks,
+    copy_contents,
+    held_by,
+    indexed_on,
+    occupied_on,
+    stat_all_on,
+    stat_on,
+    surplus_of,
+)
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.mounted_disk import Disk
-from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.registry import DRAINED, DRAINING
 
 log = logging.getLogger(__name__)
@@ -114,9 +123,8 @@ class _Moving:
 class Rebalancer:
     """Plans moves, and makes their new copies. Thread-safe; calls block."""
 
-    def __init__(self, disks: DiskSet, store: MultiDiskStore, needs: Needs) -> None:
+    def __init__(self, disks: DiskSet, needs: Needs) -> None:
         self._disks = disks
-        self._store = store
         self._needs = needs
         self._first_disks: dict[int, list[Disk]] = {}
 
@@ -125,12 +133,12 @@ class Rebalancer:
 
     def occupied_shards(self) -> set[int]:
         """Return the shards that may have blocks."""
-        return set().union(*map(self._store.occupied_on, self._disks.disks))
+        return set().union(*map(occupied_on, self._disks.disks))
 
     def plan(self, shard: int) -> ShardPlan:
         """Compare the blocks of a shard with where they belong. Only those that a pin needs get more copies."""
-        held_by = functools.partial(self._store.indexed_on, shard=shard)
-        return self._plan(shard, held_by, self._needs.exceptions(shard), self._needs.replicated)
+        blocks_on = functools.partial(indexed_on, shard=shard)
+        return self._plan(shard, blocks_on, self._needs.exceptions(shard), self._needs.replicated)
 
     def plans(self, scope: Scope) -> dict[int, ShardPlan]:
         """Like `plan`, for several shards or parts of them."""
@@ -144,7 +152,7 @@ class Rebalancer:
         all_replicated = functools.cache(lambda: set(self._needs.replicated(single, exceptions)))
         single = set[Multihash]().union(*filter(None, scope.values()))
         exceptions = self._needs.exceptions(single)
-        held = {disk: self._store.held_by(disk, single) for disk in self._disks.disks if single}
+        held = {disk: held_by(disk, single) for disk in self._disks.disks if single}
         return {shard: self.plan(shard) if it is None else plan_some(shard, it) for shard, it in scope.items()}
 
     def moves_of(self, blocks: Collection[Multihash]) -> list[Move]:
@@ -155,7 +163,7 @@ class Rebalancer:
 
     def lacking(self, blocks: Collection[Multihash]) -> list[Multihash]:
         """Return those of the blocks that one of their shard's first disks lacks. This is much quicker than a plan."""
-        held = {disk: self._store.held_by(disk, blocks) for disk in self._disks.disks}
+        held = {disk: held_by(disk, blocks) for disk in self._disks.disks}
         for shard in set(map(shard_of, blocks)) - self._first_disks.keys():
             self._first_disks[shard] = self._disks.ranked(shard)[: self._disks.copies(shard).target]
         return [it for it in blocks if any(it not in held.get(disk, ()) for disk in self._first_disks[shard_of(it)])]
@@ -164,15 +172,15 @@ class Rebalancer:
         """Make only the new copies of these moves, from verified contents. Returns the bytes written."""
         targets = {it: self._candidates(it, it.holders)[: it.copies] for it in reversed(moves)}
         copies = [Copy(it.block, (), [disk for disk in to if disk not in it.holders]) for it, to in targets.items()]
-        return sum(sum(it.values()) for it in write_copies(self._store, copies, contents).values())
+        return sum(sum(it.values()) for it in copy_contents(copies, contents).values())
 
-    def _plan(self, shard: int, held_by: Held, exceptions: Mapping[Multihash, int], replicated: Filter) -> ShardPlan:
+    def _plan(self, shard: int, blocks_on: Held, exceptions: Mapping[Multihash, int], replicated: Filter) -> ShardPlan:
         ranked = self._disks.ranked(shard)
         readable = set(self._disks.readable())
         moves: list[Move] = []
         short, single, unsettled, has_unpinned = 0, 0, set[Multihash](), False
         everywhere: set[Multihash] = set()
-        for disks, wanted, blocks in self._groups(shard, held_by, ranked, exceptions):
+        for disks, wanted, blocks in self._groups(shard, blocks_on, ranked, exceptions):
             available = readable.intersection(disks)
             removable = {it for it in available if not it.fault}
             if not wanted:
@@ -208,12 +216,12 @@ class Rebalancer:
         return bool(len(targets) == move.copies and removable - targets) or not targets.issubset(move.holders)
 
     def _groups(
-        self, shard: int, held_by: Held, ranked: list[Disk], exceptions: Mapping[Multihash, int]
+        self, shard: int, blocks_on: Held, ranked: list[Disk], exceptions: Mapping[Multihash, int]
     ) -> Iterator[tuple[tuple[Disk, ...], int, list[Multihash]]]:
         """Group a shard's blocks by the disks that have them and the copies they need, which are 0 in a stripe."""
         wanted = self._capped(self._disks.copies(shard).target)
         is_simple = ranked and not ranked[0].fill.pressure() and max(wanted, *exceptions.values(), 1) == 1
-        for disks, blocks in self._by_holders(held_by, ranked[0] if is_simple else None).items():
+        for disks, blocks in self._by_holders(blocks_on, ranked[0] if is_simple else None).items():
             if not exceptions:
                 yield disks, wanted, list(blocks)
                 continue
@@ -222,11 +230,11 @@ class Rebalancer:
                 by_copies[exceptions.get(block, wanted)].append(block)
             yield from ((disks, count and self._capped(count), it) for count, it in by_copies.items())
 
-    def _by_holders(self, held_by: Held, only_target: Disk | None) -> dict[tuple[Disk, ...], Collection[Multihash]]:
+    def _by_holders(self, blocks_on: Held, only_target: Disk | None) -> dict[tuple[Disk, ...], Collection[Multihash]]:
         """Group a shard's blocks by the disks that have them. The result is empty if only `only_target` has any."""
-        held = {disk: blocks for disk in self._disks.disks if disk is not only_target and (blocks := held_by(disk))}
+        held = {disk: blocks for disk in self._disks.disks if disk is not only_target and (blocks := blocks_on(disk))}
         if held and only_target is not None:
-            held[only_target] = held_by(only_target)
+            held[only_target] = blocks_on(only_target)
         groups: dict[tuple[Disk, ...], set[Multihash]] = {(): set().union(*held.values())}
         for disk, blocks in held.items():
             groups = {
@@ -239,7 +247,7 @@ class Rebalancer:
         """Take a batch from `pending`, which other threads may share, and copy it to the disks where it belongs."""
         batch = self._take(pending, max_blocks, cutoff_ns)
         while copies := [Copy(it.block, it.holders, targets) for it in batch if (targets := it.next_targets())]:
-            written = copy_blocks(self._store, copies)
+            written = copy_blocks(copies)
             for it in batch:
                 it.written |= written.get(it.block, {})
         return Moved(
@@ -261,12 +269,12 @@ class Rebalancer:
                 if (store := disk.store) and (place := store.index.place(move.block)):
                     packed[disk].append(move.block)
                     sizes.append(place.size)
-                elif info := self._store.stat_on(disk.id, move.block):
+                elif info := stat_on(disk, move.block):
                     stats[disk][move.block] = info
                     sizes.append(info.size)
             size += max(sizes)
         for disk, blocks in packed.items():
-            stats[disk] |= self._store.stat_all_on(disk, blocks)
+            stats[disk] |= stat_all_on(disk, blocks)
         holders = {it: {disk: info for disk in it.holders if (info := stats[disk].get(it.block))} for it in moves}
         return [_Moving(move, it, self._candidates(move, it), cutoff_ns) for move, it in holders.items()]
 

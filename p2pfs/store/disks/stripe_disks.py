@@ -10,6 +10,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import functools
+import itertools
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
@@ -20,12 +21,9 @@ from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.blocks.direct_io import SpareBuffers
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.store_interface import invalid_puts
-from p2pfs.store.disks.copy_writes import CopyWrite, write_copies
-from p2pfs.store.disks.disk_copies import Copy, copy_blocks, surplus_of
-from p2pfs.store.disks.disk_queue import DiskStalled
+from p2pfs.store.disks.disk_copies import Copy, CopyWrite, copy_blocks, held_by, stat_on, surplus_of, write_copies
 from p2pfs.store.disks.disk_set import DiskSet
-from p2pfs.store.disks.mounted_disk import Disk
-from p2pfs.store.disks.multi_store import MultiDiskStore
+from p2pfs.store.disks.mounted_disk import DATA_DIR_ID, Disk, on_each
 
 LOOKUPS_PER_JOB = 64
 """File lookups per disk job: few enough that a hard disk finishes them within `disk_timeout`."""
@@ -58,11 +56,10 @@ class Arranged(NamedTuple):
 
 
 class StripeDisks:
-    """Places, finds and moves the blocks of stripes on a node with several disks. Thread-safe; calls block."""
+    """Places, finds and moves the blocks of stripes on the disks of a node. Thread-safe; calls block."""
 
-    def __init__(self, disks: DiskSet, store: MultiDiskStore) -> None:
+    def __init__(self, disks: DiskSet) -> None:
         self._disks = disks
-        self._store = store
 
     def holders(self, block: Multihash) -> list[Disk]:
         """Return the readable disks whose index lists the block. Only a disk with an incomplete index is accessed."""
@@ -70,12 +67,18 @@ class StripeDisks:
             block in store.index or (not store.index.is_complete and _lookup(disk, [block], False))
         )]
 
+    def locate_indexed(self, blocks: Sequence[Multihash]) -> list[list[str]]:
+        """Return the ids of the disks whose index lists each block."""
+        held = {disk.id: held_by(disk, blocks) for disk in self._disks.readable()}
+        return [[id for id in held if block in held[id]] for block in blocks]
+
     def locate(self, blocks: Sequence[Multihash], renew: bool) -> list[list[str]]:
         """Return the ids of the disks that have each block's file."""
         found: dict[Multihash, list[str]] = {block: [] for block in blocks}
         for disk in self._disks.readable():
             if (store := disk.store) is not None:
-                listed = [block for block in found if not store.index.is_complete or block in store.index]
+                trusts_index = store.index.is_complete and not disk.is_sole  # it only serves to choose among disks
+                listed = [block for block in found if not trusts_index or block in store.index]
                 for block in _lookup(disk, listed, renew):
                     found[block].append(disk.id)
         return [found[block] for block in blocks]
@@ -90,6 +93,11 @@ class StripeDisks:
         def read(into: Mapping[Multihash, memoryview], store: DiskStore) -> list[tuple[Multihash, memoryview]]:
             return [(block, buffer[: store.read_unchecked(block, buffer)]) for block, buffer in into.items()]
 
+        if sole := self._disks.sole:
+            with buffers.borrowed() as buffer:
+                for block in itertools.chain(*groups):
+                    use(block, buffer[: sole.read_unchecked(block, buffer)])
+            return
         by_disk: dict[Disk, dict[Multihash, memoryview]] = collections.defaultdict(dict)
         with contextlib.ExitStack() as stack:
             for disk, block in (it for group in groups for it in self._find_group(group)):
@@ -117,6 +125,9 @@ class StripeDisks:
                 taken += sorted(unconstrained(other), key=taken.count)[:1]
             return sorted(unconstrained(block), key=taken.count)
 
+        if sole := self._disks.sole:
+            tokens = sole.put_many([it[:2] for it in blocks], is_verified)
+            return [it if isinstance(it, errors.P2pfsError) else Placed(DATA_DIR_ID, it) for it in tokens]
         unconstrained, stamp = functools.cache(self._write_order), stamp_ns()
         refusals = invalid_puts([it[:2] for it in blocks], is_verified)
         for store in filter(None, (disk.store for disk in self._disks.readable())) if not any(refusals) else ():
@@ -187,7 +198,7 @@ class StripeDisks:
             keep = self._needed(groups, copies, holders, is_balanced=False)
         written: dict[Multihash, dict[Disk, int]] = {}
         for block, disks in keep.items():  # they are large, so only one is held in memory
-            written |= copy_blocks(self._store, [Copy(block, holders[block], disks.difference(holders[block]))])
+            written |= copy_blocks([Copy(block, holders[block], disks.difference(holders[block]))])
         is_copied = all(disks and disks.issubset(self.holders(block)) for block, disks in keep.items())
         is_final = is_copied and keep == final and all(disk.is_writable for disks in keep.values() for disk in disks)
         done = [block for block in copies if is_copied and block in keep]
@@ -197,7 +208,7 @@ class StripeDisks:
     def _may_move(self, targets: Mapping[Multihash, set[Disk]], holders: Holders, cutoff_ns: int) -> bool:
         moving = [block for block, disks in targets.items() if not disks.issubset(holders[block])]
         old = [(disk, block) for block in moving for disk in holders[block] if disk not in targets[block]]
-        stats = (self._store.stat_on(disk.id, block) for disk, block in old if disk.is_writable)
+        stats = (stat_on(disk, block) for disk, block in old if disk.is_writable)
         return all(it is None or it.token <= cutoff_ns for it in stats)
 
     def _needed(
@@ -253,7 +264,8 @@ def _lookup(disk: Disk, blocks: Sequence[Multihash], renew: bool) -> list[Multih
         return [block for block in batch if store.has(block, renew)]
 
     found: list[Multihash] = []
-    with contextlib.suppress(DiskStalled, errors.NoSpace, errors.Refused):
-        for first in range(0, len(blocks), LOOKUPS_PER_JOB):
-            found += disk.submit(functools.partial(existing, blocks[first : first + LOOKUPS_PER_JOB])).result()
+    for first in range(0, len(blocks), LOOKUPS_PER_JOB):
+        if not (answers := on_each([disk], functools.partial(existing, blocks[first : first + LOOKUPS_PER_JOB]))):
+            break
+        found += answers[disk]
     return found

@@ -170,7 +170,7 @@ class MetadataCopier:
     def flush(self, names: Collection[str] = (*JOURNALS, *SMALL_FILES), timeout_s: float = FLUSH_TIMEOUT_S) -> str:
         """Wait until the copies have these files as they are now. Returns a disk that lacks one in the end, or ""."""
         end = time.monotonic() + timeout_s
-        while self._disks.is_used and (sources := self._read_sources()) is not None:
+        while (sources := self._read_sources()) is not None:
             self.step(is_shared=False)
             behind = self._unread()
             behind += [it for it in self._choose() if it.copied is None or self._changes(it, sources) & {*names}]

@@ -126,7 +126,7 @@ class PackStore:
 
         return self._look_up(find, block if is_final else None)
 
-    def remove(self, block: Multihash, token: int | None) -> bool | None:
+    def remove(self, block: Multihash, token: int) -> bool | None:
         """See `Records.remove`."""
         return self._look_up(lambda: self._records.remove(block, token))
 

@@ -148,15 +148,15 @@ class Records:
         with self.lock:
             return self.index.renew(block)
 
-    def remove(self, block: Multihash, token: int | None) -> bool | None:
-        """Remove a block if its lease is `token`, or that is None. Returns None if it is not packed.
+    def remove(self, block: Multihash, token: int) -> bool | None:
+        """Remove a block if its lease is `token`. Returns None if it is not packed.
 
         The caller must hold the block's lock.
         """
         with self.lock:
             if self.probe(block) is None or (place := self.index.place(block)) is None:
                 return None
-            if token is not None and token != self.index.lease_ns(block):
+            if token != self.index.lease_ns(block):
                 return False
             self._mark(block, place)
             self.removed_bytes += record_bytes(block, place.size)

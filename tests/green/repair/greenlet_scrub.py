@@ -21,6 +21,9 @@ from p2pfs.store import datadir
 from p2pfs.store.blocks import scrub_state
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.datadir import prepare_data_dir
+from p2pfs.store.disks.disk_set import DiskSet
+from p2pfs.store.disks.multi_store import MultiDiskStore
+from tests.unit.store.disks.machine import without_packs
 
 DAY_S = 86_400.0
 BLOCKS = [b"block %d" % number for number in range(40)]
@@ -29,8 +32,9 @@ NAMES = [multihash(SHA2_256, data) for data in BLOCKS]
 
 @pytest.fixture
 def local(tmp_path: Path) -> Iterator[LocalStore]:
+    without_packs(tmp_path)  # these tests damage files
     prepare_data_dir(tmp_path)
-    local = LocalStore(DiskStore(tmp_path), 2)
+    local = LocalStore(MultiDiskStore(DiskSet(str(tmp_path), DiskStore(tmp_path), "me")), 2)
     for name, data in zip(NAMES, BLOCKS, strict=True):
         local.put(name, memoryview(data))
     yield local

@@ -40,7 +40,7 @@ def test_surplus_copies_are_proposed_although_another_stripe_of_a_leaf_has_a_sub
         machine.store.put(leaf := multihash(SHA2_256, data), memoryview(data))
         here = SimpleNamespace(
             disks=machine.disks,
-            several_disks=StripeDisks(machine.disks, machine.store), local=SimpleNamespace(run=lambda f, *a: f(*a)),
+            on_disks=StripeDisks(machine.disks), local=SimpleNamespace(run=lambda f, *a: f(*a)),
             index=SimpleNamespace(containing=lambda _: [IndexedStripe(it, True) for it in planned]),
         )
         cluster = SimpleNamespace(id=ME, order=lambda _: tuple(topology.hosts))

@@ -16,6 +16,8 @@ from p2pfs.core.protocol import wire
 from p2pfs.node.disks.block_counter import BlockCounter
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.store.disks.disk_set import DiskSet
+from p2pfs.store.disks.multi_store import MultiDiskStore
 
 DATA = memoryview(bytes(range(256)) * 300)
 BLOCK = multihash(SHA2_256, DATA)
@@ -41,7 +43,7 @@ class RecountHarness:
             begin()
 
         store._recount._sizes, store._space.begin_count = wait_for, begin_count
-        self.local = LocalStore(store, THREADS)
+        self.local = LocalStore(MultiDiskStore(DiskSet(str(folder), store, "me")), THREADS)
         self.group = green.Group("puts")
         self.stored = 0
 

@@ -12,6 +12,7 @@ from p2pfs.store import datadir
 from p2pfs.store.blocks import blockfile, shard_folders
 from p2pfs.store.blocks.block_locks import BlockLocks
 from p2pfs.store.blocks.disk_store import DiskStore
+from tests.contract.deletion import delete
 
 DATA = memoryview(b"contended")
 BLOCK = multihash(SHA2_256, DATA)
@@ -127,7 +128,7 @@ def test_a_count_waits_for_a_change_that_is_under_way(
         real(path)
 
     store.put(BLOCK, DATA)
-    store.delete(BLOCK)
+    delete(store, BLOCK)
     monkeypatch.setattr(blockfile, "sync_folder", sync_later)
     settle = BlockLocks.wait_for_shard
 
@@ -154,7 +155,7 @@ def test_put_syncs_directory_made_by_another_thread(
     monkeypatch.setattr(shard_folders, "sync_folder", synced.append)
     assert store.put(BLOCK, DATA)
     assert synced == [str(blocks)]
-    assert store.delete(BLOCK) and store.put(BLOCK, DATA)
+    assert delete(store, BLOCK) and store.put(BLOCK, DATA)
     assert synced == [str(blocks)], "once is enough"
 
 

@@ -76,7 +76,7 @@ class Machine:
 
     def rebalance(self, blocks, cutoff_ns=NOW_NS) -> int:
         """Return the number of blocks that were moved or copied."""
-        rebalancer = Rebalancer(self.disks, self.store, self)
+        rebalancer = Rebalancer(self.disks, self)
         moves = [move for shard in {*map(shard_of, blocks)} for move in rebalancer.plan(shard).moves]
         pending, surplus = moves[::-1], []
         while pending:

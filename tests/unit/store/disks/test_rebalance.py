@@ -5,8 +5,10 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import shard_of
+from p2pfs.store.disks import multi_store
 from p2pfs.store.disks.disk_set import Copies
 from p2pfs.store.disks.rebalance import Rebalancer
+from tests.contract.deletion import delete
 
 pytestmark = pytest.mark.parametrize("start", ["files", "packs"], indirect=True)
 
@@ -38,7 +40,7 @@ def test_a_block_that_moves_during_a_lookup_is_found(draining, monkeypatch, look
     machine, block, _ = draining
     monkeypatch.setattr(machine.store, "_targets", lambda block: [])  # as when it moves to a disk of lower rank
     once_before(
-        monkeypatch, machine.store, "read_from" if lookup == "read" else "_on_each", lambda: machine.rebalance([block])
+        monkeypatch, multi_store, "content_on" if lookup == "read" else "on_each", lambda: machine.rebalance([block])
     )
     assert getattr(machine if lookup == "read" else machine.store, lookup)(block)
 
@@ -89,7 +91,7 @@ def test_a_move_that_cannot_complete_does_not_renew_the_block(start, monkeypatch
     machine = start(2, copies=2)
     (block,) = machine.put(1)
     store = machine.disk(machine.paths[0]).store
-    store.delete(block)
+    delete(store, block)
     monkeypatch.setattr(store, "put_many", refuse)
     token = machine.store.stat_block(block).token
     assert machine.rebalance([block]) == 1
@@ -103,7 +105,7 @@ def test_blocks_stay_on_a_draining_disk_while_the_others_are_full(draining):
     machine.check()
     assert machine.rebalance([block]) == 0
     assert sorted(machine.states()) == ["draining", "full"]
-    assert not Rebalancer(machine.disks, machine.store, machine).plan(shard_of(block)).is_settled
+    assert not Rebalancer(machine.disks, machine).plan(shard_of(block)).is_settled
 
 
 def test_a_lookup_that_misses_one_copy_schedules_its_repair(start):
@@ -133,7 +135,7 @@ def test_a_block_that_no_pin_needs_gets_no_further_copy_and_loses_none(start):
     machine.store.has(short)
     machine.store.put(surplus, memoryview(machine.read(surplus)), copies=3)
     assert machine.rebalance([short, surplus]) == 0
-    plan = Rebalancer(machine.disks, machine.store, machine).plan(shard_of(short))
+    plan = Rebalancer(machine.disks, machine).plan(shard_of(short))
     assert (plan.short_blocks, plan.has_unpinned) == (0, True)
     machine.is_pinned = True
     machine.rebalance([short, surplus])

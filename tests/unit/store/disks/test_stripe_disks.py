@@ -11,7 +11,7 @@ from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.core.repair.removal import Hold
 from p2pfs.store.blocks.direct_io import AlignedCopies
-from p2pfs.store.disks import copy_writes
+from p2pfs.store.disks import disk_copies
 from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.stripe_disks import Placed, StripeBlock, StripeDisks
 from tests.unit.store.disks.machine import NOW_NS
@@ -32,7 +32,7 @@ def write(disk, block, data):
 
 def arrange(machine, blocks, cutoff_ns=NOW_NS):
     """Return the bytes that were written, and whether nothing is left to do."""
-    arranged = StripeDisks(machine.disks, machine.store).arrange([list(blocks)], dict.fromkeys(blocks, 0), cutoff_ns)
+    arranged = StripeDisks(machine.disks).arrange([list(blocks)], dict.fromkeys(blocks, 0), cutoff_ns)
     holds = machine.remove(arranged.surplus, cutoff_ns, blocks)
     return arranged.written_bytes, arranged.is_final and set(holds) <= {Hold.NEEDED}
 
@@ -42,7 +42,7 @@ def test_blocks_on_one_disk_are_spread(start):
     (best, other), blocks = two_blocks_that_prefer_one_disk(machine)
     for block, data in blocks.items():
         write(best, block, data)
-    disks = StripeDisks(machine.disks, machine.store)
+    disks = StripeDisks(machine.disks)
     assert arrange(machine, blocks)[1]
     assert {tuple(disks.holders(block)) for block in blocks} == {(best,), (other,)}
 
@@ -52,7 +52,7 @@ def test_nothing_moves_while_a_block_of_the_group_is_missing(start):
     (best, _), blocks = two_blocks_that_prefer_one_disk(machine)
     missing, present = blocks
     write(best, present, blocks[present])
-    disks = StripeDisks(machine.disks, machine.store)
+    disks = StripeDisks(machine.disks)
     assert disks.arrange([[missing, present]], {present: 0}, NOW_NS).written_bytes == 0
     assert disks.holders(present) == [best]
 
@@ -63,7 +63,7 @@ def test_a_block_does_not_join_another_that_has_no_other_disk_with_space(start, 
     for disk, (block, data) in zip((full, best), blocks.items(), strict=True):
         write(disk, block, data)
     machine.set_fill(monkeypatch, {full: (100, 0)})
-    disks = StripeDisks(machine.disks, machine.store)
+    disks = StripeDisks(machine.disks)
     assert arrange(machine, blocks)[1]
     assert [disks.holders(block) for block in blocks] == [[full], [best]]
 
@@ -80,7 +80,7 @@ def put_group(disks, seed, count):
 
 def test_a_full_disk_gets_no_block(start, monkeypatch):
     machine = start(2)
-    disks, (full, other) = StripeDisks(machine.disks, machine.store), machine.disks.disks[1:]
+    disks, (full, other) = StripeDisks(machine.disks), machine.disks.disks[1:]
     machine.set_fill(monkeypatch, {full: (100, 1)})
     assert [disks.holders(it) for it in put_group(disks, 0, 2)] == [[other], [other]]
     machine.set_fill(monkeypatch, {full: (100, 1), other: (100, 1)})
@@ -91,7 +91,7 @@ def test_a_full_disk_gets_no_block(start, monkeypatch):
 @pytest.mark.trouble
 def test_a_lost_block_is_rebuilt_on_the_spare_disk_and_no_other_moves(start):
     machine = start(5)
-    disks = StripeDisks(machine.disks, machine.store)
+    disks = StripeDisks(machine.disks)
     groups = [put_group(disks, seed, 4) for seed in range(10)]
     machine.pull(machine.paths[0])
     machine.check()
@@ -105,7 +105,7 @@ def test_a_lost_block_is_rebuilt_on_the_spare_disk_and_no_other_moves(start):
 @pytest.mark.trouble
 def test_a_new_disk_takes_at_most_one_block_of_a_stripe_and_nothing_else_moves(start):
     machine = start(4)
-    disks = StripeDisks(machine.disks, machine.store)
+    disks = StripeDisks(machine.disks)
     groups = [put_group(disks, seed, 4) for seed in range(10)]
     machine.paths.append(new := machine.data_dir.parent / "new")
     new.mkdir()
@@ -117,7 +117,7 @@ def test_a_new_disk_takes_at_most_one_block_of_a_stripe_and_nothing_else_moves(s
 
 def test_while_space_is_short_a_block_moves_for_balance_only_if_its_old_copy_can_go(start, monkeypatch):
     machine = start(3)
-    disks = StripeDisks(machine.disks, machine.store)
+    disks = StripeDisks(machine.disks)
     blocks = put_group(disks, 0, 2)
     (crowded,) = disks.holders(first := next(iter(blocks)))
     machine.set_fill(monkeypatch, {crowded: (95, 5)})
@@ -128,7 +128,7 @@ def test_while_space_is_short_a_block_moves_for_balance_only_if_its_old_copy_can
 
 def test_a_drain_waits_for_space_rather_than_put_two_blocks_on_one_disk(start, monkeypatch):
     machine = start(3)
-    disks = StripeDisks(machine.disks, machine.store)
+    disks = StripeDisks(machine.disks)
     blocks = put_group(disks, 0, 2)
     before = [disks.holders(it) for it in blocks]
     (spare,) = set(machine.disks.disks[1:]).difference(*before)
@@ -143,7 +143,7 @@ def test_a_drain_waits_for_space_rather_than_put_two_blocks_on_one_disk(start, m
 
 def test_a_second_copy_stays_while_two_blocks_have_to_share_a_disk(start):
     machine = start(2)
-    disks = StripeDisks(machine.disks, machine.store)
+    disks = StripeDisks(machine.disks)
     blocks = put_group(disks, 0, 3)
     for disk, (block, data) in itertools.product(machine.disks.disks[1:], blocks.items()):
         write(disk, block, data)
@@ -154,7 +154,7 @@ def test_a_second_copy_stays_while_two_blocks_have_to_share_a_disk(start):
 @pytest.mark.trouble
 def test_from_any_state_blocks_settle_on_no_fewer_disks(start, monkeypatch):
     machine = start(5)
-    disks, all_disks = StripeDisks(machine.disks, machine.store), machine.disks.disks[1:]
+    disks, all_disks = StripeDisks(machine.disks), machine.disks.disks[1:]
     for seed in range(40):
         rng = random.Random(seed)
         blocks = {multihash(SHA2_256, data := b"%d %d" % (seed, number)): data for number in range(rng.randint(2, 6))}
@@ -176,7 +176,7 @@ def test_from_any_state_blocks_settle_on_no_fewer_disks(start, monkeypatch):
 def test_a_wrong_block_fails_alone(start):
     machine, contents = start(2), [b"block %d" % number for number in range(3)]
     run = [StripeBlock(multihash(SHA2_256, it), memoryview(it.replace(b"1", b"x"))) for it in contents]
-    outcomes = StripeDisks(machine.disks, machine.store).put_many(run, is_verified=False)
+    outcomes = StripeDisks(machine.disks).put_many(run, is_verified=False)
     assert [type(it) for it in outcomes] == [Placed, errors.Corrupt, Placed]
     assert [machine.store.has(it.block) for it in run] == [True, False, True]
 
@@ -189,10 +189,10 @@ def test_a_stalled_write_that_resumes_has_its_own_copy_of_the_block(start, monke
         ended.set()
 
     machine, resumed, ended, seen = start(2), threading.Event(), threading.Event(), []
-    disks, buffer = StripeDisks(machine.disks, machine.store), memoryview(bytearray(1 << 20))
+    disks, buffer = StripeDisks(machine.disks), memoryview(bytearray(1 << 20))
     slow, other = machine.disks.ranked(shard_of(multihash(SHA2_256, buffer)))
     monkeypatch.setattr(slow.store, "put_many", put_late)
-    monkeypatch.setattr(copy_writes, "_spare", AlignedCopies(2))
+    monkeypatch.setattr(disk_copies, "_spare_copies", AlignedCopies(2))
     try:
         for number in range(3):
             buffer[0] = number

@@ -16,6 +16,7 @@ from p2pfs.store.blocks import blockfile, disk_store, listing
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.index import block_index
 from p2pfs.store.layout import block_name
+from tests.contract.deletion import delete
 
 BLOCKS = {multihash(BLAKE3 if n % 2 else SHA2_256, b"%d" % n): memoryview(b"%d" % n) for n in range(40)}
 FIRST = next(iter(BLOCKS))
@@ -56,7 +57,7 @@ def test_large_store_is_counted_after_a_crash_without_a_listing(store, open_stor
 
 def test_a_store_that_was_emptied_and_refilled_keeps_its_index_in_a_crash(store, open_store, tmp_path, monkeypatch):
     monkeypatch.setattr(disk_store, "MAX_LISTED_BLOCKS", 10)
-    store.delete(FIRST)
+    delete(store, FIRST)
     store.close()
     shutil.rmtree(tmp_path / "disk" / "blocks")
     store = open_store()
@@ -88,9 +89,9 @@ def test_a_stamp_names_later_removals_and_earlier_losses_and_is_unknown_to_an_ol
     shutil.copy(tmp_path / "index", tmp_path / "old")
     store = open_store()
     file_of(tmp_path, lost).unlink()
-    assert not store.has(lost) and store.delete(early)
+    assert not store.has(lost) and delete(store, early)
     stamp = store.index.stamp()
-    store.delete(late)
+    delete(store, late)
     assert store.index.removed_since(stamp) == {shard_of(lost), shard_of(late)}
     store.abandon()
     shutil.copy(tmp_path / "old", tmp_path / "index")
@@ -124,7 +125,7 @@ def test_sample_notices_that_many_files_are_gone(store, tmp_path, monkeypatch):
 @pytest.mark.parametrize("accident", ["lost", "garbage", "truncated", "last week's", "crash"])
 def test_accident_loses_no_block_and_no_lease(store, open_store, tmp_path, accident):
     index = tmp_path / "index"
-    store.delete(FIRST)
+    delete(store, FIRST)
     store.close()
     shutil.copy(index, tmp_path / "old")
     store = open_store()
@@ -187,7 +188,7 @@ def test_clean_restart_does_not_extend_leases(store, open_store):
 @pytest.mark.parametrize("make", [os.mkfifo, os.mkdir, lambda path: os.symlink("nowhere", path)])
 @pytest.mark.parametrize("is_indexed", [False, True])
 def test_recount_ends_although_a_block_is_not_a_regular_file(store, tmp_path, monkeypatch, make, is_indexed):
-    file_of(tmp_path, FIRST).unlink() if is_indexed else store.delete(FIRST)
+    file_of(tmp_path, FIRST).unlink() if is_indexed else delete(store, FIRST)
     make(file_of(tmp_path, FIRST))
     retries = itertools.count()
     monkeypatch.setattr(store._locks, "wait_for_shard", lambda _: next(retries) < 3 or pytest.fail("it never ends"))

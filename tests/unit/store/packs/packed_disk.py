@@ -9,6 +9,7 @@ from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.layout import block_name
+from tests.contract.deletion import delete
 
 BUFFER = memoryview(bytearray(MAX_BLOCK))
 
@@ -43,7 +44,7 @@ class PackedDisk:
 
     def delete(self, blocks):
         for block in blocks:
-            assert self.store.delete(block)
+            assert delete(self.store, block)
             del self.blocks[block]
 
     def compact(self):

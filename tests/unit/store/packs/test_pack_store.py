@@ -13,6 +13,7 @@ from p2pfs.store.blocks import disk_store
 from p2pfs.store.blocks.io_jobs import read_small
 from p2pfs.store.index import block_index
 from p2pfs.store.packs import appender, pack_check, pack_folder
+from tests.contract.deletion import delete
 from tests.unit.store.packs.packed_disk import BUFFER
 
 
@@ -310,7 +311,7 @@ def test_threads_lose_nothing_while_packs_are_compacted_and_the_index_is_lost(di
             disk.store.put(block, data)
             assert disk.store.has(block, renew=True)
             if number % 2:
-                assert disk.store.delete(block)
+                assert delete(disk.store, block)
             else:
                 kept[block] = data
 
