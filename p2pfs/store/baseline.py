@@ -2,18 +2,22 @@
 
 A shard's saved result covers all of its entries but the *open* ones. The index opens an entry in the transaction that
 adds it, so that after any crash the audit has to check only those. A baseline never authorizes a removal.
+
+The results also rest on indexes in other files, which a crash may set back. A *stamp* refers to the state of one: an
+index that knows a stamp has every entry that it had when it gave it out, except in the shards that it names.
 """
 
 from __future__ import annotations
 
 import json
+import os
 import sqlite3
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractContextManager
 from typing import Any, NamedTuple
 
 from p2pfs.store.json_checksum import add_checksum, has_valid_checksum
-from p2pfs.store.sqlite_batch import execute_rows
+from p2pfs.store.sqlite_cache import execute_rows
 from p2pfs.store.sqlite_transaction import transaction
 
 SCHEMA = """
@@ -26,6 +30,13 @@ CREATE TRIGGER closed AFTER DELETE ON open BEGIN UPDATE open_sum SET value = val
 """The sum shows a lost or misplaced row. A damaged key shows when the index does not have it."""
 _ALL = b""
 """The key that voids the result of a shard."""
+
+STAMPS_SCHEMA = """
+CREATE TABLE IF NOT EXISTS stamp (id, serial);
+CREATE TABLE IF NOT EXISTS removals (shard INTEGER PRIMARY KEY, serial);
+"""
+
+Stamp = tuple[str, int]
 
 
 class Checked(NamedTuple):
@@ -111,3 +122,23 @@ class Baseline:
             return decode(saved)
         found_under, result = self.interim.get(shard, ("", None))
         return result if found_under == layout else None
+
+
+def new_stamp(db: sqlite3.Connection) -> Stamp:
+    """Give out a stamp."""
+    if not db.execute("UPDATE stamp SET serial = serial + 1").rowcount:
+        db.execute("INSERT INTO stamp VALUES (?, 1)", (os.urandom(8).hex(),))
+    ((id, serial),) = db.execute("SELECT id, serial FROM stamp").fetchall()
+    return str(id), int(serial)
+
+
+def note_removals(db: sqlite3.Connection, shards: Iterable[int]) -> None:
+    """Call this in the transaction that removes entries."""
+    execute_rows(db, "REPLACE INTO removals SELECT column1, serial FROM ({}), stamp", zip(set(shards)))
+
+
+def removed_since(db: sqlite3.Connection, stamp: Stamp) -> set[int] | None:
+    """Return the shards that have lost entries, or None if the index does not know the stamp."""
+    if not db.execute("SELECT 1 FROM stamp WHERE id = ? AND serial >= ?", stamp).fetchall():
+        return None
+    return {shard for (shard,) in db.execute("SELECT shard FROM removals WHERE serial >= ?", stamp[1:])}

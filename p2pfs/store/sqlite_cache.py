@@ -1,14 +1,16 @@
-"""The life cycle of an index in SQLite that can be rebuilt: it is opened exclusively, and deleted after any error."""
+"""What the indexes in SQLite share. Each can be rebuilt, so it is opened exclusively, and deleted after any error."""
 
 from __future__ import annotations
 
 import abc
 import contextlib
+import itertools
 import logging
 import os
 import sqlite3
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
 
 from p2pfs import errors
 
@@ -16,6 +18,8 @@ log = logging.getLogger(__name__)
 
 _FAILURES = (sqlite3.Error, OSError, TypeError, ValueError, LookupError, EOFError, errors.BadCid)
 """Damage can also change the types of values, and keys."""
+
+MAX_ROWS = 256
 
 
 class SqliteCache(abc.ABC):
@@ -64,3 +68,24 @@ class SqliteCache(abc.ABC):
             for suffix in ("-wal", ""):
                 with contextlib.suppress(OSError):
                     os.unlink(self._path + suffix)
+
+
+def execute_rows(db: sqlite3.Connection, sql: str, rows: Iterable[Sequence[object]]) -> list[Any]:
+    """Run `sql` with a VALUES clause for the rows in place of `{}`, in as many parts as it takes. Returns its rows.
+
+    `executemany` gives up the interpreter's lock for each row. On a busy node, getting it back costs more than the row.
+    """
+    pending, first, results = list(rows), 0, []
+    while left := len(pending) - first:
+        count = min(MAX_ROWS, 1 << left.bit_length() - 1)  # few sizes, so that their statements stay compiled
+        values = ",".join([f"({','.join('?' * len(pending[0]))})"] * count)
+        arguments = list(itertools.chain.from_iterable(pending[first : first + count]))
+        results += db.execute(sql.format(f"VALUES {values}"), arguments).fetchall()
+        first += count
+    return results
+
+
+def select_keys(db: sqlite3.Connection, source: str, rows: Iterable[Sequence[object]], key: str = "key") -> list[bytes]:
+    """Like `execute_rows` with "SELECT `key` FROM `source`", for blobs. Each part is fetched in one step."""
+    parts = execute_rows(db, f"SELECT group_concat(hex({key})) FROM {source}", rows)  # noqa: S608  our own text
+    return [it for (part,) in parts if part for it in map(bytes.fromhex, part.split(","))]

@@ -1,4 +1,4 @@
-"""Schedules audit passes. It only makes decisions, using the caller's monotonic clock.
+"""Schedules audit passes. It only makes decisions, using the caller's clocks.
 
 Changes come in bursts and passes are expensive. So changes are debounced, each pass is followed by a proportional
 pause, and a change during a pass schedules another one.
@@ -11,6 +11,7 @@ import math
 from collections.abc import Iterable, Set
 from typing import NamedTuple
 
+from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.rate_limit import MAX_PAUSE_S, pause_after
 
 DEBOUNCE_S = 0.5
@@ -36,6 +37,16 @@ BASELINE_S = 30.0
 """How long after a change the results are saved. A start checks again what was added since."""
 PROPAGATION_S = 5.0
 """Time for a membership change to reach all nodes, and for blocks placed before it to arrive."""
+
+SAMPLE_S = 15.0
+STUCK_SAMPLES = 2
+BLOCKS_PER_SAMPLE = 25_000
+"""For each this many live blocks, it takes one more sample: the counts lag by a pass over the store."""
+MAX_LAG_SAMPLES = 40
+"""A needless walk does less harm than a longer wait: peers look for a hidden loss only once this node is stuck."""
+NOISE_PER_LAG = 25
+"""For each of those samples, this many blocks may come and go with new writes, which is no progress."""
+FIRST_TROUBLE_PAUSE_S, MAX_TROUBLE_PAUSE_S = 60.0, 3600.0
 
 
 class AuditWork(enum.Enum):
@@ -330,3 +341,60 @@ class AuditSchedule:
             self._compared_at > self._members_changed_at
             and self._pins_checked_at > self._members_changed_at + PROPAGATION_S
         )
+
+
+class Trouble:
+    """Decides from a node's counts, passed in every SAMPLE_S, when to walk a large store before its daily turn.
+
+    Until then the live set has removed content, and members disagree about it. It may be what is missing, or what no
+    owner takes. Only a walk can tell, and one that has not helped is repeated less and less often.
+    """
+
+    def __init__(self) -> None:
+        self._unrepaired = self._samples = self._lag = 0
+        self._floor = 0
+        """What was unrepaired after the last progress."""
+        self._pause_s, self._pause_end = FIRST_TROUBLE_PAUSE_S, -math.inf
+        self._amount = 0
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether repair makes no progress."""
+        return self._samples >= STUCK_SAMPLES + self._lag
+
+    def note_repair(self, unrepaired: int, live_blocks: int = 0) -> None:
+        """Record how many blocks and stripes repair has left, or 0 while it cannot be expected to get on."""
+        self._lag = min(MAX_LAG_SAMPLES, live_blocks // BLOCKS_PER_SAMPLE)
+        has_fallen = unrepaired < self._floor or self._floor + NOISE_PER_LAG * self._lag < unrepaired < self._unrepaired
+        self._samples, self._unrepaired = self._samples + 1, unrepaired
+        if has_fallen or not self._floor:
+            self._samples, self._floor = 0, unrepaired
+
+    def needs_walk(self, now: float, others: int, has_removals: bool) -> bool:
+        """Return whether to walk. `others` counts all trouble but stuck repair."""
+        amount = others + self._floor * self.is_stuck
+        if amount < self._amount:
+            self._pause_s, self._pause_end = FIRST_TROUBLE_PAUSE_S, -math.inf
+        self._amount = amount
+        if not amount or not has_removals or now < self._pause_end:
+            return False
+        self._pause_s, self._pause_end = min(MAX_TROUBLE_PAUSE_S, 4 * self._pause_s), now + self._pause_s
+        return True
+
+
+class Verification(NamedTuple):
+    """The progress of a round, which compares and counts all shards evenly over a period, and ends with a walk."""
+
+    next_shard: int
+    reached_at: float
+    """The Unix time at which the shards before `next_shard` were due."""
+
+    def advance(self, now: float, period_s: float) -> tuple[Verification, range]:
+        """Return the progress at `now`, and the shards that have become due. A range up to SHARDS ends the round."""
+        if now < self.reached_at:  # the clock was set back
+            return self._replace(reached_at=now), range(0)
+        step_s = period_s / SHARDS
+        due = range(self.next_shard, min(SHARDS, self.next_shard + int((now - self.reached_at) / step_s)))
+        if due.stop == SHARDS:
+            return Verification(0, now), due
+        return Verification(due.stop, self.reached_at + len(due) * step_s), due

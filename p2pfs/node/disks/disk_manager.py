@@ -1,36 +1,39 @@
-"""Runs the background work of a node with several disks: checks, rebalancing, and the log of their states."""
+"""Checks the disks of a node, and after any change moves its replicas to the disks on which they belong."""
 
 from __future__ import annotations
 
+import functools
 import logging
 import math
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Container, Iterable
 from typing import Any
 
 from p2pfs import errors, green
 from p2pfs.config import Config
-from p2pfs.core.ipld.multihash import shard_of
+from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.problems import Problem
 from p2pfs.core.redundancy import MAX_PARITY, parity_replicas
+from p2pfs.core.repair.block_decisions import CodedBlocks
 from p2pfs.core.repair.pace import Countdown
 from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.node.disks.block_mover import CONCURRENT_MOVES, MOVES_PER_ROUND, BlockMover
-from p2pfs.node.disks.disk_needs import DiskNeeds
 from p2pfs.node.disks.reports import DiskReports
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.repair.audit import Audit
+from p2pfs.node.repair.live_set import LiveSet
+from p2pfs.node.repair.stripe_mover import disk_copies
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.blocks_in_flight import extra_threads
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.live_index import LiveIndexLost
 from p2pfs.store.dirty_blocks import DirtyBlocks, Scope
-from p2pfs.store.disks.disk_set import DiskSet
+from p2pfs.store.disks.disk_set import Copies, DiskSet
 from p2pfs.store.disks.pack_walk import PackWalk, is_worth_walking, repairs
-from p2pfs.store.disks.rebalance import Move, Rebalancer, ShardPlan
+from p2pfs.store.disks.rebalance import Among, Move, Rebalancer, ShardPlan
 from p2pfs.store.index.stripe_index import StripeIndexLost
 
 log = logging.getLogger(__name__)
@@ -51,6 +54,54 @@ WALK_SHARDS = 4 * SHARDS
 _ExtraCopies = Counter[tuple[int, tuple[str, ...]]]
 """How many copies of a block this node keeps beyond the first, by its parity's M+1, or 0 without parity, and by rank.
 """
+
+
+class DiskNeeds:
+    """On how many of this node's disks each replica belongs. Native threads may call all methods but `refresh`."""
+
+    def __init__(self, cluster: Cluster, config: Callable[[], Config], live_set: LiveSet, stripes: StripeStore) -> None:
+        self._cluster = cluster
+        self._config = config
+        self._live_set = live_set
+        self._stripes = stripes
+        self.members = 1
+        """Among how many members the replicas are shared."""
+
+    def refresh(self) -> None:
+        """Count the members. Dead ones count until they are forgotten, so that a failure does not fill the others."""
+        self.members = self._cluster.quorum(self._config().cluster.replicas)
+
+    def copies(self, shard: int) -> Copies:
+        """See `DiskSet.copies`."""
+        settings, members = self._config().cluster, self.members
+        if members >= settings.replicas:
+            return Copies()
+        order = self._cluster.order(shard)
+        order += tuple(id for id in self._cluster.disk_counts if id not in order)
+        quorum = settings.write_quorum if members == 1 else 1
+        return Copies(self._cluster.own_copies(order, settings.replicas), quorum)
+
+    def exceptions(self, among: Among) -> dict[Multihash, int]:
+        """See `Needs.exceptions`. Raises StripeIndexLost, rather than treat blocks of stripes as replicas."""
+        if not self._stripes.loader.has_seen_parity:
+            return {}
+        live = self._live_set.shard(among) if isinstance(among, int) else self._live_set.look_up(among)
+        replicas, copies_for = CodedBlocks.among(live.values()).replicas, functools.cache(self._copies_for)
+        copies = {block: copies_for(shard_of(block), count) for block, count in replicas.items()}
+        copies |= dict.fromkeys(self._stripes.here.index.striped_blocks(among), 0)
+        if not self._stripes.loader.is_loaded:
+            raise StripeIndexLost("the stripes are being indexed")
+        return copies
+
+    def _copies_for(self, shard: int, replicas: int) -> int:
+        usual = self.copies(shard)
+        least = min(usual) if self.members == 1 else usual.target  # a running store may rely on that many
+        return max(least, disk_copies(self._cluster, shard, replicas))
+
+    def replicated(self, blocks: Collection[Multihash], exceptions: Container[Multihash]) -> list[Multihash]:
+        """See `Needs.replicated`. With parity, a block waits until `exceptions` says how many copies it needs."""
+        live = self._live_set.look_up(blocks)
+        return [block for block, it in live.items() if it.replicas and (not it.fallback or block in exceptions)]
 
 
 def use_disks(local: LocalStore, disks: DiskSet, config: Config) -> None:
@@ -81,7 +132,6 @@ class DiskManager(Worker):
         self._audit = audit
         self._countdown = Countdown()
         self._needs = DiskNeeds(cluster, config, audit.live_set, stripes)
-        self._states: dict[tuple[str, str], str] = {}
         self._contents = disks.contents()
         self._topology: object = None
         self._pressures: object = None
@@ -186,18 +236,13 @@ class DiskManager(Worker):
 
     def _check(self) -> float:
         self._needs.refresh()
-        self._notice_failing()
+        self.reports.hardware.notice_failing()
         if self.disks.is_used:
             self.disks.check()
-            self._log_changes()
+            self.reports.hardware.log_states()
             self._countdown.note(time.monotonic(), self._work_left())
             self.notice_changes()
         return CHECK_INTERVAL_S
-
-    def _notice_failing(self) -> None:
-        self.disks.failing_reasons()
-        if not self.disks.failing.is_saved:
-            self.reports.hardware.disks_changed.set()
 
     def notice_changes(self) -> None:
         """See `Rebalancing.notice_changes`."""
@@ -223,17 +268,6 @@ class DiskManager(Worker):
 
     def _sampled_copies(self) -> object:
         return [self._needs.copies(shard) for shard in range(0, SHARDS, SHARDS // 16)], self._extra_copies()
-
-    def _log_changes(self) -> None:
-        previous, rows = self._states, self.disks.statuses()
-        self._states = {(row.id, row.path): row.state for row in rows}
-        if self._states != previous:
-            self.reports.hardware.disks_changed.set()
-        for row in rows:
-            before = previous.get((row.id, row.path), "ok")
-            if row.state != before and "starting" not in (row.state, before if row.state == "ok" else ""):
-                level = logging.WARNING if row.reason or row.state == "full" else logging.INFO
-                log.log(level, "the disk %s is %s%s", row.path, row.state, row.reason and f": {row.reason}")
 
     # --- checkpoints ---------------------------------------------------------------------------------
 

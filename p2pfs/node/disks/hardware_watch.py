@@ -1,4 +1,4 @@
-"""Keeps the table of the disks' hardware current, and finds the disks that are on one device."""
+"""Logs the states of the disks, keeps the table of their hardware current, and finds those on one device."""
 
 from __future__ import annotations
 
@@ -29,6 +29,25 @@ class HardwareWatch:
         self.disks_changed = green.Event()
         self._disks = disks
         self._local = local
+        self._states: dict[tuple[str, str], str] = {}
+
+    def notice_failing(self) -> None:
+        """Count the damage that the disks have found, and have `step` save it."""
+        self._disks.failing_reasons()
+        if not self._disks.failing.is_saved:
+            self.disks_changed.set()
+
+    def log_states(self) -> None:
+        """Log the states that have changed since the last call, and have `step` look at the hardware again."""
+        previous, rows = self._states, self._disks.statuses()
+        self._states = {(row.id, row.path): row.state for row in rows}
+        if self._states != previous:
+            self.disks_changed.set()
+        for row in rows:
+            before = previous.get((row.id, row.path), "ok")
+            if row.state != before and "starting" not in (row.state, before if row.state == "ok" else ""):
+                level = logging.WARNING if row.reason or row.state == "full" else logging.INFO
+                log.log(level, "the disk %s is %s%s", row.path, row.state, row.reason and f": {row.reason}")
 
     def step(self) -> float:
         """Refresh the table, save what speaks against the disks, and wait until that is due again."""

@@ -21,11 +21,17 @@ from p2pfs.core.placement import SHARDS
 from p2pfs.core.problems import Problem
 from p2pfs.core.protocol import wire
 from p2pfs.core.repair.affected_shards import format_shards
-from p2pfs.core.repair.audit_schedule import MAX_WALK_PAUSE_S, RECHECK_S, AuditWork, WalkHistory
+from p2pfs.core.repair.audit_schedule import (
+    MAX_WALK_PAUSE_S,
+    RECHECK_S,
+    SAMPLE_S,
+    AuditWork,
+    Trouble,
+    Verification,
+    WalkHistory,
+)
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.repair.pace import Countdown
-from p2pfs.core.repair.trouble import SAMPLE_S, Trouble
-from p2pfs.core.repair.verification import Verification
 from p2pfs.core.stripes.counts import StripeCounts
 from p2pfs.node.members.own_disks import layout_of, present_disks
 from p2pfs.node.meta.anti_entropy import AntiEntropy
@@ -38,8 +44,7 @@ from p2pfs.node.repair.horizon import Horizon
 from p2pfs.node.repair.live_set import SAVE_S, LiveSet
 from p2pfs.node.repair.loss_watch import LossWatch
 from p2pfs.node.repair.lost_pins import DamagedPin, LostPinFinder
-from p2pfs.node.repair.passes import Passes
-from p2pfs.node.repair.regular_audit import RegularAudit
+from p2pfs.node.repair.passes import Passes, RegularAudit
 from p2pfs.node.repair.remover import Remover
 from p2pfs.node.repair.resync import Resync
 from p2pfs.node.repair.resync_queue import Amount

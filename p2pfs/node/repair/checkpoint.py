@@ -1,7 +1,7 @@
 """Saves what the audit and the rebalancer have found, so that a start checks only what has changed since.
 
 The checkpoint is the baseline of the live index (`store/baseline.py`). It also has the rebalancer's remaining work, and
-a stamp of each other index that the results rest on (`store/index_stamps.py`).
+a stamp of each other index that the results rest on.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from p2pfs.node.repair.backlog import Backlog
 from p2pfs.node.repair.disk_diff import DiskDiff
 from p2pfs.node.repair.live_set import LiveSet
 from p2pfs.node.stripes.components import StripeStore
+from p2pfs.store.baseline import Stamp
 from p2pfs.store.blocks.live_index import LiveIndexLost
 from p2pfs.store.dirty_blocks import DirtyBlocks
 from p2pfs.store.index.block_index import BlockIndex
 from p2pfs.store.index.stripe_index import StripeIndexLost
-from p2pfs.store.index_stamps import Stamp
 
 _ALL = frozenset(range(SHARDS))
 

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, TypeVar
 from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash, shard_of
-from p2pfs.core.meta.pins import Pin
+from p2pfs.core.meta.pins import Key, Pin
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import CodedBlocks, LiveBlock
 from p2pfs.node.mark.mark import PAGE, Marker
@@ -24,7 +24,6 @@ from p2pfs.node.mark.walk import Walks
 from p2pfs.node.mark.walk_checks import WalkChecks
 from p2pfs.node.meta.gc_roots import Basis, GcRoots, Position
 from p2pfs.node.repair.audit_report import AuditReport
-from p2pfs.node.repair.low_replica_pins import LowReplicaPins
 from p2pfs.node.repair.pin_queue import PinQueue
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
@@ -46,6 +45,33 @@ MAX_NEW_PINS = 10_000
 """If more new pins are queued than this, and than were marked so far, another walk is cheaper than adding them."""
 BATCH_BLOCKS = 1024
 """Blocks of new pins to add in one batch. Each takes a few KiB while it is processed."""
+
+MAX_TRACKED_PINS = 10_000
+"""The most pins to track by key, so that raising their replicas lowers the count. Further pins are only counted."""
+
+
+class LowReplicaPins:
+    """Counts pins with fewer replicas than the cluster's setting: stored before it was raised, or with `--replicas`."""
+
+    def __init__(self, replicas: int) -> None:
+        self._replicas = replicas
+        self._keys: set[Key] = set()
+        self._untracked = 0
+
+    def update(self, pins: Iterable[Pin]) -> None:
+        """Update the count for records that were added to the catalog or replaced others."""
+        for pin in pins:
+            if pin.removed or pin.replicas >= self._replicas or (pin.coding and pin.coding.policy.is_coded):
+                self._keys.discard(pin.key)
+            elif pin.key not in self._keys and len(self._keys) >= MAX_TRACKED_PINS:
+                self._untracked += 1
+            else:
+                self._keys.add(pin.key)
+
+    @property
+    def count(self) -> int:
+        """The number of live pins below the cluster's setting."""
+        return len(self._keys) + self._untracked
 
 
 class LiveSetUpdate(NamedTuple):

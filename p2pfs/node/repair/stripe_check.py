@@ -14,8 +14,7 @@ from p2pfs.core.stripes.survival import Locations
 from p2pfs.node.members.own_disks import present_disks
 from p2pfs.node.repair.backlog import Backlog
 from p2pfs.node.repair.stripe_mover import LocalView, StripeMover
-from p2pfs.node.repair.stripe_plan import plan_repair
-from p2pfs.node.repair.stripe_repair import StripeRepair
+from p2pfs.node.repair.stripe_repair import StripeRepair, plan_repair
 from p2pfs.node.stripes.audit_results import Result
 from p2pfs.node.stripes.block_exchange import Located, StripeExchange
 

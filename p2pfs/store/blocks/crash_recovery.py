@@ -12,9 +12,8 @@ from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.protocol.wire import MAX_SMALL
 from p2pfs.store import layout
 from p2pfs.store.blocks import blockfile, group_commit
-from p2pfs.store.blocks.blockfile import NewFile
+from p2pfs.store.blocks.blockfile import NewFile, ShardFolders
 from p2pfs.store.blocks.listing import DAMAGE_ERRNOS, Listing
-from p2pfs.store.blocks.shard_folders import ShardFolders
 from p2pfs.store.datadir import sync_file
 from p2pfs.store.migrate import write_ahead_log
 

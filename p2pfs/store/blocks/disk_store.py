@@ -19,21 +19,19 @@ from p2pfs import errors
 from p2pfs.core.disk_report import Inodes
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.store import layout
-from p2pfs.store.blocks import blockfile, group_commit, shard_folders
+from p2pfs.store.blocks import blockfile, group_commit
 from p2pfs.store.blocks.block_locks import BlockLocks
 from p2pfs.store.blocks.block_reader import BlockReader
-from p2pfs.store.blocks.block_writer import BlockWriter
+from p2pfs.store.blocks.block_writer import BlockWriter, FilePacker
 from p2pfs.store.blocks.blockfile import NOT_FOUND_ERRORS
 from p2pfs.store.blocks.crash_recovery import Recovery
-from p2pfs.store.blocks.file_packer import FilePacker
 from p2pfs.store.blocks.group_commit import GroupCommit
 from p2pfs.store.blocks.leases import FileLeases, IndexLeases, Leases
 from p2pfs.store.blocks.listing import Listing
 from p2pfs.store.blocks.mount_check import MountCheck
 from p2pfs.store.blocks.quarantine import Quarantine
-from p2pfs.store.blocks.recount import Recount
 from p2pfs.store.blocks.reflink import Clone
-from p2pfs.store.blocks.space_accounting import Space, generation
+from p2pfs.store.blocks.space_accounting import Recount, Space, generation
 from p2pfs.store.blocks.store_interface import BlockStat, PutResult, Usage, check_buffer
 from p2pfs.store.datadir import disk_error, disk_errors, make_folder
 from p2pfs.store.index.pack_index import PackIndex
@@ -71,9 +69,9 @@ class DiskStore:
         with disk_errors(f"cannot open the block store {self._data_dir}"):
             is_new = not any(os.path.exists(os.path.join(self._data_dir, it)) for it in (layout.BLOCKS, layout.PACKS))
             if not is_read_only:
-                shard_folders.prepare(self._data_dir)
+                blockfile.prepare_folders(self._data_dir)
             self._mount_check = MountCheck(self._data_dir)
-            self._shards = shard_folders.ShardFolders(self._blocks)
+            self._shards = blockfile.ShardFolders(self._blocks)
             if index_path is None:
                 with contextlib.suppress(OSError):  # the index is then kept in memory
                     make_folder(os.path.dirname(own_index))

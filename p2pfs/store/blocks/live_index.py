@@ -21,8 +21,7 @@ from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.store import baseline
 from p2pfs.store.blocks.live_table import by_block, pack, unpack
-from p2pfs.store.sqlite_batch import execute_rows, select_keys
-from p2pfs.store.sqlite_cache import SqliteCache
+from p2pfs.store.sqlite_cache import SqliteCache, execute_rows, select_keys
 from p2pfs.store.sqlite_transaction import transaction
 
 VERSION = 5

@@ -19,14 +19,13 @@ from typing import Any, Literal, NamedTuple
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
-from p2pfs.store import index_stamps, layout
+from p2pfs.store import baseline, layout
 from p2pfs.store.age_clock import stamp_ns
+from p2pfs.store.baseline import Stamp
 from p2pfs.store.index import places
 from p2pfs.store.index.places import MAX_PACKED_BYTES, Packed, PackTable
-from p2pfs.store.index_stamps import Stamp
 from p2pfs.store.migrate.databases import ADD_PACK_COLUMNS
-from p2pfs.store.sqlite_batch import execute_rows, select_keys
-from p2pfs.store.sqlite_cache import SqliteCache
+from p2pfs.store.sqlite_cache import SqliteCache, execute_rows, select_keys
 from p2pfs.store.sqlite_transaction import transaction
 
 log = logging.getLogger(__name__)
@@ -53,7 +52,7 @@ _SCHEMA = """
         bytes = bytes + new.size - old.size, blocks_plus_bytes = blocks_plus_bytes + new.size - old.size; END;
 """
 _OTHER_TABLES = f"""
-    {index_stamps.SCHEMA} CREATE TABLE IF NOT EXISTS flushed (at); {places.SCHEMA} PRAGMA user_version = {VERSION};
+    {baseline.STAMPS_SCHEMA} CREATE TABLE IF NOT EXISTS flushed (at); {places.SCHEMA} PRAGMA user_version = {VERSION};
 """
 _UPSERT = (
     "INSERT INTO blocks {} ON CONFLICT (key) DO UPDATE"
@@ -236,7 +235,7 @@ class BlockIndex(SqliteCache):
                 for block, it in self._pending.items() if it
             ))
             execute_rows(db, "DELETE FROM blocks WHERE key IN ({})", zip(sorted(map(key_of, removed))))
-            index_stamps.note_removals(db, map(shard_of, removed))
+            baseline.note_removals(db, map(shard_of, removed))
             self.packs.save(db)
             self._note_progress()
         self._pending.clear()
@@ -270,17 +269,17 @@ class BlockIndex(SqliteCache):
             self.flush()
             if self._db is not None and self.is_complete and not self._pending:
                 with contextlib.suppress(sqlite3.OperationalError), transaction(self._db):
-                    stamp = index_stamps.new_stamp(self._db)
-                    index_stamps.note_removals(self._db, self._damaged_shards)
+                    stamp = baseline.new_stamp(self._db)
+                    baseline.note_removals(self._db, self._damaged_shards)
                     return stamp
         return None
 
     def removed_since(self, stamp: Stamp) -> set[int] | None:
-        """See `index_stamps.removed_since`."""
+        """See `baseline.removed_since`."""
         with self._guarded():
             self.flush()
             if self._db is not None and self.is_complete and not self._pending:
-                return index_stamps.removed_since(self._db, stamp)
+                return baseline.removed_since(self._db, stamp)
         return None
 
     def close(self, generation: int | None) -> None:

@@ -10,7 +10,7 @@ from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.index import places
 from p2pfs.store.index.block_index import ENTRY, MAX_RECENT, BlockIndex, Entry, decode_entries, first_key, key_of
 from p2pfs.store.index.places import MAX_PACKED_BYTES, Packed, PackId, PackState, Place
-from p2pfs.store.sqlite_batch import execute_rows
+from p2pfs.store.sqlite_cache import execute_rows
 
 SHARDS_PER_QUERY = 16
 _NEIGHBOURS = f"""

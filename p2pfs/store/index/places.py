@@ -12,7 +12,7 @@ from typing import NamedTuple
 from xxhash import xxh32_digest, xxh32_intdigest
 
 from p2pfs.core.ipld.multihash import Multihash
-from p2pfs.store.sqlite_batch import execute_rows
+from p2pfs.store.sqlite_cache import execute_rows
 
 PackId = bytes
 ID_BYTES = 6

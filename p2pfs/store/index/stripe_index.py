@@ -22,11 +22,10 @@ from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.store import baseline, index_stamps
+from p2pfs.store import baseline
+from p2pfs.store.baseline import Stamp
 from p2pfs.store.dirty_blocks import Scope
-from p2pfs.store.index_stamps import Stamp
-from p2pfs.store.sqlite_batch import select_keys
-from p2pfs.store.sqlite_cache import SqliteCache
+from p2pfs.store.sqlite_cache import SqliteCache, select_keys
 from p2pfs.store.sqlite_transaction import transaction
 
 MAX_CHANGED_PER_SHARD = 32
@@ -104,7 +103,7 @@ class StripeIndex(SqliteCache):
             if (db := self._db) is None:
                 self._remove()
                 db = self._open(":memory:" if self.resets else "")
-                db.executescript(f"BEGIN; {_SCHEMA} {_triggers()} {baseline.SCHEMA} {index_stamps.SCHEMA} COMMIT")
+                db.executescript(f"BEGIN; {_SCHEMA} {_triggers()} {baseline.SCHEMA} {baseline.STAMPS_SCHEMA} COMMIT")
             yield db
 
     def _open(self, path: str = "") -> sqlite3.Connection:
@@ -131,13 +130,13 @@ class StripeIndex(SqliteCache):
             return None
         with self._opened() as db, transaction(db):
             self._has_stamp = True
-            return index_stamps.new_stamp(db)
+            return baseline.new_stamp(db)
 
     def restore(self, stamp: Stamp | None) -> set[int] | None:
         """Open the file if it knows the stamp, and return the shards that have lost live maps since. Never raises."""
         if stamp and os.path.exists(self._path):
             with contextlib.suppress(StripeIndexLost), self._guarded():
-                if (demoted := index_stamps.removed_since(db := self._open(), stamp)) is not None:
+                if (demoted := baseline.removed_since(db := self._open(), stamp)) is not None:
                     self.baseline.load(db)
                     self._unverified, self._has_stamp = set(range(_PARTS)), True
                     return demoted
@@ -194,7 +193,7 @@ class StripeIndex(SqliteCache):
                 ids = [id for (id,) in db.execute("SELECT stripe FROM listed WHERE shard = ? AND block = ?", key)]
                 self._changed_shards |= (sharing := {shard for id in ids for shard in _sharing_shards(db, id)})
                 self.baseline.void(db, sharing)
-                index_stamps.note_removals(db, [shard])
+                baseline.note_removals(db, [shard])
                 if block in maps:
                     db.execute("UPDATE maps SET is_live = ? WHERE shard = ? AND block = ?", (maps[block], *key))
                 else:

@@ -9,6 +9,7 @@ import contextlib
 import errno
 import os
 import re
+import struct
 from collections.abc import Callable, Iterator
 from posix import close  # the patched os.close makes another system call
 
@@ -18,7 +19,6 @@ from p2pfs.store.device_reads import PAGE_BYTES, BadSectors, pages_of
 from p2pfs.store.index.places import ID_BYTES, PackId
 from p2pfs.store.packs import pack_format
 from p2pfs.store.packs.pack_format import MAX_RECORD_BYTES, WINDOW_BYTES, Window
-from p2pfs.store.packs.pending_marks import PendingMarks
 from p2pfs.store.reserve import FULL_ERRNOS, Reserve
 
 RESERVE_BYTES = 512 * 1024
@@ -27,6 +27,50 @@ COPY_ON_WRITE_RESERVE_BYTES = 20 * 1024 * 1024
 _NAME = re.compile(rf"[0-9a-f]{{{2 * ID_BYTES}}}\.pack")
 _UNREADABLE = b"(unread)" * (PAGE_BYTES // 8)
 """Stands for a page that cannot be read. Zeros would let a block of zeros seem intact."""
+
+_MARK = struct.Struct(">I4s")
+
+
+class PendingMarks:
+    """The removal marks that a full copy-on-write file system had no space for. Reads see them as if they were written.
+
+    They are in memory only, since a crash may undo any removal. Whoever changes them holds `Records.lock`.
+    """
+
+    def __init__(self) -> None:
+        self._pages: dict[PackId, dict[int, bytes]] = {}
+        """The offsets and marks that begin in each page."""
+
+    def __bool__(self) -> bool:
+        return bool(self._pages)
+
+    def packs(self) -> set[PackId]:
+        """Return the packs that have any."""
+        return set(self._pages.copy())
+
+    def add(self, pack: PackId, offset: int, mark: bytes) -> None:
+        """Add a mark that belongs at this offset."""
+        pages = self._pages.setdefault(pack, {})
+        pages[offset // PAGE_BYTES] = pages.get(offset // PAGE_BYTES, b"") + _MARK.pack(offset, mark)
+
+    def of(self, pack: PackId) -> list[tuple[int, bytes]]:
+        """Return the offsets and marks of a pack."""
+        return [it for page in self._pages.get(pack, {}).values() for it in _MARK.iter_unpack(page)]
+
+    def forget(self, pack: PackId) -> None:
+        """Call this once they are written, or the pack is gone."""
+        self._pages.pop(pack, None)
+
+    def applied(self, pack: PackId, start: int, data: bytes) -> bytes:
+        """Return the bytes from an offset of a pack, with their marks."""
+        if not (pages := self._pages.get(pack)):
+            return data
+        marked = bytearray(data)
+        for page in pages_of(start, len(data)):
+            for offset, mark in _MARK.iter_unpack(pages.get(page, b"")):
+                if 0 <= (at := offset - start) <= len(data) - len(mark):
+                    marked[at : at + len(mark)] = mark
+        return bytes(marked)
 
 
 class DoesNotFit(OSError):

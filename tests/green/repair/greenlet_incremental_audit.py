@@ -15,8 +15,7 @@ import pytest
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.meta import hlc
-from p2pfs.core.repair.audit_schedule import AuditWork
-from p2pfs.core.repair.verification import Verification
+from p2pfs.core.repair.audit_schedule import AuditWork, Verification
 from p2pfs.node.repair import garbage_collection, live_set
 from p2pfs.store import age_clock
 from p2pfs.store.blocks.live_index import LiveIndex

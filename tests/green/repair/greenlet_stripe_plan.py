@@ -6,7 +6,7 @@ from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes.placement import Host, Topology, place
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Location
-from p2pfs.node.repair.stripe_plan import plan_repair
+from p2pfs.node.repair.stripe_repair import plan_repair
 
 IDS = [f"{number:032x}" for number in range(8)]
 STRIPES = [

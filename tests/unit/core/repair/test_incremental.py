@@ -8,8 +8,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.repair.affected_shards import format_shards, parse_shards
-from p2pfs.core.repair.audit_schedule import URGENT_S, AuditSchedule, AuditWork
-from p2pfs.core.repair.verification import Verification
+from p2pfs.core.repair.audit_schedule import URGENT_S, AuditSchedule, AuditWork, Verification
 
 
 @pytest.mark.parametrize("shards", [set(), {0}, {5, 4095}, set(range(4096))])

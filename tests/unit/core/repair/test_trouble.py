@@ -2,7 +2,7 @@
 
 import pytest
 
-from p2pfs.core.repair.trouble import Trouble
+from p2pfs.core.repair.audit_schedule import Trouble
 
 
 @pytest.mark.parametrize(("live_blocks", "samples"), [(10**4, 2), (10**5, 6), (10**6, 42), (10**9, 42)])

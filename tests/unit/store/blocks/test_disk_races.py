@@ -9,7 +9,7 @@ import pytest
 
 from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.store import datadir
-from p2pfs.store.blocks import blockfile, shard_folders
+from p2pfs.store.blocks import blockfile
 from p2pfs.store.blocks.block_locks import BlockLocks
 from p2pfs.store.blocks.disk_store import DiskStore
 from tests.contract.deletion import delete
@@ -152,11 +152,11 @@ def test_put_syncs_directory_made_by_another_thread(
     blocks = tmp_path / "blocks"
     (blocks / DATA_FOLDER).mkdir()  # as if another thread had created it and stalled before the sync
     synced: list[str] = []
-    monkeypatch.setattr(shard_folders, "sync_folder", synced.append)
+    monkeypatch.setattr(blockfile, "sync_folder", synced.append)
     assert store.put(BLOCK, DATA)
-    assert synced == [str(blocks)]
+    assert synced == [str(blocks / DATA_FOLDER), str(blocks)]
     assert delete(store, BLOCK) and store.put(BLOCK, DATA)
-    assert synced == [str(blocks)], "once is enough"
+    assert synced.count(str(blocks)) == 1, "once is enough"
 
 
 def test_recount_includes_shard_created_after_listing(

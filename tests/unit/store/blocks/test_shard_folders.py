@@ -2,11 +2,11 @@
 
 import pytest
 
-from p2pfs.store.blocks import shard_folders
+from p2pfs.store.blocks import blockfile
 
 
 def test_sync_covers_directories_created_before_it(tmp_path, monkeypatch):
-    shards = shard_folders.ShardFolders(str(tmp_path))
+    shards = blockfile.ShardFolders(str(tmp_path))
     first, early, late = (str(tmp_path / name) for name in ("000", "001", "002"))
     synced = []
 
@@ -14,7 +14,7 @@ def test_sync_covers_directories_created_before_it(tmp_path, monkeypatch):
         synced.append(path)
         shards.ensure(late)
 
-    monkeypatch.setattr(shard_folders, "sync_folder", sync)
+    monkeypatch.setattr(blockfile, "sync_folder", sync)
     shards.ensure(first)
     shards.ensure(early)
     for folder, count in ((first, 1), (early, 1), (late, 2), (late, 2)):
@@ -23,13 +23,13 @@ def test_sync_covers_directories_created_before_it(tmp_path, monkeypatch):
 
 
 def test_failed_sync_covers_no_directory(tmp_path, monkeypatch):
-    shards = shard_folders.ShardFolders(str(tmp_path))
+    shards = blockfile.ShardFolders(str(tmp_path))
     made = [str(tmp_path / name) for name in ("000", "001")]
 
     def fail(path):
         raise OSError("broken")
 
-    monkeypatch.setattr(shard_folders, "sync_folder", fail)
+    monkeypatch.setattr(blockfile, "sync_folder", fail)
     for folder in made:
         shards.ensure(folder)
     for folder in made:

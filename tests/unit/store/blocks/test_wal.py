@@ -11,7 +11,7 @@ import pytest
 
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.store.blocks import blockfile, crash_recovery, shard_folders
+from p2pfs.store.blocks import blockfile, crash_recovery
 from p2pfs.store.blocks.disk_store import DiskStore
 from tests.unit.store.blocks.old_log import write_log
 
@@ -80,10 +80,10 @@ def test_garbage_at_end_of_log_is_ignored(tmp_path: Path, tail: bytes) -> None:
 def test_where_syncfs_does_nothing_files_are_synced_under_their_names(tmp_path, monkeypatch):
     """This simulates FUSE. tests/fault/test_fuse.py uses a real mount."""
     synced: list[str] = []
-    monkeypatch.setattr(shard_folders, "has_full_sync", lambda path: False)
+    monkeypatch.setattr(blockfile, "has_full_sync", lambda path: False)
     monkeypatch.setattr(blockfile, "sync_file", synced.append)
     assert None not in DiskStore(tmp_path).put_many(BLOCKS)
     assert sorted(synced) == sorted(map(str, tmp_path.glob("blocks/*/*")))
-    monkeypatch.setattr(shard_folders, "sync_folder", synced.append)
+    monkeypatch.setattr(blockfile, "sync_folder", synced.append)
     DiskStore(tmp_path)
     assert set(map(str, tmp_path.glob("blocks/*"))) <= set(synced), "after an unclean stop"
