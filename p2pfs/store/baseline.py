@@ -29,7 +29,7 @@ CREATE TRIGGER closed AFTER DELETE ON open BEGIN UPDATE open_sum SET value = val
 """
 """The sum shows a lost or misplaced row. A damaged key shows when the index does not have it."""
 _ALL = b""
-"""The key that voids the result of a shard."""
+"""The key that invalidates the result of a shard."""
 
 STAMPS_SCHEMA = """
 CREATE TABLE IF NOT EXISTS stamp (id, serial);
@@ -93,7 +93,7 @@ class Baseline:
         self.open_shards.update(shard for shard, _ in rows)
         execute_rows(db, "INSERT OR IGNORE INTO open {}", rows)
 
-    def void(self, db: sqlite3.Connection, shards: Iterable[int]) -> None:
+    def invalidate_in(self, db: sqlite3.Connection, shards: Iterable[int]) -> None:
         """Drop the results of these shards."""
         known = [it for it in set(shards) if it in self.results]
         self.open(db, ((it, _ALL) for it in known))
@@ -101,11 +101,11 @@ class Baseline:
             del self.results[shard]
             self.interim.pop(shard, None)
 
-    def doubt(self, shards: Collection[int]) -> None:
-        """Like `void`, in a transaction of its own."""
+    def invalidate(self, shards: Collection[int]) -> None:
+        """Like `invalidate_in`, in a transaction of its own."""
         if any(it in self.results for it in shards):
             with self._opened() as db, transaction(db):
-                self.void(db, shards)
+                self.invalidate_in(db, shards)
 
     def open_keys(self, shard: int) -> list[bytes]:
         """Return the entries that a shard's result does not cover. There are none if it has no result."""

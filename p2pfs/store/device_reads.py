@@ -126,7 +126,7 @@ class BadSectors:
             if any(pages.start <= it.start and it.stop <= pages.stop for it in failed):
                 raise ReadFailed(errno.EIO, os.strerror(errno.EIO))
 
-    def doubt(self, file: Hashable) -> None:
+    def allow_retry(self, file: Hashable) -> None:
         """Let probes try the file's failed pages once more."""
         with self._lock:
             if failed := self._failed.get(file):

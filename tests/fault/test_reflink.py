@@ -68,7 +68,7 @@ def test_concurrent_write_does_not_affect_clone(disk: Path, store: DiskStore, mo
     path = disk / "changing"
     path.write_bytes(old)
     os.utime(path, ns=(0, 0))
-    monkeypatch.setattr(reflink, "SETTLED_NS", -10**18)
+    monkeypatch.setattr(reflink, "SAME_TIMESTAMP_NS", -10**18)
     real = io_jobs.read_range
 
     def read(fd: int, offset: int, view: memoryview) -> None:

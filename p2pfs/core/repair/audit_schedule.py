@@ -189,7 +189,7 @@ class AuditSchedule:
 
     def note_losses(self, now: float, lost: Set[bytes]) -> None:
         """Record the blocks that count as lost. If new ones may be removed content, walk; for the first, at once."""
-        self._confirmed = lost & (self._confirmed if self.doubts_losses(()) else self._lost)
+        self._confirmed = lost & (self._confirmed if self.may_be_removed(()) else self._lost)
         if not lost or len(lost) > len(self._lost):
             self._lost_since = now if lost else math.inf
         self._lost = lost
@@ -199,7 +199,7 @@ class AuditSchedule:
             else:
                 self.schedule(AuditWork.WALK, now)
 
-    def doubts_losses(self, blocks: Iterable[bytes]) -> bool:
+    def may_be_removed(self, blocks: Iterable[bytes]) -> bool:
         """Return whether all of these lost blocks may have been removed before they were missed."""
         return bool(self.period_s) and self._unwalked_since < self._lost_since and self._confirmed.isdisjoint(blocks)
 

@@ -139,7 +139,8 @@ class DiskManager(Worker):
         """Shards to plan, including those being moved."""
         self._moved_before_bytes = 0
         """`mover.moved_bytes` when no shard was last pending."""
-        self._unsettled: dict[int, ShardPlan] = {}
+        self._unfinished: dict[int, ShardPlan] = {}
+        """The last plans of the shards that still have something to do."""
         self._with_unpinned: set[int] = set()
         self._waiting: dict[int, float] = {}
         """The shards whose moves wait until the horizon has passed this time."""
@@ -201,12 +202,12 @@ class DiskManager(Worker):
     @property
     def short_blocks(self) -> int:
         """The number of blocks on fewer of this node's disks than they should be, in the shards checked so far."""
-        return sum(plan.short_blocks for plan in self._unsettled.values())
+        return sum(plan.short_blocks for plan in self._unfinished.values())
 
     @property
     def single_blocks(self) -> int:
         """The number of those that are on only one disk."""
-        return sum(plan.single_blocks for plan in self._unsettled.values())
+        return sum(plan.single_blocks for plan in self._unfinished.values())
 
     @property
     def has_unchecked_copies(self) -> bool:
@@ -281,7 +282,7 @@ class DiskManager(Worker):
             return {}
         work, store = DirtyBlocks(), self._local.store
         work.shards.update(self._pending, self._losses, store.lost_shards)
-        for scope in (self._open(self._unsettled), self._running):
+        for scope in (self._open(self._unfinished), self._running):
             work.include(scope)
         for it in (store.misplaced, self._stripes.loader.changed_replicas, self._audit.backlog.repinned, self._resumed):
             work.shards |= it.shards
@@ -314,7 +315,7 @@ class DiskManager(Worker):
         rebalancer, pending = Rebalancer(self.disks, self._needs), self._pending
         if self._are_empty_shards_pending and pending:
             self._are_empty_shards_pending = False
-            pending &= self._local.run(rebalancer.occupied_shards) | self._unsettled.keys()
+            pending &= self._local.run(rebalancer.occupied_shards) | self._unfinished.keys()
         written_at = store.short_write_at
         knows_pin = self._knows_pin(written_at)
         self._audit.backlog.stripe_blocks.include(store.duplicated.take())
@@ -399,7 +400,7 @@ class DiskManager(Worker):
 
     def _open(self, shards: Iterable[int]) -> Scope:
         """Return the blocks that the last plans of these shards have left to do."""
-        return {shard: self._unsettled[shard].open_blocks for shard in shards if shard in self._unsettled}
+        return {shard: self._unfinished[shard].open_blocks for shard in shards if shard in self._unfinished}
 
     def _knows_pin(self, written_at: float) -> bool:
         """Return whether the audit has seen the pin of a block from this time. Until then it is not counted."""
@@ -415,7 +416,7 @@ class DiskManager(Worker):
     def _when_idle(self, rebalancer: Rebalancer) -> float:
         if (begin := time.monotonic()) >= self._retry_at:
             moved_bytes = self.mover.moved_bytes
-            due = (shard for shard, it in self._unsettled.items() if it.needs_retry or it.open_blocks)
+            due = (shard for shard, it in self._unfinished.items() if it.needs_retry or it.open_blocks)
             self._balance_until_change(rebalancer, sorted(due))
             wasted_s = time.monotonic() - begin if self.mover.moved_bytes == moved_bytes else 0.0
             self._retry_at = time.monotonic() + max(RETRY_S, pause_after(wasted_s, RETRY_PAUSE_FACTOR, MAX_RETRY_S))
@@ -445,7 +446,7 @@ class DiskManager(Worker):
             self._plan(rebalancer, scope, partial)
         for shard in scope.keys() - partial:
             self._waiting.pop(shard, None)
-        self._waiting = dict.fromkeys(waiting & self._unsettled.keys(), time.monotonic()) | self._waiting
+        self._waiting = dict.fromkeys(waiting & self._unfinished.keys(), time.monotonic()) | self._waiting
         return True
 
     def _plan(self, rebalancer: Rebalancer, scope: Scope, partial: set[int]) -> list[Move]:
@@ -458,8 +459,8 @@ class DiskManager(Worker):
             if scope[shard] is None:
                 self._deferred.discard(shard)
             moves += plan.moves
-            if (last := self._unsettled.pop(shard, None)) and shard in partial:
-                self._unsettled[shard] = last._replace(
+            if (last := self._unfinished.pop(shard, None)) and shard in partial:
+                self._unfinished[shard] = last._replace(
                     short_blocks=max(last.short_blocks, plan.short_blocks),
                     single_blocks=max(last.single_blocks, plan.single_blocks),
                     needs_retry=last.needs_retry or plan.needs_retry or plan.short_blocks > 0,  # to count them all
@@ -467,8 +468,8 @@ class DiskManager(Worker):
                 if (last.short_blocks or plan.short_blocks) and self._walk and self._walk.share_left:
                     self._pending.add(shard)  # no retry runs before the walk ends, so its count must do this
                     self._counted.discard(shard)
-            elif plan.moves or not plan.is_settled:
-                self._unsettled[shard] = plan._replace(moves=[])
+            elif plan.moves or not plan.is_in_place:
+                self._unfinished[shard] = plan._replace(moves=[])
             if plan.has_unpinned:
                 self._with_unpinned.add(shard)
             elif scope[shard] is None:

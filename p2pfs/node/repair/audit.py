@@ -112,7 +112,7 @@ class Audit(Worker):
         self.diff = DiskDiff(
             local, cluster, self.resync.queue, stripes.loader, self.remover, self.live_set.baseline,
             lambda: layout_of(cluster, self._disks), lambda: present_disks(cluster, self._disks),
-            self._schedule.doubts_losses, stripes.reader.rebuildable,
+            self._schedule.may_be_removed, stripes.reader.rebuildable,
         )
         self.checkpoint = Checkpoint(stripes, self.live_set, self.diff, backlog)
         self.stripes = StripeAudit(
@@ -299,11 +299,11 @@ class Audit(Worker):
         # If all other members are dead or draining, there is no owner: nothing counts as surplus, yet nothing has
         # moved.
         is_owned = bool(self._cluster.order(0))
-        knows_blocks = self.horizon.covers_placement and not self.drain_doubt
+        knows_blocks = self.horizon.covers_placement and not self.drain_obstacle
         return is_owned and is_compared and knows_blocks and not self.surplus.blocks
 
     @property
-    def drain_doubt(self) -> str:
+    def drain_obstacle(self) -> str:
         """What a drain waits for because the blocks that it would leave behind may be needed, or an empty string."""
         horizon = self.horizon
         if not horizon.covers_placement:
@@ -348,7 +348,7 @@ class Audit(Worker):
         can_repair = self._schedule.covers_membership and not cluster.dead_members()
         self.trouble.note_repair(unrepaired if can_repair and self._schedule.period_s else 0, self.diff.live.blocks)
         stuck_peers = self._loss_watch.stuck
-        self.stripes.doubt(set().union(*stuck_peers.values()))
+        self.stripes.recheck(set().union(*stuck_peers.values()))
         others = blocks.lost_blocks + blocks.silent_blocks + stripes.lost + stripes.unreachable + len(stuck_peers)
         others += self.live_set.has_gaps + sum(bool(it.is_full or it.full_disks) for it in cluster.members())
         needs_walk = self.trouble.needs_walk(time.monotonic(), others, not self.covers_removals)

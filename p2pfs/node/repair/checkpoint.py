@@ -81,7 +81,7 @@ class Checkpoint:
             # With a dead disk, finding the stripes of each block would only delay their repair.
             (self._backlog.stripes if removed == _ALL else self._backlog.stripe_blocks.shards).update(removed)
             self._resume_maps(context["stripes"] is not None, changed)
-            self._run(self._baseline.doubt, removed)
+            self._run(self._baseline.invalidate, removed)
         except LiveIndexLost:
             pass  # a walk follows, and all is checked
         else:
@@ -103,7 +103,7 @@ class Checkpoint:
     def _resume_maps(self, had_stripes: bool, changed: DirtyBlocks) -> None:
         """Complete the index of stripes, which repair needs first, and add the open blocks to `changed`."""
         live_set, baseline = self._live_set, self._baseline
-        self._run(baseline.doubt, _ALL if had_stripes and self._demoted is None else self._demoted or ())
+        self._run(baseline.invalidate, _ALL if had_stripes and self._demoted is None else self._demoted or ())
         if not baseline.results:
             return  # the first pass reads all shards anyway
         for shard in baseline.open_shards & baseline.results.keys():
@@ -141,7 +141,7 @@ class Checkpoint:
         checked = self._diff.in_order(_ALL - unchecked)
         is_steady = layout == layout_of(self._cluster, self._disks) and resets == self._stripe_index.resets
         if is_steady and self._maps.is_loaded:
-            self._run(self._baseline.doubt, unchecked)
+            self._run(self._baseline.invalidate, unchecked)
             self._run(self._baseline.save, layout, checked, {"disks": disks, "stripes": stripes, "rebalancer": work})
         if work != self._saved_work or not is_steady:
             self._saved_work = work

@@ -78,7 +78,7 @@ class DiskDiff:
     def __init__(
         self, local: LocalStore, cluster: Cluster, queue: ResyncQueue, maps: MapLoader, remover: Remover,
         baseline: Baseline, layout: Callable[[], str] = str, present_disks: Callable[[], PresentDisks] = frozenset,
-        doubts_losses: Callable[[Iterable[Multihash]], bool] = lambda blocks: False,
+        may_be_removed: Callable[[Iterable[Multihash]], bool] = lambda blocks: False,
         rebuildable: Callable[[list[Multihash]], set[Multihash]] = lambda blocks: set(),
     ) -> None:
         self._local = local
@@ -89,7 +89,7 @@ class DiskDiff:
         self._baseline = baseline
         self._layout = layout
         self._present_disks = present_disks
-        self._doubts_losses = doubts_losses
+        self._may_be_removed = may_be_removed
         self._rebuildable = rebuildable
         self._results: dict[int, ShardResult] = {}
         """A shard that has no live and no local block has none, and costs nothing."""
@@ -129,10 +129,10 @@ class DiskDiff:
         """Return the results whose lost blocks may be on a disk that has arrived since, or removed content."""
         if not self._total.lost_blocks:
             return []
-        present, doubts = self._present_disks(), self._doubts_losses
+        present, may_be_removed = self._present_disks(), self._may_be_removed
         return [
             it for it in self._troubles() if it.lost_with is not None
-            if not present <= it.lost_with or (with_removed and doubts(live.block for live in it.lost))
+            if not present <= it.lost_with or (with_removed and may_be_removed(live.block for live in it.lost))
         ]
 
     @property
@@ -305,7 +305,7 @@ class DiskDiff:
                 size += len(on_disk := set(store.iterate(shard)) if job.is_listing else store.indexed(shard))
                 if expected.get(shard) == checksum(on_disk):
                     continue
-                self._baseline.doubt([shard])
+                self._baseline.invalidate([shard])
             results.append(compared := self._compare_shard(job, shard, on_disk))
             size += compared.main.result.compared + (compared.open.result.compared if compared.open else 0)
         return results
@@ -314,7 +314,7 @@ class DiskDiff:
         baseline, store, view = self._baseline, self._local.store, job.placement(shard)
         open = job.live_set.look_up(keys) if (keys := baseline.open_keys(shard)) else {}
         if len(open) < len(keys):  # a key is damaged
-            baseline.doubt([shard])
+            baseline.invalidate([shard])
         is_unchanged = shard in baseline.results
         opened = self._compare_blocks(open, job.placement, job.conditions) if open else {}
         if known := baseline.result(shard, job.layout, functools.partial(ShardResult.decode, view, job.conditions)):
@@ -324,7 +324,7 @@ class DiskDiff:
             live.pop(block, None)
         comparison = compare(store, live, on_disk, job.placement, job.is_listing)
         if comparison.missing or comparison.surplus:  # blocks will move, so the old layout would need repair too
-            baseline.doubt([shard])
+            baseline.invalidate([shard])
         main = _Part(ShardResult.of(view, job.conditions, live, on_disk, comparison), comparison)
         coded = None if is_unchanged else CodedBlocks.among([*live.values(), *open.values()])
         return _Compared(shard, main, opened.get(shard), coded)

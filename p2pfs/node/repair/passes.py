@@ -236,7 +236,7 @@ class Passes:
         suspect, backlog.stale, backlog.suspect = backlog.suspect - stale, set(), set()
         backlog.unexpected -= stale
         try:
-            self._local.run(self._live_set.baseline.doubt, stale)
+            self._local.run(self._live_set.baseline.invalidate, stale)
             self._compare(stale | outdated | suspect, report, gc_result, progress, is_listing, suspect)
         except BaseException:
             backlog.stale |= stale | outdated | suspect

@@ -112,7 +112,7 @@ class StripeAudit(Worker):
         """End the backoff of the shards that are not stable."""
         self._recheck_s = RECHECK_S
 
-    def doubt(self, shards: set[int]) -> None:
+    def recheck(self, shards: set[int]) -> None:
         """Check those of the shards that seem in order, although a peer keeps missing a block of their stripes.
 
         That may be a removed stripe, but the peer would report the loss of a live one no differently.
@@ -161,10 +161,10 @@ class StripeAudit(Worker):
 
     def unconfirmed_losses(self, with_removed: bool = True) -> int:
         """Return the number of lost stripes that a new disk may complete, or that may be removed content."""
-        present, doubts = present_disks(self._cluster, self._here.disks), self._backlog.schedule.doubts_losses
+        present, may_be_removed = present_disks(self._cluster, self._here.disks), self._backlog.schedule.may_be_removed
         return sum(
             result.counts.lost for result in self._results.values() if result.lost_with is not None
-            if not present <= result.lost_with or (with_removed and doubts(live.block for live in result.lost))
+            if not present <= result.lost_with or (with_removed and may_be_removed(live.block for live in result.lost))
         )
 
     @property
@@ -301,7 +301,7 @@ class StripeAudit(Worker):
 
     def _check_backlog(self) -> None:
         run, suspect = self._here.local.run, _take(self._backlog.stripes)
-        run(self._baseline.doubt, suspect)
+        run(self._baseline.invalidate, suspect)
         self._check(run(self._here.index.take_changed_shards) | suspect | _take(self._backlog.open_stripes))
 
     def _recheck(self) -> None:
@@ -394,7 +394,7 @@ class StripeAudit(Worker):
                 self._results[shard] = total
         if moving:
             self._has_damage = True
-            self._here.local.run(self._baseline.doubt, moving)
+            self._here.local.run(self._baseline.invalidate, moving)
         if has_lost:
             self._on_lost_changed()
 

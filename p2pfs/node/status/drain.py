@@ -102,7 +102,7 @@ def _waits_for(services: Services) -> str:
         else:
             reason = "fetching them" if member.has_space(wire.MAX_BLOCK) else "no free space"
         reasons.append(f"{member.name} to hold {blocks} block{'' if blocks == 1 else 's'} ({reason})")
-    reason = ", ".join(reasons) or audit.drain_doubt
+    reason = ", ".join(reasons) or audit.drain_obstacle
     if not reason and audit.surplus.blocks and (down := cluster.names(it.id for it in cluster.down_members())):
         return f"its blocks to be as safe elsewhere, which may need {down} back, or another node"
     return reason

@@ -151,7 +151,7 @@ class LiveIndex(SqliteCache):
             with transaction(db):
                 execute_rows(db, "DELETE FROM live WHERE key IN ({})", zip(sorted(before - keys)))
                 execute_rows(db, "INSERT INTO live {}", zip(sorted(keys - before)))
-                self.baseline.void(db, [shard])
+                self.baseline.invalidate_in(db, [shard])
                 self._set_checksums(db, {shard: checksum})
             return True
 
@@ -166,7 +166,7 @@ class LiveIndex(SqliteCache):
             for key, shard in shards.items():
                 checksums[shard] = (checksums[shard] + xxh3_64_intdigest(key)) % _MODULUS
             self._set_checksums(db, checksums)
-            self.baseline.void(db, raised)
+            self.baseline.invalidate_in(db, raised)
             self.baseline.open(db, ((shard_of(it), it) for it in new))
 
     # --- queries -------------------------------------------------------------------------------------

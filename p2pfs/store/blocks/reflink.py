@@ -18,7 +18,7 @@ _FICLONERANGE = 0x4020940D  # ioctl_ficlonerange(2)
 _RANGE = struct.Struct("=qQQQ")
 ALIGNMENT = 4096
 """The required alignment of a shared range. Ranges up to MAX_SMALL are not shared, since copying is as fast."""
-SETTLED_NS = 10**9
+SAME_TIMESTAMP_NS = 10**9
 """Two writes within this interval may leave a file with the same timestamps."""
 
 
@@ -53,7 +53,7 @@ class Clone:
         left the pages clean.
         """
         before = os.fstat(self._source)
-        if time.time_ns() - max(before.st_mtime_ns, before.st_ctime_ns) > SETTLED_NS:
+        if time.time_ns() - max(before.st_mtime_ns, before.st_ctime_ns) > SAME_TIMESTAMP_NS:
             read(self._source, self._offset, view)
             after = os.fstat(self._source)
             if (before.st_mtime_ns, before.st_ctime_ns) == (after.st_mtime_ns, after.st_ctime_ns):

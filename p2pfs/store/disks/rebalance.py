@@ -71,12 +71,12 @@ class ShardPlan(NamedTuple):
     """The number of blocks that are on fewer disks than they should be."""
     single_blocks: int
     """The number of those that are on only one disk."""
-    is_settled: bool
+    is_in_place: bool
     """False if some blocks wait for free space, or for a disk."""
     has_unpinned: bool = False
     """Whether blocks were left alone because no pin needs them. They may be garbage, or belong to a running store."""
     open_blocks: set[Multihash] | None = None
-    """The blocks that have a move or are not settled. None if they are too many."""
+    """The blocks that have a move or are out of place. None if they are too many."""
     needs_retry: bool = True
     """False if they are on every disk that there is, so that only a change of the disks can help."""
 
@@ -178,13 +178,13 @@ class Rebalancer:
         ranked = self._disks.ranked(shard)
         readable = set(self._disks.readable())
         moves: list[Move] = []
-        short, single, unsettled, has_unpinned = 0, 0, set[Multihash](), False
+        short, single, out_of_place, has_unpinned = 0, 0, set[Multihash](), False
         everywhere: set[Multihash] = set()
         for disks, wanted, blocks in self._groups(shard, blocks_on, ranked, exceptions):
             available = readable.intersection(disks)
             removable = {it for it in available if not it.fault}
             if not wanted:
-                unsettled.update(() if all(disk.is_writable for disk in available) else blocks)
+                out_of_place.update(() if all(disk.is_writable for disk in available) else blocks)
                 continue
             move = Move(blocks[0], disks, wanted)
             is_regular = {*ranked[:wanted]} == removable and len(available) >= wanted
@@ -195,17 +195,18 @@ class Rebalancer:
                 moves += [move._replace(block=it) for it in replicas] if self._improves(move, removable) else []
                 short += len(replicas) * (len(available) < wanted)
                 single += len(replicas) * (len(available) == 1 < wanted)
-                unsettled.update(() if is_regular else replicas)
+                out_of_place.update(() if is_regular else replicas)
                 everywhere.update(replicas if {*ranked} == removable and len(ranked) < wanted else ())
             if unpinned := set(blocks).difference(replicas):
                 has_unpinned = True
                 move = move._replace(copies=self._capped(min(len(available), len(ranked))), is_replica=False)
                 if not all(disk.is_writable for disk in available):
                     moves += [move._replace(block=it) for it in unpinned] if self._improves(move, removable) else []
-                    unsettled |= unpinned
-        open_blocks = unsettled.union(it.block for it in moves)
+                    out_of_place |= unpinned
+        open_blocks = out_of_place.union(it.block for it in moves)
         few = open_blocks if len(open_blocks) <= MAX_OPEN_BLOCKS else None
-        return ShardPlan(moves, short, single, not unsettled, has_unpinned, few, bool(moves or unsettled - everywhere))
+        needs_retry = bool(moves or out_of_place - everywhere)
+        return ShardPlan(moves, short, single, not out_of_place, has_unpinned, few, needs_retry)
 
     def _candidates(self, move: Move, holders: Collection[Disk]) -> list[Disk]:
         disks = self._disks.preferred(shard_of(move.block), holders)

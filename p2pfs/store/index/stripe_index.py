@@ -192,7 +192,7 @@ class StripeIndex(SqliteCache):
                 key = shard, block
                 ids = [id for (id,) in db.execute("SELECT stripe FROM listed WHERE shard = ? AND block = ?", key)]
                 self._changed_shards |= (sharing := {shard for id in ids for shard in _sharing_shards(db, id)})
-                self.baseline.void(db, sharing)
+                self.baseline.invalidate_in(db, sharing)
                 baseline.note_removals(db, [shard])
                 if block in maps:
                     db.execute("UPDATE maps SET is_live = ? WHERE shard = ? AND block = ?", (maps[block], *key))
@@ -235,7 +235,7 @@ class StripeIndex(SqliteCache):
             changed[id] = changed.get(id, False) or is_new
         else:
             self._changed_shards.add(shard)
-            self.baseline.void(db, [shard] * (not is_new))
+            self.baseline.invalidate_in(db, [shard] * (not is_new))
 
     def take_changed_shards(self) -> set[int]:
         """Return the shards that have changed as a whole since the last call."""
@@ -252,7 +252,7 @@ class StripeIndex(SqliteCache):
             changed, open = self._changed.pop(shard, {}), self.open_ids(shard)
             opened = [it for id in sorted(open) for it in self._with_id(id)]
             if len(opened) < len(open):  # a key is damaged
-                self.baseline.doubt([shard])
+                self.baseline.invalidate([shard])
             if not skips_covered or shard not in self.baseline.results:
                 return list(itertools.filterfalse(set(opened).__contains__, self.stripes(shard))), opened
             if touched := changed.keys() - open:

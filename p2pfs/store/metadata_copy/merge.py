@@ -30,7 +30,7 @@ from p2pfs.store.metadata_copy.position import (
     later_ledger_lines,
     load_starts,
     own_position,
-    settle,
+    record_up_to_date,
     stamp_in,
     start_after,
     stored_lines,
@@ -91,7 +91,7 @@ class MetadataMerge:
         if ledgers := [it for it in newer if it.position.has_newer_ledger(self._base(it))]:
             best = max(ledgers, key=lambda it: (it.position.seq, _is_intact(it, LEDGER), it.manifest.order))
             self._take_ledger(best, [it.disk for it in ledgers], self._base(best).digest != own.digest, opens_buckets)
-        settle(str(self._data_dir), newer, own)
+        record_up_to_date(str(self._data_dir), newer, own)
 
     def _take_features(self, copy: Copy) -> None:
         version = _small_file(copy, datadir.FORMAT_FILE).partition(b"\n")[0]

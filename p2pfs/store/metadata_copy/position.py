@@ -195,7 +195,7 @@ def start_after(starts: list[Start], copy: Copy) -> Start | None:
     return next((it for it in starts if it.sequence > copy.sequence), None)
 
 
-def settle(data_dir: str, copies: Sequence[Copy], *own: Position) -> None:
+def record_up_to_date(data_dir: str, copies: Sequence[Copy], *own: Position) -> None:
     """Record that `data_dir` has what these copies can give, so that none counts as newer again. Raises NoSpace."""
     positions = [*own, *(it.position for it in copies)]
     furthest = max(positions, key=lambda it: it.seq)._replace(stamp=max(it.stamp for it in positions))

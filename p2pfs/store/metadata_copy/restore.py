@@ -36,7 +36,13 @@ from p2pfs.store.metadata_copy.disk_copy import (
     read_manifests,
     read_tails,
 )
-from p2pfs.store.metadata_copy.position import STARTS_FILE, later_ledger_lines, locate_copy, settle, stored_lines
+from p2pfs.store.metadata_copy.position import (
+    STARTS_FILE,
+    later_ledger_lines,
+    locate_copy,
+    record_up_to_date,
+    stored_lines,
+)
 from p2pfs.store.metadata_copy.settings_file import parse_settings
 from p2pfs.store.metadata_copy.tail import pin_lines
 
@@ -94,7 +100,7 @@ def restore(
         skipped: list[str] = []
         _remove_files(data_dir)
         latest = dict(sorted(copies, key=lambda it: it[1].sequence))
-        settle(data_dir, [locate_copy(*it, data_dir) for it in latest.items()])
+        record_up_to_date(data_dir, [locate_copy(*it, data_dir) for it in latest.items()])
         for disk, manifest in copies:
             try:
                 _write_files(data_dir, disk, manifest, paths, opens_buckets)

@@ -79,7 +79,7 @@ class Compaction:
     def set_aside(self) -> Iterator[int]:
         """Like `steps`, for a pack with a bad sector. It goes to the quarantine, which keeps that sector out of use."""
         self._appender.close_pack(self._pack)
-        self._folder.bad_sectors.doubt(self._pack)  # a cable or a timeout fails slowly too, but not for good
+        self._folder.bad_sectors.allow_retry(self._pack)  # a cable or a timeout fails slowly too, but not for good
         for window in self._folder.windows(self._pack, 0, self._folder.size(self._pack) or 0, lambda _: None):
             with self._records.host.lock_blocks([it.block for it in window.records]):
                 self._copy(window.records)

@@ -109,7 +109,7 @@ class PackCheck:
             before, removed_before = self._index.packs[pack], self._records.removed_bytes
         if size and before.size < 0 and not self._host.is_read_only:
             with _noting(failures):
-                self._folder.settle(pack)
+                self._folder.make_durable(pack)
         found, is_whole = 0, size == before.size
         for window in self._folder.windows(pack, 0, size or 0, bad_reads.append, from_device=True):
             intact = self.reconcile(window, is_alone)

@@ -207,7 +207,7 @@ class PackFolder:
                     raise DoesNotFit(*error.args) from None
                 raise
 
-    def settle(self, pack: PackId) -> None:
+    def make_durable(self, pack: PackId) -> None:
         """Make whatever a crash has left in a pack durable, so that the next reads show only what is on the disk."""
         self.evict(pack)
         self._sync_name(pack)

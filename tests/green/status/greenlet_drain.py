@@ -17,7 +17,7 @@ from p2pfs.node.status import drain
 def draining() -> Mock:
     """Return mock services of a draining node whose blocks are all replicated elsewhere."""
     diff = SimpleNamespace(missing_by_owner=Counter())
-    services = Mock(audit=SimpleNamespace(is_drained=True, surplus=ZERO_AMOUNT, diff=diff, drain_doubt=""))
+    services = Mock(audit=SimpleNamespace(is_drained=True, surplus=ZERO_AMOUNT, diff=diff, drain_obstacle=""))
     services.cluster.membership.me.drains = True
     services.ledger.status.return_value = RaftStatus()
     services.disk_manager.disks.unavailable.return_value = []

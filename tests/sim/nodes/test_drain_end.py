@@ -74,7 +74,7 @@ def test_a_drain_waits_while_its_leaves_may_be_below_an_unreadable_branch(folder
     delete(cluster.drives, lambda block, _: block == root)
     b.ask("gc")
     b.ask("drain", wait=False)
-    until(lambda: "cannot be read" in b.services.audit.drain_doubt, "it waits")
+    until(lambda: "cannot be read" in b.services.audit.drain_obstacle, "it waits")
     assert not b.ask("drain", wait=False).is_drained
     a.ask("remove", "file") if is_given_up else store(a, content, "again")
     assert b.ask("drain", wait=True).is_drained

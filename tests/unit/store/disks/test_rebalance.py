@@ -105,7 +105,7 @@ def test_blocks_stay_on_a_draining_disk_while_the_others_are_full(draining):
     machine.check()
     assert machine.rebalance([block]) == 0
     assert sorted(machine.states()) == ["draining", "full"]
-    assert not Rebalancer(machine.disks, machine).plan(shard_of(block)).is_settled
+    assert not Rebalancer(machine.disks, machine).plan(shard_of(block)).is_in_place
 
 
 def test_a_lookup_that_misses_one_copy_schedules_its_repair(start):
