@@ -8,7 +8,7 @@ import errno
 import fcntl
 import os
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 from p2pfs import errors
@@ -172,6 +172,36 @@ def write_atomically(path: str | os.PathLike[str], data: bytes, mode: int = 0o60
         sync_folder(os.path.dirname(path) or ".")
         if not has_full_sync(path):
             sync_file(path)
+
+
+def read_file(path: str | os.PathLike[str], max_bytes: int) -> bytes | None:
+    """Return the first `max_bytes` of a file, or None if there is no such file. Raises OSError."""
+    try:
+        with open(path, "rb") as file:
+            return file.read(max_bytes)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+
+
+def read_copies(
+    folder: str | os.PathLike[str], names: Iterable[str], max_bytes: int
+) -> Iterator[tuple[Path, bytes | OSError]]:
+    """Yield each existing copy of a state file, with its content or its error, so that one hides no other."""
+    for path in (Path(folder, name) for name in names):
+        try:
+            if (data := read_file(path, max_bytes)) is not None:
+                yield path, data
+        except OSError as error:
+            yield path, error
+
+
+def write_copies(folder: str | os.PathLike[str], names: Iterable[str], data: bytes, if_different: bool = False) -> None:
+    """Replace the copies of a state file, one after the other. Raises as `write_atomically` does."""
+    for path in (os.path.join(folder, name) for name in names):
+        with contextlib.suppress(OSError):  # a copy that cannot be read is replaced
+            if if_different and read_file(path, len(data) + 1) == data:
+                continue
+        write_atomically(path, data)
 
 
 def _write_format(path: str, version: int) -> None:

@@ -17,7 +17,7 @@ from p2pfs.core.json_records import encode
 from p2pfs.core.protocol import wire
 from p2pfs.core.status.capacity_trend import SpaceSample
 from p2pfs.core.status.history import Event
-from p2pfs.store.datadir import is_data_dir, write_atomically
+from p2pfs.store.datadir import is_data_dir, read_file, write_atomically
 from p2pfs.store.json_checksum import add_checksum, has_valid_checksum
 
 log = logging.getLogger(__name__)
@@ -44,10 +44,7 @@ class RecordFile(Generic[T]):
     def load(self, data_dir: Path) -> list[T]:
         """Return the records that can be read."""
         try:
-            with (data_dir / self.name).open("rb") as file:
-                return self.parse(file.read(self.max_bytes))
-        except FileNotFoundError:
-            return []
+            return self.parse(read_file(data_dir / self.name, self.max_bytes) or b"")
         except OSError as error:
             log.warning("cannot read %s: %s; it starts anew", data_dir / self.name, error.strerror)
             return []

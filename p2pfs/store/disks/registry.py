@@ -14,7 +14,15 @@ import threading
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.store.datadir import WITH_DISKS, WITH_PACKS, has_feature, upgrade_format, write_atomically
+from p2pfs.store.datadir import (
+    WITH_DISKS,
+    WITH_PACKS,
+    has_feature,
+    read_copies,
+    read_file,
+    upgrade_format,
+    write_copies,
+)
 from p2pfs.store.json_checksum import add_checksum, has_valid_checksum
 
 log = logging.getLogger(__name__)
@@ -74,25 +82,17 @@ def _parse(data: bytes) -> DiskList:
         raise ValueError(f"invalid field: {error}") from None
 
 
-def _read(path: str) -> bytes | None:
-    try:
-        with open(path, "rb") as file:
-            return file.read(MAX_FILE_BYTES)
-    except (FileNotFoundError, NotADirectoryError):
-        return None
-
-
 def read_marker(folder: str) -> DiskList | None:
     """Return a disk's marker, or None if the directory has none. Raises OSError, and Refused if it is unusable."""
     failure: Exception | None = None
-    for name in MARKER_FILES:
+    for path, data in read_copies(folder, MARKER_FILES, MAX_FILE_BYTES):
+        if isinstance(data, OSError):
+            failure = data
+            continue
         try:
-            if (data := _read(os.path.join(folder, name))) is not None:
-                return _parse(data)
+            return _parse(data)
         except ValueError as error:
-            failure = errors.Refused(f"its marker {name} is damaged: {error}")
-        except OSError as error:
-            failure = error
+            failure = errors.Refused(f"its marker {path.name} is damaged: {error}")
     if failure is not None:
         raise failure
     return None
@@ -101,7 +101,7 @@ def read_marker(folder: str) -> DiskList | None:
 def read_owner(data_dir: str) -> str:
     """Return the id of the node that wrote a data directory's list, or "" if there is no usable list."""
     with contextlib.suppress(OSError, ValueError, errors.Refused):
-        return _parse(_read(os.path.join(data_dir, LIST_FILE)) or b"").node
+        return _parse(read_file(os.path.join(data_dir, LIST_FILE), MAX_FILE_BYTES) or b"").node
     return ""
 
 
@@ -112,16 +112,7 @@ def has_marker(folder: str) -> bool:
 
 def write_marker(folder: str, marker: DiskList) -> None:
     """Durably write the copies of the marker that are missing or different. Raises NoSpace, Busy, Refused."""
-    data = marker.encode()
-    for name in MARKER_FILES:
-        _write_if_different(os.path.join(folder, name), data)
-
-
-def _write_if_different(path: str, data: bytes) -> None:
-    with contextlib.suppress(OSError):
-        if _read(path) == data:
-            return
-    write_atomically(path, data)
+    write_copies(folder, MARKER_FILES, marker.encode(), if_different=True)
 
 
 def mount_point(path: str) -> str:
@@ -146,7 +137,7 @@ class Registry:
         self._path = os.path.join(data_dir, LIST_FILE)
         self._lock = threading.RLock()
         try:
-            if (data := _read(self._path)) is not None:
+            if (data := read_file(self._path, MAX_FILE_BYTES)) is not None:
                 self.merge(_parse(data))
         except (OSError, ValueError) as error:
             log.warning("%s cannot be read, and is restored from the disks: %s", self._path, error)
@@ -178,7 +169,7 @@ class Registry:
                 upgrade_format(self._data_dir, WITH_PACKS)
             if self.records:
                 upgrade_format(self._data_dir, WITH_DISKS)
-                _write_if_different(self._path, self.marker("").encode())
+                write_copies(self._data_dir, [LIST_FILE], self.marker("").encode(), if_different=True)
 
     def marker(self, disk_id: str) -> DiskList:
         """Return the current marker for a disk."""

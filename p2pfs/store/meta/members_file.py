@@ -7,6 +7,7 @@ and the file has a second copy, so one damaged or outdated file loses no member.
 
 from __future__ import annotations
 
+import io
 import itertools
 import json
 import logging
@@ -16,7 +17,7 @@ from pathlib import Path
 from p2pfs import errors
 from p2pfs.core.json_records import decode
 from p2pfs.core.swim.member import MAX_ROWS, Member
-from p2pfs.store.datadir import write_atomically
+from p2pfs.store.datadir import read_copies, write_copies
 from p2pfs.store.json_checksum import add_checksum, parse_checked
 
 log = logging.getLogger(__name__)
@@ -24,22 +25,25 @@ log = logging.getLogger(__name__)
 FILE = "members.jsonl"
 COPIES = (FILE, "members.copy")
 MAX_LINE = 8192
-"""The longest row, in bytes. A longer line is invalid, including its remainder."""
+"""The longest row, in bytes. A longer line is invalid."""
 
 
 def save_members(data_dir: Path, rows: Iterable[Member]) -> None:
     """Durably replace both copies of the list. Raises NoSpace, Busy, Refused."""
     lines = [add_checksum(json.dumps(row.to_wire(), sort_keys=True).encode("ascii")) + b"\n" for row in rows]
-    for name in COPIES:
-        write_atomically(data_dir / name, b"".join(lines))
+    write_copies(data_dir, COPIES, b"".join(lines))
 
 
 def load_members(data_dir: Path) -> list[Member]:
     """Return the newest row for each member from either copy. Unreadable lines are skipped."""
     newest: dict[str, Member] = {}
-    for row in (row for name in COPIES for row in _load(data_dir / name)):
-        if row.id not in newest or row.precedence > newest[row.id].precedence:
-            newest[row.id] = row
+    for path, data in read_copies(data_dir, COPIES, MAX_ROWS * MAX_LINE):
+        if isinstance(data, OSError):
+            log.error("the list of members in %s cannot be read: %s", path, data.strerror)
+            continue
+        for row in _parse(data, path):
+            if row.id not in newest or row.precedence > newest[row.id].precedence:
+                newest[row.id] = row
     return list(newest.values())
 
 
@@ -50,7 +54,7 @@ def has_other_members(data_dir: Path) -> bool:
 
 def lists_other_members(data: bytes) -> bool:
     """Like `has_other_members`, for the content of one file."""
-    return _may_return(_parse(data.splitlines()[:MAX_ROWS], FILE))
+    return _may_return(_parse(data, FILE))
 
 
 def _may_return(members: list[Member]) -> bool:
@@ -63,23 +67,11 @@ def is_list_lost(data_dir: Path) -> bool:
     return not is_alone and not load_members(data_dir)
 
 
-def _load(path: Path) -> list[Member]:
-    try:
-        with path.open("rb") as file:
-            lines = list(itertools.islice(iter(lambda: file.readline(MAX_LINE), b""), MAX_ROWS))
-    except FileNotFoundError:
-        return []
-    except OSError as error:
-        log.error("the list of members in %s cannot be read: %s", path, error.strerror)
-        return []
-    return _parse(lines, path)
-
-
-def _parse(lines: list[bytes], path: Path | str) -> list[Member]:
+def _parse(data: bytes, path: Path | str) -> list[Member]:
     rows = []
-    for number, line in enumerate(lines, 1):
+    for number, line in enumerate(itertools.islice(io.BytesIO(data), MAX_ROWS), 1):
         try:
-            rows.append(decode(Member, parse_checked(line)))
+            rows.append(decode(Member, parse_checked(line[:MAX_LINE])))
         except (ValueError, RecursionError, errors.ProtocolError) as error:
             log.warning("%s, line %d is skipped: %s", path, number, error)
     return rows

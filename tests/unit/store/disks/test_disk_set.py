@@ -11,6 +11,7 @@ from devtools.harness.cluster import wait_until
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.repair.removal import Proposal
+from p2pfs.store import datadir
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.io_jobs import read_small
 from p2pfs.store.disks import registry
@@ -193,11 +194,11 @@ def test_an_open_disk_recovers_from_the_removal_of_its_blocks(start):
 
 
 def test_a_shortage_of_descriptors_is_not_a_failed_disk(start, monkeypatch):
-    def fail(path):
+    def fail(path, max_bytes):
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
     machine = start(1)
-    monkeypatch.setattr(registry, "_read", fail)
+    monkeypatch.setattr(datadir, "read_file", fail)
     machine.check()
     assert machine.states() == ["ok"]
 
