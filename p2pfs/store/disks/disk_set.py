@@ -316,6 +316,7 @@ class DiskSet:
         record = self._find(name, with_forgotten=cancel)
         if not cancel and not any(disk.is_writable and disk.id != record.id for disk in self.disks):
             raise errors.Refused(f"no other disk of this node can take the blocks of {record.path}; add one first")
+        self.data_dir.is_sole = False  # a node that had forgotten all its disks expects this one again
         if cancel or record.mode == ACTIVE:
             self.registry.update(record.id, mode=ACTIVE if cancel else DRAINING)
         self.sleep.note_use()  # the markers have the list too

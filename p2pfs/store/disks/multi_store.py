@@ -1,7 +1,7 @@
 """The block store of a node: its disks as one, with each block on as many of them as `DiskSet.copies` says.
 
 A block is looked for where the indexes list it and where it belongs, and its file has the last word. `data_dir` alone
-is a set of one disk. Content then goes straight between it and the caller's buffer or file (`DiskSet.sole`).
+is a set of one disk. Reads, writes and removals then go straight to it, since there is none to choose (`DiskSet.sole`).
 """
 
 from __future__ import annotations
@@ -104,6 +104,8 @@ class MultiDiskStore:
 
     def stat_block(self, block: Multihash) -> BlockStat | None:
         """See `BlockStore.stat_block`. The token is one more than that of the youngest copy; see `discard`."""
+        if sole := self._disks.sole:  # its own tokens spare `discard` a second lookup
+            return sole.stat_block(block)
         youngest = max(self._stat_copies(block).values(), key=lambda it: it.token, default=None)
         return youngest and BlockStat(youngest.size, youngest.token + 1)
 
@@ -323,6 +325,8 @@ class MultiDiskStore:
         A token from `stat_block` removes all copies. One from `put` removes only the copies that this call created,
         because an older one, on a disk that `put` did not use, may belong to another file.
         """
+        if sole := self._disks.sole:
+            return sole.discard(block, token)
         copies = self._stat_copies(block)
         youngest = max((it.token for it in copies.values()), default=0)
         if token != youngest + 1:
