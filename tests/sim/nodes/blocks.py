@@ -21,7 +21,7 @@ def make_old(*machines):
     """Date all blocks back by twice the grace period, so that their age does not protect them."""
     old_ns = time.time_ns() - int(2 * DAY_S * 1e9)
     for machine in machines:
-        store = machine.services.local.store if machine.is_running else DiskStore(machine.system.path)
+        store = machine.services.disk_manager.disks.sole if machine.is_running else DiskStore(machine.system.path)
         index = store.index
         for block in machine.system.blocks:
             if place := index.place(block):
