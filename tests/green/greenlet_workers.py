@@ -128,7 +128,8 @@ def test_the_order_of_stopping_holds_even_if_every_step_fails(
     node.stop()
     assert len(stopped) == len(node._components) == caplog.text.count("while stopping")
     for order in (
-        ["health", "gateway", "s3", "website", "Server.close", "DiskStore.stop_recount", "Group.close", "conversion"],
+        ["health", "gateway", "s3", "website", "Server.close", "MultiDiskStore.stop_recount", "Group.close",
+         "conversion"],
         ["conversion", "audit", "disks", "StripeStore.close", "gossip", "save-members", "anti-entropy"],
         ["anti-entropy", "ledger", "catalog", "clock", "Peers.close", "recount", "copy-metadata", "LocalStore.close"],
         *([user, "ledger"] for user in ("scrub", "master-keys", "lifecycle", "events")),
