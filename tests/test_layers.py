@@ -219,7 +219,7 @@ def test_no_modules_import_each_other() -> None:
 def test_only_the_remover_and_rollbacks_discard_blocks() -> None:
     callers = {
         str(path.relative_to(PACKAGE)) for path, layer in modules() if layer == "node"
-        if re.search(r"\b(store|local|_local|_several|it)\.(discard|discard_from|delete)\b", path.read_text())
+        if re.search(r"\b(store|local|_local|it)\.(discard|discard_from|delete)\b", path.read_text())
     }
     rollbacks = {"node/transfer/replicate.py", "node/transfer/local_store.py", "node/handlers/peers/blocks.py"}
     assert callers == {"node/repair/remover.py", *rollbacks}, "propose it to the remover (docs/internals/REMOVAL.md)"

@@ -1,37 +1,39 @@
-"""Runs the background work of a node with several disks: checks, rebalancing, and the log of their states."""
+"""Checks the disks of a node, and after any change moves its replicas to the disks on which they belong."""
 
 from __future__ import annotations
 
+import functools
 import logging
 import math
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Container, Iterable
 from typing import Any
 
 from p2pfs import errors, green
 from p2pfs.config import Config
-from p2pfs.core.ipld.multihash import shard_of
+from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.problems import Problem
 from p2pfs.core.redundancy import MAX_PARITY, parity_replicas
+from p2pfs.core.repair.block_decisions import CodedBlocks
 from p2pfs.core.repair.pace import Countdown
 from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.node.disks.block_mover import CONCURRENT_MOVES, MOVES_PER_ROUND, BlockMover
-from p2pfs.node.disks.disk_needs import DiskNeeds
 from p2pfs.node.disks.reports import DiskReports
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.repair.audit import Audit
+from p2pfs.node.repair.live_set import LiveSet
+from p2pfs.node.repair.stripe_mover import disk_copies
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.blocks_in_flight import extra_threads
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.live_index import LiveIndexLost
 from p2pfs.store.dirty_blocks import DirtyBlocks, Scope
-from p2pfs.store.disks.disk_set import DiskSet
-from p2pfs.store.disks.multi_store import MultiDiskStore
+from p2pfs.store.disks.disk_set import Copies, DiskSet
 from p2pfs.store.disks.pack_walk import PackWalk, is_worth_walking, repairs
-from p2pfs.store.disks.rebalance import Move, Rebalancer, ShardPlan
+from p2pfs.store.disks.rebalance import Among, Move, Rebalancer, ShardPlan
 from p2pfs.store.index.stripe_index import StripeIndexLost
 
 log = logging.getLogger(__name__)
@@ -54,16 +56,62 @@ _ExtraCopies = Counter[tuple[int, tuple[str, ...]]]
 """
 
 
+class DiskNeeds:
+    """On how many of this node's disks each replica belongs. Native threads may call all methods but `refresh`."""
+
+    def __init__(self, cluster: Cluster, config: Callable[[], Config], live_set: LiveSet, stripes: StripeStore) -> None:
+        self._cluster = cluster
+        self._config = config
+        self._live_set = live_set
+        self._stripes = stripes
+        self.members = 1
+        """Among how many members the replicas are shared."""
+
+    def refresh(self) -> None:
+        """Count the members. Dead ones count until they are forgotten, so that a failure does not fill the others."""
+        self.members = self._cluster.quorum(self._config().cluster.replicas)
+
+    def copies(self, shard: int) -> Copies:
+        """See `DiskSet.copies`."""
+        settings, members = self._config().cluster, self.members
+        if members >= settings.replicas:
+            return Copies()
+        order = self._cluster.order(shard)
+        order += tuple(id for id in self._cluster.disk_counts if id not in order)
+        quorum = settings.write_quorum if members == 1 else 1
+        return Copies(self._cluster.own_copies(order, settings.replicas), quorum)
+
+    def exceptions(self, among: Among) -> dict[Multihash, int]:
+        """See `Needs.exceptions`. Raises StripeIndexLost, rather than treat blocks of stripes as replicas."""
+        if not self._stripes.loader.has_seen_parity:
+            return {}
+        live = self._live_set.shard(among) if isinstance(among, int) else self._live_set.look_up(among)
+        replicas, copies_for = CodedBlocks.among(live.values()).replicas, functools.cache(self._copies_for)
+        copies = {block: copies_for(shard_of(block), count) for block, count in replicas.items()}
+        copies |= dict.fromkeys(self._stripes.here.index.striped_blocks(among), 0)
+        if not self._stripes.loader.is_loaded:
+            raise StripeIndexLost("the stripes are being indexed")
+        return copies
+
+    def _copies_for(self, shard: int, replicas: int) -> int:
+        usual = self.copies(shard)
+        least = min(usual) if self.members == 1 else usual.target  # a running store may rely on that many
+        return max(least, disk_copies(self._cluster, shard, replicas))
+
+    def replicated(self, blocks: Collection[Multihash], exceptions: Container[Multihash]) -> list[Multihash]:
+        """See `Needs.replicated`. With parity, a block waits until `exceptions` says how many copies it needs."""
+        live = self._live_set.look_up(blocks)
+        return [block for block, it in live.items() if it.replicas and (not it.fallback or block in exceptions)]
+
+
 def use_disks(local: LocalStore, disks: DiskSet, config: Config) -> None:
-    """Apply `[storage] disks`, and switch the local store to all disks once there are some."""
+    """Apply `[storage] disks`, and allow the threads that they need."""
     storage = config.storage
     disks.set_limits(storage.max_size or None, storage.reserve_free)
     disks.sleep.configure(storage.wake_at)
     local.run(disks.configure, [str(it) for it in storage.disks], storage.disk_timeout)
     if disks.is_used:
         local.grow(config.node.disk_threads + CONCURRENT_MOVES + extra_threads(len(disks.disks) - 1))
-        if not isinstance(local.store, MultiDiskStore):
-            local.store = MultiDiskStore(disks)
 
 
 class DiskManager(Worker):
@@ -84,7 +132,6 @@ class DiskManager(Worker):
         self._audit = audit
         self._countdown = Countdown()
         self._needs = DiskNeeds(cluster, config, audit.live_set, stripes)
-        self._states: dict[tuple[str, str], str] = {}
         self._contents = disks.contents()
         self._topology: object = None
         self._pressures: object = None
@@ -92,7 +139,8 @@ class DiskManager(Worker):
         """Shards to plan, including those being moved."""
         self._moved_before_bytes = 0
         """`mover.moved_bytes` when no shard was last pending."""
-        self._unsettled: dict[int, ShardPlan] = {}
+        self._unfinished: dict[int, ShardPlan] = {}
+        """The last plans of the shards that still have something to do."""
         self._with_unpinned: set[int] = set()
         self._waiting: dict[int, float] = {}
         """The shards whose moves wait until the horizon has passed this time."""
@@ -154,21 +202,21 @@ class DiskManager(Worker):
     @property
     def short_blocks(self) -> int:
         """The number of blocks on fewer of this node's disks than they should be, in the shards checked so far."""
-        return sum(plan.short_blocks for plan in self._unsettled.values())
+        return sum(plan.short_blocks for plan in self._unfinished.values())
 
     @property
     def single_blocks(self) -> int:
         """The number of those that are on only one disk."""
-        return sum(plan.single_blocks for plan in self._unsettled.values())
+        return sum(plan.single_blocks for plan in self._unfinished.values())
 
     @property
     def has_unchecked_copies(self) -> bool:
         """Whether `short_blocks` may be too low: a disk or copy was lost, more are due, or a write got too few."""
         (disks, copies), (checked_disks, checked_copies) = self._redundancy(), self._checked
         store = self._local.store
-        if isinstance(store, MultiDiskStore) and store.short_write_at > self._counted_write_at:
+        if store.short_write_at > self._counted_write_at:
             return True
-        has_losses = bool(self._losses) or (isinstance(store, MultiDiskStore) and store.has_losses)
+        has_losses = bool(self._losses) or store.has_losses
         in_use = {0, parity_replicas(self._config().cluster.parity), *self._stripes.loader.seen_replicas}
         copies = Counter({key: count for key, count in copies.items() if key[0] in in_use})
         return bool(copies) and (has_losses or not (checked_disks <= disks and copies <= checked_copies))
@@ -189,18 +237,13 @@ class DiskManager(Worker):
 
     def _check(self) -> float:
         self._needs.refresh()
-        self._notice_failing()
+        self.reports.hardware.notice_failing()
         if self.disks.is_used:
             self.disks.check()
-            self._log_changes()
+            self.reports.hardware.log_states()
             self._countdown.note(time.monotonic(), self._work_left())
             self.notice_changes()
         return CHECK_INTERVAL_S
-
-    def _notice_failing(self) -> None:
-        self.disks.failing_reasons()
-        if not self.disks.failing.is_saved:
-            self.reports.hardware.disks_changed.set()
 
     def notice_changes(self) -> None:
         """See `Rebalancing.notice_changes`."""
@@ -227,17 +270,6 @@ class DiskManager(Worker):
     def _sampled_copies(self) -> object:
         return [self._needs.copies(shard) for shard in range(0, SHARDS, SHARDS // 16)], self._extra_copies()
 
-    def _log_changes(self) -> None:
-        previous, rows = self._states, self.disks.statuses()
-        self._states = {(row.id, row.path): row.state for row in rows}
-        if self._states != previous:
-            self.reports.hardware.disks_changed.set()
-        for row in rows:
-            before = previous.get((row.id, row.path), "ok")
-            if row.state != before and "starting" not in (row.state, before if row.state == "ok" else ""):
-                level = logging.WARNING if row.reason or row.state == "full" else logging.INFO
-                log.log(level, "the disk %s is %s%s", row.path, row.state, row.reason and f": {row.reason}")
-
     # --- checkpoints ---------------------------------------------------------------------------------
 
     def _layout(self) -> str:
@@ -246,11 +278,11 @@ class DiskManager(Worker):
     def remaining_work(self) -> dict[str, Any]:
         """See `Rebalancing.remaining_work`."""
         self.notice_changes()
-        if not isinstance(store := self._local.store, MultiDiskStore) or self._pressures != self.disks.pressures():
+        if self._pressures != self.disks.pressures():  # no pass has been planned for these disks
             return {}
-        work = DirtyBlocks()
+        work, store = DirtyBlocks(), self._local.store
         work.shards.update(self._pending, self._losses, store.lost_shards)
-        for scope in (self._open(self._unsettled), self._running):
+        for scope in (self._open(self._unfinished), self._running):
             work.include(scope)
         for it in (store.misplaced, self._stripes.loader.changed_replicas, self._audit.backlog.repinned, self._resumed):
             work.shards |= it.shards
@@ -278,12 +310,12 @@ class DiskManager(Worker):
 
     def _rebalance_some(self) -> float:
         store = self._local.store
-        if not isinstance(store, MultiDiskStore) or any(disk.is_starting for disk in self.disks.disks):
+        if self.disks.sole or any(disk.is_starting for disk in self.disks.disks):
             return CHECK_INTERVAL_S
-        rebalancer, pending = Rebalancer(self.disks, store, self._needs), self._pending
+        rebalancer, pending = Rebalancer(self.disks, self._needs), self._pending
         if self._are_empty_shards_pending and pending:
             self._are_empty_shards_pending = False
-            pending &= self._local.run(rebalancer.occupied_shards) | self._unsettled.keys()
+            pending &= self._local.run(rebalancer.occupied_shards) | self._unfinished.keys()
         written_at = store.short_write_at
         knows_pin = self._knows_pin(written_at)
         self._audit.backlog.stripe_blocks.include(store.duplicated.take())
@@ -368,7 +400,7 @@ class DiskManager(Worker):
 
     def _open(self, shards: Iterable[int]) -> Scope:
         """Return the blocks that the last plans of these shards have left to do."""
-        return {shard: self._unsettled[shard].open_blocks for shard in shards if shard in self._unsettled}
+        return {shard: self._unfinished[shard].open_blocks for shard in shards if shard in self._unfinished}
 
     def _knows_pin(self, written_at: float) -> bool:
         """Return whether the audit has seen the pin of a block from this time. Until then it is not counted."""
@@ -384,7 +416,7 @@ class DiskManager(Worker):
     def _when_idle(self, rebalancer: Rebalancer) -> float:
         if (begin := time.monotonic()) >= self._retry_at:
             moved_bytes = self.mover.moved_bytes
-            due = (shard for shard, it in self._unsettled.items() if it.needs_retry or it.open_blocks)
+            due = (shard for shard, it in self._unfinished.items() if it.needs_retry or it.open_blocks)
             self._balance_until_change(rebalancer, sorted(due))
             wasted_s = time.monotonic() - begin if self.mover.moved_bytes == moved_bytes else 0.0
             self._retry_at = time.monotonic() + max(RETRY_S, pause_after(wasted_s, RETRY_PAUSE_FACTOR, MAX_RETRY_S))
@@ -414,7 +446,7 @@ class DiskManager(Worker):
             self._plan(rebalancer, scope, partial)
         for shard in scope.keys() - partial:
             self._waiting.pop(shard, None)
-        self._waiting = dict.fromkeys(waiting & self._unsettled.keys(), time.monotonic()) | self._waiting
+        self._waiting = dict.fromkeys(waiting & self._unfinished.keys(), time.monotonic()) | self._waiting
         return True
 
     def _plan(self, rebalancer: Rebalancer, scope: Scope, partial: set[int]) -> list[Move]:
@@ -427,8 +459,8 @@ class DiskManager(Worker):
             if scope[shard] is None:
                 self._deferred.discard(shard)
             moves += plan.moves
-            if (last := self._unsettled.pop(shard, None)) and shard in partial:
-                self._unsettled[shard] = last._replace(
+            if (last := self._unfinished.pop(shard, None)) and shard in partial:
+                self._unfinished[shard] = last._replace(
                     short_blocks=max(last.short_blocks, plan.short_blocks),
                     single_blocks=max(last.single_blocks, plan.single_blocks),
                     needs_retry=last.needs_retry or plan.needs_retry or plan.short_blocks > 0,  # to count them all
@@ -436,8 +468,8 @@ class DiskManager(Worker):
                 if (last.short_blocks or plan.short_blocks) and self._walk and self._walk.share_left:
                     self._pending.add(shard)  # no retry runs before the walk ends, so its count must do this
                     self._counted.discard(shard)
-            elif plan.moves or not plan.is_settled:
-                self._unsettled[shard] = plan._replace(moves=[])
+            elif plan.moves or not plan.is_in_place:
+                self._unfinished[shard] = plan._replace(moves=[])
             if plan.has_unpinned:
                 self._with_unpinned.add(shard)
             elif scope[shard] is None:

@@ -21,11 +21,17 @@ from p2pfs.core.placement import SHARDS
 from p2pfs.core.problems import Problem
 from p2pfs.core.protocol import wire
 from p2pfs.core.repair.affected_shards import format_shards
-from p2pfs.core.repair.audit_schedule import MAX_WALK_PAUSE_S, RECHECK_S, AuditWork, WalkHistory
+from p2pfs.core.repair.audit_schedule import (
+    MAX_WALK_PAUSE_S,
+    RECHECK_S,
+    SAMPLE_S,
+    AuditWork,
+    Trouble,
+    Verification,
+    WalkHistory,
+)
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.repair.pace import Countdown
-from p2pfs.core.repair.trouble import SAMPLE_S, Trouble
-from p2pfs.core.repair.verification import Verification
 from p2pfs.core.stripes.counts import StripeCounts
 from p2pfs.node.members.own_disks import layout_of, present_disks
 from p2pfs.node.meta.anti_entropy import AntiEntropy
@@ -38,8 +44,7 @@ from p2pfs.node.repair.horizon import Horizon
 from p2pfs.node.repair.live_set import SAVE_S, LiveSet
 from p2pfs.node.repair.loss_watch import LossWatch
 from p2pfs.node.repair.lost_pins import DamagedPin, LostPinFinder
-from p2pfs.node.repair.passes import Passes
-from p2pfs.node.repair.regular_audit import RegularAudit
+from p2pfs.node.repair.passes import Passes, RegularAudit
 from p2pfs.node.repair.remover import Remover
 from p2pfs.node.repair.resync import Resync
 from p2pfs.node.repair.resync_queue import Amount
@@ -107,7 +112,7 @@ class Audit(Worker):
         self.diff = DiskDiff(
             local, cluster, self.resync.queue, stripes.loader, self.remover, self.live_set.baseline,
             lambda: layout_of(cluster, self._disks), lambda: present_disks(cluster, self._disks),
-            self._schedule.doubts_losses, stripes.reader.rebuildable,
+            self._schedule.may_be_removed, stripes.reader.rebuildable,
         )
         self.checkpoint = Checkpoint(stripes, self.live_set, self.diff, backlog)
         self.stripes = StripeAudit(
@@ -294,11 +299,11 @@ class Audit(Worker):
         # If all other members are dead or draining, there is no owner: nothing counts as surplus, yet nothing has
         # moved.
         is_owned = bool(self._cluster.order(0))
-        knows_blocks = self.horizon.covers_placement and not self.drain_doubt
+        knows_blocks = self.horizon.covers_placement and not self.drain_obstacle
         return is_owned and is_compared and knows_blocks and not self.surplus.blocks
 
     @property
-    def drain_doubt(self) -> str:
+    def drain_obstacle(self) -> str:
         """What a drain waits for because the blocks that it would leave behind may be needed, or an empty string."""
         horizon = self.horizon
         if not horizon.covers_placement:
@@ -343,7 +348,7 @@ class Audit(Worker):
         can_repair = self._schedule.covers_membership and not cluster.dead_members()
         self.trouble.note_repair(unrepaired if can_repair and self._schedule.period_s else 0, self.diff.live.blocks)
         stuck_peers = self._loss_watch.stuck
-        self.stripes.doubt(set().union(*stuck_peers.values()))
+        self.stripes.recheck(set().union(*stuck_peers.values()))
         others = blocks.lost_blocks + blocks.silent_blocks + stripes.lost + stripes.unreachable + len(stuck_peers)
         others += self.live_set.has_gaps + sum(bool(it.is_full or it.full_disks) for it in cluster.members())
         needs_walk = self.trouble.needs_walk(time.monotonic(), others, not self.covers_removals)

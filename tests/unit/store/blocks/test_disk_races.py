@@ -9,9 +9,10 @@ import pytest
 
 from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.store import datadir
-from p2pfs.store.blocks import blockfile, shard_folders
+from p2pfs.store.blocks import blockfile
 from p2pfs.store.blocks.block_locks import BlockLocks
 from p2pfs.store.blocks.disk_store import DiskStore
+from tests.contract.deletion import delete
 
 DATA = memoryview(b"contended")
 BLOCK = multihash(SHA2_256, DATA)
@@ -127,7 +128,7 @@ def test_a_count_waits_for_a_change_that_is_under_way(
         real(path)
 
     store.put(BLOCK, DATA)
-    store.delete(BLOCK)
+    delete(store, BLOCK)
     monkeypatch.setattr(blockfile, "sync_folder", sync_later)
     settle = BlockLocks.wait_for_shard
 
@@ -151,11 +152,11 @@ def test_put_syncs_directory_made_by_another_thread(
     blocks = tmp_path / "blocks"
     (blocks / DATA_FOLDER).mkdir()  # as if another thread had created it and stalled before the sync
     synced: list[str] = []
-    monkeypatch.setattr(shard_folders, "sync_folder", synced.append)
+    monkeypatch.setattr(blockfile, "sync_folder", synced.append)
     assert store.put(BLOCK, DATA)
-    assert synced == [str(blocks)]
-    assert store.delete(BLOCK) and store.put(BLOCK, DATA)
-    assert synced == [str(blocks)], "once is enough"
+    assert synced == [str(blocks / DATA_FOLDER), str(blocks)]
+    assert delete(store, BLOCK) and store.put(BLOCK, DATA)
+    assert synced.count(str(blocks)) == 1, "once is enough"
 
 
 def test_recount_includes_shard_created_after_listing(
